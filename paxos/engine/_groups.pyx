@@ -19,9 +19,11 @@ from paxos.engine._busy cimport busy_add, busy_remove, busy_unsealed
 from paxos.engine._chosen_cache cimport cache_free, frame_head
 from paxos.engine._effects cimport begin, execute_effects, held_free, make_replica, node_places, send
 from paxos.engine._ids cimport ids_free
-from paxos.engine._state cimport group_of, may_stand
+from paxos.engine._state cimport STAMPS_TIME, STAMPS_WAIT, group_of, may_stand
 from paxos.log._store cimport highs_free, index_free, store_append
 from paxos.protocol._membership cimport membership_read
+from paxos.protocol._replica cimport Replica
+from paxos.protocol._stamps cimport STAMP_KIND
 from paxos.protocol._types cimport (
     Dropped, FRAME_JOIN, Frame, GROUP_MAX, Join, Membership, RECORD_DROPPED, bit, xrealloc, xzalloc,
 )
@@ -36,6 +38,7 @@ cdef Group *groups_add(Host *h, uint32_t id) noexcept nogil:
     cdef Group *g = <Group *>xzalloc(sizeof(Group))
     g.id = id
     g.may_lead = True
+    g.served = id == 0
     busy_add(h, g)
     return g
 
@@ -82,6 +85,24 @@ cdef void groups_make(Host *h, uint32_t id, const Value *members) noexcept nogil
     execute_effects(h, &g.replica.out, g)
     g.base_segment = segment
     begin(h, g)
+    # All nodes make the group at the same moment. If two of them stood for election, the first winner would soon lose the
+    # mastership, and the outcome of its first values would be unknown. So they take turns, in another order for each group.
+    g.replica.election_deadline += (<uint64_t>g.replica.self + id) % m.count * h.options.election_min
+
+
+cdef bint group_stamp(Host *h, Group *g) noexcept nogil:
+    cdef Replica *r = g.replica
+    if r.queue_head == NULL:
+        return True
+    r.stamp.kind = STAMP_KIND if g.stamps & STAMPS_TIME or g.version else 0
+    r.stamp.version = g.version
+    r.stamp.time = h.now + h.epoch if g.stamps & STAMPS_TIME else 0
+    # Only Python knows which stamps a group needs. It may never start the group, for example after the state machine of
+    # the first group has failed. Then another node must lead.
+    if not g.served and h.now - r.elected_at > h.options.election_max:
+        g.unserved = True
+        group_stand(h, g)
+    return g.served and not g.stamps & STAMPS_WAIT
 
 
 # ---- dropped groups ----

@@ -252,6 +252,15 @@ class NodeBase:
         """
     def log_room(self) -> int:
         """Returns how large the log could become: its present size, and the free room on its volume."""
+    def stamps(self, timed: bool, version: int, wait: bool) -> None:
+        """Says what this node adds to each new batch while it leads this group (rule 37).
+
+        ``timed``: the time. ``version``: this version of the rules; 0: none. ``wait``: it proposes no new batches.
+        """
+    def set_epoch(self, epoch: int) -> None:
+        """Sets the time for the stamps of all groups to ``now() + epoch``, in ns."""
+    def promote_only(self, node: int) -> None:
+        """While this node leads, no other learner than ``node`` becomes a voter. 0: each learner may."""
     def making(self, wait: bool, troubled: bool, budget: int = 0) -> None:
         """Reports on the checkpoints of this node.
 

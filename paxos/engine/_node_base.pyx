@@ -11,10 +11,11 @@ from libc.string cimport memcpy, memset
 from paxos.engine._groups cimport groups_add
 from paxos.engine._ids cimport Ids
 from paxos.engine._queues cimport (
-    GroupQueue, GroupStatus, ORDER_BASE, ORDER_CARRY, ORDER_CHAIN, ORDER_CHANGE, ORDER_DELIVER, ORDER_DROP,
-    ORDER_GROUP_DROP, ORDER_GROUP_MAKE, ORDER_INSTALL, ORDER_LEASE, ORDER_LEAVE, ORDER_MAKING, ORDER_MEMBERS, ORDER_READ,
-    ORDER_STAND, ORDER_TRANSFER, REASONS, Status, clock_now, queues_add, queues_alive, queues_disk_full, queues_forget,
-    queues_group, queues_leased, queues_members, queues_membership, queues_order, queues_poke, queues_remove, queues_status,
+    GroupQueue, GroupStatus, ORDER_BASE, ORDER_CARRY, ORDER_CHAIN, ORDER_CHANGE, ORDER_DELIVER, ORDER_DROP, ORDER_EPOCH,
+    ORDER_ADMIT, ORDER_STAMPS, ORDER_GROUP_DROP, ORDER_GROUP_MAKE, ORDER_INSTALL, ORDER_LEASE, ORDER_LEAVE, ORDER_MAKING,
+    ORDER_MEMBERS, ORDER_READ, ORDER_STAND, ORDER_TRANSFER, REASONS, Status, clock_now, queues_add, queues_alive,
+    queues_disk_full, queues_forget, queues_group, queues_leased, queues_members, queues_membership, queues_order,
+    queues_poke, queues_remove, queues_status,
 )
 from paxos.protocol._formation cimport STATE_EMPTY, STATE_FORMED, formation_init
 from paxos.log._log cimport SEGMENT_FOR_ANY, SEGMENT_MAX, SEGMENT_MIN, RecordRef
@@ -23,7 +24,7 @@ from paxos.engine._round cimport host_free, host_restore, host_restore_first, ho
 from paxos.log._data_dir cimport DataDir
 from paxos.log._segments cimport LogStore
 from paxos.engine._receiver cimport Receiver, receive_events
-from paxos.engine._state cimport Group, Host
+from paxos.engine._state cimport STAMPS_TIME, STAMPS_WAIT, Group, Host
 from paxos.log._store cimport index_chain
 from paxos.protocol._starts cimport starts_own
 from paxos.engine._pending_proposals cimport (
@@ -35,6 +36,7 @@ from paxos.protocol._types cimport (
 )
 
 from paxos.engine._replay import voters_in
+from paxos.engine import formats
 from paxos.engine.known_members import Others, decide, newest, others_of, save
 from paxos.log.quarantine_mark import NONE_WRONG, distrusted, mark, set_aside
 from paxos.log._scrub import SegmentScrub
@@ -246,6 +248,7 @@ cdef class NodeBase:
         h.queues.inc_hi = self.log.incarnation_hi
         h.queues.inc_lo = self.log.incarnation_lo
         h.seed = seed
+        fresh_hi = formats.marked(fresh_hi)
         queues_forget(&h.queues)        # a log that was set aside may have had other groups, and belonged to a cluster
         h.queues.status.formed = False
         groups_add(h, 0).delivers = True
@@ -570,6 +573,18 @@ cdef class NodeBase:
         """Reports on the checkpoints of this node."""
         if not self.node().stopped:
             self.order(ORDER_MAKING, troubled, budget, wait, NULL)
+
+    def stamps(self, bint timed, uint32_t version, bint wait):
+        if not self.node().stopped:
+            self.order(ORDER_STAMPS, (STAMPS_TIME if timed else 0) | (STAMPS_WAIT if wait else 0), 0, version, NULL)
+
+    def set_epoch(self, int64_t epoch):
+        if not self.node().stopped:
+            self.order(ORDER_EPOCH, 0, <uint64_t>epoch, 0, NULL)
+
+    def promote_only(self, uint32_t node):
+        if not self.node().stopped:
+            self.order(ORDER_ADMIT, node, 0, 0, NULL)
 
     def install(self, uint64_t instance, uint32_t chain, bytes membership not None):
         """Reports that a checkpoint from another node is durable here, and that the state machines have restored it."""

@@ -13,7 +13,7 @@ from paxos.engine._prune cimport prune_base, prune_install
 from paxos.engine._queues cimport (
     EVENT_CHAIN, ORDER_BASE, ORDER_CARRY, ORDER_CHAIN, ORDER_CHANGE, ORDER_DELIVER, ORDER_DROP, ORDER_GROUP_DROP,
     ORDER_GROUP_MAKE, ORDER_INSTALL, ORDER_LEASE, ORDER_LEAVE, ORDER_MAKING, ORDER_MEMBERS, ORDER_READ, ORDER_STAND,
-    ORDER_STEP_LOG, ORDER_TRANSFER, Event, Order, queues_event, queues_orders,
+    ORDER_ADMIT, ORDER_EPOCH, ORDER_STAMPS, ORDER_STEP_LOG, ORDER_TRANSFER, Event, Order, queues_event, queues_orders,
 )
 from paxos.engine._state cimport PEER_BACKLOG, Group, group_of
 from paxos.engine._step_log cimport step_log_switch
@@ -56,6 +56,8 @@ cdef bint _for_node(Host *h, const Order *o) noexcept nogil:
     elif o.type == ORDER_DROP:
         h.drop = max(h.drop, o.instance)
         h.pruning = h.pruning or h.group_count > 1
+    elif o.type == ORDER_EPOCH:
+        h.epoch = <int64_t>o.instance
     elif o.type == ORDER_LEAVE:
         groups_leave(h)
     elif o.type == ORDER_STEP_LOG:
@@ -79,6 +81,9 @@ cdef void _for_group(Host *h, Group *g, const Order *o) noexcept nogil:
     if o.type == ORDER_STAND:
         g.may_lead = o.node != 0
         group_stand(h, g)
+    elif o.type == ORDER_STAMPS:
+        g.stamps = o.node
+        g.version = o.chain
     elif o.type == ORDER_CHAIN:
         tell_chain(h, g, o.instance)
     elif o.type == ORDER_MAKING:
@@ -96,6 +101,8 @@ cdef void _for_group(Host *h, Group *g, const Order *o) noexcept nogil:
         cache_free(g)
     elif o.type == ORDER_DELIVER:
         begin_delivery(h, g, o.instance)
+        g.served, g.unserved = True, False
+        group_stand(h, g)
     elif o.type == ORDER_BASE:
         prune_base(h, g, o.instance)
     elif o.type == ORDER_READ:
@@ -103,6 +110,8 @@ cdef void _for_group(Host *h, Group *g, const Order *o) noexcept nogil:
     elif o.type == ORDER_TRANSFER:
         # If the handover cannot begin, nothing changes, and the call in Python ends with a timeout.
         replica_transfer(g.replica, h.now, o.node)
+    elif o.type == ORDER_ADMIT:
+        g.replica.admitted = o.node
     elif o.type == ORDER_LEASE:
         replica_lease(g.replica, h.now, o.instance)
     elif o.type == ORDER_CHANGE:

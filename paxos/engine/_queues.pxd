@@ -88,6 +88,9 @@ cdef enum OrderType:
     ORDER_GROUP_MAKE = 15           # make the replica of a new group. value: its first membership
     ORDER_GROUP_DROP = 16           # drop the group
     ORDER_MEMBERS = 17              # another node has sent the membership of this group. value: the membership
+    ORDER_STAMPS = 18               # the stamps of new batches of this group. node: Group.stamps; chain: Group.version
+    ORDER_EPOCH = 19                # instance: Host.epoch
+    ORDER_ADMIT = 20                # node: Replica.admitted
 
 cdef struct Order:
     int type

@@ -40,7 +40,8 @@ from paxos.engine._effects cimport (
     submit, tell_lease,
 )
 from paxos.engine._groups cimport (
-    groups_add, groups_ask, groups_dropped, groups_free, groups_leave, groups_log, groups_restore, groups_stand,
+    group_stamp, groups_add, groups_ask, groups_dropped, groups_free, groups_leave, groups_log, groups_restore,
+    groups_stand,
 )
 from paxos.engine._orders cimport handle_orders
 from paxos.protocol._formation cimport (
@@ -283,7 +284,7 @@ cdef void pump(Host *h) noexcept nogil:
         g = h.busy[i]
         if g.replica != NULL:
             g.replica.throttled = ((h.making and prune_full(h)) or proposer_crowded(g.replica)
-                                   or not log_takes_queue(h, g.replica))
+                                   or not log_takes_queue(h, g.replica) or not group_stamp(h, g))
             g.replica.notice_wait = wait if g.id != 0 else 0
             replica_pump(g.replica, h.now)
             execute_effects(h, &g.replica.out, g)

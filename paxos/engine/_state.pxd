@@ -18,6 +18,10 @@ cdef enum:
     TAIL = 4096                     # maximum number of chosen values in memory for Python; a power of two
     PEER_BACKLOG = 4194304          # if more bytes than this wait for a peer, the peer gets no values from the log
 
+cdef enum:
+    STAMPS_TIME = 1                 # new batches get the time
+    STAMPS_WAIT = 2                 # new batches wait, because Python does not know yet which stamps they need
+
 cdef struct Link:                   # sends frames to other members; frames may be lost. `index`: the place of a member
     void *context
     void (*send)(void *context, uint32_t peers, const uint8_t *head, size_t size, Value *value) noexcept nogil
@@ -67,6 +71,11 @@ cdef struct Group:
     bint outside                    # true while this node must still ask for its place in this group (rule 10)
     bint making                     # true while new values must wait for its checkpoint if the log is at its budget
     bint news                       # true if Python must get the status of this group in the next round
+    # see group_stamp
+    bint served                     # true after Python has started this group
+    bint unserved                   # true if this replica must not lead until Python has started the group
+    uint32_t stamps                 # bits: STAMPS_TIME, STAMPS_WAIT
+    uint32_t version                # the version of the rules that stamps name; 0: none
     # see _busy
     bint busy
     uint32_t period                 # the newest period in which the group was busy; see Host.period
@@ -163,6 +172,7 @@ cdef struct Host:
     uint32_t restart_count
     uint64_t seed
     int64_t now
+    int64_t epoch                   # `now` plus this number is the time for stamps
     int64_t formation_due
     int64_t seal_due                # time at which to seal the log, unless a write happens before; 0: nothing to seal
     bint sealing                    # true if the pending write is a seal
@@ -235,4 +245,4 @@ cdef inline void busy_ahead(const Host *h, uint32_t i) noexcept nogil:
 
 cdef inline bint may_stand(const Host *h, const Group *g) noexcept nogil:
     """Returns whether the replica of a group may lead."""
-    return h.may_lead and g.may_lead and h.stuck_since == 0 and not h.disk_full and not h.left
+    return h.may_lead and g.may_lead and not g.unserved and h.stuck_since == 0 and not h.disk_full and not h.left

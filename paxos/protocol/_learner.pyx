@@ -64,7 +64,7 @@ cdef void _settle_chunks(Replica *r, const Value *value) noexcept nogil:
                 p.bytes = NULL
                 p.state = CHUNK_FREE
                 p.chosen = r.chosen + 1
-        elif r.role == ROLE_MASTER:
+        elif r.role == ROLE_MASTER and head.origin != 0:        # no caller waits for a stamp
             r.notice_due = r.now
             place = membership_place(&r.members, head.origin)
             r.awaiting |= bit(place) if place != NOWHERE else 0

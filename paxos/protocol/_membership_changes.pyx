@@ -81,6 +81,8 @@ cdef void changes_tick(Replica *r) noexcept nogil:
                 or r.now - r.heard[i] >= r.options.election_min or r.known[i] + LEVEL < r.chosen
                 or r.known[i] < r.first_kept):
             continue
+        if r.admitted != 0 and r.admitted != r.members.members[i].node:
+            continue
         k = membership_place(&r.members, r.members.instead[i])
         if k == r.self and mastership_best(r) != NOWHERE:
             mastership_hand(r, mastership_best(r))    # the next master will propose this change

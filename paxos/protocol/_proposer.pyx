@@ -34,6 +34,7 @@ from paxos.protocol._replica cimport (
     accept_here, frame_begin, frame_end, others, patience, pending_at, pending_take, remote_master, set_master, slot_of,
     slot_take,
 )
+from paxos.protocol._stamps cimport STAMP_SIZE, stamp_write
 from paxos.protocol._types cimport (
     Accept, Accepted, Ballot, CHUNK_WINDOW, ChunkHead, EFFECT_SETTLED, Effect, FRAME_ACCEPT, FRAME_FORWARD,
     FRAME_FORWARD_REFUSED, FRAME_HEARTBEAT, Forward, ForwardRefused, Frame, Heartbeat, Membership, NOWHERE,
@@ -125,8 +126,7 @@ cdef inline uint32_t _acceptors(const Replica *r, uint64_t instance) noexcept no
 cdef void _propose(Replica *r, Value *value) noexcept nogil:
     """Proposes a value at the next instance. Takes over the caller's reference to the value."""
     cdef Slot *s = slot_take(r, r.next_instance)
-    # The effect with the Accept comes before the effect with the log record. So the host sends the Accept before it
-    # writes the log.
+    # The effect with the Accept comes first, so the host sends the Accept before it writes the log.
     value_unref(s.value)
     s.value = value
     _send_accept(r, s, _acceptors(r, r.next_instance))
@@ -181,7 +181,10 @@ cdef void _propose_batch(Replica *r) noexcept nogil:
     next[0] = NULL
     if picked == NULL:
         return
-    if picked.next == NULL:
+    if r.stamp.kind != 0:
+        value = value_new(VALUE_BATCH, <uint32_t>count + 1, <uint32_t>size + STAMP_SIZE)
+        stamp_write(value, &r.stamp)
+    elif picked.next == NULL:
         value = value_ref(picked.bytes)         # a single chunk is already a valid batch, so it is not copied
     else:
         value = value_new(VALUE_BATCH, <uint32_t>count, <uint32_t>size)

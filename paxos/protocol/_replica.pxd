@@ -6,7 +6,7 @@ _core calls the roles (_acceptor, _proposer, _learner and _election), and the ro
 bit i stands for the member at place i.
 """
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
-from paxos.protocol._types cimport Ballot, Learn, Membership, Outbox, Prepare, RING, ReadIndex, Value
+from paxos.protocol._types cimport Ballot, Learn, Membership, Outbox, Prepare, RING, ReadIndex, Stamp, Value
 
 cdef enum Role:
     ROLE_FOLLOWER = 0
@@ -149,6 +149,7 @@ cdef struct Replica:
     uint64_t takeover_end           # instance of the take-over value; instances below it may repeat older values
     uint64_t next_instance          # instance of the next proposal
     bint throttled                  # true while new values wait for a checkpoint, or for room on the disks of others
+    Stamp stamp                     # the host sets this stamp for new batches; `kind` 0: they get none
     bint disk_full                  # true while the disk of this node is full
     uint32_t full                   # if this node is the master: bits of the members whose disks are full
     uint32_t joiner                 # place that a new incarnation asks for, plus 1; 0: none
@@ -156,6 +157,7 @@ cdef struct Replica:
     uint64_t joiner_lo
     int64_t joiner_until            # time when the request of the new incarnation expires
     uint64_t change_at              # instance of the last membership change proposed under this ballot, plus 1
+    uint32_t admitted               # id of the only learner that may become a voter (rule 38); 0: each learner may
     bint extending                  # true while this master asks new voters to promise its ballot (rule 8)
     Membership *wanted              # next membership to propose, or NULL
     uint64_t noticed                # newest watermark that this master has sent to the other members

@@ -4,7 +4,7 @@
 Frames and records are little-endian and have no padding. `_codec` checks their sizes when it is imported.
 docs/reference/wire-format.md and docs/reference/log-format.md describe every field.
 """
-from libc.stdint cimport uint8_t, uint16_t, uint32_t, uint64_t
+from libc.stdint cimport int64_t, uint8_t, uint16_t, uint32_t, uint64_t
 from libc.stdio cimport fprintf, stderr
 from libc.stdlib cimport abort, free, malloc, realloc
 from libc.string cimport memset
@@ -97,6 +97,11 @@ cdef struct ChunkHead:              # head of a chunk; a chunk holds the values 
     uint64_t seq                    # number of the chunk; after each restart, the node counts from 1 again
     uint32_t machine                # id of the state machine that gets the values
     uint32_t incarnation_tag        # lowest 32 bits of the incarnation of the node `origin`
+
+cdef struct Stamp:                  # the last value of a batch, if the state machine needs it; see runtime/agreed.py
+    uint32_t kind                   # STAMP_KIND
+    uint32_t version                # version of the rules of the state machine; 0: it stays as it is
+    int64_t time                    # ns since the epoch; 0: none
 
 cdef struct Piece:                  # head of a piece of a large frame; the bytes of the piece follow
     uint64_t transfer               # number of the large frame; all its pieces contain the same number

@@ -521,3 +521,17 @@ def test_a_group_keeps_its_majority_if_a_voter_loses_its_log_while_another_leave
         cluster.run(0.001)
     assert cluster.run_until(lambda: cluster.votes(lost), 20)
     write(cluster, group, b"after")
+
+
+def test_the_first_values_of_a_new_group_meet_no_second_election(cluster: Cluster) -> None:
+    """All nodes make the group at the same moment. If two of them stand for election, the first winner loses its values."""
+    for replica in cluster.replicas:
+        cluster.world.disk(replica.index, low=MS, high=30 * MS)
+    master = master_of(cluster)
+    for number in range(60):
+        row = wait(cluster, lambda done, name=str(number): master.groups.create(done, name, "registers", None, 10))
+        outcomes: list[object] = []
+        master.submit(Callback(outcomes.append, outcomes.append), b"set:k:v:", group=row.id)
+        assert cluster.run_until(outcomes.__len__, 10)  # type: ignore[arg-type]
+        assert not isinstance(outcomes[0], PaxosError)
+        assert sum(r.status(row.id)["elections"] for r in cluster.replicas if r.side(row.id)) == 1

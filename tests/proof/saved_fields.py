@@ -74,6 +74,8 @@ LEFT_OUT: Final[dict[str, str]] = {
     "Replica.slot_room": "it only says how much memory `slots` has",
     "Replica.pending_room": "it only says how much memory `pending` has",
     "Replica.delivered": "it only influences how much memory `pending` gets",
+    "Replica.stamp": "only an engine sets it, and the core treats a stamp as any other bytes of a value",
+    "Replica.admitted": "only an engine sets it, and it only delays a change",
     "Replica.asleep": "the first group never sleeps",
     "Replica.slept_at": "the first group never sleeps",
     "Replica.quiet_since": "the first group never sleeps",
