@@ -115,6 +115,7 @@ docs: build
 	$(PY) .ci/reference.py
 
 format: $(VENV)/.dev
+	$(BIN)/ruff format .
 	$(BIN)/ruff check --fix .
 	$(BIN)/ruff format .
 

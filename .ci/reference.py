@@ -31,6 +31,7 @@ GROUPS = {
         "Replicated",
         "command",
         "query",
+        "Since",
         "Command",
         "Query",
         "StateMachine",

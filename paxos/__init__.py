@@ -18,10 +18,11 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from paxos.alarm import Alarm
     from paxos.client import Client, ClientGroup, SyncClient, SyncClientGroup, connect, connect_sync
+    from paxos.commands import Command, Query, command, query
     from paxos.config import Options, parse_address
     from paxos.errors import *
     from paxos.node import Node, NodeGroup
-    from paxos.replicated import Command, Query, Replicated, command, query
+    from paxos.replicated import Replicated, Since
     from paxos.runtime.mastership import Master
     from paxos.runtime.membership import Member, Members
     from paxos.runtime.reads import Consistency
@@ -55,6 +56,7 @@ __all__ = [
     "Fenced",
     "GroupRefused",
     "InvalidValue",
+    "KeyReused",
     "Master",
     "Member",
     "Members",
@@ -77,6 +79,7 @@ __all__ = [
     "ResultNotKept",
     "Session",
     "SessionExpired",
+    "Since",
     "SnapshotReader",
     "SnapshotWriter",
     "StateMachine",
@@ -88,7 +91,9 @@ __all__ = [
     "SyncNode",
     "Token",
     "UnknownGroup",
+    "UnknownVersion",
     "ValueTooLarge",
+    "VersionRefused",
     "WrongDirectory",
     "command",
     "connect",
@@ -101,6 +106,7 @@ __all__ = [
 _MODULES = (
     "errors",
     "statemachine",
+    "commands",
     "replicated",
     "status",
     "alarm",

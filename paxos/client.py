@@ -13,18 +13,21 @@ from typing import Any, Final, Self, TypeVar, overload
 
 import msgspec
 
+from paxos.commands import Command, Query, typed, typed_many
 from paxos.errors import NodeClosed, PartialOutcome, ValueTooLarge
 from paxos.opening import Opening
 from paxos.remote.addresses import give_up
+from paxos.remote.executing import RemoteExecuting
 from paxos.remote.link import Call, Link
 from paxos.remote.loop_thread import LoopThread
 from paxos.remote.replies import LARGEST, VERSION
-from paxos.replicated import Command, Query, typed, typed_many
 from paxos.runtime.completion import Completion
+from paxos.runtime.executing import checked_key
 from paxos.runtime.group_table import checked_name
 from paxos.runtime.mastership import Master, no_master
 from paxos.runtime.membership import Members
 from paxos.runtime.reads import Consistency
+from paxos.runtime.sessions import OLD_WINDOW
 from paxos.runtime.tokens import LIFETIME, Outcome, Session, Token
 from paxos.status import NodeStatus
 
@@ -125,6 +128,16 @@ class _Calls:
             _sized((data,))
         self._begin(Call(future, self._name, "PROPOSE", timeout, (machine, classes, str(token or ""), data), True))
 
+    def _execute(
+        self, future: Completion, value: bytes | Command[Any], key: str | bytes | None, timeout: float, machine: int
+    ) -> None:
+        (data,) = _sized((_encoded(value, "execute()"),))
+        if isinstance(value, Command | Query):
+            future = typed(future, value, None)
+        RemoteExecuting(
+            self._begin, future, self._name, checked_key(key), timeout, (machine, _classes([value]), data)
+        ).go()
+
     def _propose_many(
         self, future: Completion, values: Sequence[bytes | Command[Any]], timeout: float, machine: int
     ) -> None:
@@ -166,8 +179,9 @@ class _Calls:
         self._begin(Call(_Then(future, formed), self._name, "READ", timeout, words, False))
 
     def _open_session(self, future: Completion, lifetime: int, timeout: float) -> None:
-        def opened(token: bytes) -> Session:
-            return Session(Token.parse(token.decode()).session, lifetime)
+        def opened(text: bytes) -> Session:
+            token = Token.parse(text.decode())  # its number is the limit for tokens; an older node sends 0
+            return Session(token.session, lifetime, token.seq or OLD_WINDOW)
 
         self._begin(Call(_Then(future, opened), self._name, "OPENSESSION", timeout, (lifetime,), True))
 
@@ -263,6 +277,23 @@ class ClientGroup(_Calls):
         return self._start(
             lambda future: self._read(future, queries, False, consistency, max_staleness, timeout, machine)
         )
+
+    @overload
+    async def execute(
+        self, value: Command[R], *, key: str | bytes | None = None, timeout: float = 30.0, machine: int = 0
+    ) -> R: ...
+    @overload
+    async def execute(
+        self, value: bytes, *, key: str | bytes | None = None, timeout: float = 30.0, machine: int = 0
+    ) -> Any: ...
+    async def execute(
+        self, value: bytes | Command[Any], *, key: str | bytes | None = None, timeout: float = 30.0, machine: int = 0
+    ) -> Any:
+        """Proposes a value until its outcome is known, and applies it only once; see :meth:`paxos.Node.execute`.
+
+        If the node is gone, the call goes on at the next one.
+        """
+        return await self._start(lambda future: self._execute(future, value, key, timeout, machine))
 
     async def open_session(self, *, lifetime: int = LIFETIME, timeout: float = 5.0) -> Session:
         """Opens a session, which gives out tokens for proposals; see :meth:`Node.open_session`."""
@@ -507,6 +538,20 @@ class SyncClientGroup(_Calls):
         return self._ask(
             lambda future: self._read(future, queries, False, consistency, max_staleness, timeout, machine)
         )
+
+    @overload
+    def execute(
+        self, value: Command[R], *, key: str | bytes | None = None, timeout: float = 30.0, machine: int = 0
+    ) -> R: ...
+    @overload
+    def execute(
+        self, value: bytes, *, key: str | bytes | None = None, timeout: float = 30.0, machine: int = 0
+    ) -> Any: ...
+    def execute(
+        self, value: bytes | Command[Any], *, key: str | bytes | None = None, timeout: float = 30.0, machine: int = 0
+    ) -> Any:
+        """Proposes a value until its outcome is known, and applies it only once; see :meth:`paxos.Node.execute`."""
+        return self._ask(lambda future: self._execute(future, value, key, timeout, machine))
 
     def open_session(self, *, lifetime: int = LIFETIME, timeout: float = 5.0) -> Session:
         """Opens a session, which gives out tokens for proposals; see :meth:`Node.open_session`."""

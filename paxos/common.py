@@ -18,17 +18,20 @@ from paxos.checkpoints.maker import Maker
 from paxos.checkpoints.manager import CheckpointManager
 from paxos.checkpoints.mirror import refuse_in_child
 from paxos.checkpoints.policy import CheckpointPolicy
+from paxos.checkpoints.same_code import loaded_code
 from paxos.checkpoints.scrub import Scrub
 from paxos.children import open_standard_streams
+from paxos.commands import Command, Query, typed, typed_many
 from paxos.config import Options, address_text, parse_address, parse_cluster
 from paxos.engine._node_base import NodeBase
 from paxos.errors import ConfigError, NodeClosed
+from paxos.inspection import known_versions
 from paxos.mounts import check_mount, warn_of_volume
 from paxos.network._engine import Engine
 from paxos.remote.server import Server
-from paxos.replicated import Command, Query, typed, typed_many
 from paxos.runtime.background import Background, Threads
 from paxos.runtime.completion import Completion
+from paxos.runtime.executing import Executing, checked_key
 from paxos.runtime.group import Group
 from paxos.runtime.group_table import GroupRow, GroupTable, checked_name
 from paxos.runtime.groups import Groups, Shared
@@ -108,6 +111,8 @@ def open_group(
     if state_machine is None and not kinds:
         raise ConfigError("a node needs state_machine=, or kinds= for its groups")
     makers = {checked_name("kinds=: kind", kind): make for kind, make in (kinds or {}).items()}
+    known = {kind: known_versions(make) for kind, make in makers.items()}
+    code = loaded_code() if options.mirror else None
     open_standard_streams()
     if options.require_mount is not None:
         check_mount(options.require_mount, path)
@@ -151,7 +156,7 @@ def open_group(
         place = directory if row is None else directory / f"group-{row.id}"
         maker = Maker(
             view, store, background, group.machines, place, factory if options.mirror else None,
-            rate=options.checkpoint_rate or None, group=0 if row is None else row.id, mirrored=mirrored,
+            rate=options.checkpoint_rate or None, group=0 if row is None else row.id, mirrored=mirrored, code=code,
         )  # fmt: skip
         manager = CheckpointManager(
             view, store, background, group.machines, checkpoint_policy(options), maker, place, alarms,
@@ -163,7 +168,8 @@ def open_group(
         )
         scrub = None
         if row is None:
-            groups.append(Groups(engine, group, background, makers, make_more, directory, workers))
+            groups.append(Groups(engine, group, background, known, make_more, directory, workers))
+            group.versions.automatic, group.versions.compares = options.auto_upgrade, True
             scrub = Scrub(view, store, background, manager, options.scrub_rate, alarms, holder=groups[0].holder)
         group.start(manager, scrub, reconcile, background, start)
         if isinstance(group, OwnThreadGroup) and isinstance(background, Shared):
@@ -279,17 +285,32 @@ class AnyGroup:
         self, future: Completion, value: bytes | Command[Any], timeout: float, machine: int, token: Token | None
     ) -> None:
         taker = self._group.state_machine(machine)
-        # The first test is cheap, and is enough for values in bytes.
-        if type(value) is not bytes and isinstance(value, _CALLS):
-            future, value = typed(future, value, taker), value.data
-        elif isinstance(value, str):
-            raise TypeError(f"propose() takes bytes, not the str {value[:40]!r}: encode it, or use a paxos.Replicated")
-        elif taker is not None and taker.commands_of is not None:
-            taker.refuse(value)
+        # This test is cheap, and is enough for values in bytes.
+        if type(value) is not bytes or (taker is not None and taker.commands_of is not None):
+            future, value = self._encoded(future, value, machine, taker)
         if token is None:
             self._group.submit(future, value, timeout, machine)
         else:
             propose(self._group, future, value, token, timeout, machine)
+
+    def _encoded(
+        self, future: Completion, value: bytes | Command[Any], machine: int, taker: StateMachine | None
+    ) -> tuple[Completion, bytes]:
+        """Checks a value or a command. Returns the completion for its result, and its bytes."""
+        if isinstance(value, _CALLS):
+            if value._method.since > 1:
+                self._group.versions.need_format(value._method.what)
+            return typed(future, value, taker), value.data
+        if isinstance(value, str):
+            raise TypeError(f"propose() takes bytes, not the str {value[:40]!r}: encode it, or use a paxos.Replicated")
+        self._group.check_commands((value,), machine)
+        return future, value
+
+    def _execute(
+        self, future: Completion, value: bytes | Command[Any], key: str | bytes | None, timeout: float, machine: int
+    ) -> None:
+        future, value = self._encoded(future, value, machine, self._group.state_machine(machine))
+        Executing(self._group, future, value, checked_key(key), timeout, machine).go()
 
     def _submit_many(
         self, future: Completion, values: Sequence[bytes | Command[Any]], timeout: float, machine: int
@@ -297,8 +318,8 @@ class AnyGroup:
         taker = self._group.state_machine(machine)
         if taker is not None and taker.commands_of is not None:
             for value in values:
-                if isinstance(value, bytes):
-                    taker.refuse(value)
+                if not isinstance(value, _CALLS) or value._method.since > 1:
+                    self._encoded(future, value, machine, taker)
         if any(type(value) is not bytes and isinstance(value, _CALLS) for value in values):
             future, values = typed_many(future, values, taker)
         self._group.submit_many(future, cast("Sequence[bytes]", values), timeout, machine)

@@ -118,6 +118,9 @@ class Options:
     """Make checkpoints in a child process, which has a second copy of the state machine. The node then continues to
     apply values. If this option is False, or if another process cannot import the state machine, the node calls
     ``snapshot()`` itself. It applies no values until ``snapshot()`` returns."""
+    auto_upgrade: bool = False
+    """While this node is the master, it calls ``upgrade`` as soon as all members know a newer version of the rules, or a newer
+    format. Then you cannot go back to the old code after the last node has got the new one."""
     require_mount: str | None = None
     """Mount point of the volume that holds the data directory. If nothing is mounted there, the node refuses to start.
     Without this option, it would start with an empty directory, and the other nodes would give its place to this new
@@ -234,6 +237,7 @@ class NodeOptions(TypedDict, total=False):
     heal_divergence: bool
     check_results: bool
     mirror: bool
+    auto_upgrade: bool
     require_mount: str | None
     follow: Sequence[int]
     serve: str | None

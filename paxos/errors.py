@@ -19,6 +19,7 @@ __all__ = [
     "Fenced",
     "GroupRefused",
     "InvalidValue",
+    "KeyReused",
     "MembershipRefused",
     "NodeClosed",
     "NotAvailable",
@@ -33,7 +34,9 @@ __all__ = [
     "StateMachineFailed",
     "StorageError",
     "UnknownGroup",
+    "UnknownVersion",
     "ValueTooLarge",
+    "VersionRefused",
     "WrongDirectory",
 ]
 
@@ -109,6 +112,15 @@ class Fenced(Refused):
     """
 
 
+class KeyReused(Refused):
+    """``execute`` got a key that was used for another value. This value was not executed."""
+
+
+class VersionRefused(Refused):
+    """The call needs a version of the rules, or a format, that is not in force. Or some members keep ``upgrade`` from
+    raising it. The message says what to do."""
+
+
 class OutcomeUnknown(PaxosError):
     """The proposal may have been executed, or may be executed later. Read the state before you try again."""
 
@@ -154,6 +166,10 @@ class PartialOutcome(PaxosError):
 class ConfigError(PaxosError, ValueError):
     """An option, an argument or a combination of them is not usable. The message names the problem, and says what to
     do."""
+
+
+class UnknownVersion(ConfigError):
+    """The code of this node does not know the version of the rules that its data needs, so the node applies nothing."""
 
 
 class Diverged(PaxosError):

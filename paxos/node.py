@@ -9,6 +9,7 @@ from concurrent.futures import Future
 from types import TracebackType
 from typing import Any, Self, TypeVar, Unpack, overload
 
+from paxos.commands import Command, Query
 from paxos.common import AnyGroup, AnyNode, Process, open_group
 from paxos.config import NodeOptions, Options, own_name_known
 from paxos.errors import PaxosError
@@ -17,7 +18,7 @@ from paxos.network._engine import Engine
 from paxos.opening import opening
 from paxos.remote.addresses import Endpoint
 from paxos.remote.server import Server
-from paxos.replicated import Command, Query
+from paxos.runtime.executing import set_key_lifetime
 from paxos.runtime.group import Group
 from paxos.runtime.group_status import in_group
 from paxos.runtime.group_table import GroupRow
@@ -28,6 +29,7 @@ from paxos.runtime.membership import ChangeKind, Members
 from paxos.runtime.reads import Consistency
 from paxos.runtime.skips import value_id
 from paxos.runtime.tokens import LIFETIME, Outcome, Session, Token, close_session, open_session, outcome
+from paxos.runtime.upgrading import Upgrading
 from paxos.statemachine import StateMachineFactory
 
 __all__ = ["Node", "NodeGroup"]
@@ -111,6 +113,38 @@ class NodeGroup(AnyGroup):
         outcome of each value. For the parameters and all other errors, see :meth:`propose`.
         """
         return self._start(lambda future: self._submit_many(future, values, timeout, machine))
+
+    @overload
+    async def execute(
+        self, value: Command[R], *, key: str | bytes | None = None, timeout: float = 30.0, machine: int = 0
+    ) -> R: ...
+    @overload
+    async def execute(
+        self, value: bytes, *, key: str | bytes | None = None, timeout: float = 30.0, machine: int = 0
+    ) -> Any: ...
+    async def execute(
+        self, value: bytes | Command[Any], *, key: str | bytes | None = None, timeout: float = 30.0, machine: int = 0
+    ) -> Any:
+        """Proposes a value until its outcome is known, and returns its result. The value is applied only once.
+
+        Unlike :meth:`propose`, this method tries again after a change of the master. It takes the same values.
+
+        :param key: your name for this request, such as an HTTP ``Idempotency-Key``. Later calls with this key, at any node,
+            get the first result, and apply nothing. The group keeps a key for an hour; see :meth:`set_key_lifetime`.
+        :raises OutcomeUnknown: the time is over, or this node has stopped. Call again with the same key, at any node.
+        :raises NotAvailable, Overloaded: this call has executed nothing within ``timeout``.
+        :raises KeyReused: the key was used for another value.
+        :raises ResultNotKept: the value was executed before, and its result was no plain data of at most 4 KiB.
+        :raises VersionRefused: the cluster has the format of an older release; see :meth:`Node.upgrade`.
+        """
+        return await self._start(lambda future: self._execute(future, value, key, timeout, machine))
+
+    async def set_key_lifetime(self, seconds: float, *, timeout: float = 5.0) -> None:
+        """Sets for how long this group keeps new keys of :meth:`execute`. The setting holds on all nodes, and survives restarts.
+
+        A group keeps at most 1,048,576 keys. Then it refuses new ones. The errors are those of :meth:`propose`.
+        """
+        await self._start(lambda future: set_key_lifetime(self._group, future, seconds, timeout))
 
     async def open_session(self, *, lifetime: int = LIFETIME, timeout: float = 5.0) -> Session:
         """Opens a session, which gives out tokens for proposals. Its tokens can be used at any node.
@@ -345,7 +379,7 @@ class NodeGroup(AnyGroup):
         :raises CheckpointFailed, StorageError: the checkpoint could not be made, for the reason in the message.
         :raises NodeClosed: the node was closed.
         """
-        return await self._start(self._group.checkpoint)
+        return await self._start(lambda future: self._group.checkpoint(future))
 
 
 class Node(NodeGroup, AnyNode):
@@ -540,6 +574,18 @@ class Node(NodeGroup, AnyNode):
         return await self._start(
             lambda future: self._change(future, timeout, ChangeKind.MOVE, node_id, address=address)
         )
+
+    async def upgrade(self, *, timeout: float = 10.0) -> int:
+        """Puts the newest rules in force that all members know, in all groups. Returns the version of the first group.
+
+        Call it at any node, after all nodes have the new code. It also raises the format of a cluster that an older release
+        of this library has formed. Afterwards no node can go back to the old code. You may repeat the call.
+
+        :raises VersionRefused: some members do not know the newest version or format. The message names them. Versions that
+            all members know were put in force nevertheless.
+        :raises OutcomeUnknown, NotAvailable: the call has not ended in time, or this node has stopped.
+        """
+        return await self._start(lambda future: Upgrading(self._groups.versions, future, timeout))
 
     async def create_group(
         self, name: str, *, kind: str, voters: Sequence[int] | None = None, timeout: float = 10.0

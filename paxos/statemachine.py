@@ -6,9 +6,10 @@ import difflib
 import inspect
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
-from typing import Any, Final, Protocol
+from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from paxos.errors import ConfigError, InvalidValue
+from paxos.inspection import UNVERSIONED, known_versions, uses_time
 
 __all__ = [
     "RESERVED",
@@ -56,7 +57,24 @@ class SnapshotReader(Protocol):
 _CALLS: Final[dict[str, tuple[object, ...]]] = {
     "apply": (0, b""), "apply_batch": (0, ()), "validate": (b"",), "last_applied": (), "read": (None,),
     "read_batch": ((),), "snapshot": (None,), "restore": (None,), "snapshot_files": (None,), "restore_files": (None,),
+    "wake_at": (), "wake": (),
 }  # fmt: skip
+
+
+class _Default:
+    """The value of an attribute until a node sets it. Unlike a property, it lets a subclass use the name for its own state."""
+
+    def __init__(self, get: Callable[[type], object]) -> None:
+        self._get = get
+
+    def __get__(self, machine: object, kind: type) -> object:
+        return self if machine is None else self._get(kind)
+
+
+def _no_time(kind: type) -> float:
+    if not uses_time(kind):
+        raise AttributeError(f"{kind.__name__} has no agreed time: write `uses_time = True` into its class body")
+    return 0.0
 
 
 class StateMachine:
@@ -70,6 +88,13 @@ class StateMachine:
 
     **Determinism.** The result of ``apply`` and the new state must depend on the old state and the value only. Do not
     use clocks, random numbers, ``hash()`` of strings, or the order of a set.
+
+    **Time.** ``self.now`` is the time of the present instance, in seconds since the epoch. It is the same on all nodes and in
+    each replay, and never goes back. Queries see the time of the last applied instance. See also :meth:`wake_at`.
+
+    **Versions.** If new code gives a value another effect, it must keep the old rules, too. Write ``versions = (1, 2)`` into the
+    class body, and let ``self.version`` decide. This is the version in force at the present instance. In ``restore`` it is
+    the version of the snapshot. :meth:`paxos.Node.upgrade` raises it on all nodes at the same instance.
 
     **Errors.** If your application rejects a value, return the error as the result. If ``apply`` raises an exception,
     this node stops applying values until it is restarted. The value may have been applied in part. The same exception
@@ -87,6 +112,19 @@ class StateMachine:
 
     This attribute works only in groups made by :meth:`paxos.Node.create_group`.
     """
+
+    uses_time: bool = False
+    """Set this to True if only code outside your class reads ``now``, or if the class is compiled. A node sees by itself that
+    the methods of a class read ``self.now``."""
+
+    if TYPE_CHECKING:
+        versions: Any  # classes without versions may use the name for something else
+        version: int
+        now: float
+    else:
+        versions = (1,)
+        version = _Default(lambda kind: known_versions(kind)[1])
+        now = _Default(_no_time)
 
     #: The class whose commands and queries this state machine takes. None: it takes bytes.
     commands_of: type | None = None
@@ -112,6 +150,9 @@ class StateMachine:
                 raise ConfigError(f"{name}.{method} must take ({expected}): {error}") from None
             except ValueError:
                 continue  # a compiled method may have no signature
+        _has(self, "wake_at", "wake", "one says when to call the other")
+        if known_versions(kind) != UNVERSIONED and not isinstance(inspect.getattr_static(kind, "version"), _Default):
+            raise ConfigError(f"{name} has `versions`, so the node sets `version`: give your attribute another name")
         if kind.apply is StateMachine.apply and kind.apply_batch is StateMachine.apply_batch:
             near = difflib.get_close_matches("apply", [each for each in vars(kind) if callable(vars(kind)[each])], 1)
             hint = f". Is {near[0]}() misspelt?" if near else ""
@@ -145,8 +186,24 @@ class StateMachine:
         code, with another ``validate``. So ``apply`` must still return errors for values that are not valid.
         """
 
-    def refuse(self, value: bytes) -> None:
-        """Raises InvalidValue if the class takes only commands, and ``value`` is none of them."""
+    def wake_at(self) -> float | None:
+        """Returns the agreed time at which :meth:`wake` should be called next, or None. This method is optional.
+
+        The node calls it around each instance, so it must be quick. The answer must depend only on the state.
+        """
+        return None
+
+    def wake(self) -> None:
+        """Changes the state because the time of :meth:`wake_at` has come. It should make ``wake_at`` return a later time.
+
+        All nodes call this method at the same instance, before ``apply_batch``. If nobody proposes a value, the master
+        proposes an empty instance. The rules for ``apply`` hold for this method, too.
+        """
+
+    def refuse(self, value: bytes) -> int:
+        """Raises InvalidValue if the class takes only commands, and ``value`` is none of them. Otherwise returns the version
+        that the value needs."""
+        return 1
 
     def last_applied(self) -> int:
         """Returns the last instance that this state machine has applied, or -1 if it has applied none.
@@ -215,14 +272,11 @@ class StateMachine:
         raise NotImplementedError(f"{type(self).__name__} has no restore_files()")
 
 
-def _has(machine: StateMachine, write: str, read: str) -> bool:
+def _has(machine: StateMachine, write: str, read: str, why: str = "one reads what the other writes") -> bool:
     own = [getattr(type(machine), name) is not getattr(StateMachine, name) for name in (write, read)]
     if own[0] != own[1]:
         there, missing = (write, read) if own[0] else (read, write)
-        raise ConfigError(
-            f"{type(machine).__name__} has {there}() but no {missing}(): define both, because one reads what the other "
-            "writes"
-        )
+        raise ConfigError(f"{type(machine).__name__} has {there}() but no {missing}(): define both, because {why}")
     return own[0]
 
 

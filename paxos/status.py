@@ -111,3 +111,16 @@ class NodeStatus:
     """The error that made this node stop applying values, or None."""
     alarms: dict[str, int]
     """The number of alarms by kind; see :class:`paxos.Alarm`."""
+    version: int = 1
+    """The version of the rules that is in force in this group; see :class:`paxos.StateMachine`."""
+    held_back_by: tuple[int, ...] = ()
+    """The members that have not reported the highest version that another member knows. They keep ``upgrade`` from raising
+    the version. The status of the node covers all kinds of groups."""
+    format: int = 1
+    """The format of the cluster. 1: nodes of older releases may take part. 0: this node does not know the format yet."""
+    time: float = 0.0
+    """The agreed time of the last applied instance, in seconds since the epoch. 0: the group does not use the time."""
+    keys: int = 0
+    """Number of keys of ``execute`` that the group keeps."""
+    key_lifetime: float = 0.0
+    """The time in seconds for which the group keeps a new key."""

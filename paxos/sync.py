@@ -14,6 +14,7 @@ from types import TracebackType
 from typing import Any, Final, Self, TypeVar, Unpack, overload
 
 from paxos.alarm import Alarms
+from paxos.commands import Command, Query
 from paxos.common import AnyGroup, AnyNode, open_group
 from paxos.config import NodeOptions, Options, own_name_known
 from paxos.errors import NotAvailable, OutcomeUnknown, PaxosError
@@ -22,7 +23,7 @@ from paxos.network._engine import Engine
 from paxos.remote.addresses import Endpoint
 from paxos.remote.loop_thread import LoopThread
 from paxos.remote.server import Server
-from paxos.replicated import Command, Query
+from paxos.runtime.executing import set_key_lifetime
 from paxos.runtime.group import Group
 from paxos.runtime.group_status import in_group
 from paxos.runtime.group_table import GroupRow
@@ -33,6 +34,7 @@ from paxos.runtime.membership import ChangeKind, Members
 from paxos.runtime.reads import Consistency
 from paxos.runtime.skips import value_id
 from paxos.runtime.tokens import LIFETIME, Outcome, Session, Token, close_session, open_session, outcome
+from paxos.runtime.upgrading import Upgrading
 from paxos.statemachine import StateMachineFactory
 
 __all__ = ["SyncGroup", "SyncNode"]
@@ -134,6 +136,24 @@ class SyncGroup(AnyGroup):
     ) -> list[Any]:
         """Proposes values in order, and returns one result for each; see :meth:`paxos.Node.propose_many`."""
         return self._ask(lambda future: self._submit_many(future, values, timeout, machine), timeout)
+
+    @overload
+    def execute(
+        self, value: Command[R], *, key: str | bytes | None = None, timeout: float = 30.0, machine: int = 0
+    ) -> R: ...
+    @overload
+    def execute(
+        self, value: bytes, *, key: str | bytes | None = None, timeout: float = 30.0, machine: int = 0
+    ) -> Any: ...
+    def execute(
+        self, value: bytes | Command[Any], *, key: str | bytes | None = None, timeout: float = 30.0, machine: int = 0
+    ) -> Any:
+        """Proposes a value until its outcome is known, and applies it only once; see :meth:`paxos.Node.execute`."""
+        return self._ask(lambda future: self._execute(future, value, key, timeout, machine), timeout)
+
+    def set_key_lifetime(self, seconds: float, *, timeout: float = 5.0) -> None:
+        """Sets for how long this group keeps new keys; see :meth:`paxos.Node.set_key_lifetime`."""
+        self._ask(lambda future: set_key_lifetime(self._group, future, seconds, timeout), timeout)
 
     def open_session(self, *, lifetime: int = LIFETIME, timeout: float = 5.0) -> Session:
         """Opens a session, which gives out tokens for proposals; see :meth:`paxos.Node.open_session`."""
@@ -384,6 +404,10 @@ class SyncNode(SyncGroup, AnyNode):
         return self._ask(
             lambda future: self._change(future, timeout, ChangeKind.MOVE, node_id, address=address), timeout
         )
+
+    def upgrade(self, *, timeout: float = 10.0) -> int:
+        """Puts the newest rules in force that all members know; see :meth:`paxos.Node.upgrade`."""
+        return self._ask(lambda future: Upgrading(self._groups.versions, future, timeout), timeout)
 
     def create_group(
         self, name: str, *, kind: str, voters: Sequence[int] | None = None, timeout: float = 10.0

@@ -26,7 +26,7 @@ LAYERS = (
     "kv",
     "cli",
 )
-WORDS = {"alarm", "children", "config", "errors", "logs", "statemachine", "status"}
+WORDS = {"alarm", "children", "config", "errors", "inspection", "logs", "statemachine", "status"}
 #: Modules for the operating system, time and random numbers, which pure functions do not use.
 IMPURE = {"posix", "os", "time", "socket", "random", "threading"}
 PURE = ("protocol/*", "_core", "log/_log", "log/_recovery")

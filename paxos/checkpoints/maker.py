@@ -10,9 +10,11 @@ from typing import Final
 from paxos.alarm import ends_process
 from paxos.checkpoints.checkpoint import CheckpointStore
 from paxos.checkpoints.manifest import Manifest
-from paxos.checkpoints.mirror import Mirror, MirrorJob, obstacle
+from paxos.checkpoints.mirror import Mirror, MirrorJob, OtherCode, obstacle
+from paxos.checkpoints.same_code import Code
 from paxos.checkpoints.snapshot import Cut, Writing
 from paxos.engine._node_base import NodeBase
+from paxos.errors import CheckpointFailed
 from paxos.runtime.background import Background
 from paxos.statemachine import StateMachine, StateMachineFactory, has_files
 
@@ -44,6 +46,8 @@ class Maker:
 
     ``mirrored`` has the ids of the groups of this node that have a mirror now. A mirror takes much memory and time, so a
     group other than the first one uses none while another one runs.
+
+    If the files of ``code`` have changed, the checkpoint fails with OtherCode, and later ones are made without a mirror.
     """
 
     def __init__(
@@ -57,6 +61,7 @@ class Maker:
         rate: float | None = None,
         group: int = 0,
         mirrored: set[int] | None = None,
+        code: Code | None = None,
     ) -> None:
         self._engine = engine
         self._store = store
@@ -64,6 +69,7 @@ class Maker:
         self._machines = machines
         self._directory = directory
         self._rate = rate
+        self._code = code
         self._group = group
         self._mirrored = set() if mirrored is None else mirrored
         self._mirror: Mirror | None = None
@@ -100,7 +106,7 @@ class Maker:
         mirror = self._mirror = Mirror(
             MirrorJob(
                 str(self._directory.parent if self._group else self._directory), status["node_id"],
-                status["incarnation"], cut, self._factory, self._rate, self._group,
+                status["incarnation"], cut, self._factory, self._rate, self._group, self._code,
             )
         )  # fmt: skip
         self._mirrored.add(self._group)
@@ -109,6 +115,17 @@ class Maker:
             try:
                 try:
                     manifest = mirror.run()
+                except CheckpointFailed as error:
+                    # With other code, the child may fail before it can check its files.
+                    file = str(error) if isinstance(error, OtherCode) else self._code and self._code.replaced()
+                    if not file:
+                        raise
+                    self._factory = None
+                    logger.warning(
+                        "%s has changed since this process began, so a child process might run other rules. Until its restart, "
+                        "this node makes checkpoints itself, and applies nothing meanwhile", file,
+                    )  # fmt: skip
+                    raise OtherCode(file) from error
                 finally:
                     self._store.files.relist()  # another process has written the files
                 return self._store.prove(manifest, self._verify)

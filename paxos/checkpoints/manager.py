@@ -24,6 +24,7 @@ from paxos.alarm import Alarms, ends_process
 from paxos.checkpoints.checkpoint import CheckpointStore
 from paxos.checkpoints.maker import Made, Maker
 from paxos.checkpoints.manifest import Manifest
+from paxos.checkpoints.mirror import OtherCode
 from paxos.checkpoints.policy import CheckpointPolicy
 from paxos.checkpoints.progress import HANGS, STALLS, Failures, Progress
 from paxos.checkpoints.snapshot import Cut, has_checkpoints, restore_machines
@@ -426,6 +427,10 @@ class CheckpointManager:
         self._making = False
         self._made_at = self._engine.now()
         if self._closed:
+            return
+        if isinstance(error, OtherCode):
+            self._tell_engine()
+            self._begin(here=True)
             return
         if manifest is None:
             self._make_again_at = self._made_at + int(MAKE_AGAIN * 1e9)

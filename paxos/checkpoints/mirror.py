@@ -5,7 +5,8 @@ The child has its own GIL and can use another core, so it does not delay the nod
 1. restores the newest checkpoint that verifies,
 2. reads all later values from the node's log (see ``log/_logreader.pyx``), and applies them,
 3. compares its chain checksum with the chain checksum of the node,
-4. writes its state as a checkpoint, and ends.
+4. proves that it runs the code of the node,
+5. writes its state as a checkpoint, and ends.
 
 The child takes no lock and opens no socket. If the node ends, the kernel kills the child.
 
@@ -37,10 +38,11 @@ from multiprocessing.reduction import ForkingPickler
 from multiprocessing.spawn import get_executable
 from pathlib import Path
 from types import ModuleType
-from typing import Any, Final, cast
+from typing import Any, Final
 
 from paxos.checkpoints.checkpoint import CheckpointStore, Manifest
 from paxos.checkpoints.files import MANIFEST, file_name
+from paxos.checkpoints.same_code import Code
 from paxos.checkpoints.snapshot import Cut, Writing, restore_machines
 from paxos.children import search_path
 from paxos.errors import CheckpointFailed, ConfigError, DamagedCheckpoint, StorageError
@@ -49,12 +51,12 @@ from paxos.log._files import Files
 from paxos.log._logreader import LogReader
 from paxos.log._reserve import with_reserve
 from paxos.runtime.applying import Applier
-from paxos.runtime.group_table import GROUPS, GroupTable
-from paxos.runtime.sessions import SESSIONS, SessionTable
+from paxos.runtime.group_table import GroupTable
+from paxos.runtime.sessions import SessionTable
 from paxos.runtime.skips import SkipList
-from paxos.statemachine import StateMachine, StateMachineFactory, make_machines
+from paxos.statemachine import StateMachineFactory, make_machines
 
-__all__ = ["Mirror", "MirrorJob", "obstacle", "refuse_in_child"]
+__all__ = ["Mirror", "MirrorJob", "OtherCode", "obstacle", "refuse_in_child"]
 
 logger = logging.getLogger("paxos")
 
@@ -78,6 +80,10 @@ _PR_SET_PDEATHSIG: Final = 1
 _child = False  # True in a mirror process
 
 
+class OtherCode(CheckpointFailed):
+    """The child would not run the code of the node. The argument is a file that has changed."""
+
+
 @dataclass(frozen=True, slots=True)
 class MirrorJob:
     """Describes one checkpoint to make."""
@@ -94,6 +100,8 @@ class MirrorJob:
     """The limit for writing, in bytes per second. None: no limit."""
     group: int = 0
     """The id of the group."""
+    code: Code | None = None
+    """The code of the node, which the child must run, too. None: it is not checked."""
 
     @property
     def work(self) -> Path:
@@ -242,6 +250,8 @@ class Mirror:
         kind, what, trace = ours.recv()
         if kind == "begun":
             kind, what, trace = ours.recv()
+        if kind == "other code":
+            raise OtherCode(what)
         if kind != "made":
             error = self._failure(what)
             error.add_note(trace)
@@ -296,8 +306,12 @@ def _serve(connection: Connection) -> None:
         if main is not None:
             _import_main(*main)
         job = connection.recv()
+        _check_code(job.code)
         connection.send(("begun", "", ""))
         answer = ("made", _make(job).encode(), "")
+    except OtherCode as error:
+        status = 1
+        answer = ("other code", str(error), "")
     except BaseException as error:  # includes SystemExit, because the main script may end during its import
         status = 1
         answer = ("failed", _in_words(error), traceback.format_exc())
@@ -307,6 +321,11 @@ def _serve(connection: Connection) -> None:
     sys.stderr.flush()
     # A normal exit would waste time on freeing a large state, and would wait for threads of the state machine.
     os._exit(status)
+
+
+def _check_code(code: Code | None) -> None:
+    if code is not None and (file := code.changed()) is not None:
+        raise OtherCode(file)
 
 
 def _end_before_the_node() -> None:
@@ -340,17 +359,18 @@ def _make(job: MirrorJob) -> Manifest:
     files = job.files(folder)
     store = CheckpointStore(files, rate=job.rate)
     with Writing(store, job.cut, job.work) as writing:
-        machines, first, chain = _begin(job, store)
+        applier, first, chain = _begin(job, store)
         with LogReader(
             job.directory, job.node_id, job.incarnation, first=first, chain=chain,
             end=job.cut.instance, end_chain=job.cut.chain, group=job.group,
         ) as log:  # fmt: skip
-            _replay(log, machines, job.cut.instance, SkipList(files))
-        writing.take(machines)
+            _replay(log, applier, job.cut.instance, SkipList(files))
+        writing.take(applier.machines)
+        _check_code(job.code)  # again, because methods may import further modules
         return writing.commit()
 
 
-def _begin(job: MirrorJob, store: CheckpointStore) -> tuple[dict[int, StateMachine], int, int]:
+def _begin(job: MirrorJob, store: CheckpointStore) -> tuple[Applier, int, int]:
     """Returns the state machines, the next instance that they need, and the chain checksum before this instance.
 
     The state machines are restored from the newest undamaged checkpoint. If there is no such checkpoint, they are new.
@@ -358,17 +378,17 @@ def _begin(job: MirrorJob, store: CheckpointStore) -> tuple[dict[int, StateMachi
     for manifest in store.list():
         if manifest.instance > job.cut.instance or manifest.signature != job.cut.signature:
             continue
-        machines = _fresh(job)
+        applier = _fresh(job)
         try:
-            restore_machines(store, manifest, machines, job.work)
+            restore_machines(store, manifest, applier.machines, job.work)
         except DamagedCheckpoint as error:
             logger.warning("a checkpoint is damaged, so the mirror starts from an older one: %s", error)
             continue
-        return machines, manifest.instance, manifest.chain
+        return applier, manifest.instance, manifest.chain
     return _fresh(job), 0, 0
 
 
-def _fresh(job: MirrorJob) -> dict[int, StateMachine]:
+def _fresh(job: MirrorJob) -> Applier:
     machines = make_machines(job.factory)
     for machine in machines.values():
         if (last := machine.last_applied()) != -1:
@@ -377,15 +397,10 @@ def _fresh(job: MirrorJob) -> dict[int, StateMachine]:
                 "itself. A second copy would overwrite the state of the first. Make its checkpoints in the node's own "
                 "process"
             )
-    machines[SESSIONS] = SessionTable()
-    machines[GROUPS] = GroupTable()
-    return machines
+    return Applier(machines, SessionTable(), {}, GroupTable())
 
 
-def _replay(log: LogReader, machines: Mapping[int, StateMachine], end: int, skips: SkipList) -> None:
-    users = {id_: machine for id_, machine in machines.items() if id_ not in (SESSIONS, GROUPS)}
-    applier = Applier(users, cast(SessionTable, machines[SESSIONS]), dict.fromkeys(machines, -1))
-    applier.hidden = {id_: machine for id_, machine in machines.items() if id_ == GROUPS}
+def _replay(log: LogReader, applier: Applier, end: int, skips: SkipList) -> None:
     applier.skips = skips
     heard = time.monotonic()
     while not log.done:

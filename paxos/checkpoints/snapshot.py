@@ -12,8 +12,9 @@ from typing import Self
 
 from paxos.checkpoints.checkpoint import CheckpointStore, Manifest
 from paxos.errors import ConfigError, StorageError
+from paxos.runtime.agreed import Agreed
 from paxos.runtime.group_table import GROUPS, GroupTable
-from paxos.runtime.sessions import SESSIONS, SessionTable
+from paxos.runtime.sessions import AGREED, SESSIONS, SessionTable
 from paxos.statemachine import StateMachine, has_files, has_snapshot
 
 __all__ = ["Cut", "Writing", "has_checkpoints", "restore_machines"]
@@ -60,8 +61,8 @@ class Writing:
     def take(self, machines: Mapping[int, StateMachine]) -> None:
         """Calls ``snapshot()`` or ``snapshot_files()`` of every state machine."""
         for id_, machine in machines.items():
-            if isinstance(machine, GroupTable) and machine.unused:
-                continue  # an older release, which knows no groups, can use this checkpoint
+            if isinstance(machine, GroupTable | Agreed) and machine.unused:
+                continue  # an older release, which does not know this table, can use this checkpoint
             if has_files(machine):
                 directory = self._work / f"taken-{id_}"
                 _make_empty(directory)
@@ -124,12 +125,12 @@ def restore_machines(
     if unknown := sorted(inside - set(machines)):
         raise ConfigError(
             f"checkpoint {manifest.instance} has the state of state machine {unknown[0]}, which this node does not "
-            f"have; it has {sorted(set(machines) - {SESSIONS, GROUPS})}"
+            f"have; it has {sorted(set(machines) - {SESSIONS, GROUPS, AGREED})}"
         )
-    for id_, machine in machines.items():
+    wanted = [id_ for id_ in machines if only is None or id_ in only]
+    for id_ in sorted(wanted, key=lambda id_: id_ != AGREED):  # the others must know the version of their snapshots
+        machine = machines[id_]
         name = type(machine).__name__
-        if only is not None and id_ not in only:
-            continue
         if id_ in streams:
             if not has_snapshot(machine):
                 raise ConfigError(
@@ -140,7 +141,7 @@ def restore_machines(
                 machine.restore(stream)
             finally:
                 stream.close()
-        elif isinstance(machine, SessionTable | GroupTable):
+        elif isinstance(machine, SessionTable | GroupTable | Agreed):
             # An older release could run without sessions, and then stopped at the first session record. So no session
             # was open when it made this checkpoint. It knew no groups either.
             machine.clear()
@@ -158,6 +159,10 @@ def restore_machines(
             raise ConfigError(
                 f"{name} has no restore_files(), and checkpoint {manifest.instance} has no stream with its state"
             )
+        if isinstance(machine, Agreed):
+            machine.check_restored(wanted)
+    if isinstance(agreed := machines.get(AGREED), Agreed):
+        agreed.end()
 
 
 def _make_empty(directory: Path) -> None:

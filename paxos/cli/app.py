@@ -379,6 +379,24 @@ def skip(instance: int, place: int, checksum: str, at: str | tuple[str, int]) ->
 
 @cli.command(
     epilog="""\b
+Example:
+  paxos upgrade --at unix:/run/app/paxos.sock
+"""
+)
+@at_option
+def upgrade(at: str | tuple[str, int]) -> None:
+    """Put new rules and formats in force, after all nodes have the new code.
+
+    Afterwards no node can go back to the old code. If some members still have it, the command names them. See
+    docs/how-to/change-your-code.md.
+    """
+    from . import upgrade as module
+
+    asyncio.run(module.run(at))
+
+
+@cli.command(
+    epilog="""\b
 Examples:
   paxos recover /mnt/old2                                                  # only prints a report
   paxos recover /mnt/old2 --new-cluster --to /srv/new                      # asks first

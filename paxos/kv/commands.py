@@ -381,6 +381,10 @@ def _skip(session: Session, words: Words) -> Local | Work:
     return Work(work)
 
 
+def _upgrade(session: Session, words: Words) -> Work:
+    return Work(session.server.node.upgrade)
+
+
 def _select(session: Session, words: Words) -> Local:
     if parse_int64(words[1]) is None:
         return BAD_INTEGER
@@ -574,6 +578,7 @@ _COMMANDS: Final[dict[bytes, tuple[int, int, Handler]]] = {
     b"PAXOS.MEMBER": (2, _ANY, _member),
     b"PAXOS.MEMBERS": (1, 1, lambda session, words: Local(members_reply(session.server.node.members()))),
     b"PAXOS.SKIP": (4, 4, _skip),
+    b"PAXOS.UPGRADE": (1, 1, _upgrade),
     b"PING": (1, 2, lambda session, words: Local(PONG if len(words) == 1 else words[1])),
     b"POST": (1, _ANY, _http),
     b"QUIT": (1, _ANY, lambda session, words: Local(OK, close=True)),

@@ -26,6 +26,7 @@ from typing import Any, Final
 from paxos.checkpoints.checkpoint import CheckpointStore
 from paxos.checkpoints.manifest import Manifest
 from paxos.config import MAX_ID
+from paxos.engine.formats import marked
 from paxos.errors import ConfigError, DirectoryInUse, RecoveryRefused, StorageError
 from paxos.log._data_dir import sync_directory
 from paxos.log._files import Files
@@ -285,7 +286,7 @@ class _Maker:
         self.folder = folder
         self.nodes = nodes
         self.progress = progress
-        self.signature = secrets.token_bytes(16)
+        self.signature = marked(secrets.randbits(64)).to_bytes(8) + secrets.token_bytes(8)
         self.incarnations: Incarnations = {}
         self.written: dict[int, _Written] = {}
 

@@ -10,14 +10,12 @@ from typing import Annotated, Any, Final, TypeAlias
 import msgspec
 
 from paxos import PaxosError, Replicated, Token, command, query
-from paxos.recipes.handle import AnyNode, Handle
+from paxos.recipes.handle import LOOK, AnyNode, Handle
 
 __all__ = ["AsyncDict", "Change", "Dict", "HistoryLost"]
 
 #: The number of deleted keys that a dict remembers for those who watch it.
 REMEMBERED: Final = 10_000
-#: Seconds between two looks for changes.
-LOOK: Final = 0.05
 
 Key: TypeAlias = Annotated[str, msgspec.Meta(max_length=1000)]
 

@@ -2,16 +2,23 @@
 
 from __future__ import annotations
 
-from typing import TypeAlias, TypeVar
+from typing import Annotated, Final, TypeAlias, TypeVar
 
-from paxos import ClientGroup, Command, Consistency, NodeGroup, Query, Token
+import msgspec
 
-__all__ = ["AnyNode", "Handle"]
+from paxos import ClientGroup, Command, Consistency, NodeGroup, NotAvailable, OutcomeUnknown, Overloaded, Query, Token
+
+__all__ = ["LOOK", "PASSING", "AnyNode", "Handle", "Seconds"]
 
 R = TypeVar("R")
 
 #: A :class:`paxos.Node`, a client of :func:`paxos.connect`, or a group of one of these.
 AnyNode: TypeAlias = NodeGroup | ClientGroup
+Seconds: TypeAlias = Annotated[float, msgspec.Meta(ge=0.1, le=365 * 86400)]
+#: Seconds between two looks at the state of the node, while a recipe waits for a change.
+LOOK: Final = 0.05
+#: The errors after which a recipe that waits tries again.
+PASSING: Final = NotAvailable, OutcomeUnknown, Overloaded
 
 
 class Handle:
@@ -29,6 +36,9 @@ class Handle:
 
     async def _propose(self, call: Command[R], token: Token | None = None) -> R:
         return await self._node.propose(call, timeout=self._timeout, machine=self._machine, token=token)
+
+    async def _execute(self, call: Command[R], key: str | None = None) -> R:
+        return await self._node.execute(call, key=key, timeout=self._timeout, machine=self._machine)
 
     async def _read(self, call: Query[R], consistency: Consistency = "linearizable") -> R:
         return await self._node.read(call, consistency=consistency, timeout=self._timeout, machine=self._machine)

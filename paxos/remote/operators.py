@@ -5,6 +5,7 @@
     PAXOS.MEMBER ...                        see paxos.remote.members
     PAXOS.CHECKPOINT
     PAXOS.SKIP instance place checksum
+    PAXOS.UPGRADE
 
 They work as in the key-value service.
 """
@@ -19,13 +20,14 @@ from paxos.remote.status_fields import status_fields
 from paxos.runtime.completion import Completion
 from paxos.runtime.membership import ChangeKind, Members, MembershipChange
 from paxos.runtime.skips import value_id
+from paxos.runtime.upgrading import Upgrading
 
 if TYPE_CHECKING:
     from paxos.runtime.group import Group
 
 __all__ = ["COMMANDS"]
 
-_SKIP: Final = 30.0  # seconds
+_LIMIT: Final = 30.0  # seconds
 
 
 class _Reply(Completion, Protocol):
@@ -75,7 +77,11 @@ def _checkpoint(group: Group, reply: _Reply) -> None:
 
 
 def _skip(group: Group, reply: _Reply, instance: bytes, place: bytes, checksum: bytes) -> None:
-    group.skipping.begin(reply, value_id(int(instance), int(place), checksum.decode("ascii", "replace")), _SKIP)
+    group.skipping.begin(reply, value_id(int(instance), int(place), checksum.decode("ascii", "replace")), _LIMIT)
+
+
+def _upgrade(group: Group, reply: _Reply) -> None:
+    Upgrading(group.versions, reply, _LIMIT)
 
 
 #: By name: the smallest and the largest number of words after it, and the function that runs the command.
@@ -85,4 +91,5 @@ COMMANDS: Final[dict[bytes, tuple[int, int, Callable[..., None]]]] = {
     b"PAXOS.MEMBER": (1, 99, _member),
     b"PAXOS.MEMBERS": (0, 0, _members),
     b"PAXOS.SKIP": (3, 3, _skip),
+    b"PAXOS.UPGRADE": (0, 0, _upgrade),
 }

@@ -29,6 +29,7 @@ from paxos.remote.listener import Listener
 from paxos.remote.operators import COMMANDS
 from paxos.remote.replies import LARGEST, VERSION, encode
 from paxos.runtime import tokens
+from paxos.runtime.executing import Executing, Term, Timing
 from paxos.runtime.tokens import Outcome, Session, Token
 
 if TYPE_CHECKING:
@@ -265,7 +266,7 @@ def _names(owner: type | None) -> frozenset[str]:
 
 def _check(group: Group, machine: int, classes: bytes) -> None:
     """Raises TypeError if the state machine does not take the commands or queries of these classes."""
-    if not classes or (there := group.machines.get(machine)) is None:
+    if not classes or (there := group.state_machine(machine)) is None:
         return
     owner = there.commands_of
     for name in classes.decode().split():
@@ -279,6 +280,7 @@ def _propose(
 ) -> None:
     into = int(machine)
     _check(group, into, classes)
+    group.check_commands((value,), into)  # the client may run other code
     if token:
         tokens.propose(group, reply, value, Token.parse(token.decode()), timeout, into)
     else:
@@ -287,7 +289,25 @@ def _propose(
 
 def _propose_many(group: Group, reply: _Reply, timeout: float, machine: bytes, classes: bytes, *values: bytes) -> None:
     _check(group, int(machine), classes)
+    group.check_commands(values, int(machine))
     group.submit_many(reply, values, timeout, int(machine))
+
+
+def _term(group: Group, reply: _Reply, timeout: float, length: bytes) -> None:
+    reply.form = list
+    Timing(group, reply, timeout, float(length)).go()
+
+
+def _execute(
+    group: Group, reply: _Reply, timeout: float, key: bytes, kept: bytes, expiry: bytes, machine: bytes, classes: bytes,
+    value: bytes,
+) -> None:  # fmt: skip
+    term = Term(int(kept), int(expiry))
+    if not 0 <= term.kept <= term.expiry < 1 << 63:
+        raise PaxosError(f"{term} is no answer of the call TERM")
+    _check(group, int(machine), classes)
+    group.check_commands((value,), int(machine))
+    Executing(group, reply, value, key, timeout, int(machine), term).go()
 
 
 def _read(
@@ -310,7 +330,7 @@ def _read(
 
 def _open_session(group: Group, reply: _Reply, timeout: float, lifetime: bytes) -> None:
     def opened(session: Session) -> bytes:
-        return str(Token(session.id, 0)).encode()
+        return str(Token(session.id, session.window)).encode()
 
     reply.form = opened
     tokens.open_session(group, reply, int(lifetime), timeout)
@@ -353,6 +373,8 @@ _CALLS: Final[dict[bytes, Callable[..., None]]] = {
     b"HELLO": _hello,
     b"PROPOSE": _propose,
     b"PROPOSEMANY": _propose_many,
+    b"TERM": _term,
+    b"EXECUTE": _execute,
     b"READ": _read,
     b"OPENSESSION": _open_session,
     b"CLOSESESSION": _close_session,

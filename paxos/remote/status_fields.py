@@ -13,7 +13,7 @@ __all__ = ["status_fields"]
 _SHOWN: Final = (
     "node_id", "role", "master_id", "members_version", "member_role", "formed", "chosen", "applied", "commits",
     "log_writes", "log_bytes", "log_records", "log_mode", "log_segments", "first_kept", "checkpoint",
-    "votes", "disk_full", "checksum", "elections", "reads", "read_rounds", "pending",
+    "votes", "disk_full", "checksum", "elections", "reads", "read_rounds", "pending", "version", "format",
 )  # fmt: skip
 
 
@@ -23,6 +23,7 @@ def status_fields(status: NodeStatus) -> dict[str, object]:
     return {
         **{name: int(value) if isinstance(value, bool) else value for name, value in shown.items()},
         **({"paxos_groups": status.groups} if status.groups else {}),
+        "paxos_held_back_by": ",".join(map(str, status.held_back_by)),
         "paxos_peers": ",".join(f"{peer}={'up' if up else 'down'}" for peer, up in sorted(status.peers.items())),
         "paxos_state_machine_error": " ".join((status.state_machine_error or "").split()),
         "paxos_checkpoint_error": " ".join((status.checkpoint_error or "").split()),

@@ -10,8 +10,10 @@ from collections.abc import Mapping, MutableMapping, Sequence
 from paxos.engine._receiver import Batch
 from paxos.errors import ConfigError, StateMachineFailed
 from paxos.protocol._codec import checksum
+from paxos.runtime.agreed import Agreed
+from paxos.runtime.group_table import GROUPS, GroupTable
 from paxos.runtime.results import Results
-from paxos.runtime.sessions import SESSIONS, SessionTable, Step
+from paxos.runtime.sessions import AGREED, SESSIONS, SessionTable, Step
 from paxos.runtime.skips import SKIPS, Runs, SkipList, ValueId
 from paxos.statemachine import StateMachine
 
@@ -21,11 +23,16 @@ __all__ = ["Applier"]
 class Applier:
     """Applies whole instances to the state machines of a node or a mirror.
 
-    ``last`` has the last instance that each state machine has applied. The state machine gets no earlier instances.
+    ``last`` has the last instance that each state machine has applied. The state machine gets no earlier instances. Only the
+    first group has a ``table`` of groups.
     """
 
     def __init__(
-        self, machines: Mapping[int, StateMachine], sessions: SessionTable, last: MutableMapping[int, int]
+        self,
+        machines: Mapping[int, StateMachine],
+        sessions: SessionTable,
+        last: MutableMapping[int, int],
+        table: GroupTable | None = None,
     ) -> None:
         self._machines = machines
         #: The id of the state machine, if there is only one.
@@ -35,12 +42,22 @@ class Applier:
         #: Compares the results with those of other nodes. None: the results are not compared.
         self.results: Results | None = None
         #: More state machines of the library, by id. They get only the values that are meant for them.
-        self.hidden: Mapping[int, StateMachine] = {}
+        self.hidden: Mapping[int, StateMachine] = {} if table is None else {GROUPS: table}
+        self.agreed = Agreed(machines, last)
+        if table is not None:
+            table.first_of_kind = self.agreed.first_of_kind
+        for id_ in self.machines:
+            last.setdefault(id_, -1)
         #: The values to leave out (rule 33).
         self.skips = SkipList()
         #: The value that a state machine could not apply. None: there is none, or it is not known.
         self.failed: ValueId | None = None
         self._failed_at: tuple[int, int] | None = None  # the same value as (state machine, index in its batch)
+
+    @property
+    def machines(self) -> dict[int, StateMachine]:
+        """The state machines by id, including those of the library."""
+        return {**self._machines, SESSIONS: self._sessions, AGREED: self.agreed, **self.hidden}
 
     def apply(self, instance: int, runs: Runs) -> list[Sequence[object]]:
         """Applies all values of an instance. Returns the results for each entry of ``runs``."""
@@ -49,14 +66,21 @@ class Applier:
                 self.failed = value
                 raise StateMachineFailed("this node has agreed to skip the value, but the cluster has not decided yet")
             runs = self.skips.leave_out(instance, runs)
-        step = None
+        step, agreed = None, self.agreed
         try:
-            if len(runs) == 1 and runs[0][0] == self._only:  # in a node with many groups, this is the usual case
-                return [self._apply_one(self._only, instance, runs[0][1])]
-            if any([id_ == SESSIONS for id_, _ in runs]):
-                step = self._sessions.unwrap(instance, runs)
-                return step.wrap(self._apply_runs(instance, step.runs), self._machines)
-            return self._apply_runs(instance, runs)
+            if agreed.plain:
+                if len(runs) == 1 and runs[0][0] == self._only:  # in a node with many groups, this is the usual case
+                    return [self._apply_one(self._only, instance, runs[0][1])]
+                if not any([id_ in (SESSIONS, AGREED) for id_, _ in runs]):
+                    return self._apply_runs(instance, runs)
+            agreed.begin(instance, runs)
+            if any([id_ in (SESSIONS, AGREED) for id_, _ in runs]):
+                step = self._sessions.unwrap(instance, runs, agreed.take)
+            values = runs if step is None else step.runs
+            agreed.check_values([id_ for id_, _ in values])
+            results = self._apply_runs(instance, values)
+            agreed.end()
+            return results if step is None else step.wrap(results, self._machines)
         except BaseException:
             if self._failed_at is not None:
                 place = (step or Step.of(runs)).place(*self._failed_at)

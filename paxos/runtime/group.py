@@ -6,6 +6,7 @@ One call to the engine returns all events since the previous call. So each singl
 
 from __future__ import annotations
 
+import itertools
 import logging
 import threading
 from collections import deque
@@ -15,34 +16,35 @@ from typing import TYPE_CHECKING, Final
 
 from paxos.alarm import Alarms, ends_process
 from paxos.engine._node_base import NodeBase
-from paxos.engine._receiver import Receiver
 from paxos.errors import (
     ConfigError,
     Diverged,
     NodeClosed,
-    NotAvailable,
     OutcomeUnknown,
     PaxosError,
     StateMachineFailed,
-    ValueTooLarge,
+    UnknownVersion,
 )
+from paxos.inspection import UNVERSIONED
+from paxos.runtime.agreed import FIRST
 from paxos.runtime.applying import Applier
-from paxos.runtime.completion import Completion, Many, Part, complete, complete_with, cuts, fail, nanoseconds
-from paxos.runtime.events import SETTLED, UNKNOWN, Event, Settled
+from paxos.runtime.completion import Completion, complete, complete_with
+from paxos.runtime.events import UNKNOWN, Event, Settled
 from paxos.runtime.group_status import in_group, status_of
-from paxos.runtime.group_table import GROUPS, GroupTable
-from paxos.runtime.large_values import InOrder, LargeValues
+from paxos.runtime.group_table import GroupTable
+from paxos.runtime.large_values import LargeValues
 from paxos.runtime.mastership import Master, Mastership
 from paxos.runtime.members_copy import keep_copy
 from paxos.runtime.membership_changes import MESSAGES as CHANGES
 from paxos.runtime.membership_changes import MembershipChanges
+from paxos.runtime.proposing import LATE, Proposing
 from paxos.runtime.reads import Reads
 from paxos.runtime.reconcile import MESSAGES, Reconcile
-from paxos.runtime.sessions import SESSIONS, SessionTable
+from paxos.runtime.sessions import SessionTable
 from paxos.runtime.skipping import MESSAGES as SKIPPING
 from paxos.runtime.skipping import Skipping
 from paxos.runtime.skips import SKIPS, Runs, SkipList, ValueId, advice
-from paxos.statemachine import RESERVED, StateMachine, StateMachineFactory, make_machines, refuse_invalid, validates
+from paxos.statemachine import StateMachine, StateMachineFactory, make_machines, validates
 from paxos.status import NodeStatus
 
 if TYPE_CHECKING:
@@ -58,15 +60,13 @@ logger = logging.getLogger("paxos")
 
 DRAIN_VALUES = 2048  # maximum number of values to apply before the event loop can run other tasks
 CHOSEN: Final = Event.CHOSEN  # a name of this module is found faster
-LATE = 10**9  # if the engine has not ended a proposal this many ns after its time limit, the group does it
-NOBODY: Final = (None, 0)  # a proposal for which no caller waits
 
 
 class _Ahead(ConfigError):
     """The state machine has applied instances that were never chosen. Its state may be the last copy of some values."""
 
 
-class Group(Receiver):
+class Group(Proposing):
     """The Python side of one group: its state machines, proposals and reads.
 
     The first group of a node has the ``table`` of all other groups.
@@ -77,10 +77,9 @@ class Group(Receiver):
 
     # A node may have thousands of groups. With slots, the attributes of a group share few cache lines.
     __slots__ = (
-        "__weakref__", "_applier", "_background", "_batch_bytes", "_batch_values", "_claimed", "_engine", "_events", "_last",
-        "_late_at", "_machines", "_reconcile", "_scrub", "_sessions", "_unready", "_validating", "_wanted", "alarms",
-        "changes", "closed", "error", "gone", "hollow", "large", "manager", "master_id", "mastership", "max_value", "name",
-        "node_id", "reads", "restored", "settled", "skipping", "strict", "table", "thread",
+        "__weakref__", "_applier", "_background", "_claimed", "_events", "_last", "_late_at", "_reconcile", "_scrub",
+        "_unready", "_wanted", "alarms", "hollow", "kind", "manager", "master_id", "mastership", "reads", "receivers",
+        "restored", "settled", "skipping", "stamped", "strict", "table", "thread", "timer",
     )  # fmt: skip
 
     def __init__(
@@ -101,13 +100,16 @@ class Group(Receiver):
         self._validating = {id_ for id_, machine in self._machines.items() if validates(machine)}
         # The highest instance that a state machine claims to have applied before this process started.
         self._claimed = max(self._last.values())
-        self._sessions = SessionTable()
-        self._last[SESSIONS] = -1
-        self._applier = Applier(self._machines, self._sessions, self._last)
+        self._applier = Applier(self._machines, SessionTable(), self._last, table)
         self.table = table
-        if table is not None:
-            self._last[GROUPS] = -1
-            self._applier.hidden = {GROUPS: table}
+        self.agreed = self._applier.agreed
+        self.kind = FIRST
+        self.stamped = False, 0, False  # the newest arguments of `stamp`
+        self.timer: int | None = None  # time when Stamps looks at this group again
+        self._barred = False
+        self.retrying = {}
+        #: The functions for further kinds of messages from other nodes, by the first byte.
+        self.receivers: dict[int, Callable[[int, bytes], None]] = {}
         self._engine = engine
         self.alarms = alarms
         self.max_value = max_value
@@ -118,7 +120,7 @@ class Group(Receiver):
         self.lock = threading.Lock()
         self._late_at = 0  # time of the next search for proposals that are late
         self.thread: threading.Thread | None = None  # the thread that `apply` runs on, if it is not this one
-        self.reads = Reads(engine, self._machines, lambda: self.applied + 1, partial(self._refusal, do="read"))
+        self.reads = Reads(engine, self._machines, lambda: self.applied + 1, partial(self.refusal, do="read"))
         self.reads.explained = partial(in_group, self)
         self._events: deque[_Event] = deque()  # events that the engine has delivered, but that are not handled yet
         self.applied = min(self._last.values())
@@ -134,7 +136,8 @@ class Group(Receiver):
         self.mastership = Mastership(alarms)
         status = engine.status()
         self.node_id = status["node_id"]
-        self.large = LargeValues(self, engine, f"{status['incarnation']} {status['restart_count']}")
+        self._start, self._numbers = f"{status['incarnation']} {status['restart_count']}", itertools.count()
+        self.large = LargeValues(self, engine, self._start)
         self.changes = MembershipChanges(engine, alarms, self.mastership, addresses or {}, self.reads.end)
         self.skipping = Skipping(self, engine, self._applier)
         # `start` sets these four.
@@ -152,7 +155,7 @@ class Group(Receiver):
     @property
     def machines(self) -> dict[int, StateMachine]:
         """The state machines by id, including those of the library."""
-        return {**self._machines, SESSIONS: self._sessions, **self._applier.hidden}
+        return self._applier.machines
 
     def state_machine(self, id_: int) -> StateMachine | None:
         """Returns one of the user's state machines. May be called on any thread."""
@@ -176,6 +179,7 @@ class Group(Receiver):
         self._applier.results = reconcile.results
         if len(self._machines) == 1 and self.table is None and reconcile.results is None:
             self.apply_batch = self._machines[self.machine].apply_batch
+        self.later = background.later
         self.reads.later = self.changes.later = self.skipping.later = self.large.later = background.later
         self.changes.begin()
         if self.table is not None:
@@ -197,7 +201,7 @@ class Group(Receiver):
         self._applier.skips = skips = SkipList(self._engine.files())
         skips.begin(self._last)
         manager.spoilt = skips.spoils
-        formed, _, first_kept, chosen = self._engine.found()
+        formed, signature, first_kept, chosen = self._engine.found()
         manifest = manager.open(self._last)
         if manifest is not None:
             self._restored(manifest)
@@ -208,6 +212,10 @@ class Group(Receiver):
         if self.applied + 1 < first_kept:
             self._engine.resign(False)  # this node must not lead until it has a checkpoint from another node
             self.hollow = True
+        if self.table is not None:
+            self.versions.begin(formed, signature)
+        elif self.agreed.timed or self.agreed.known != UNVERSIONED:
+            self.stamp(False, 0, True)  # until Versions.add
         checksum = start(self.applied)
         if checksum:
             self.checksum, self.chained = checksum, True
@@ -229,101 +237,24 @@ class Group(Receiver):
         if self.restored is not None:
             self.restored(last)
 
-    # -- proposals
+    # -- stamps
 
-    def submit(self, completion: Completion, value: bytes, timeout: float, machine: int) -> None:
-        """Hands one value to the engine. ``completion`` receives the result of the value, or an error.
+    def stamp(self, timed: bool, version: int, wait: bool) -> None:
+        """Says what this node adds to new batches while it leads; see ``NodeBase.stamps``."""
+        if (timed, version, wait) != self.stamped:
+            self.stamped = timed, version, wait
+            self._engine.stamps(timed, version, wait)
 
-        ``timeout`` is in seconds. Raises an error if the proposal is refused at once.
-        """
-        engine = self._engine
-        if engine.submit_one(self, completion, value, timeout, machine):
-            return
-        if len(value) > self.max_value:
-            raise self._too_large(value)
-        if machine in self._validating:
-            self.validate((value,), machine)
-        if (refusal := self._refusal(machine)) is not None:
-            raise refusal
-        if len(value) > self.large.limit:
-            self.large.add(completion, bytes(value), engine.now() + nanoseconds(timeout), machine)
-        else:
-            self.hand_over(completion, (value,), engine.now() + nanoseconds(timeout), machine)
+    def bar(self, barred: bool) -> None:
+        """Says whether the state machines that use the time must get no values, because there are no stamps."""
+        self._barred = barred
+        if barred:
+            self.proposes = -1
 
-    def submit_many(self, completion: Completion, values: Sequence[bytes], timeout: float, machine: int) -> None:
-        """Hands values to the engine, in chunks that fit into an instance.
-
-        ``completion`` gets its result when the outcome of every value is known. ``timeout`` is in seconds.
-        """
-        if (refusal := self._refusal(machine)) is not None:
-            raise refusal
-        if values:
-            self._engine.admit()  # raises an error at once if the engine takes no proposals now
-        # Check all values before the first one is submitted. Otherwise an invalid value could end this call after other
-        # values were submitted.
-        values = [value if type(value) is bytes else memoryview(value).tobytes() for value in values]
-        for value in values:
-            if len(value) > self.max_value:
-                raise self._too_large(value)
-        self.validate(values, machine)
-        many = Many(completion, len(values))
-        if not values:
-            completion.set_result([])
-            return
-        ends = cuts(values, self._batch_bytes - 64, self._batch_values, self.large.limit)
-        InOrder(self, many, values, ends, self._engine.now() + nanoseconds(timeout), machine).go_on()
-
-    def hand_over(self, entry: Completion | Part, values: Sequence[bytes], deadline: int, into: int) -> None:
-        """Hands values to the engine. ``deadline`` is a time of the engine in ns. ``entry`` receives the results."""
-        with self.lock:
-            if (refusal := self._refusal(into if into < RESERVED else None)) is not None:
-                raise refusal
-            seq = self._engine.submit(into, values, deadline)
-            self.waiting[seq] = entry, deadline
-
-    def validate(self, values: Sequence[bytes], machine: int) -> None:
-        """Raises InvalidValue if the state machine refuses one of the values before they are proposed."""
-        if machine in self._validating:
-            refuse_invalid(self._machines[machine], values)
-
-    def submit_record(
-        self, completion: Completion, record: bytes, timeout: float, machine: int | None = None, into: int = SESSIONS
-    ) -> None:
-        """Hands a record for a state machine of the library to the engine. ``completion`` receives its answer.
-
-        If the record contains a value, ``machine`` is the state machine for this value. ``timeout`` is in seconds.
-        """
-        if (refusal := self._refusal(machine)) is not None:
-            raise refusal
-        deadline = self._engine.now() + nanoseconds(timeout)
-        if into == SESSIONS and len(record) > self.large.limit:
-            self.large.add(completion, record, deadline, into)
-        else:
-            self.hand_over(completion, (record,), deadline, into)
-
-    def mark(self) -> int:
-        """Returns the part of the cluster's signature that each session id contains; 0: the cluster is not formed."""
-        if self.closed:
-            raise self.gone()
-        return int(self._engine.status()["signature"][:8] or "0", 16)
-
-    def _too_large(self, value: bytes) -> ValueTooLarge:
-        return ValueTooLarge(f"value of {len(value)} bytes is above the limit of {self.max_value} (option max_value)")
-
-    def _refusal(self, machine: int | None, do: str = "propose") -> PaxosError | None:
-        """Returns the error for proposals or reads if this node takes none for ``machine``, else None."""
-        if self.closed:
-            return self.gone()
-        if self.changes.outside is not None:
-            return self.changes.refusal(do)
-        if self.error is not None:
-            why = "differs from others" if isinstance(self.error, Diverged) else "has failed"
-            error = NotAvailable(f"the state machine of this node {why} ({self.error!r}); {do} at another node")
-            error.__cause__ = self.error
-            return in_group(self, error)
-        if machine is None or machine in self._machines:
-            return None
-        return ConfigError(f"there is no state machine {machine} in this group; it has {sorted(self._machines)}")
+    def _tell_news(self) -> None:
+        if self.agreed.news and not self.applying:
+            self.agreed.news = False
+            self._guarded(self.versions.look, self)
 
     # -- events of the engine
 
@@ -357,6 +288,8 @@ class Group(Receiver):
                 more = self._handle_events()
             if more or not new or self.table is not None or self.reads.ready():
                 self._go_on()
+            if self.agreed.news:
+                self._tell_news()
             self._open_short_way()
         except MemoryError as error:
             self.out_of_memory(error)
@@ -367,9 +300,9 @@ class Group(Receiver):
     def _open_short_way(self) -> None:
         """Lets proposals and chosen values avoid this class, if nothing else has to happen with them; see Receiver."""
         usual = self.error is None and self.changes.outside is None and not self.closed
-        long = not usual or self.machine in self._validating
+        long = not usual or self._barred or self.machine in self._validating
         self.proposes = -1 if long else min(self.max_value, self.large.limit)
-        if usual and self.apply_batch is not None:
+        if usual and self.apply_batch is not None and self.agreed.plain:
             self.since = max(self._last.values())
             self.short_way = not (self._events or self._applier.skips.instances or self.reads.ready())
 
@@ -439,7 +372,10 @@ class Group(Receiver):
 
     def _go_on(self) -> None:
         """Does all work that does not belong to a single event."""
+        self._tell_news()
         self._guarded(self.changes.turn)
+        if self.table is not None and self.versions.starting:
+            self._guarded(self.versions.turn)
         self._guarded(self.skipping.turn)
         self.reads.answer()
         self._guarded(self._background.deliver)
@@ -475,13 +411,6 @@ class Group(Receiver):
         """Returns whether calls wait, so that time limits must be watched although there are no events."""
         return bool(self.waiting or self._unready or self._wanted)
 
-    def _end_late(self, now: int) -> None:
-        """Ends proposals whose time limit has passed long ago. The engine does this in time, unless its disk hangs."""
-        with self.lock:
-            late = [seq for seq, (_, deadline) in self.waiting.items() if deadline + LATE <= now]
-        for seq in late:
-            self._settle(seq, UNKNOWN)
-
     def _guarded(self, call: Callable[..., object], *arguments: object) -> None:
         """Calls a function. Reports its exceptions as alarms, so that the applying thread continues."""
         try:
@@ -499,6 +428,9 @@ class Group(Receiver):
             self.changes.receive(node, data)
         elif data and data[0] in SKIPPING:
             self.skipping.receive(node, data)
+        elif data and data[0] in self.receivers:
+            self._tell_news()  # an answer must not report instances whose stamps the engine does not know
+            self.receivers[data[0]](node, data)
         else:
             self.manager.receive(node, data)
 
@@ -540,6 +472,10 @@ class Group(Receiver):
 
         The node applies no more values, and gives up the mastership. It still votes (rule 17).
         """
+        if isinstance(error, UnknownVersion):
+            self.alarms.sound("unknown-version", "%s. Until then it applies nothing", error, instance=instance)
+            self.halt(error, str(error))
+            return
         which, way_out = advice(value)
         self.alarms.sound(
             "apply-failed",
@@ -552,12 +488,6 @@ class Group(Receiver):
         self.halt(error, f"the state machine of this node raised at instance {instance}: {error!r}")
         if value is not None and self._applier.skips.undecided(value.instance) is not None:
             self._engine.resign(True)  # if all nodes have failed, one of them must lead to decide about this value
-
-    def propose_skip(self, completion: Completion, record: bytes, deadline: int) -> None:
-        """Proposes a record that decides to skip a value. A node with a failed state machine may do this, too."""
-        with self.lock:
-            seq = self._engine.submit(SKIPS, (record,), deadline)
-            self.waiting[seq] = completion, deadline
 
     def diverged(self, instance: int, error: Diverged) -> None:
         """Call this if the values or results of this node differ from those of the majority (rule 19).
@@ -585,18 +515,6 @@ class Group(Receiver):
 
         self._settle_all(failed)
         self.reads.end()
-
-    def _settle(self, seq: int, code: int) -> None:
-        kind, text = SETTLED[code]
-        with self.lock:
-            entry, _ = self.waiting.pop(seq, NOBODY)
-        fail(entry, in_group(self, kind(text)))
-
-    def _settle_all(self, make: Callable[[], PaxosError]) -> None:
-        with self.lock:
-            waiting, self.waiting = self.waiting, {}
-        for entry, _ in waiting.values():
-            fail(entry, make())
 
     def _on_master(self, master_id: int, settled: bool) -> None:
         if master_id != self.master_id:
@@ -688,6 +606,9 @@ class Group(Receiver):
             while calls:
                 complete_with(calls.pop(0), self.gone())
         self._settle_all(lambda: OutcomeUnknown("the node was closed while the proposal was under way"))
+        for call in list(self.retrying):
+            call.end(self.gone())
+        self.retrying.clear()
         self.reads.close(self.gone)
 
     def status(self) -> NodeStatus:

@@ -9,13 +9,14 @@ from paxos.status import NodeStatus
 
 if TYPE_CHECKING:
     from paxos.runtime.group import Group
+    from paxos.runtime.proposing import Proposing
 
 __all__ = ["in_group", "status_of"]
 
 E = TypeVar("E", bound=PaxosError)
 
 
-def in_group(group: Group, error: E) -> E:
+def in_group(group: Proposing, error: E) -> E:
     """Adds the name of the group to the text of an error, unless it is the first group. If the group has lost its majority,
     also adds which nodes do not answer."""
     if group.name:
@@ -23,7 +24,7 @@ def in_group(group: Group, error: E) -> E:
     return error
 
 
-def _silent(group: Group) -> str:
+def _silent(group: Proposing) -> str:
     voters, up = group.changes.present().voters, group._engine.status()["peers"]
     silent = [node for node in voters if node != group.node_id and not up.get(node)]
     if 2 * len(silent) < len(voters):
@@ -55,5 +56,7 @@ def status_of(group: Group) -> NodeStatus:
         bytes_received=s["bytes_received"], frames_refused=s["frames_refused"], pending=s["pending_chunks"],
         reads=group.reads.answered, read_rounds=s["read_rounds"],
         peers=s["peers"], state_machine_error=repr(group.error) if group.error is not None else None,
-        alarms=group.alarms.counts,
+        alarms=group.alarms.counts, version=group.agreed.in_force, format=group.versions.format,
+        held_back_by=tuple(group.versions.held_back([group.kind] if group.kind else group.versions.known)),
+        time=group.agreed.time / 1e9, keys=len(group.agreed.keys), key_lifetime=group.agreed.keys.lifetime / 1e9,
     )  # fmt: skip

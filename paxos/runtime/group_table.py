@@ -151,6 +151,8 @@ class GroupTable(StateMachine):
         self.versions: dict[int, int] = {}
         self.made: Any = lambda row: None
         self.dropped: Any = lambda row, instance: None
+        #: Called before a kind without groups gets one, with the first voters and all nodes that know the kind.
+        self.first_of_kind: Any = lambda kind, voters, nodes: None
 
     def find(self, name: str) -> GroupRow | None:
         """Returns the group with this name, or None."""
@@ -206,6 +208,8 @@ class GroupTable(StateMachine):
         ids = tuple(node for node, _ in voters)
         row = GroupRow(self.next_id, checked_name("group", name), checked_name("kind", kind), instance, voters,
                        bool(everywhere), ids, ids)  # fmt: skip
+        if not any(other.kind == kind for other in reversed(self.rows.values())):
+            self.first_of_kind(kind, voters, [node for node, kinds in self.kinds.items() if kind in kinds])
         self.next_id += 1
         self.rows[row.id] = row
         self.names[name] = row.id

@@ -9,8 +9,9 @@ from __future__ import annotations
 import contextlib
 import logging
 import threading
+import time
 from collections import Counter, deque
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, TypeVar
@@ -18,6 +19,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 from paxos.alarm import ends_process
 from paxos.engine._node_base import NodeBase
 from paxos.errors import ConfigError, NotAvailable, PaxosError, UnknownGroup
+from paxos.inspection import Span
 from paxos.runtime.background import Background
 from paxos.runtime.completion import NOBODY, Completion, nanoseconds
 from paxos.runtime.group import Group
@@ -37,6 +39,7 @@ from paxos.runtime.group_table import (
     pack_voters,
 )
 from paxos.runtime.membership import VOTER, ChangeKind, MembershipChange, Table
+from paxos.runtime.versions import Versions
 
 if TYPE_CHECKING:
     from paxos.checkpoints.manager import CheckpointManager
@@ -104,8 +107,9 @@ class Groups:
     """All groups of a node. Use it on the applying thread only, except where a method says otherwise.
 
     ``make(row, engine, whole)`` returns the started Python side of a group. If ``whole`` is False, its state machines do
-    nothing. ``kinds`` are the kinds that this node knows. The state machines of groups may have files in ``directory``;
+    nothing. ``kinds`` has the versions of each kind here. The state machines of groups may have files in ``directory``;
     None: the disk is simulated. ``workers`` are the threads of the state machines that ask for one.
+    ``wall()`` reads the wall clock in ns.
     """
 
     def __init__(
@@ -113,10 +117,11 @@ class Groups:
         engine: NodeBase,
         first: Group,
         background: Background,
-        kinds: Collection[str],
+        kinds: Mapping[str, Span],
         make: Callable[[GroupRow, NodeBase, bool], Group],
         directory: Path | None = None,
         workers: Workers | None = None,
+        wall: Callable[[], int] = time.time_ns,
     ) -> None:
         assert first.table is not None
         self.first = first
@@ -157,6 +162,7 @@ class Groups:
         self._asked: dict[bytes, int] = {}
         self._turns = 0  # counts the questions for the members of groups
         self.creating: set[Creating] = set()  # calls that will try again soon to make a group
+        self.versions = Versions(engine, first, background, lambda: (first, *self._groups.values()), kinds, wall)
         first.changes.groups = self
         self.table.made = self._made
         self.table.dropped = self._dropped
@@ -314,6 +320,8 @@ class Groups:
             if (stopped := self._stopped(row, error)) is None:
                 return
             group = stopped
+        group.kind = row.kind
+        self.versions.add(group)
         self._saves.add(row.id, group)
         with self._lock:
             self._groups[row.id] = group
@@ -481,7 +489,7 @@ class Groups:
     def _let_go(self, cluster: Table, node: int, instead: int) -> None:
         """As the master of the first group, removes a node from the cluster after all other groups do without it."""
         successor = cluster.find(instead)
-        if cluster.find(node) is None:
+        if cluster.find(node) is None or (instead and successor is None):  # it has left, or it stays
             self._once(pack_leaving(node, None))
         elif instead and not self.held(node) and successor is not None and successor.role == VOTER:
             self._once(pack_leaving(node, 0))  # from now on the other groups are not asked again
@@ -510,6 +518,8 @@ class Groups:
         """Whether a node votes in other groups, or may get a vote there. If so, asks the groups to do without it."""
         if self.table.unused:
             return False
+        if node in self.table.leaving.values() and node not in self.first.changes.present().voters:
+            return bool(self.held(node))  # it cannot wait for its turn, because the node that leaves first waits for it
         return not self.leave(node, 0) or bool(self.held(node))
 
     def leave(self, node: int, instead: int) -> bool:
@@ -534,7 +544,8 @@ class Groups:
         A cluster without groups needs none. So ``kinds=`` costs nothing there, and older releases can be in the cluster.
         """
         known = self.table.kinds.get(self.first.node_id, ()) == self._kinds
-        return not known and (self._wanted_here or not self.table.unused)
+        # The versions come first, because the first group of a kind begins with the highest one that its nodes know.
+        return not known and (self._wanted_here or not self.table.unused) and self.versions.reported
 
     def _tell(self) -> None:
         """Reports the kinds that this node knows, until the table has them."""
@@ -649,6 +660,7 @@ class Groups:
         self.first.changes.groups = self.first.restored = None
         self.table.made = self.table.dropped = None
         self._groups = {}
+        self.first.receivers = {}
 
     def stop(self, seconds: float = 30.0) -> None:
         """Ends the background work of all groups. Waits up to ``seconds`` for state machines with their own thread."""

@@ -18,7 +18,7 @@ from typing import Final, Protocol
 from paxos.errors import NotAvailable, Overloaded, PaxosError, Refused
 from paxos.runtime.completion import NOBODY, Completion, Many, Part, complete, fail
 from paxos.runtime.parts import pack_join, pack_part
-from paxos.runtime.sessions import SESSIONS, Answer, Verdict
+from paxos.runtime.sessions import AGREED, SESSIONS, Answer, Verdict
 
 __all__ = ["Budget", "InOrder", "LargeValues"]
 
@@ -248,7 +248,7 @@ class LargeValues:
         else:
             record = pack_part(node, large.number, index, data)
         completion = _Record(self, large, index, self._engine.now())
-        self._group.hand_over(completion, (record,), large.deadline, SESSIONS)
+        self._group.hand_over(completion, (record,), large.deadline, AGREED if large.machine == AGREED else SESSIONS)
 
     def _again(self, large: _Large, index: int | None) -> bool:
         """Proposes a record again later, because too many proposals wait. Returns False if there is no time left."""

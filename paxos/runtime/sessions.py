@@ -31,19 +31,22 @@ from __future__ import annotations
 import enum
 import struct
 from collections import OrderedDict
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from paxos.runtime.parts import JOIN, JOIN_HEAD, PART, PART_HEAD, PartTable, joined_for
 from paxos.statemachine import RESERVED, SnapshotReader, SnapshotWriter, StateMachine, read_exactly
 
 __all__ = [
+    "AGREED",
     "MAX_LIFETIME",
+    "OLD_WINDOW",
     "SESSIONS",
     "VALUE_HEAD",
     "WINDOW",
     "Answer",
+    "Given",
     "SessionId",
     "SessionTable",
     "Step",
@@ -56,9 +59,13 @@ __all__ = [
 ]
 
 SESSIONS: Final = 0xFFFF_FFFF
+#: The id for records of format 2; see :mod:`paxos.runtime.agreed`.
+AGREED: Final = 0xFFFF_FFFC
 
 #: One session can have at most this many tokens that are not acknowledged yet. Further tokens are refused.
-WINDOW: Final = 256
+WINDOW: Final = 4096
+#: The limit of format 1. Clients keep to it, unless the record that has opened their session has the id AGREED.
+OLD_WINDOW: Final = 256
 #: The maximum number of sessions, and the maximum number of tokens in all sessions together. Above one of these limits,
 #: the least recently used session is dropped.
 MAX_SESSIONS: Final = 1 << 14
@@ -115,6 +122,8 @@ class Verdict(enum.IntEnum):
     """The part of a large value waits for the other parts."""
     LOST = 11
     """Parts of the large value are missing. It was not applied, and never will be."""
+    OTHER_VALUE = 12
+    """The key belongs to another value. Nothing was applied."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -122,7 +131,7 @@ class Answer:
     """What the caller that proposed a record gets as the result."""
 
     verdict: Verdict
-    result: bytes | None = None
+    result: Any = None
     session: SessionId | None = None
     detail: str = ""
 
@@ -168,7 +177,7 @@ def fence_instead(record: bytes) -> bytes:
 
 
 @dataclass(slots=True)
-class _Given:
+class Given:
     """A value from a record, which a state machine must apply next.
 
     Later records with the same token in the same instance get the same answer. A large value without a token has no
@@ -181,6 +190,8 @@ class _Given:
     run: int
     place: int
     answer: object = NOT_KEPT
+    keep: Callable[[object], Answer] | None = None
+    """For a value with a key: stores the result, and returns the answer."""
 
 
 @dataclass(slots=True)
@@ -193,7 +204,7 @@ class _Session:
     lifetime: int
     used: int
     acked: int = 0
-    kept: dict[int, bytes | Verdict | _Given] = field(default_factory=dict)
+    kept: dict[int, bytes | Verdict | Given] = field(default_factory=dict)
 
 
 class Step:
@@ -207,8 +218,8 @@ class Step:
     def __init__(self) -> None:
         #: The values to apply, as (state machine, values), like the runs that the engine delivers.
         self.runs: list[tuple[int, list[bytes]]] = []
-        self._places: list[int | list[Answer | _Given]] = []
-        self._given: list[_Given] = []
+        self._places: list[int | list[Answer | Given]] = []
+        self._given: list[Given] = []
         self._own = False  # whether the newest entry of `runs` has only values with tokens
 
     @classmethod
@@ -234,7 +245,7 @@ class Step:
                 place += len(self.runs[at][1])
                 continue
             for answer in at:
-                if isinstance(answer, _Given) and (answer.run, answer.place) == (run, index):
+                if isinstance(answer, Given) and (answer.run, answer.place) == (run, index):
                     return place
                 place += 1
         raise LookupError(f"state machine {machine} has no value {index} in this instance")
@@ -244,12 +255,12 @@ class Step:
         self.runs.append((machine, values))
         self._own = False
 
-    def _give(self, session: _Session | None, seq: int, machine: int, value: bytes) -> _Given:
+    def give(self, session: _Session | None, seq: int, machine: int, value: bytes) -> Given:
         if not self._own or self.runs[-1][0] != machine:
             self.runs.append((machine, []))
             self._own = True
         values = self.runs[-1][1]
-        given = _Given(session, seq, machine, len(self.runs) - 1, len(values))
+        given = Given(session, seq, machine, len(self.runs) - 1, len(values))
         self._given.append(given)
         values.append(value)
         return given
@@ -259,7 +270,7 @@ class Step:
         for given in self._given:
             result = results[given.run][given.place]
             if given.session is None:
-                given.answer = result
+                given.answer = result if given.keep is None else given.keep(result)
                 continue
             kept: bytes | Verdict = Verdict.NOT_KEPT
             if isinstance(result, bytes):
@@ -274,9 +285,13 @@ class Step:
         return [
             results[place]
             if isinstance(place, int)
-            else [each.answer if isinstance(each, _Given) else each for each in place]
+            else [each.answer if isinstance(each, Given) else each for each in place]
             for place in self._places
         ]
+
+
+#: Takes the records for AGREED that are no records of sessions.
+Others = Callable[[bytes, Step], Answer | Given]
 
 
 class SessionTable(StateMachine):
@@ -298,23 +313,23 @@ class SessionTable(StateMachine):
             for id_, s in self._sessions.items()
         ]
 
-    def unwrap(self, instance: int, runs: Sequence[tuple[int, list[bytes]]]) -> Step:
-        """Extracts the values for the state machines from an instance. Never raises, whatever bytes a record has."""
+    def unwrap(self, instance: int, runs: Sequence[tuple[int, list[bytes]]], others: Others | None = None) -> Step:
+        """Extracts the values for the state machines from an instance. No record for SESSIONS makes it raise an error."""
         step = Step()
         index = 0
         self.parts.expire(instance)
         for id_, values in runs:
-            if id_ != SESSIONS:
+            if id_ != SESSIONS and id_ != AGREED:
                 step._as_it_is(id_, values)
                 continue
-            answers: list[Answer | _Given] = []
+            answers: list[Answer | Given] = []
             for record in values:
-                answers.append(self._take(instance, index, record, step))
+                answers.append(self._take(instance, index, record, step, others if id_ == AGREED else None))
                 index += 1
             step._places.append(answers)
         return step
 
-    def _take(self, instance: int, index: int, record: bytes, step: Step) -> Answer | _Given:
+    def _take(self, instance: int, index: int, record: bytes, step: Step, others: Others | None) -> Answer | Given:
         if len(record) < 4 or record[0] != FORMAT or record[2] or record[3]:
             return MALFORMED
         kind, size = record[1], len(record)
@@ -325,7 +340,7 @@ class SessionTable(StateMachine):
             found = self._find(instance, SessionId(where, at, mark), seq, acked)
             if not isinstance(found, _Session):
                 return found
-            given = found.kept[seq] = step._give(found, seq, machine, record[VALUE_HEAD:])
+            given = found.kept[seq] = step.give(found, seq, machine, record[VALUE_HEAD:])
             self._keep()
             return given
         if kind == FENCE and size == _FENCE.size:
@@ -353,10 +368,10 @@ class SessionTable(StateMachine):
             whole = self.parts.join(record)
             if whole is None:
                 return LOST
-            if whole.machine == SESSIONS:
-                return self._take(instance, index, whole.value, step)
-            return step._give(None, 0, whole.machine, whole.value) if whole.machine < RESERVED else MALFORMED
-        return MALFORMED
+            if whole.machine == SESSIONS or (whole.machine == AGREED and others is not None):
+                return self._take(instance, index, whole.value, step, others)
+            return step.give(None, 0, whole.machine, whole.value) if whole.machine < RESERVED else MALFORMED
+        return MALFORMED if others is None else others(record, step)
 
     def _open(self, instance: int, id_: SessionId, lifetime: int) -> Answer:
         if not 0 < lifetime <= MAX_LIFETIME:
@@ -385,15 +400,14 @@ class SessionTable(StateMachine):
         self._sessions.move_to_end(id_)
         return session
 
-    def _find(self, instance: int, id_: SessionId, seq: int, acked: int) -> _Session | Answer | _Given:
+    def _find(self, instance: int, id_: SessionId, seq: int, acked: int) -> _Session | Answer | Given:
         """Returns the session if the token has no outcome yet. Otherwise returns the answer for the caller."""
         session = self._use(instance, id_)
         if session is None:
             return EXPIRED
         if acked > session.acked:
-            for each in [each for each in session.kept if each < acked]:
-                del session.kept[each]
-                self._kept -= 1
+            for each in range(session.acked, min(acked, session.acked + WINDOW)):
+                self._kept -= session.kept.pop(each, None) is not None
             session.acked = acked
         if seq < session.acked:
             return ACKNOWLEDGED
@@ -404,7 +418,7 @@ class SessionTable(StateMachine):
             return session
         if isinstance(kept, bytes):
             return Answer(Verdict.DONE, kept)
-        if isinstance(kept, _Given):
+        if isinstance(kept, Given):
             return kept
         return FENCED if kept is Verdict.FENCED else NOT_KEPT
 

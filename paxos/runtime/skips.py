@@ -19,7 +19,8 @@ from typing import Final, NamedTuple, cast
 
 from paxos.errors import ConfigError, StorageError
 from paxos.log._files import Files
-from paxos.runtime.sessions import SESSIONS, fence_instead
+from paxos.runtime.keys import skip_instead
+from paxos.runtime.sessions import AGREED, SESSIONS, fence_instead
 
 __all__ = ["SKIPS", "UNDECIDED", "Runs", "SkipList", "ValueId", "advice", "pack_skip", "unpack_skip", "value_id"]
 
@@ -193,6 +194,8 @@ class SkipList:
                     left[-1][1].append(value)
                 elif id_ == SESSIONS:
                     left[-1][1].append(fence_instead(value))
+                elif id_ == AGREED:
+                    left[-1][1].append(skip_instead(value))
                 else:
                     left += [(SKIPS, [b""]), (id_, [])]
             at += len(values)

@@ -20,7 +20,10 @@ from paxos.errors import (
     ValueTooLarge,
 )
 from paxos.runtime.sessions import (
+    AGREED,
     MAX_LIFETIME,
+    OLD_WINDOW,
+    SESSIONS,
     VALUE_HEAD,
     WINDOW,
     Answer,
@@ -95,12 +98,14 @@ class Outcome:
 class Session:
     """A client's registration with the cluster. The client gets its tokens from this object.
 
-    The cluster keeps the outcome of a token until the client acknowledges the token. A session can have at most 256
+    The cluster keeps the outcome of a token until the client acknowledges the token. A session can have at most 4,096
     tokens that are not acknowledged. The methods may be called on any thread, and never wait.
     """
 
-    def __init__(self, id_: SessionId, lifetime: int) -> None:
+    def __init__(self, id_: SessionId, lifetime: int, window: int = WINDOW) -> None:
         self.id = id_
+        self.window = window
+        """The limit for tokens that are not acknowledged. It is 256 while the cluster has format 1."""
         self.lifetime = lifetime
         """The session expires when it has not been used for this many instances."""
         self._lock = threading.Lock()
@@ -109,11 +114,11 @@ class Session:
         self._open: set[int] = set()
 
     def token(self) -> Token:
-        """Returns a new token. Raises Overloaded if 256 tokens are not acknowledged yet."""
+        """Returns a new token. Raises Overloaded if too many tokens are not acknowledged yet."""
         with self._lock:
-            if self._next - self._acked >= WINDOW:
+            if self._next - self._acked >= self.window:
                 raise Overloaded(
-                    f"the session has given out {WINDOW} tokens since number {self._acked}, which is not acknowledged "
+                    f"the session has given out {self.window} tokens since number {self._acked}, which is not acknowledged "
                     "yet. This is the limit: call acknowledge() for the tokens whose outcome you know"
                 )
             token = Token(self.id, self._next, self._acked)
@@ -131,7 +136,8 @@ class Session:
             raise ConfigError(f"token {token} belongs to another session")
         with self._lock:
             self._open.discard(token.seq)
-            self._acked = min(self._open, default=self._next)
+            while self._acked < self._next and self._acked not in self._open:
+                self._acked += 1
 
 
 @dataclass(slots=True)
@@ -176,7 +182,7 @@ ERRORS: Final[dict[Verdict, tuple[type[PaxosError], str]]] = {
 }
 
 
-def _result(answer: Answer) -> bytes | None:
+def _result(answer: Answer) -> object:
     if answer.verdict is Verdict.DONE:
         return answer.result
     raise LookupError
@@ -220,15 +226,19 @@ def open_session(group: Group, completion: Completion, lifetime: int, timeout: f
     if isinstance(lifetime, bool) or not isinstance(lifetime, int) or not 0 < lifetime <= MAX_LIFETIME:
         raise ConfigError(f"lifetime={lifetime!r} must be a number of instances, from 1 to {MAX_LIFETIME}")
 
+    into, window = (AGREED, WINDOW) if group.versions.format > 1 else (SESSIONS, OLD_WINDOW)
+
     def opened(answer: Answer) -> Session:
         if answer.session is None:
             raise LookupError
-        return Session(answer.session, lifetime)
+        return Session(answer.session, lifetime, window)
 
     if group.mark() == 0:
         # The id of a session contains a part of the cluster's signature, which does not exist yet.
         raise NotAvailable("the cluster has not been formed yet: open a session after wait_ready() has returned")
-    group.submit_record(_Settling(completion, "open_session()", opened), pack_open(group.mark(), lifetime), timeout)
+    group.submit_record(
+        _Settling(completion, "open_session()", opened), pack_open(group.mark(), lifetime), timeout, into=into
+    )
 
 
 def close_session(group: Group, completion: Completion, session: Session | Token, timeout: float) -> None:

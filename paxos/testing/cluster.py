@@ -8,7 +8,6 @@ whole cluster runs in one thread, and no call blocks.
 from __future__ import annotations
 
 import logging
-from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from functools import partial
@@ -17,16 +16,16 @@ from typing import Any, Final, TypeAlias
 
 from paxos.alarm import Alarm, Alarms
 from paxos.checkpoints.checkpoint import CheckpointStore
-from paxos.checkpoints.maker import Made, Maker
+from paxos.checkpoints.maker import Maker
 from paxos.checkpoints.manager import CheckpointManager
 from paxos.checkpoints.manifest import Manifest
 from paxos.checkpoints.policy import CheckpointPolicy
 from paxos.checkpoints.scrub import Scrub
-from paxos.checkpoints.snapshot import Cut, Writing
 from paxos.common import NoMachine
 from paxos.config import MAX_MEMBERS
 from paxos.engine._node_base import NodeBase
-from paxos.errors import CheckpointFailed, DamagedLog, PaxosError, StorageError
+from paxos.errors import DamagedLog, PaxosError, StorageError
+from paxos.inspection import known_versions
 from paxos.runtime.completion import Completion
 from paxos.runtime.group import Group
 from paxos.runtime.group_table import GroupRow, GroupTable
@@ -37,11 +36,15 @@ from paxos.runtime.reconcile import Reconcile
 from paxos.runtime.results import Results
 from paxos.statemachine import SnapshotReader, SnapshotWriter, StateMachine, has_snapshot
 from paxos.testing._sim import SimNodeBase, Violation, World
+from paxos.testing.background import SimBackground, SimMaker
 
 __all__ = ["MS", "SECOND", "Callback", "Cluster", "Diverged", "Replica", "Violation", "quiet"]
 
 MS = 1_000_000
 SECOND = 1_000_000_000
+
+#: The time of right wall clocks at the simulated time 0, in ns since the epoch.
+EPOCH: Final = 1_800_000_000 * SECOND
 
 #: How long the scrub of each node pauses between two passes, in simulated seconds.
 SCRUB_PAUSE: Final = 0.5
@@ -68,7 +71,7 @@ class _Watched(StateMachine):
         self.cluster = cluster
         self.node = node
         self.key = key  # the ids of the group and of its state machine
-        self.inner = inner
+        self.inner = self.__wrapped__ = inner
         self.applied = inner.last_applied()
         self.commands_of = inner.commands_of
 
@@ -89,8 +92,8 @@ class _Watched(StateMachine):
     def validate(self, value: bytes) -> None:
         self.inner.validate(value)
 
-    def refuse(self, value: bytes) -> None:
-        self.inner.refuse(value)
+    def refuse(self, value: bytes) -> int:
+        return self.inner.refuse(value)
 
     @property
     def digest(self) -> Any:
@@ -111,114 +114,6 @@ class _WatchedSnapshots(_Watched):
 
     def restore(self, reader: SnapshotReader) -> None:
         self.inner.restore(reader)  # _Manager then corrects ``applied``
-
-
-class _Background:
-    """Does background work without threads: ``run`` calls each function immediately. Delays are in simulated time."""
-
-    def __init__(self, world: World, handle: SimNodeBase) -> None:
-        self.world = world
-        self.handle = handle
-        self.due: deque[Callable[[], object]] = deque()
-        self.closed = False
-
-    def run(self, work: Callable[[], Any], done: Callable[[Any, BaseException | None], object]) -> None:
-        try:
-            result, error = work(), None
-        except Exception as caught:
-            result, error = None, caught
-        self._bring(lambda: done(result, error))
-
-    def later(self, seconds: float, call: Callable[[], object]) -> None:
-        self.world.call_at(self.world.now + int(seconds * SECOND), lambda: self._bring(call))
-
-    def watch(self, seconds: float, call: Callable[[], object]) -> Callable[[], object]:
-        return lambda: None  # no simulated call blocks
-
-    def _bring(self, call: Callable[[], object]) -> None:
-        if not self.closed:
-            self.due.append(call)
-            self.handle.poke()
-
-    def deliver(self) -> None:
-        while self.due:
-            self.due.popleft()()
-
-    def close(self) -> None:
-        self.closed = True
-        self.due.clear()
-
-
-class SimMaker(Maker):
-    """Makes checkpoints in a simulated child process. Faults make the process slow, stop it or end it.
-
-    The state is written when the process starts, because a checkpoint has no later instances. The rest of the work takes
-    simulated time.
-    """
-
-    def __init__(self, replica: Replica, store: CheckpointStore, background: _Background, directory: Path) -> None:
-        assert replica.handle is not None
-        assert replica.group is not None
-        super().__init__(replica.handle, store, background, replica.group.machines, directory)
-        self._replica = replica
-        self._world = replica.cluster.world
-        self._job: tuple[Writing, Made] | None = None
-        self.takes = 0  # ns that the child process works for each checkpoint
-        self.hangs_since: int | None = None  # from this time on, the child process does nothing
-        self.dies = False  # whether the next child process ends before its work is done
-
-    @property
-    def hanging(self) -> bool:
-        """Whether there is a child process that does nothing."""
-        return self._job is not None and self.hangs_since is not None
-
-    def make(self, cut: Cut, done: Made, newest: Manifest | None, *, here: bool) -> None:
-        rate = self._replica.cluster.checkpoint_rate
-        calm = not (self.takes or self.dies or rate) and self.hangs_since is None
-        if here or calm or not self._replica.cluster.mirror:
-            super().make(cut, done, newest, here=here)
-            return
-        writing = Writing(self._store, cut, self._directory / "snapshot")
-        try:
-            writing.take(self._machines)
-        except BaseException:
-            writing.abort()
-            raise
-        self._job = job = writing, done
-        paced = newest.stored / rate if rate and newest is not None else 0.0
-        self._background.later(self.takes / SECOND + paced, lambda: self._finish(job))
-
-    def _finish(self, job: tuple[Writing, Made]) -> None:
-        """Ends the checkpoint after the child process has worked long enough."""
-        if self._job is not job or self.hangs_since is not None:
-            return
-        if self.dies:
-            self.dies = False
-            self.break_off("SIGKILL has ended the child process")
-            return
-        self._job = None
-        writing, done = job
-
-        def finish() -> Manifest:
-            with writing:
-                return self._store.prove(writing.commit())
-
-        self._background.run(finish, done)
-
-    def progress(self) -> tuple[int, int]:
-        return self._world.now if self.hangs_since is None else self.hangs_since, 0
-
-    def break_off(self, why: str) -> None:
-        if self._job is None or self._replica.handle is not self._engine:  # the child process ends with its node
-            return
-        (writing, done), self._job = self._job, None
-        self.hangs_since = None
-
-        def end() -> Manifest:
-            writing.abort()
-            raise CheckpointFailed(why)
-
-        self._background.run(end, done)
 
 
 class _Manager(CheckpointManager):
@@ -291,7 +186,7 @@ class Replica:
         self.handle: SimNodeBase | None = None
         self.group: Group | None = None
         self.machine: Machines | None = None
-        self.background: _Background
+        self.background: SimBackground
         self.groups: Groups
         self.sides: dict[int, Group] = {}  # the other groups that this process has made, by id
         self.machines: dict[int, Machines] = {}  # their state machines
@@ -300,6 +195,7 @@ class Replica:
         self.masters: dict[int, Master] = {}  # by group: the newest mastership that this process has seen
         self.restored = 0  # how often state machines were restored from a checkpoint
         self.tick_at = 0
+        self.skew = 0  # ns by which somebody has set the wall clock of this machine ahead
 
     @property
     def damaged(self) -> DamagedLog | None:
@@ -332,11 +228,13 @@ class Replica:
         self.masters = {}
         self.tick_at = 0
         store = CheckpointStore(handle.files())
-        background = self.background = _Background(cluster.world, handle)
+        background = self.background = SimBackground(cluster.world, handle)
         directory = Path(f"node{self.id}")  # never created: simulated state machines have no files
         self.maker = maker = SimMaker(self, store, background, directory)
         manager = _Manager(handle, store, background, group.machines, cluster.policy, maker, directory, alarms)
-        self.groups = Groups(handle, group, background, tuple(cluster.kinds), self._make)
+        known = {kind: known_versions(make) for kind, make in cluster.kinds.items()}
+        self.groups = Groups(handle, group, background, known, self._make, wall=lambda: EPOCH + cluster.now + self.skew)
+        group.versions.automatic = cluster.auto_upgrade
         try:
             scrub = Scrub(
                 handle, store, background, manager, cluster.scrub_rate, alarms,
@@ -479,6 +377,7 @@ class Cluster:
         check_results: bool = False,
         heal_divergence: bool = True,
         mirror: bool = True,
+        auto_upgrade: bool = False,
         checkpoint_rate: int = 0,
         parts: tuple[int, int] | None = None,
         **options: Any,
@@ -490,6 +389,7 @@ class Cluster:
         self.check_results = check_results
         self.heal_divergence = heal_divergence
         self.mirror = mirror
+        self.auto_upgrade = auto_upgrade
         self.checkpoint_rate = checkpoint_rate
         self.policy = policy or CheckpointPolicy(budget=options.get("log_budget", 1 << 22))
         self.scrub_rate = scrub_rate

@@ -22,8 +22,8 @@ from types import ModuleType
 from typing import Any, Final
 
 from paxos.children import RUN_MODULE, environment
+from paxos.commands import Command
 from paxos.errors import ConfigError, StateMachineFailed
-from paxos.replicated import Command
 from paxos.statemachine import StateMachine, has_snapshot
 
 __all__ = ["Nondeterministic", "UnsupportedResult", "canonical", "check_determinism"]

@@ -497,6 +497,7 @@ class Faults:
             world.spare(index)
         elif kind == "jump":
             world.clock(index, jump=(1 + fault.number % 20) * SECOND // 4)
+            replica.skew = (fault.number % 3 - 1) * 3600 * SECOND
         elif kind == "stand":
             world.stand(index, self._group(fault))
         elif kind == "transfer":

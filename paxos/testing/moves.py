@@ -257,6 +257,20 @@ class Operator(Moves):
     Clusters with many groups need this: a node may leave only after all groups do without it.
     """
 
+    def begin(self, seconds: float) -> None:
+        super().begin(seconds)
+        self.cluster.world.call_at(self.end + int(3 * ASKED_FOR * SECOND), self._renew)
+
+    def _renew(self) -> None:
+        """Gives a new disk to each node that one request has removed and another one has added, as its alarm advises."""
+        table = self._newest()
+        for replica in self.cluster.replicas:
+            row = table.find(replica.id)
+            awaited = replica.group is not None and replica.id in replica.groups.table.leaving.values()
+            if awaited and row is not None and not self._here(row) and replica.groups.first.changes.removed:
+                self.cluster.world.configured = [row.node for row in table.rows if row.node]
+                self._destroy(replica)
+
     def _change(self, master: Replica, table: Table) -> None:
         dice = self.dice
         voters = sorted(table.voters)

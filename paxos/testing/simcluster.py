@@ -212,7 +212,7 @@ class SimCluster:
         #: A random generator for the test's own choices. Its numbers depend only on the seed.
         self.random = random.Random(seed * 4 + 3)
         self.schedule = list(schedule_for(seed, nodes, seconds, fault_kinds(faults)) if schedule is None else schedule)
-        self._factory = machine
+        self._factories = dict.fromkeys(range(1, nodes + 1), machine)
         self._durable = durable
         self._invariant = invariant
         self._dice = random.Random(seed * 4 + 1)
@@ -259,7 +259,7 @@ class SimCluster:
         below |= {
             "policy": checkpoint_policy(checked), "scrub_rate": checked.scrub_rate, "mirror": checked.mirror,
             "checkpoint_rate": checked.checkpoint_rate, "check_results": checked.check_results,
-            "heal_divergence": checked.heal_divergence,
+            "heal_divergence": checked.heal_divergence, "auto_upgrade": checked.auto_upgrade,
             "on_alarm": None if checked.on_alarm is None else partial(self._alarmed, checked.on_alarm),
         }  # fmt: skip
         return direct, drifts, below
@@ -275,12 +275,13 @@ class SimCluster:
                         "return the last instance that the state machine applied, or omit durable=True"
                     )
             return cast(Machines, before)
-        makers = {0: self._factory} if callable(self._factory) else self._factory
+        factory = self._factories[node]
+        makers = {0: factory} if callable(factory) else factory
         made = {number: make() for number, make in makers.items()}
         for machine in made.values():
             if not isinstance(machine, StateMachine):
                 raise ConfigError(f"the factory made a {type(machine).__name__}; it must be a paxos.StateMachine")
-        return made[0] if callable(self._factory) else made
+        return made[0] if callable(factory) else made
 
     # -- running
 
@@ -547,6 +548,16 @@ class SimCluster:
             else:
                 await asyncio.sleep(0.05)
         return self._nodes[node]
+
+    async def deploy(self, node: int, machine: StateMachineFactory) -> Node:
+        """Restarts a node with other code, and returns it. Use it to test a change of your rules on one node after the other."""
+        await self.crash(node)
+        self._factories[node] = machine
+        return await self.start(node)
+
+    def set_clock(self, node: int, ahead: float) -> None:
+        """Sets the wall clock of a node ``ahead`` seconds ahead of the right time. The number may be negative."""
+        self._replica(node).skew = int(ahead * SECOND)
 
     def partition(self, *groups: Sequence[int], both: bool = True) -> None:
         """Cuts groups of nodes off from one another, as in ``partition([1], [2, 3])``.

@@ -535,3 +535,17 @@ def test_the_first_values_of_a_new_group_meet_no_second_election(cluster: Cluste
         assert cluster.run_until(outcomes.__len__, 10)  # type: ignore[arg-type]
         assert not isinstance(outcomes[0], PaxosError)
         assert sum(r.status(row.id)["elections"] for r in cluster.replicas if r.side(row.id)) == 1
+
+
+@pytest.mark.parametrize("kind", [ChangeKind.REMOVE, ChangeKind.REMOVE_FORCED])
+def test_a_replacement_ends_when_the_new_node_is_removed_before_it_came(cluster: Cluster, kind: ChangeKind) -> None:
+    """For example, its address was wrong. Otherwise the old node would be leaving for ever, and no other one could."""
+    group, master = make(cluster), master_of(cluster)
+    old = cluster.replicas[master.index - 1].id
+    for change in (
+        MembershipChange.checked(ChangeKind.REPLACE, 9, old, "node9:7101"),
+        MembershipChange.checked(kind, 9, 0, ""),
+    ):
+        wait(cluster, lambda done, change=change: master.groups.first.changes.wish(done, change, 10))
+    assert cluster.run_until(lambda: not master.groups.table.leaving, 10)
+    assert master.groups.first.changes.members.ids == cluster.rows()[group].voters == (1, 2, 3)

@@ -127,7 +127,7 @@ RUNNING: Final[tuple[Mutant, ...]] = (
     Mutant(
         "result-before-its-caller",
         "liveness: the result of a session record is lost if it arrives before the call has returned",
-        "runtime/group.py:hand_over",
+        "runtime/proposing.py:hand_over",
         "            self.waiting[seq] = entry, deadline\n",
         "        self.waiting[seq] = entry, deadline\n",
         hunt="test runtime/test_group.py::test_a_result_that_arrives_during_the_call_is_not_lost",

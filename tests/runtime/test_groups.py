@@ -63,7 +63,7 @@ def groups_of(engine: Other, table: GroupTable) -> Groups:
         side.manager.under_way = False
         return side  # type: ignore[no-any-return]
 
-    return Groups(engine, group(engine, table=table), Threads(engine.poke), (), make)  # type: ignore[arg-type]
+    return Groups(engine, group(engine, table=table), Threads(engine.poke), {}, make)  # type: ignore[arg-type]
 
 
 def fill(table: GroupTable, *names: str) -> None:
@@ -86,7 +86,7 @@ def test_events_of_a_group_that_is_not_open_yet_are_ignored() -> None:
     def nothing(row: GroupRow, view: object, whole: bool) -> Group:
         raise AssertionError(row)
 
-    groups = Groups(engine, first, Threads(engine.poke), (), nothing)  # type: ignore[arg-type]
+    groups = Groups(engine, first, Threads(engine.poke), {}, nothing)  # type: ignore[arg-type]
     engine.events = [[(MASTER, 0, STATUS["node_id"], 1, True), (MASTER, 7, 3, 1, False)]]
     groups.drain()
     assert (first.master_id, first.settled) == (STATUS["node_id"], True)

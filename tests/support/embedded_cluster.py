@@ -10,7 +10,7 @@ from typing import Any
 
 import paxos
 from mirror_machines import Journal
-from nodes import DEADLINE, book, until
+from nodes import DEADLINE, PATIENT, book, until
 
 SMALL: dict[str, Any] = {
     "segment_bytes": 1 << 18, "max_value": 1 << 16, "batch_bytes": 1 << 16, "log_budget": 1 << 20, "log_hold": 0,
@@ -26,7 +26,7 @@ class Cluster:
     def __init__(self, path: Path, machine: Any = Journal, count: int = 3, **options: Any) -> None:
         self.path = path
         self.machine = machine
-        self.options = SMALL | options
+        self.options = SMALL | PATIENT | options
         self.addresses = book(count)
         self.nodes: dict[int, paxos.Node] = {}
 

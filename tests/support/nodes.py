@@ -13,6 +13,8 @@ import paxos
 from ports import free_port
 
 DEADLINE = 30.0
+#: With the default timeout, a disk that stands still for 0.3 s causes an election, and proposals end with OutcomeUnknown.
+PATIENT: dict[str, Any] = {"election_timeout": 1.5}
 
 
 class Journal(paxos.StateMachine):
@@ -66,7 +68,7 @@ async def cluster(
     try:
         for i in addresses:
             nodes[i] = await paxos.Node.open(
-                path / str(i), node_id=i, cluster=addresses, state_machine=machine, **options
+                path / str(i), node_id=i, cluster=addresses, state_machine=machine, **(PATIENT | options)
             )
         for node in nodes.values():
             await node.wait_ready(DEADLINE)

@@ -1,0 +1,75 @@
+"""Proves that a mirror runs the code of its node (rule 38).
+
+A mirror is a new interpreter, so it imports the files that are on the disk now. After a deployment these may have other rules
+than the node, and the checkpoint would have a state that no node ever had.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+import time
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+__all__ = ["Code", "loaded_code"]
+
+
+def _process_start() -> int:
+    """Returns the time in ns since the epoch at which this process has begun."""
+    try:
+        ticks = int(Path("/proc/self/stat").read_bytes().rpartition(b")")[2].split()[19]) + 1
+    except OSError:
+        return time.time_ns()  # the import of this module is the earliest moment that is known
+    return time.time_ns() - time.clock_gettime_ns(time.CLOCK_BOOTTIME) + ticks * 10**9 // os.sysconf("SC_CLK_TCK")
+
+
+_BEGUN: Final = _process_start()  # a forked process keeps the time of its parent, which may have imported the code
+_seen: dict[str, tuple[int, int]] = {}
+
+
+def _files() -> Iterator[str]:
+    for module in list(sys.modules.values()):
+        file = getattr(module, "__dict__", {}).get("__file__")
+        if isinstance(file, str):
+            yield os.path.abspath(getattr(module.__dict__.get("__loader__"), "archive", file))
+
+
+def _identity(file: str) -> tuple[int, int]:
+    """Returns the inode of a file and the time of its last change, which no program can set."""
+    try:
+        found = os.stat(file)
+    except OSError:
+        return 0, 0
+    return found.st_ino, found.st_ctime_ns
+
+
+@dataclass(frozen=True, slots=True)
+class Code:
+    """The files from which the process of a node has imported its modules."""
+
+    begun: int
+    files: dict[str, tuple[int, int]]
+
+    def replaced(self) -> str | None:
+        """In the node: returns a file that has changed since the node was opened, or None."""
+        return next((file for file, identity in self.files.items() if _identity(file) != identity), None)
+
+    def changed(self) -> str | None:
+        """In a mirror: returns an imported file that may differ from what the node has imported, or None."""
+        for file in _files():
+            now = _identity(file)
+            # A symbolic link may now lead to another release, whose files are older than the node.
+            if now[1] > self.begun or self.files.get(file, now) != now:
+                return file
+        return None
+
+
+def loaded_code() -> Code:
+    """Returns the code of this process. Call this when a node opens."""
+    for file in _files():
+        if file not in _seen:
+            _seen[file] = _identity(file)
+    return Code(_BEGUN, dict(_seen))

@@ -1,0 +1,130 @@
+"""The background work of a simulated node: timers, and the child process that makes checkpoints."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final
+
+from paxos.checkpoints.checkpoint import CheckpointStore
+from paxos.checkpoints.maker import Made, Maker
+from paxos.checkpoints.manifest import Manifest
+from paxos.checkpoints.snapshot import Cut, Writing
+from paxos.errors import CheckpointFailed
+from paxos.testing._sim import SimNodeBase, World
+
+if TYPE_CHECKING:
+    from paxos.testing.cluster import Replica
+
+__all__ = ["SimBackground", "SimMaker"]
+
+SECOND: Final = 1_000_000_000
+
+
+class SimBackground:
+    """Does background work without threads: ``run`` calls each function immediately. Delays are in simulated time."""
+
+    def __init__(self, world: World, handle: SimNodeBase) -> None:
+        self.world = world
+        self.handle = handle
+        self.due: deque[Callable[[], object]] = deque()
+        self.closed = False
+
+    def run(self, work: Callable[[], Any], done: Callable[[Any, BaseException | None], object]) -> None:
+        try:
+            result, error = work(), None
+        except Exception as caught:
+            result, error = None, caught
+        self._bring(lambda: done(result, error))
+
+    def later(self, seconds: float, call: Callable[[], object]) -> None:
+        self.world.call_at(self.world.now + int(seconds * SECOND), lambda: self._bring(call))
+
+    def watch(self, seconds: float, call: Callable[[], object]) -> Callable[[], object]:
+        return lambda: None  # no simulated call blocks
+
+    def _bring(self, call: Callable[[], object]) -> None:
+        if not self.closed:
+            self.due.append(call)
+            self.handle.poke()
+
+    def deliver(self) -> None:
+        while self.due:
+            self.due.popleft()()
+
+    def close(self) -> None:
+        self.closed = True
+        self.due.clear()
+
+
+class SimMaker(Maker):
+    """Makes checkpoints in a simulated child process. Faults make the process slow, stop it or end it.
+
+    The state is written when the process starts, because a checkpoint has no later instances. The rest of the work takes
+    simulated time.
+    """
+
+    def __init__(self, replica: Replica, store: CheckpointStore, background: SimBackground, directory: Path) -> None:
+        assert replica.handle is not None
+        assert replica.group is not None
+        super().__init__(replica.handle, store, background, replica.group.machines, directory)
+        self._replica = replica
+        self._world = replica.cluster.world
+        self._job: tuple[Writing, Made] | None = None
+        self.takes = 0  # ns that the child process works for each checkpoint
+        self.hangs_since: int | None = None  # from this time on, the child process does nothing
+        self.dies = False  # whether the next child process ends before its work is done
+
+    @property
+    def hanging(self) -> bool:
+        """Whether there is a child process that does nothing."""
+        return self._job is not None and self.hangs_since is not None
+
+    def make(self, cut: Cut, done: Made, newest: Manifest | None, *, here: bool) -> None:
+        rate = self._replica.cluster.checkpoint_rate
+        calm = not (self.takes or self.dies or rate) and self.hangs_since is None
+        if here or calm or not self._replica.cluster.mirror:
+            super().make(cut, done, newest, here=here)
+            return
+        writing = Writing(self._store, cut, self._directory / "snapshot")
+        try:
+            writing.take(self._machines)
+        except BaseException:
+            writing.abort()
+            raise
+        self._job = job = writing, done
+        paced = newest.stored / rate if rate and newest is not None else 0.0
+        self._background.later(self.takes / SECOND + paced, lambda: self._finish(job))
+
+    def _finish(self, job: tuple[Writing, Made]) -> None:
+        """Ends the checkpoint after the child process has worked long enough."""
+        if self._job is not job or self.hangs_since is not None:
+            return
+        if self.dies:
+            self.dies = False
+            self.break_off("SIGKILL has ended the child process")
+            return
+        self._job = None
+        writing, done = job
+
+        def finish() -> Manifest:
+            with writing:
+                return self._store.prove(writing.commit())
+
+        self._background.run(finish, done)
+
+    def progress(self) -> tuple[int, int]:
+        return self._world.now if self.hangs_since is None else self.hangs_since, 0
+
+    def break_off(self, why: str) -> None:
+        if self._job is None or self._replica.handle is not self._engine:  # the child process ends with its node
+            return
+        (writing, done), self._job = self._job, None
+        self.hangs_since = None
+
+        def end() -> Manifest:
+            writing.abort()
+            raise CheckpointFailed(why)
+
+        self._background.run(end, done)

@@ -1,0 +1,61 @@
+"""New code on the disk does not get into the checkpoints of a running node (rule 38)."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from nodes import book
+
+RULES = """
+import paxos
+class Bank(paxos.Replicated):
+    total: int = 0
+    @paxos.command
+    def deposit(self, amount: int) -> int:
+        self.total += amount - {fee}
+        return self.total
+"""
+SERVICE = """
+import os, shutil, sys, paxos
+sys.path.insert(0, os.path.abspath("current"))
+from rules import Bank
+{before}
+options = dict(node_id=1, cluster={cluster}, state_machine=Bank)
+with paxos.SyncNode.open("data", **options) as node:
+    node.execute(Bank.deposit(10))
+    {after}
+    node.checkpoint()
+    assert not node.status().alarms
+with paxos.SyncNode.open("data", **options) as node:
+    print(node.execute(Bank.deposit(0)))
+"""
+COPY = "shutil.copy2('new/rules.py', 'old')"
+
+
+@pytest.mark.processes
+@pytest.mark.parametrize(
+    ("before", "after"),
+    [
+        ("", ""),
+        ("", COPY),
+        (COPY, ""),
+        ("", "os.remove('current'); os.symlink('new', 'current')"),
+        ("", "shutil.rmtree('old')"),
+    ],
+    ids=["unchanged", "overwritten", "before-open", "link", "deleted"],
+)
+def test_a_checkpoint_has_the_rules_of_its_node(tmp_path: Path, before: str, after: str) -> None:
+    for folder, fee in (("old", 0), ("new", 100)):
+        (tmp_path / folder).mkdir()
+        (tmp_path / folder / "rules.py").write_text(RULES.format(fee=fee))
+    (tmp_path / "current").symlink_to("old")
+    code = SERVICE.format(before=before, after=after, cluster=book(1))
+    run = subprocess.run(
+        [sys.executable, "-c", code], cwd=tmp_path, capture_output=True, text=True, timeout=100, check=False
+    )
+    assert run.stdout == "10\n", run.stderr
+    assert ("rules.py has changed" in run.stderr) == bool(before or after)

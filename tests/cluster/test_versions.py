@@ -1,0 +1,232 @@
+"""New rules come in force at one instance, and only after all members know them (rule 38)."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import paxos
+from banks import Bank, FeeBank, OnlyFeeBank
+from embedded_cluster import Cluster, run
+from nodes import DEADLINE, until
+from paxos.engine import formats
+from paxos.recipes import Lock
+from paxos.runtime.sessions import AGREED
+from paxos.testing import SimCluster, simulate
+
+
+async def roll(world: SimCluster) -> None:
+    """Goes forth, back and forth again, with calls of upgrade() all the time. The simulator compares each result."""
+
+    async def write() -> None:
+        while True:
+            with contextlib.suppress(paxos.PaxosError):
+                call = Bank.deposit(10) if world.random.random() < 0.8 else FeeBank.collect()
+                await world.propose(call.data, timeout=0.5)
+            await world.sleep(0.03)
+
+    async def upgrade() -> None:
+        while True:
+            with contextlib.suppress(paxos.PaxosError):
+                await world.node(world.random.randint(1, 3)).upgrade(timeout=0.5)
+            await world.sleep(0.1)
+
+    tasks = [asyncio.create_task(write()), asyncio.create_task(upgrade())]
+    for node, code in ((1, FeeBank), (2, FeeBank), (1, Bank), (1, FeeBank), (3, FeeBank)):
+        await world.sleep(world.random.uniform(0.2, 2))
+        assert {each.status().version for each in world.nodes} <= {1}
+        await world.deploy(node, code)
+    await world.sleep(max(world.seconds - world.now, 1))
+    for task in tasks:
+        task.cancel()
+    await world.settle()
+    await world.sleep(5)
+    assert await world.node(1).upgrade(timeout=30) == 2
+    assert -await world.node(2).execute(Bank.deposit(1)) + await world.node(3).execute(Bank.deposit(10)) == 9
+
+
+@simulate(Bank, seeds=6, checkpoint_instances=40)
+async def test_a_rolling_change_under_faults_keeps_all_nodes_equal(world: SimCluster) -> None:
+    await roll(world)
+
+
+@pytest.mark.proof
+@simulate(Bank, seeds=range(100, 200), checkpoint_instances=40)
+async def test_a_hundred_rolling_changes(world: SimCluster) -> None:
+    await roll(world)
+
+
+@simulate(Bank, seeds=1, faults="none")
+async def test_an_absent_node_and_one_that_went_back_hold_the_version_back(world: SimCluster) -> None:
+    await world.node(1).execute(Bank.deposit(10))
+    await world.deploy(1, FeeBank)
+    await world.deploy(2, FeeBank)
+    await world.crash(3)
+    with pytest.raises(paxos.VersionRefused, match=r"nodes \[3\] hold"):
+        await world.node(1).upgrade()
+    assert (world.node(2).status().version, world.node(2).status().held_back_by) == (1, (3,))
+    await world.deploy(3, FeeBank)
+    await world.deploy(2, Bank)
+    with pytest.raises(paxos.VersionRefused, match=r"FeeBank\.collect needs version 2"):
+        await world.node(1).execute(FeeBank.collect())
+    await world.sleep(1)
+    with pytest.raises(paxos.VersionRefused, match=r"nodes \[2\] hold"):
+        await world.node(1).upgrade()
+    await world.deploy(2, FeeBank)
+    await world.sleep(2)
+    await world.crash(2)  # its row speaks for it
+    assert await world.node(1).upgrade() == 2
+    assert await world.node(3).execute(Bank.deposit(10)) == 19
+    assert await (await world.start(2)).read(Bank.balance()) == 19, "the replay uses the rules of each instance"
+
+
+@simulate(Bank, seeds=1, faults="none", auto_upgrade=True)
+async def test_the_option_upgrades_after_the_last_node(world: SimCluster) -> None:
+    for node in (1, 2, 3):
+        assert await world.node(node).execute(Bank.deposit(10)) == 10 * node
+        await world.deploy(node, FeeBank)
+        await world.sleep(3)
+    assert [node.status().version for node in world.nodes] == [2, 2, 2]
+
+
+@simulate(OnlyFeeBank, seeds=5, faults="none")
+async def test_a_new_cluster_begins_with_the_newest_rules(world: SimCluster) -> None:
+    assert await world.node(1).execute(Bank.deposit(10)) == 9
+
+
+async def deploy(c: Cluster, machine: Any, *nodes: int, **options: Any) -> None:
+    for node in nodes:
+        await c.stop(node)
+        c.machine = machine
+        await c.start(node, **options)
+        await c.nodes[node].wait_ready(DEADLINE)
+
+
+def test_code_that_does_not_know_the_version_applies_nothing(tmp_path: Path) -> None:
+    async def story(c: Cluster) -> None:
+        await c.nodes[1].execute(Bank.deposit(10))
+        await deploy(c, FeeBank, 1, 2, 3)
+        assert await c.nodes[1].upgrade(timeout=DEADLINE) == 2
+        assert await c.nodes[1].execute(Bank.deposit(10)) == 19
+        for code, words in ((Bank, "the cluster uses version 2"), (OnlyFeeBank, "needs version 1")):
+            await deploy(c, code, 3)
+            await until(lambda: c.nodes[3].status().alarms == {"unknown-version": 1}, "the node says why it stops")
+            with pytest.raises(paxos.NotAvailable, match=words):
+                await c.nodes[3].read(Bank.balance())
+        await deploy(c, FeeBank, 3)
+        assert await c.nodes[3].read(Bank.balance(), timeout=DEADLINE) == 19
+        await c.nodes[3].checkpoint()
+        await deploy(c, OnlyFeeBank, 3)
+        assert await c.nodes[3].execute(FeeBank.collect()) == 1
+        with pytest.raises(paxos.UnknownVersion, match="checkpoint was made under version 2"):
+            await deploy(c, Bank, 3)
+
+    run(tmp_path, story, machine=Bank)
+
+
+def test_a_new_member_with_old_code_gets_no_vote(tmp_path: Path) -> None:
+    async def story(c: Cluster) -> None:
+        await c.nodes[1].execute(Bank.deposit(10))
+        for node, c.machine in ((4, Bank), (5, FeeBank)):
+            await c.nodes[1].add(node, c.spare(node), timeout=DEADLINE)
+            await c.start(node)
+            await until(lambda: "unknown-version" in c.nodes[4].status().alarms, "node 4 has caught up, and stops")
+        await until(lambda: 5 in c.nodes[1].members().voters, "the later node votes")
+        assert 4 not in c.nodes[1].members().voters
+        await deploy(c, FeeBank, 4)
+        await until(lambda: 4 in c.nodes[1].members().voters, "with new code, the node votes")
+
+    run(tmp_path, story, machine=FeeBank)
+
+
+def test_all_groups_of_a_kind_get_its_version(tmp_path: Path) -> None:
+    async def story(c: Cluster) -> None:
+        new = {"bank": FeeBank, "later": OnlyFeeBank}
+        await c.nodes[1].create_group("idle", kind="bank", timeout=DEADLINE)
+        await deploy(c, Bank, 1, 2, kinds=new)
+        group = await c.nodes[1].create_group("meanwhile", kind="bank", timeout=DEADLINE)
+        assert await group.execute(Bank.deposit(10)) == 10
+        await until(lambda: c.nodes[1].status().held_back_by == (3,), "the status names the old node")
+        await deploy(c, Bank, 3, kinds=new)
+        first = await c.nodes[1].create_group("first of its kind", kind="later", timeout=DEADLINE)
+        assert await first.execute(Bank.deposit(10)) == 9
+        await c.nodes[1].upgrade(timeout=DEADLINE)
+        assert await group.execute(Bank.deposit(10)) == 19
+        after = await c.nodes[2].create_group("afterwards", kind="bank", timeout=DEADLINE)
+        assert await after.execute(Bank.deposit(10)) == 9
+        await until(lambda: c.nodes[1].group("idle").status().version == 2, "a group without values follows")
+        assert [node.status().alarms for node in c.nodes.values()] == [{}] * 3
+
+    run(tmp_path, story, machine=Bank, kinds={"bank": Bank})
+
+
+def test_other_code_without_another_version_raises_an_alarm(tmp_path: Path) -> None:
+    class Careless(Bank):
+        @paxos.command
+        def deposit(self, amount: int) -> int:
+            self.total += amount - 1
+            return self.total
+
+    async def story(c: Cluster) -> None:
+        await deploy(c, Careless, 1)
+        await until(lambda: "code-differs" in c.nodes[1].status().alarms, "the alarm")
+
+    run(tmp_path, story, machine=Bank)
+
+
+def test_an_older_format_stays_until_all_members_answer(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(formats, "marked", lambda high: high)  # as an older release forms a cluster
+
+    async def story(world: SimCluster) -> None:
+        node = world.node(1)
+        await world.sleep(1)
+        world.node(3)._group.receivers.clear()  # an older release ignores these messages
+        session = await node.open_session()
+        assert await node.propose(Bank.deposit(10), token=session.token()) == 10
+        for call in (
+            lambda: node.execute(Bank.deposit(1)),
+            lambda: node.propose(FeeBank.collect()),
+            lambda: node.propose_many([FeeBank.collect().data]),
+            lambda: node.set_key_lifetime(5),
+        ):
+            with pytest.raises(paxos.VersionRefused, match="needs format 2"):
+                await call()
+        with pytest.raises(paxos.VersionRefused, match=r"nodes \[3\] are down, or run an older release"):
+            await node.upgrade()
+        await node.checkpoint()
+        assert AGREED not in {entry.machine for entry in node._group.manager._newest.entries}  # type: ignore[union-attr]
+        assert (session.window, node.status().format) == (256, 1)
+        await world.deploy(3, FeeBank)
+        assert await node.upgrade() == 2
+        assert await (await world.deploy(1, FeeBank)).execute(Bank.deposit(10)) == 19
+
+    async def timed(world: SimCluster) -> None:
+        await world.sleep(1)
+        with pytest.raises(paxos.VersionRefused, match="uses the time"):
+            await world.node(1).propose(Lock.acquire("a", 5))
+        await world.node(1).upgrade()
+        assert await world.node(1).propose(Lock.acquire("a", 5)) == 1
+        assert world.node(1).status().time > 1e9
+
+    for machine, body in ((FeeBank, story), (Lock, timed)):
+        with SimCluster(machine) as world:
+            world.run(body(world))
+
+
+@pytest.mark.parametrize(
+    ("body", "words"),
+    [
+        ({"versions": 2}, "list all versions"),
+        ({"versions": (1, 3)}, "list all versions"),
+        ({"versions": (1,)}, r"belongs to version 2: write `versions = \(1, 2\)`"),
+        ({"version": 2}, "the node sets `version`"),
+        ({"wake_at": lambda self: None}, r"no wake\(\)"),
+    ],
+)
+def test_mistakes_with_versions_are_named(body: dict[str, object], words: str) -> None:
+    with pytest.raises(paxos.ConfigError, match=words):
+        type("Wrong", (FeeBank,), body)().check()
