@@ -15,9 +15,10 @@ import logging
 import os
 from collections.abc import AsyncIterator
 from pathlib import Path
+from typing import Annotated
 
 import uvicorn
-from fastapi import FastAPI, Request
+from fastapi import FastAPI, Header, Request
 from fastapi.responses import JSONResponse
 
 import paxos
@@ -54,8 +55,9 @@ app = FastAPI(lifespan=connected)
 
 
 @app.post("/votes/{choice}")
-async def vote(choice: str) -> int:
-    return await node.propose(Poll.vote(choice))
+async def vote(choice: str, idempotency_key: Annotated[str | None, Header(min_length=1, max_length=200)] = None) -> int:
+    """A request that is repeated with the same header Idempotency-Key counts once, also at another machine."""
+    return await node.execute(Poll.vote(choice), key=idempotency_key)
 
 
 @app.get("/votes")
@@ -65,8 +67,8 @@ async def result() -> dict[str, int]:
 
 @app.exception_handler(paxos.Refused)
 async def refused(request: Request, error: Exception) -> JSONResponse:
-    """The vote was not counted and never will be, so the browser may try again."""
-    return JSONResponse({"error": str(error)}, 503)
+    """This request has counted no vote, and never will."""
+    return JSONResponse({"error": str(error)}, 422 if isinstance(error, paxos.KeyReused) else 503)
 
 
 def main(me: int) -> None:

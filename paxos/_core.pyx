@@ -93,7 +93,7 @@ from paxos.protocol._read_index cimport (
     read_index_answered, read_index_ask, read_index_asked, read_index_begin, read_index_deadline, read_index_due,
     read_index_elected, read_index_pump, read_index_reply, read_index_step_down,
 )
-from paxos.protocol._sleep cimport sleep_asked, sleep_asks, sleep_due, sleep_end, sleep_ends
+from paxos.protocol._sleep cimport sleep_asked, sleep_asks, sleep_disturbed, sleep_due, sleep_end, sleep_ends
 from paxos.protocol._replica cimport (
     Chunk, LITTLE_ROOM, Options, Pending, ROLE_FOLLOWER, ROLE_MASTER, ROLE_PREPARING, ROOM, Replica, Slot, frame_begin, frame_end,
     in_ring, others, remote_master, send_reject, set_master, slot_free, slot_take,
@@ -511,8 +511,7 @@ cdef int64_t replica_deadline(Replica *r) noexcept nogil:
 
 cdef void replica_peer(Replica *r, int64_t now, uint32_t index, bint up) noexcept nogil:
     _now(r, now)
-    # A master tells a member that is back what it has missed. Other members sleep on, unless they lose their master.
-    if r.role == ROLE_MASTER if up else r.members.members[index].node == r.master:
+    if sleep_disturbed(r, index, up):
         sleep_end(r)
     if not up:
         r.down |= bit(index)

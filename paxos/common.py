@@ -150,6 +150,11 @@ def open_group(
             batch_values=options.batch_values, table=GroupTable() if row is None else None,
             addresses={node: address_text(*address) for node, address in book.items()},
         )  # fmt: skip
+        if row is not None and factory is makers.get(row.kind) and group.agreed.known != known[row.kind]:
+            raise ConfigError(
+                f"kinds=: the function for {row.kind!r} must name the versions of its state machines before it is called. "
+                "Write `function.versions = YourClass.versions`, or use the class, or functools.partial"
+            )
         group.changes.of_node = row is None
         group.large.budget = budget
         store = CheckpointStore(view.files())

@@ -15,7 +15,7 @@ import msgspec
 
 from paxos.commands import RAISED, CommandMethod, Method, Query, QueryMethod, contains, hints_of, since_of, too_early
 from paxos.errors import ConfigError, InvalidValue
-from paxos.inspection import UNVERSIONED, known_versions, uses_time
+from paxos.inspection import UNVERSIONED, known_versions, set_by_node
 from paxos.statemachine import SnapshotReader, SnapshotWriter, StateMachine, read_exactly
 
 __all__ = ["Replicated", "Since"]
@@ -67,7 +67,7 @@ class _Rules:
         self.since: dict[str, int] = {}
         known = known_versions(owner)
         #: The attributes that the node sets.
-        self.given = {name for name, used in (("version", known != UNVERSIONED), ("now", uses_time(owner))) if used}
+        self.given = set_by_node(owner)
         for name, hint in hints_of(owner, owner.__name__).items():
             if typing.get_origin(hint) is ClassVar or hint is ClassVar or name in StateMachine.__annotations__:
                 continue
@@ -131,9 +131,13 @@ class Replicated(StateMachine):
                 "@paxos.command and @paxos.query, or derive the class from paxos.StateMachine"
             )
         for name, found in vars(cls).items():
-            if isinstance(found, CommandMethod | QueryMethod) and hasattr(Replicated, name):
+            if (
+                isinstance(found, CommandMethod | QueryMethod)
+                and hasattr(Replicated, name)
+                and (name != "wake" or cls.wake_at is not StateMachine.wake_at)
+            ):
                 raise TypeError(
-                    f"{cls.__name__}.{name}: every paxos.Replicated has an attribute {name}. Use another name"
+                    f"{cls.__name__}.{name}: every paxos.Replicated has a method {name}(). Use another name"
                 )
 
     @classmethod

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from paxos.errors import ConfigError, InvalidValue
-from paxos.inspection import UNVERSIONED, known_versions, uses_time
+from paxos.inspection import known_versions, of_library, set_by_node, uses_of, uses_time
 
 __all__ = [
     "RESERVED",
@@ -68,7 +68,15 @@ class _Default:
         self._get = get
 
     def __get__(self, machine: object, kind: type) -> object:
-        return self if machine is None else self._get(kind)
+        if machine is None:
+            raise AttributeError(f"only the objects of {kind.__name__} have this attribute")
+        return self._get(kind)
+
+
+def _newest_version(kind: type) -> int:
+    if "STORE_ATTR" in uses_of(kind, "version"):
+        raise AttributeError(f"{kind.__name__} has not set its own attribute `version` yet")
+    return known_versions(kind)[1]
 
 
 def _no_time(kind: type) -> float:
@@ -122,8 +130,7 @@ class StateMachine:
         version: int
         now: float
     else:
-        versions = (1,)
-        version = _Default(lambda kind: known_versions(kind)[1])
+        version = _Default(_newest_version)
         now = _Default(_no_time)
 
     #: The class whose commands and queries this state machine takes. None: it takes bytes.
@@ -134,10 +141,12 @@ class StateMachine:
 
         The node calls this method when it is opened.
         """
-        name, kind = type(self).__name__, type(self)
+        kind: Any = type(self)
+        name = kind.__name__
+        wakes = kind.wake_at is not StateMachine.wake_at
         for method, arguments in _CALLS.items():
             own = getattr(kind, method)
-            if own is getattr(StateMachine, method):
+            if own is getattr(StateMachine, method) or (method == "wake" and not wakes):
                 continue
             if inspect.iscoroutinefunction(own) or inspect.isasyncgenfunction(own):
                 raise ConfigError(
@@ -150,9 +159,17 @@ class StateMachine:
                 raise ConfigError(f"{name}.{method} must take ({expected}): {error}") from None
             except ValueError:
                 continue  # a compiled method may have no signature
-        _has(self, "wake_at", "wake", "one says when to call the other")
-        if known_versions(kind) != UNVERSIONED and not isinstance(inspect.getattr_static(kind, "version"), _Default):
-            raise ConfigError(f"{name} has `versions`, so the node sets `version`: give your attribute another name")
+        if wakes and kind.wake is StateMachine.wake:
+            raise ConfigError(
+                f"{name} has wake_at() but no wake(): define both, because one says when to call the other"
+            )
+        for attribute in set_by_node(kind):
+            if not isinstance(inspect.getattr_static(kind, attribute), _Default) or "STORE_ATTR" in uses_of(
+                kind, attribute
+            ):
+                raise ConfigError(f"{name}: the node sets `{attribute}`, so give your attribute another name")
+            if uses_of(kind, attribute, "__init__"):
+                raise ConfigError(f"{name}.__init__ reads self.{attribute}, but the node sets it only afterwards")
         if kind.apply is StateMachine.apply and kind.apply_batch is StateMachine.apply_batch:
             near = difflib.get_close_matches("apply", [each for each in vars(kind) if callable(vars(kind)[each])], 1)
             hint = f". Is {near[0]}() misspelt?" if near else ""
@@ -272,11 +289,13 @@ class StateMachine:
         raise NotImplementedError(f"{type(self).__name__} has no restore_files()")
 
 
-def _has(machine: StateMachine, write: str, read: str, why: str = "one reads what the other writes") -> bool:
+def _has(machine: StateMachine, write: str, read: str) -> bool:
     own = [getattr(type(machine), name) is not getattr(StateMachine, name) for name in (write, read)]
     if own[0] != own[1]:
         there, missing = (write, read) if own[0] else (read, write)
-        raise ConfigError(f"{type(machine).__name__} has {there}() but no {missing}(): define both, because {why}")
+        raise ConfigError(
+            f"{type(machine).__name__} has {there}() but no {missing}(): define both, because one reads what the other writes"
+        )
     return own[0]
 
 
@@ -333,4 +352,9 @@ def make_machines(factory: StateMachineFactory) -> dict[int, StateMachine]:
                 f"state_machine= made a {type(machine).__name__} for id {id_}; it must be a paxos.StateMachine"
             )
         machine.check()
+    own = [type(machine) for machine in machines.values() if not of_library(type(machine))]
+    if len(set(map(known_versions, own))) > 1:
+        # If one of them got its versions later, its new rules would hold at once, and also for old values.
+        names = " and ".join(kind.__name__ for kind in own)
+        raise ConfigError(f"the state machines of a group share one version, so give {names} the same `versions`")
     return machines

@@ -14,3 +14,5 @@ cdef bint sleep_ends(const Replica *r, const Frame *frame) noexcept nogil
 # Whether this replica must ask the others for news if it hears no master. The others may sleep, and a replica that never
 # stands for election would not wake them.
 cdef bint sleep_asks(const Replica *r) noexcept nogil
+# Whether the sleep ends because the connection to a member is `up` again, or is lost.
+cdef bint sleep_disturbed(const Replica *r, uint32_t index, bint up) noexcept nogil

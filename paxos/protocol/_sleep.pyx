@@ -17,11 +17,11 @@ run out in real time, so a group that sleeps for long has none.
 """
 from libc.stdint cimport uint32_t
 
-from paxos.protocol._election cimport election_deaf, election_has_quorum, election_heard
+from paxos.protocol._election cimport election_deaf, election_heard
 from paxos.protocol._membership cimport membership_settled, votes
 from paxos.protocol._replica cimport ROLE_FOLLOWER, ROLE_MASTER, frame_begin, frame_end, others
 from paxos.protocol._types cimport (
-    FRAME_ACCEPTED, FRAME_HEARTBEAT_REPLY, FRAME_SLEEP, MEMBER_LEARNER, ballot_compare, bit,
+    FRAME_ACCEPTED, FRAME_HEARTBEAT_REPLY, FRAME_SLEEP, MEMBER_LEARNER, ballot_compare, bit, is_quorum,
 )
 
 
@@ -36,7 +36,7 @@ cdef bint _done(const Replica *r) noexcept nogil:
     cdef uint32_t i, heard = election_heard(r) & ~r.down
     if (not _idle(r) or not r.master_settled or r.next_instance != r.chosen or r.noticed != r.chosen
             or r.queue_head != NULL or r.chosen < membership_settled(r) or r.wanted != NULL or r.joiner or r.extending
-            or r.lease_wanted or r.hand_to or r.prefer or not election_has_quorum(r)):
+            or r.lease_wanted or r.hand_to or r.prefer or not is_quorum(&r.members, r.chosen, heard)):
         return False
     for i in range(r.members.count):
         if r.members.members[i].node != 0 and r.members.members[i].role == MEMBER_LEARNER:
@@ -86,6 +86,14 @@ cdef void sleep_end(Replica *r) noexcept nogil:
 cdef bint sleep_ends(const Replica *r, const Frame *frame) noexcept nogil:
     # These frames answer the last messages before the sleep, unless the sender knows more than this node.
     return frame.type not in (FRAME_HEARTBEAT_REPLY, FRAME_ACCEPTED) or frame.chosen > r.chosen
+
+
+cdef bint sleep_disturbed(const Replica *r, uint32_t index, bint up) noexcept nogil:
+    # A master tells a member that is back what it has missed, and steps down without a majority. Other members sleep on,
+    # unless they lose their master.
+    if r.role == ROLE_MASTER:
+        return up or not is_quorum(&r.members, r.chosen, ~(r.down | bit(index)))
+    return not up and r.members.members[index].node == r.master
 
 
 cdef bint sleep_asks(const Replica *r) noexcept nogil:

@@ -42,7 +42,8 @@ class Lock(Replicated):
     def acquire(self, name: str, lease: Seconds) -> int | None:
         """Takes a lock for ``lease`` seconds. Returns a fencing token that is higher than all earlier ones, or None if the
         lock is held."""
-        if self.holder(name) is not None:
+        # The time is 0 under a master that does not have this state machine yet. Such a lease would end at once.
+        if self.holder(name) is not None or not self.now:
             return None
         self._token += 1
         self._hold(name, self._token, self.now + lease)

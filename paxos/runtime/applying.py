@@ -13,7 +13,7 @@ from paxos.protocol._codec import checksum
 from paxos.runtime.agreed import Agreed
 from paxos.runtime.group_table import GROUPS, GroupTable
 from paxos.runtime.results import Results
-from paxos.runtime.sessions import AGREED, SESSIONS, SessionTable, Step
+from paxos.runtime.sessions import AGREED, OLD_WINDOW, SESSIONS, WINDOW, SessionTable, Step
 from paxos.runtime.skips import SKIPS, Runs, SkipList, ValueId
 from paxos.statemachine import StateMachine
 
@@ -75,6 +75,7 @@ class Applier:
                     return self._apply_runs(instance, runs)
             agreed.begin(instance, runs)
             if any([id_ in (SESSIONS, AGREED) for id_, _ in runs]):
+                self._sessions.window = OLD_WINDOW if agreed.unused else WINDOW
                 step = self._sessions.unwrap(instance, runs, agreed.take)
             values = runs if step is None else step.runs
             agreed.check_values([id_ for id_, _ in values])

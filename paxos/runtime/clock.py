@@ -45,6 +45,8 @@ FRESH: Final = 3 * SECOND
 #: A starting node waits this long for all voters after a majority has answered. A master waits this long for a majority.
 FOR_ALL: Final = SECOND // 4
 FOR_MOST: Final = 2 * SECOND
+#: It waits this long for all voters if the clocks of those that have answered differ. One of them is wrong.
+IN_DOUBT: Final = 10 * SECOND
 
 
 class Clock:
@@ -144,7 +146,9 @@ class Clock:
         if len(walls) < majority:
             if now - self._waits_since >= FOR_MOST:  # the others vote, but their Python code does not answer
                 self._set(own if self._least is None else self._least)
-        elif len(walls) == len(self._first.changes.members.voters) or now - self._waits_since >= FOR_ALL:
+            return
+        patience = FOR_ALL if walls[0] - walls[majority - 1] <= FAR else IN_DOUBT
+        if len(walls) == len(self._first.changes.members.voters) or now - self._waits_since >= patience:
             self._set(walls[majority - 1])
 
     def _asked(self, node: int, data: bytes) -> None:

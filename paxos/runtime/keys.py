@@ -23,8 +23,19 @@ from typing import Final
 
 import msgspec
 
-from paxos.runtime.parts import JOIN, JOIN_HEAD
-from paxos.runtime.sessions import EXPIRED, FENCED, FULL, MAX_RESULT, Answer, Given, Step, Verdict
+from paxos.runtime.parts import JOIN, JOIN_HEAD, joined_for
+from paxos.runtime.sessions import (
+    AGREED,
+    EXPIRED,
+    FENCED,
+    FULL,
+    MAX_RESULT,
+    Answer,
+    Given,
+    Step,
+    Verdict,
+    fence_instead,
+)
 
 __all__ = ["KEYED", "KEYED_HEAD", "MAX_KEYS", "KeyTable", "pack_keyed", "skip_instead"]
 
@@ -51,7 +62,9 @@ def pack_keyed(key: bytes, kept: int, expiry: int, machine: int, value: bytes) -
 
 
 def skip_instead(record: bytes) -> bytes:
-    """Returns a record that applies nothing, and that keeps further attempts with the same key from being applied."""
+    """Returns a record that applies nothing, and that keeps further attempts with the same key or token from being applied."""
+    if record[1] != KEYED and (record[1] != JOIN or joined_for(record) != AGREED):
+        return fence_instead(record)
     head = record[JOIN_HEAD:][:KEYED_HEAD] if record[1] == JOIN else record[:KEYED_HEAD]
     return head[:4] + b"\1" + head[5:]
 

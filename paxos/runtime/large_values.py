@@ -18,7 +18,7 @@ from typing import Final, Protocol
 from paxos.errors import NotAvailable, Overloaded, PaxosError, Refused
 from paxos.runtime.completion import NOBODY, Completion, Many, Part, complete, fail
 from paxos.runtime.parts import pack_join, pack_part
-from paxos.runtime.sessions import AGREED, SESSIONS, Answer, Verdict
+from paxos.runtime.sessions import AGREED, Answer, Verdict
 
 __all__ = ["Budget", "InOrder", "LargeValues"]
 
@@ -163,11 +163,18 @@ class LargeValues:
         self._queue: deque[_Large] = deque()  # the first one is under way
         # Parts that an earlier process has proposed may still arrive. Their values must have other numbers.
         self._number = int.from_bytes(hashlib.blake2b(start.encode(), digest_size=8).digest(), "little")
-        self.limit = LARGE
+        self.above = LARGE
+        #: Whether all values travel whole, because the cluster may have nodes of a release that knows no parts.
+        self.whole = False
         self.part_size = PART_SIZE
         self.budget = Budget(1 << 27)  # the groups of a node share one
         #: ``later(seconds, call)`` runs ``call`` on the applying thread after ``seconds``.
         self.later: Callable[[float, Callable[[], object]], object] = lambda seconds, call: None
+
+    @property
+    def limit(self) -> int:
+        """Longer values, in bytes, are cut into parts."""
+        return 1 << 30 if self.whole else self.above
 
     def add(
         self,
@@ -248,7 +255,7 @@ class LargeValues:
         else:
             record = pack_part(node, large.number, index, data)
         completion = _Record(self, large, index, self._engine.now())
-        self._group.hand_over(completion, (record,), large.deadline, AGREED if large.machine == AGREED else SESSIONS)
+        self._group.hand_over(completion, (record,), large.deadline, AGREED)
 
     def _again(self, large: _Large, index: int | None) -> bool:
         """Proposes a record again later, because too many proposals wait. Returns False if there is no time left."""
@@ -320,4 +327,4 @@ class LargeValues:
         """Removes the parts of an abandoned value from all nodes. A JOIN record does so, also if parts are missing."""
         record = pack_join(self._group.node_id, large.number, 0, large.machine, large.value[:1])
         with contextlib.suppress(PaxosError):
-            self._group.hand_over(NOBODY, (record,), self._engine.now() + CLEANED, SESSIONS)
+            self._group.hand_over(NOBODY, (record,), self._engine.now() + CLEANED, AGREED)

@@ -112,7 +112,7 @@ class OwnThreadGroup(Group):
         """Sets the threads. After ``stuck_limit`` seconds in one method, another node should lead the group."""
         background.turn = self._turn
         self.manager.busy = lambda: self.applying
-        self.reads.later = background.of_node.later  # the time limits of reads hold during a slow `apply`, too
+        self.later = self.reads.later = background.of_node.later  # time limits hold during a slow `apply`, too
         self._workers = workers
         self._stuck_ns = int(stuck_limit * 1e9)
         self._begun = 0  # time when the present method began

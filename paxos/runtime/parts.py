@@ -4,7 +4,7 @@ A large value travels in parts, so that a log write of one group never delays th
 :mod:`paxos.runtime.large_values`. All nodes apply the whole value at the place of its JOIN record, which also contains the
 beginning of the value. If parts are missing there, no node applies the value (rule 36).
 
-PART and JOIN records are values for the reserved id ``SESSIONS``, and the waiting parts are in the checkpoints of the
+PART and JOIN records are values for the reserved id ``AGREED``, and the waiting parts are in the checkpoints of the
 session table. Each node proposes one large value at a time in a group. So the first record of another value replaces the
 parts of a value that was never joined.
 

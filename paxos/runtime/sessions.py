@@ -64,7 +64,7 @@ AGREED: Final = 0xFFFF_FFFC
 
 #: One session can have at most this many tokens that are not acknowledged yet. Further tokens are refused.
 WINDOW: Final = 4096
-#: The limit of format 1. Clients keep to it, unless the record that has opened their session has the id AGREED.
+#: The limit until the group has had a record of format 2.
 OLD_WINDOW: Final = 256
 #: The maximum number of sessions, and the maximum number of tokens in all sessions together. Above one of these limits,
 #: the least recently used session is dropped.
@@ -301,6 +301,7 @@ class SessionTable(StateMachine):
         self._sessions: OrderedDict[SessionId, _Session] = OrderedDict()  # the least recently used session is first
         self._kept = 0  # number of kept tokens in all sessions together
         self.parts = PartTable()
+        self.window = WINDOW
 
     def decided(self) -> list[tuple[SessionId, int, int, int, dict[int, bool]]]:
         """Returns the part of the table that is equal on all nodes at the same instance. This is for tests.
@@ -411,7 +412,7 @@ class SessionTable(StateMachine):
             session.acked = acked
         if seq < session.acked:
             return ACKNOWLEDGED
-        if seq - session.acked >= WINDOW:
+        if seq - session.acked >= self.window:
             return FULL
         kept = session.kept.get(seq)
         if kept is None:

@@ -20,7 +20,7 @@ from typing import Final, NamedTuple, cast
 from paxos.errors import ConfigError, StorageError
 from paxos.log._files import Files
 from paxos.runtime.keys import skip_instead
-from paxos.runtime.sessions import AGREED, SESSIONS, fence_instead
+from paxos.runtime.sessions import AGREED, SESSIONS
 
 __all__ = ["SKIPS", "UNDECIDED", "Runs", "SkipList", "ValueId", "advice", "pack_skip", "unpack_skip", "value_id"]
 
@@ -192,9 +192,7 @@ class SkipList:
             for place, value in enumerate(values, at):
                 if place not in places:
                     left[-1][1].append(value)
-                elif id_ == SESSIONS:
-                    left[-1][1].append(fence_instead(value))
-                elif id_ == AGREED:
+                elif id_ in (SESSIONS, AGREED):
                     left[-1][1].append(skip_instead(value))
                 else:
                     left += [(SKIPS, [b""]), (id_, [])]

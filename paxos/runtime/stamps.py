@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Final
 
 from paxos.errors import PaxosError
-from paxos.inspection import UNVERSIONED
+from paxos.inspection import UNVERSIONED, known_versions
 from paxos.runtime.agreed import EMPTY
 from paxos.runtime.clock import Clock
 from paxos.runtime.completion import NOBODY
@@ -59,6 +59,7 @@ class Stamps:
         """Call this after the agreed state of a group has changed. A timer waits at least for ``least`` seconds."""
         agreed = group.agreed
         format_ = self._versions.format if agreed.unused else 2
+        group.large.whole = format_ != 2
         if agreed.time:
             self.clock.saw(agreed.time)
         timed = format_ == 2 and bool(agreed.timed or agreed.keyed)
@@ -71,7 +72,7 @@ class Stamps:
         )
         group.stamp(timed and now is not None, version if version > agreed.in_force else 0, waits)
         # Code with versions may use the time in its later versions only.
-        group.bar(format_ == 1 and bool(agreed.timed) and agreed.known == UNVERSIONED)
+        group.bar(format_ == 1 and any(known_versions(agreed.classes[id_]) == UNVERSIONED for id_ in agreed.timed))
         if (left := self._left(group)) is not None:
             self._set_timer(group, max(left if left < 1 else left / 2, least))  # the clock may be corrected meanwhile
 

@@ -176,7 +176,7 @@ ERRORS: Final[dict[Verdict, tuple[type[PaxosError], str]]] = {
         "the token was acknowledged, so its outcome is not kept any more. This proposal was not executed",
     ),
     Verdict.FENCED: (Fenced, "outcome() has ended this token before the proposal was executed: use another token"),
-    Verdict.FULL: (Overloaded, f"{WINDOW} tokens of its session are not acknowledged; it was not executed"),
+    Verdict.FULL: (Overloaded, "too many tokens of its session are not acknowledged; it was not executed"),
     Verdict.NOT_KEPT: (ResultNotKept, "it was executed exactly once, but its result is not known: "),
     Verdict.MALFORMED: (Refused, "the record is not valid, and nothing was executed"),
 }

@@ -157,8 +157,6 @@ class Versions:
         group.versions = self
         if group.error is None and group.kind not in self._code:
             self._note_code(group)
-            self.known = {**self.known, group.kind: group.agreed.known}  # a function does not show what it makes
-            self._report()
             if self.compares and not self.starting:
                 self.ask()
         self.stamps.look(group)

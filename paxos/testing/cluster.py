@@ -272,7 +272,7 @@ class Replica:
         )
         group.strict = not self.copy
         if self.cluster.parts is not None:
-            group.large.limit, group.large.part_size = self.cluster.parts
+            group.large.above, group.large.part_size = self.cluster.parts
         return group
 
     def _make(self, row: GroupRow, engine: NodeBase, whole: bool) -> Group:

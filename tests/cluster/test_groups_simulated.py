@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import itertools
 from collections.abc import Iterator, Sequence
 from typing import Any, ClassVar
@@ -354,7 +355,7 @@ def test_a_group_that_failed_on_one_node_does_not_hold_its_log_back(small: Clust
     Fussy.ill = {3}
     group = make(small)
     ill = small.replicas[2]
-    wait(small, lambda done: small.master(group).submit(done, b"set:poison:1:", group=group))  # type: ignore[union-attr]
+    wait(small, lambda done: small.replicas[0].submit(done, b"set:poison:1:", group=group))
     assert small.run_until(lambda: ill.sides[group].error is not None, 10)
     fill(small, 6)
     assert longest(small) < 2 * BUDGET
@@ -538,14 +539,25 @@ def test_the_first_values_of_a_new_group_meet_no_second_election(cluster: Cluste
 
 
 @pytest.mark.parametrize("kind", [ChangeKind.REMOVE, ChangeKind.REMOVE_FORCED])
-def test_a_replacement_ends_when_the_new_node_is_removed_before_it_came(cluster: Cluster, kind: ChangeKind) -> None:
+def test_a_replacement_ends_when_the_new_node_is_removed_before_it_came(kind: ChangeKind) -> None:
     """For example, its address was wrong. Otherwise the old node would be leaving for ever, and no other one could."""
-    group, master = make(cluster), master_of(cluster)
-    old = cluster.replicas[master.index - 1].id
-    for change in (
-        MembershipChange.checked(ChangeKind.REPLACE, 9, old, "node9:7101"),
-        MembershipChange.checked(kind, 9, 0, ""),
-    ):
-        wait(cluster, lambda done, change=change: master.groups.first.changes.wish(done, change, 10))
-    assert cluster.run_until(lambda: not master.groups.table.leaving, 10)
-    assert master.groups.first.changes.members.ids == cluster.rows()[group].voters == (1, 2, 3)
+    kinds = {"registers": lambda node, before: Registers()}
+    with contextlib.closing(Cluster(kinds["registers"], kinds=kinds, nodes=4, first=3)) as cluster:
+        cluster.crash(cluster.replicas[3])
+        group, groups = make(cluster), master_of(cluster).groups
+        replacement = MembershipChange.checked(ChangeKind.REPLACE, 4, groups.first.node_id % 3 + 1, "node4:7101")
+        wait(cluster, lambda done: groups.first.changes.wish(done, replacement, 10))
+        wait(cluster, lambda done: groups.first.changes.wish(done, MembershipChange.checked(kind, 4, 0, ""), 10))
+        assert cluster.run_until(lambda: not groups.table.leaving, 10)
+        assert groups.first.changes.members.ids == cluster.rows()[group].voters == (1, 2, 3)
+
+
+@pytest.mark.parametrize("idle", [0, 5], ids=["about to sleep", "asleep"])
+def test_a_master_does_not_sleep_without_a_majority(cluster: Cluster, idle: int) -> None:
+    """It would take the next proposal, whose outcome would then be unknown."""
+    group = make(cluster, master_of(cluster).id, master_of(cluster).id % 3 + 1)
+    cluster.run(0.3 + idle)
+    master = cluster.master(group)
+    assert master is not None
+    cluster.crash(next(r for r in cluster.replicas if r is not master and r.id in cluster.rows()[group].voters))
+    assert cluster.run_until(lambda: cluster.master(group) is None, 2)

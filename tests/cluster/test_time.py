@@ -15,6 +15,7 @@ from embedded_cluster import Cluster, run
 from nodes import DEADLINE
 from paxos.inspection import uses_time
 from paxos.recipes import Lock
+from paxos.runtime.clock import ASK, TELL
 from paxos.testing import SimCluster, simulate
 from paxos.testing.cluster import EPOCH
 
@@ -120,6 +121,22 @@ async def test_an_idle_group_is_woken_once_also_by_another_master(world: SimClus
     assert world.node(2).status().chosen == chosen + 1
 
 
+@simulate(Timer, seeds=5, faults="none")
+async def test_values_wait_for_the_clock_of_a_new_master(world: SimCluster) -> None:
+    before = await world.node(1).execute(Timer.note())
+    for node in (1, 2, 3):
+        await world.crash(node)
+    await world.sleep(100)
+    await world.start(1)
+    node = await world.start(2)
+    node._group.receivers.clear()  # for a while, the nodes hear nothing of each other's clocks
+    call, clock = node.propose(Timer.note()), node._group.versions.stamps.clock
+    await node.wait_ready()
+    await world.sleep(0.5)
+    node._group.receivers |= {ASK: clock._asked, TELL: clock._told}
+    assert await call > before + 100
+
+
 def test_real_nodes_keep_the_times_in_groups_and_in_checkpoints_of_a_mirror(tmp_path: Path) -> None:
     async def story(c: Cluster) -> None:
         group = await c.nodes[1].create_group("timer", kind="timer", timeout=DEADLINE)
@@ -142,6 +159,12 @@ def test_only_classes_that_read_the_time_get_it() -> None:
         def times(self) -> list[float]:
             return [self.now for _ in range(2)]
 
+    def logged(method: Any) -> Any:
+        return lambda *arguments: method(*arguments)
+
+    class Decorated(paxos.StateMachine):
+        apply = logged(lambda this, instance, value: this.now)
+
     class Own(paxos.StateMachine):
         def apply(self, instance: int, value: bytes) -> object:
             self.now = float(value)
@@ -151,6 +174,6 @@ def test_only_classes_that_read_the_time_get_it() -> None:
         def read(self, query: object) -> object:
             return datetime.datetime.now()
 
-    assert [uses_time(kind) for kind in (Reads, Own, Other)] == [True, False, False]
+    assert [uses_time(kind) for kind in (Reads, Decorated, Own, Other)] == [True, True, False, False]
     with pytest.raises(AttributeError, match="uses_time = True"):
         _ = Other().now

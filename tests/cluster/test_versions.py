@@ -16,6 +16,7 @@ from nodes import DEADLINE, until
 from paxos.engine import formats
 from paxos.recipes import Lock
 from paxos.runtime.sessions import AGREED
+from paxos.statemachine import make_machines
 from paxos.testing import SimCluster, simulate
 
 
@@ -197,6 +198,11 @@ def test_an_older_format_stays_until_all_members_answer(monkeypatch: pytest.Monk
                 await call()
         with pytest.raises(paxos.VersionRefused, match=r"nodes \[3\] are down, or run an older release"):
             await node.upgrade()
+        node._group.large.above = node._group.large.part_size = 4  # an older release knows no parts
+        await node.propose_many([Bank.deposit(0)])
+        node._group.large.above = 1000
+        with pytest.raises(paxos.Overloaded):
+            await node.propose(Bank.deposit(1), token=paxos.Token(session.id, 300))
         await node.checkpoint()
         assert AGREED not in {entry.machine for entry in node._group.manager._newest.entries}  # type: ignore[union-attr]
         assert (session.window, node.status().format) == (256, 1)
@@ -224,9 +230,33 @@ def test_an_older_format_stays_until_all_members_answer(monkeypatch: pytest.Monk
         ({"versions": (1, 3)}, "list all versions"),
         ({"versions": (1,)}, r"belongs to version 2: write `versions = \(1, 2\)`"),
         ({"version": 2}, "the node sets `version`"),
+        ({"__init__": lambda self: self.version and None}, "__init__ reads self.version"),
         ({"wake_at": lambda self: None}, r"no wake\(\)"),
     ],
 )
 def test_mistakes_with_versions_are_named(body: dict[str, object], words: str) -> None:
     with pytest.raises(paxos.ConfigError, match=words):
         type("Wrong", (FeeBank,), body)().check()
+
+
+def test_the_state_machines_of_a_group_name_the_same_versions() -> None:
+    make_machines({0: FeeBank, 1: Lock})
+    with pytest.raises(paxos.ConfigError, match="give FeeBank and Bank the same `versions`"):
+        make_machines({0: FeeBank, 1: Bank})
+
+
+def test_a_function_names_the_versions_of_its_kind(tmp_path: Path) -> None:
+    async def story(c: Cluster) -> None:
+        with pytest.raises(paxos.NotAvailable, match=r"function\.versions = "):
+            await c.nodes[1].create_group("a", kind="bank", timeout=DEADLINE)
+
+    run(tmp_path, story, count=1, kinds={"bank": lambda: OnlyFeeBank()})
+
+
+def test_a_class_without_versions_may_use_the_names_for_itself() -> None:
+    class Document(paxos.StateMachine):
+        def apply(self, instance: int, value: bytes) -> int:
+            self.version = getattr(self, "version", 0) + 1
+            return self.version
+
+    assert make_machines(Document)[0].apply(0, b"") == 1

@@ -9,6 +9,7 @@ from __future__ import annotations
 from typing import Final
 
 from proof.mutant import Mutant
+from proof.mutants_agreed import AGREED
 from proof.mutants_groups import GROUPS
 from proof.mutants_mastership import MASTERSHIP
 from proof.mutants_members import MEMBERS
@@ -686,5 +687,6 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     *SESSIONS,
     # -- rules 33 and 34: skipped values
     *SKIPS,
+    *AGREED,
     *GROUPS,
 )

@@ -101,3 +101,10 @@ async def test_an_item_is_hidden_until_its_time_is_over(world: SimCluster) -> No
     assert [await queue.ack(job) for job in (second, first, first)] == [True, True, False], "late work counts, too"
     await world.sleep(10)
     assert await queue.waiting() == 0
+
+
+def test_no_lease_begins_before_there_is_a_time() -> None:
+    locks = Lock()
+    assert locks.acquire("a", 60) is None
+    locks.now = 100.0
+    assert locks.acquire("a", 60) == 1

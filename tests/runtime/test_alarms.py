@@ -411,11 +411,11 @@ def test_a_node_with_a_failed_state_machine_alarms_and_still_votes(
         async with cluster(tmp_path, machine=make, on_alarm=broken) as nodes:
             with pytest.raises(paxos.StateMachineFailed):
                 await nodes[1].propose(b"poison", timeout=DEADLINE)
-            await until(lambda: bool(heard), "the callback has been called")
-            assert [(alarm.kind, alarm.node_id) for alarm in heard] == [("apply-failed", 1)]
-            assert isinstance(heard[0].error, ValueError)
+            await until(lambda: any(alarm.error for alarm in heard), "the callback has been called")
+            (alarm,) = [alarm for alarm in heard if alarm.kind != "code-differs"]  # the test gives node 1 other code
+            assert (alarm.kind, alarm.node_id, type(alarm.error)) == ("apply-failed", 1, ValueError)
             assert "the pager is broken" in quiet.text
-            assert nodes[1].status().alarms == {"apply-failed": 1}
+            assert nodes[1].status().alarms["apply-failed"] == 1
             chosen_before = nodes[1].status().chosen
             await until(lambda: any(nodes[i].is_master() for i in (2, 3)), "another node is master")
             await nodes[2].propose(b"goes on", timeout=DEADLINE)

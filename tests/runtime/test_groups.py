@@ -63,7 +63,9 @@ def groups_of(engine: Other, table: GroupTable) -> Groups:
         side.manager.under_way = False
         return side  # type: ignore[no-any-return]
 
-    return Groups(engine, group(engine, table=table), Threads(engine.poke), {}, make)  # type: ignore[arg-type]
+    groups = Groups(engine, group(engine, table=table), Threads(engine.poke), {}, make)  # type: ignore[arg-type]
+    groups.versions = Mock()
+    return groups
 
 
 def fill(table: GroupTable, *names: str) -> None:

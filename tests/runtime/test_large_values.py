@@ -57,7 +57,7 @@ class Order(Script):
 def made() -> tuple[Order, Group, Journal]:
     script, journal = Order(), Journal()
     g = group(script, lambda: journal, max_value=1000)
-    g.large.limit, g.large.part_size = 60, 30
+    g.large.above, g.large.part_size = 60, 30
     return script, g, journal
 
 

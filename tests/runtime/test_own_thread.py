@@ -341,3 +341,18 @@ def test_close_waits_only_for_a_while_for_a_slow_apply(tmp_path: Path, caplog: p
     assert isinstance(call.exception(0), paxos.OutcomeUnknown)
     assert "its own thread" in str(errors[0])
     gate.open.set()
+
+
+def test_execute_ends_in_time_during_a_slow_apply(tmp_path: Path) -> None:
+    gate = Gate()
+
+    async def story(c: Cluster) -> None:
+        (slow,) = await make(c, "slow")
+        waiting = slow.propose(b"stop", timeout=DEADLINE)
+        await stopped(slow)
+        with pytest.raises((paxos.NotAvailable, paxos.OutcomeUnknown)):
+            await slow.execute(b"x", timeout=0.2)
+        gate.open.set()
+        assert await waiting == 1
+
+    run(tmp_path, story, count=1, kinds={"slow": gated(gate)})

@@ -279,8 +279,8 @@ def test_the_record_and_snapshot_formats_have_not_changed() -> None:
         "01040000" + name + "0800000000000000" "0500000000000000" "02000000" "76"
     )  # fmt: skip
     assert len(s.pack_value(session, 8, 5, 2, b"v")) == s.VALUE_HEAD + 1
-    assert (s.RESERVED, SESSIONS, s.WINDOW, s.MAX_SESSIONS, s.MAX_KEPT, s.MAX_RESULT) == (
-        0xFFFFFF00, 0xFFFFFFFF, 256, 16384, 131072, 4096,
+    assert (s.RESERVED, SESSIONS, s.OLD_WINDOW, s.AGREED, s.WINDOW, s.MAX_SESSIONS, s.MAX_KEPT, s.MAX_RESULT) == (
+        0xFFFFFF00, 0xFFFFFFFF, 256, 0xFFFFFFFC, 4096, 16384, 131072, 4096,
     ), "other limits lead to other decisions, so they need another id"  # fmt: skip
     group = Group()
     opened = group.open(lifetime=9, at=2)

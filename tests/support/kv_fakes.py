@@ -36,6 +36,9 @@ class FakeStatus:
     read_rounds: int = 6
     pending: int = 0
     groups: int = 0
+    version: int = 1
+    format: int = 2
+    held_back_by: tuple[int, ...] = ()
     peers: Mapping[int, bool] = field(default_factory=lambda: {2: True, 3: False})
     state_machine_error: str | None = None
     checkpoint_error: str | None = None
