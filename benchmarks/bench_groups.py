@@ -16,10 +16,12 @@ from paxos.cli.bench import Worker, find_master, make_groups, run_window, summar
 from paxos.cli.bench_load import LoadOptions
 from paxos.cli.processes import free_ports
 
-GROUPS: Final = (0, 20, 100, 1000)
-ROUNDS: Final = 3
+GROUPS: Final = (0, 1, 20, 100, 1000)
+ROUNDS: Final = 5
 #: The second load has one client. It shows how long a single call takes in a node with many groups.
-LOADS: Final = (LoadOptions(1000, 100, 1, seconds=5, warmup=1), LoadOptions(1, 100, 1, seconds=2, warmup=0.5))
+LOADS: Final = (LoadOptions(1000, 100, 1, seconds=2, warmup=0.5), LoadOptions(1, 100, 1, seconds=1, warmup=0.7))
+#: One client, while another group takes values of 10 MiB.
+BESIDE: Final = LoadOptions(1, 100, 1, seconds=2, warmup=0.5, beside=10 << 20)
 
 
 async def start(directory: Path, groups: int) -> tuple[dict[int, Worker], int]:
@@ -41,20 +43,20 @@ async def main() -> None:
         for groups in GROUPS:
             Path(directory, str(groups)).mkdir()
             clusters[groups] = await start(Path(directory, str(groups)), groups)
-        found: dict[tuple[int, int], list[dict[str, Any]]] = {}
+        found: dict[tuple[int, int, int], list[dict[str, Any]]] = {}
         for _ in range(ROUNDS):
             for groups, (workers, master) in clusters.items():
-                for load in LOADS:
+                for load in (*LOADS, BESIDE) if groups == 20 else LOADS:
                     result = summarise(*await run_window(workers, master, load), master)
-                    found.setdefault((load.clients, groups), []).append(result)
+                    found.setdefault((load.beside, load.clients, groups), []).append(result)
         await asyncio.gather(*(worker.stop() for workers, _ in clusters.values() for worker in workers.values()))
-    print("clients  groups  values/s  p50 ms  log writes per value")
-    for (clients, groups), results in sorted(found.items()):
-        rate, p50, writes = (
+    print("clients  groups  values/s  p50 ms  p99 ms  log writes per value  MiB beside")
+    for (beside, clients, groups), results in sorted(found.items()):
+        rate, p50, p99, writes = (
             statistics.median(result[name] for result in results)
-            for name in ("values_per_s", "p50_ms", "log_writes_per_value_per_node")
+            for name in ("values_per_s", "p50_ms", "p99_ms", "log_writes_per_value_per_node")
         )
-        print(f"{clients:7}  {groups:6}  {rate:8,.0f}  {p50:6.3f}  {writes:20.4f}")
+        print(f"{clients:7}  {groups:6}  {rate:8,.0f}  {p50:6.3f}  {p99:6.3f}  {writes:20.4f}  {beside >> 20:10}")
 
 
 if __name__ == "__main__":

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from paxos.runtime.reads import Consistency
     from paxos.runtime.tokens import Outcome, Session, Token
     from paxos.statemachine import SnapshotReader, SnapshotWriter, StateMachine
-    from paxos.status import NodeStatus
+    from paxos.status import GroupInfo, NodeStatus
     from paxos.sync import SyncGroup, SyncNode
 
 _CORE = os.path.join(__path__[0], "_core")
@@ -54,6 +54,7 @@ __all__ = [
     "DiskFull",
     "Diverged",
     "Fenced",
+    "GroupInfo",
     "GroupRefused",
     "InvalidValue",
     "KeyReused",

@@ -31,6 +31,7 @@ from paxos.runtime.skips import value_id
 from paxos.runtime.tokens import LIFETIME, Outcome, Session, Token, close_session, open_session, outcome
 from paxos.runtime.upgrading import Upgrading
 from paxos.statemachine import StateMachineFactory
+from paxos.status import GroupInfo
 
 __all__ = ["Node", "NodeGroup"]
 
@@ -621,9 +622,20 @@ class Node(NodeGroup, AnyNode):
         self._handles.add(handle)
         return handle
 
-    def groups(self) -> list[GroupRow]:
+    def groups(self) -> list[GroupInfo]:
         """Returns all groups that this node knows, also those that only other nodes hold."""
         return self._groups.all()
+
+    async def transfer_all(self, node_id: int = 0, *, timeout: float = 30.0) -> None:
+        """Hands over the masterships of all groups that this node leads, also that of the first group.
+
+        For the next minute, the other nodes spread the groups only among themselves. Priorities still hold.
+
+        :param node_id: the node that takes the groups in which it votes. 0: any suitable nodes.
+        :raises NotAvailable: no other node has taken over some of the groups in time.
+        :raises ConfigError: the other node has no vote, or is this node.
+        """
+        await self._start(lambda future: self._groups.spreading.transfer_all(future, node_id, timeout))
 
     async def drop_group(self, name: str, *, timeout: float = 10.0) -> None:
         """Drops a group, and deletes its data on all nodes. Its name can then be used for another group.

@@ -1,10 +1,31 @@
-"""The status of a node."""
+"""The status of a node, and of its groups."""
 
 from __future__ import annotations
 
 from dataclasses import dataclass
+from typing import TYPE_CHECKING
 
-__all__ = ["NodeStatus"]
+if TYPE_CHECKING:
+    from paxos.runtime.mastership import Master
+
+__all__ = ["GroupInfo", "NodeStatus"]
+
+
+@dataclass(frozen=True, slots=True)
+class GroupInfo:
+    """What a node knows about a group. If the group does not run on this node, the last three fields are None."""
+
+    name: str
+    kind: str
+    id: int
+    """The number of the group in the log, as for ``paxos log --group``."""
+    voters: tuple[int, ...]
+    master: Master | None = None
+    """The present master, or None if this node knows none."""
+    instance: int | None = None
+    """The number of instances that this node has applied."""
+    size: int | None = None
+    """The size of the newest checkpoint on this node in bytes. 0: there is none."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -36,6 +36,7 @@ from paxos.runtime.skips import value_id
 from paxos.runtime.tokens import LIFETIME, Outcome, Session, Token, close_session, open_session, outcome
 from paxos.runtime.upgrading import Upgrading
 from paxos.statemachine import StateMachineFactory
+from paxos.status import GroupInfo
 
 __all__ = ["SyncGroup", "SyncNode"]
 
@@ -425,9 +426,13 @@ class SyncNode(SyncGroup, AnyNode):
         self._handles.add(handle)
         return handle
 
-    def groups(self) -> list[GroupRow]:
+    def groups(self) -> list[GroupInfo]:
         """Returns all groups that this node knows; see :meth:`paxos.Node.groups`."""
         return self._groups.all()
+
+    def transfer_all(self, node_id: int = 0, *, timeout: float = 30.0) -> None:
+        """Hands over the masterships of all groups that this node leads; see :meth:`paxos.Node.transfer_all`."""
+        self._ask(lambda future: self._groups.spreading.transfer_all(future, node_id, timeout), timeout, NotAvailable)
 
     def drop_group(self, name: str, *, timeout: float = 10.0) -> None:
         """Drops a group, and deletes its data on all nodes; see :meth:`paxos.Node.drop_group`."""

@@ -165,6 +165,10 @@ class CheckpointManager:
         """The instance of this node's newest checkpoint, or 0 if the node has no checkpoint."""
         return self._newest.instance if self._newest is not None else 0
 
+    @property
+    def size(self) -> int:
+        return self._newest.stored if self._newest is not None else 0
+
     # -- at the start
 
     def open(self, last: Mapping[int, int]) -> Manifest | None:
@@ -463,7 +467,7 @@ class CheckpointManager:
         """
         stalls = self._making and self._progress.still >= STALLS
         budget = self._budget()
-        needed = self._policy.budget + (self._newest.stored if self._newest is not None else 0)
+        needed = self._policy.budget + self.size
         wait = self._making and not stalls and self._free() < needed
         short = wait and self._engine.log_used() * 4 >= budget * 3  # values will soon have to wait
         self._engine.making(wait, short or stalls or self.failures.last is not None, budget)

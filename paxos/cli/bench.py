@@ -140,18 +140,9 @@ async def _measure(options: BenchOptions, directory: Path) -> dict[str, Any]:
 
 
 async def make_groups(workers: Mapping[int, Worker], at: int, count: int) -> None:
-    """Makes ``count`` groups, and waits until the node ``at`` leads all of them."""
+    """Makes ``count`` groups at the node ``at``. Their masters are spread over all nodes."""
     workers[at].tell(do="groups", count=count)
     await workers[at].hear("groups", STEP + count)
-    end = asyncio.get_running_loop().time() + STEP
-    while True:
-        for worker in workers.values():
-            worker.tell(do="lead", node_id=at)
-        if not max([(await worker.hear("led"))["others"] for worker in workers.values()]):
-            return
-        if asyncio.get_running_loop().time() > end:
-            raise BenchFailed(f"node {at} does not lead all groups within {STEP:.0f} s")
-        await asyncio.sleep(0.1)
 
 
 async def find_master(workers: Mapping[int, Worker]) -> int:

@@ -28,6 +28,8 @@ class LoadOptions:
     """Time for which the load runs before the measurement begins."""
     read: bool = False
     """Whether the tasks read instead of proposing."""
+    beside: int = 0
+    """If this is not 0, one more task proposes values of this size in the last group. They are not measured."""
 
 
 @dataclass(frozen=True)
@@ -59,7 +61,9 @@ async def run_load(
     """
     value = b"v" * options.value_size
     values = [value] * options.batch
-    groups = [node.group(row.name) for row in node.groups()] or [node]
+    groups = [node.group(row.name) for row in node.groups()]
+    # A single client calls at the master, as it does without groups.
+    groups = sorted(groups, key=lambda group: not group.is_master()) or [node]
     clock = time.perf_counter
     samples = array("d")
     measuring = stopping = False
@@ -89,8 +93,13 @@ async def run_load(
                 if began >= start:
                     samples.append(clock() - began)
 
+    async def beside(large: bytes) -> None:
+        while large and not stopping:
+            await groups[-1].propose(large, timeout=60)
+
     try:
         async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(beside(bytes(options.beside)))
             for i in range(options.clients):
                 tasks.create_task(client(groups[i % len(groups)]))
             await asyncio.sleep(options.warmup)

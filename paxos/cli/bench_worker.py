@@ -68,8 +68,6 @@ async def work(options: dict[str, Any]) -> None:
             elif message["do"] == "groups":
                 await _make_groups(node, message["count"])
                 say("groups")
-            elif message["do"] == "lead":
-                say("led", others=await _hand_over(node, message["node_id"]))
             elif message["do"] == "status":
                 say("status", status=_status(node))
     finally:
@@ -85,15 +83,8 @@ async def _make_groups(node: paxos.Node, count: int) -> None:
     for first in range(0, count, 100):
         names = [f"group {i}" for i in range(first, min(first + 100, count))]
         await asyncio.gather(*(node.create_group(name, kind="echo", timeout=30) for name in names))
-
-
-async def _hand_over(node: paxos.Node, to: int) -> int:
-    """Hands the groups that this node leads over to another node. Returns how many groups that node does not lead."""
-    groups = [node.group(row.name) for row in node.groups()]
-    if to != node.status().node_id:
-        mine = [group for group in groups if group.is_master()]
-        await asyncio.gather(*(group.transfer(to) for group in mine), return_exceptions=True)
-    return sum(1 for group in groups if (master := group.master()) is None or master.node_id != to)
+    for group in node.groups():
+        await node.group(group.name).wait_ready(30)
 
 
 def _status(node: paxos.Node) -> dict[str, object]:

@@ -25,13 +25,14 @@ from paxos.protocol._membership cimport membership_read
 from paxos.protocol._replica cimport Replica
 from paxos.protocol._stamps cimport STAMP_KIND
 from paxos.protocol._types cimport (
-    Dropped, FRAME_JOIN, Frame, GROUP_MAX, Join, Membership, RECORD_DROPPED, bit, xrealloc, xzalloc,
+    Dropped, FRAME_JOIN, Frame, GROUP_MAX, Join, Membership, RECORD_DROPPED, bit, popcount, xrealloc, xzalloc,
 )
 
 cdef enum:
     ROWS = 1024                     # maximum number of rows in one RECORD_DROPPED
     ASK_EVERY = 100000000           # ns between two calls of groups_ask that send something
     ASK_FOR = 8                     # number of groups for which this node asks at a time
+    ASK_FIRST = 6                   # so many of them may be endangered groups that need not wait for their turn
 
 
 cdef Group *groups_add(Host *h, uint32_t id) noexcept nogil:
@@ -204,32 +205,46 @@ cdef int groups_restore(Host *h, const uint8_t *body, uint32_t size, uint64_t se
 
 # ---- all groups of a node ----
 
-cdef void groups_ask(Host *h) noexcept nogil:
-    """Sends a JOIN for some groups, and for the next ones the next time.
-
-    A group without a majority cannot answer. So it must not keep the others from getting their turn.
-    """
+cdef void _join(Host *h, const Group *g) noexcept nogil:
     cdef uint8_t out[80]
     cdef Frame f
     cdef Join join
-    cdef const Group *g
-    cdef uint32_t i, sent = 0
+    frame_head(h, &f, FRAME_JOIN, sizeof(out))
+    f.group = g.id
+    join.inc_hi = f.inc_hi
+    join.inc_lo = f.inc_lo
+    memcpy(out, &f, sizeof(Frame))
+    memcpy(out + sizeof(Frame), &join, sizeof(Join))
+    send(h, node_places(g, g.replica.members.present & ~bit(g.replica.self)), out, sizeof(out), NULL)
+
+
+cdef bint _endangered(const Group *g, uint32_t connected) noexcept nogil:
+    """Whether a group has a majority without this node, but would lose it with one more node."""
+    cdef uint32_t voters = g.replica.members.voters
+    return popcount(node_places(g, voters & ~bit(g.replica.self)) & connected) == popcount(voters) // 2 + 1
+
+
+cdef void groups_ask(Host *h) noexcept nogil:
+    """Sends a JOIN for some groups. Most of them are endangered ones, and the rest goes to all groups in turn.
+
+    A group without a majority cannot answer. So it must not keep the others from getting their turn.
+    """
+    cdef uint32_t i, connected, sent = 0
     if h.outside == 0 or h.now < h.ask_due:
         return
     h.ask_due = h.now + ASK_EVERY
+    connected = h.link.connected(h.link.context)
     for i in range(h.group_count):
+        if sent < ASK_FIRST and h.groups[i].outside and _endangered(h.groups[i], connected):
+            sent += 1
+            _join(h, h.groups[i])
+    for i in range(h.group_count):
+        if sent == ASK_FOR:
+            return
         h.asked = (h.asked + 1) % h.group_count
-        g = h.groups[h.asked]
-        if not g.outside or sent == ASK_FOR:
-            continue
-        sent += 1
-        frame_head(h, &f, FRAME_JOIN, sizeof(out))
-        f.group = g.id
-        join.inc_hi = f.inc_hi
-        join.inc_lo = f.inc_lo
-        memcpy(out, &f, sizeof(Frame))
-        memcpy(out + sizeof(Frame), &join, sizeof(Join))
-        send(h, node_places(g, g.replica.members.present & ~bit(g.replica.self)), out, sizeof(out), NULL)
+        if h.groups[h.asked].outside:
+            sent += 1
+            _join(h, h.groups[h.asked])
 
 
 cdef void group_stand(Host *h, Group *g) noexcept nogil:

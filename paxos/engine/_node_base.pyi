@@ -233,7 +233,7 @@ class NodeBase:
         """
     def lease(self) -> int:
         """Returns the chosen watermark if this node holds the lease now, else -1. May be called on any thread."""
-    def transfer(self, node: int) -> None:
+    def transfer(self, node: int, any_priority: bool = True) -> None:
         """Asks the engine to hand the mastership over to ``node``, or to the most suitable node if ``node`` is 0.
         Events report the result."""
     def set_lease(self, lease_ns: int) -> None:

@@ -546,11 +546,11 @@ cdef class NodeBase:
         """Returns the chosen watermark if this node holds the lease now, else -1. May be called on any thread."""
         return queues_leased(&self.host.queues, self.id)
 
-    def transfer(self, uint32_t node):
+    def transfer(self, uint32_t node, bint any_priority=True):
         """Asks the engine to hand the mastership over to ``node``, or to the most suitable node if ``node`` is 0.
-        Events report the result."""
+        Events report the result. Without ``any_priority``, a node with a lower priority does not get it."""
         self.ensure_open()
-        self.order(ORDER_TRANSFER, node, 0, 0, NULL)
+        self.order(ORDER_TRANSFER, node, 0, any_priority, NULL)
 
     def set_lease(self, uint64_t lease_ns):
         """Asks the cluster to change the length of leases; 0 switches leases off. An event reports the chosen

@@ -20,8 +20,8 @@ from paxos.engine._step_log cimport step_log_switch
 from paxos.log._store cimport index_chain
 from paxos.protocol._codec cimport crc32c
 from paxos.protocol._formation cimport STATE_FORMED
-from paxos.protocol._membership cimport membership_read
-from paxos.protocol._types cimport FRAME_CARRY, Frame, Membership, Value, bit, value_unref
+from paxos.protocol._membership cimport membership_place, membership_read
+from paxos.protocol._types cimport FRAME_CARRY, NOWHERE, Frame, Membership, Value, bit, value_unref
 
 
 cdef void carry(Host *h, uint32_t group, uint32_t node, Value *bytes) noexcept nogil:
@@ -78,6 +78,7 @@ cdef void _for_group(Host *h, Group *g, const Order *o) noexcept nogil:
     the status, or its call ends with a timeout.
     """
     cdef Membership members
+    cdef uint32_t place
     if o.type == ORDER_STAND:
         g.may_lead = o.node != 0
         group_stand(h, g)
@@ -109,7 +110,10 @@ cdef void _for_group(Host *h, Group *g, const Order *o) noexcept nogil:
         replica_read(g.replica, h.now, o.instance)
     elif o.type == ORDER_TRANSFER:
         # If the handover cannot begin, nothing changes, and the call in Python ends with a timeout.
-        replica_transfer(g.replica, h.now, o.node)
+        # With chain 0, a node with a lower priority is left out, because it would hand the mastership back.
+        place = membership_place(&g.replica.members, o.node)
+        if o.chain or (place != NOWHERE and g.replica.priority[place] >= g.replica.options.priority):
+            replica_transfer(g.replica, h.now, o.node)
     elif o.type == ORDER_ADMIT:
         g.replica.admitted = o.node
     elif o.type == ORDER_LEASE:

@@ -395,9 +395,9 @@ class Group(Proposing):
         """Returns whether this node is the master of the group, as far as it knows."""
         return self.mastership.now is not None and self.mastership.now.node_id == self.node_id
 
-    def give_to(self, node_id: int) -> None:
-        """Hands the mastership over to another node, if that node can take over now."""
-        self._engine.transfer(node_id)
+    def give_to(self, node_id: int, any_priority: bool = False) -> None:
+        """Hands the mastership over to another node, if that node can take over now, and has no lower priority."""
+        self._engine.transfer(node_id, any_priority)
 
     def change_members(self, table: bytes) -> None:
         """Proposes a new table of members. If it is not chosen, nothing changes."""

@@ -39,7 +39,9 @@ from paxos.runtime.group_table import (
     pack_voters,
 )
 from paxos.runtime.membership import VOTER, ChangeKind, MembershipChange, Table
+from paxos.runtime.spreading import Spreading
 from paxos.runtime.versions import Versions
+from paxos.status import GroupInfo
 
 if TYPE_CHECKING:
     from paxos.checkpoints.manager import CheckpointManager
@@ -67,8 +69,6 @@ SLICE: Final = 20_000_000
 PIECE: Final = 64
 #: The largest number of groups whose values a node compares in one second, and whose members it changes.
 MOST: Final = 50
-#: ns until a node that has taken over none of the groups offered to it may get groups again.
-GIVE_AGAIN: Final = 10 * 10**9
 #: The largest number of groups whose members a node looks at in one second.
 LOOKS: Final = 500
 
@@ -157,8 +157,7 @@ class Groups:
         self._comparing: list[int] = []  # groups whose comparison has begun in the last tick
         self._unfit: dict[int, None] = {}  # groups whose members may not be those that the cluster wants
         self._fitted: object = None  # the state of the cluster that all other groups fit
-        self._level: list[int] | None = None  # the connected nodes when the masterships were last found well spread
-        self._given: dict[int, tuple[int, int]] = {}  # who was to take over groups; how many it led before, and when
+        self.spreading = Spreading(engine, first, self.table, self._groups)
         self._asked: dict[bytes, int] = {}
         self._turns = 0  # counts the questions for the members of groups
         self.creating: set[Creating] = set()  # calls that will try again soon to make a group
@@ -257,7 +256,7 @@ class Groups:
         self._leave()
         if self.table.rows or self.table.leaving:
             self._follow(stirred)
-            self._spread(bool(stirred))
+            self.spreading.tick(bool(stirred))
 
     def _compare(self, stirred: dict[int, None]) -> None:
         """Compares the values of some groups with those of other nodes. All groups with new values get their turn."""
@@ -397,28 +396,6 @@ class Groups:
                 )
                 group.close()
                 self._engine.group(id_).pause()
-
-    def _spread(self, stirred: bool) -> None:
-        """Hands some groups over to the node that leads the fewest, if this node leads clearly more."""
-        up = [node for node, connected in self._engine.status()["peers"].items() if connected]
-        if up == self._level and not stirred:
-            return  # no mastership has changed
-        led = Counter(master.node_id for group in self._groups.values() if (master := group.mastership.now) is not None)
-        now, rows = self.now(), self.table.rows
-        mine = [(group, rows[id_].voters) for id_, group in self._groups.items() if id_ in rows and group.leads()]
-        # Some nodes cannot lead, for example with priority=0. Others get the groups meanwhile.
-        vain = {node for node, (had, at) in self._given.items() if led[node] <= had and now < at + GIVE_AGAIN}
-        able = {node for _, voters in mine for node in voters if node in up} - vain
-        to = min(able, key=lambda node: (led[node], node), default=self.first.node_id)
-        surplus = (led[self.first.node_id] - led[to]) // 2
-        if surplus <= len(self._groups) // 20:
-            self._level = None if vain else up
-            return
-        self._level = None
-        self._given[to] = led[to], now
-        # This node may have old information, so it hands over a few groups at a time.
-        for group in [group for group, voters in mine if to in voters][: min(surplus, MOST)]:
-            group.give_to(to)
 
     # -- members
 
@@ -649,9 +626,17 @@ class Groups:
         away: Any = Away(self, row)
         return self.get(row.name) if self._lives_here(row) else away
 
-    def all(self) -> list[GroupRow]:
+    def all(self) -> list[GroupInfo]:
         """Returns all groups besides the first one, ordered by id. May be called on any thread."""
-        return sorted(self.table.rows.copy().values(), key=lambda row: row.id)
+        found = []
+        for id_, row in sorted(self.table.rows.copy().items()):
+            known = (
+                ()
+                if (group := self._groups.get(id_)) is None
+                else (group.mastership.now, group.applied + 1, group.manager.size)
+            )
+            found.append(GroupInfo(row.name, row.kind, id_, row.voters, *known))
+        return found
 
     # -- the end
 
@@ -659,7 +644,7 @@ class Groups:
         """Breaks the reference cycles between this object and the first group, after a simulated process has ended."""
         self.first.changes.groups = self.first.restored = None
         self.table.made = self.table.dropped = None
-        self._groups = {}
+        self._groups.clear()
         self.first.receivers = {}
 
     def stop(self, seconds: float = 30.0) -> None:

@@ -127,7 +127,7 @@ def test_a_node_can_make_a_group_that_only_others_hold(tmp_path: Path) -> None:
         await until(lambda: bool(c.nodes[1].groups()), "node 1 knows the group")
         assert await c.nodes[1].group("a").propose(b"1", timeout=DEADLINE) == 1
         # A node gets the group before it gets a vote there. Its status must not say that it votes already.
-        (row,), engine = c.nodes[3].groups(), c.nodes[3]._engine
+        (row,), engine = c.nodes[3]._groups.table.rows.values(), c.nodes[3]._engine
         engine.make_group(row.id, row.first_members())
         await until(lambda: engine.group(row.id).status()["outsider"], "the group is made")
         assert not engine.group(row.id).status()["votes"]
@@ -469,5 +469,21 @@ def test_the_members_of_groups_follow_those_of_the_cluster(tmp_path: Path) -> No
         await c.nodes[1].remove(4, timeout=DEADLINE)
         assert all(row.voters == (1, 2) for row in c.nodes[1].groups())
         assert await c.nodes[2].group("a").propose(b"1", timeout=DEADLINE) == 2
+
+    run(tmp_path, story, kinds=KINDS)
+
+
+def test_the_list_of_groups_shows_what_this_node_knows(tmp_path: Path) -> None:
+    async def story(c: Cluster) -> None:
+        here = await c.nodes[1].create_group("here", kind="sum", timeout=DEADLINE)
+        await c.nodes[1].create_group("away", kind="sum", voters=[2], timeout=DEADLINE)
+        await here.propose(b"1", timeout=DEADLINE)
+        covered = await here.checkpoint()
+        await c.nodes[1].transfer_all(2)
+        first, second = c.nodes[1].groups()
+        assert (first.name, first.voters, first.master) == ("here", (1, 2, 3), here.master())
+        assert (first.instance or 0) >= covered
+        assert first.size
+        assert second == paxos.GroupInfo("away", "sum", 2, (2,))
 
     run(tmp_path, story, kinds=KINDS)

@@ -80,7 +80,7 @@ def test_a_new_cluster_has_all_groups_with_their_values(tmp_path: Path) -> None:
             for name in ("saved", "logged"):
                 await everywhere(c, name, [b"first", name.encode(), b"last"], [1, 2, 3])
                 await write(c, name, b"new", node=3)
-            hosts = next(row.hosts for row in c.nodes[2].groups() if row.name == "pair")
+            hosts = next(row.voters for row in c.nodes[2].groups() if row.name == "pair")
             assert len(hosts) == 2
             await everywhere(c, "pair", [b"first", b"pair", b"last"], list(hosts))
             # A node without data learns the groups from the others, and votes in them.

@@ -137,8 +137,8 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "joins-the-first-group-only",
         "10: a node that has lost its log asks for its place in the first group only",
-        "engine/_groups.pyx:groups_ask",
-        "        f.group = g.id\n",
+        "engine/_groups.pyx:_join",
+        "    f.group = g.id\n",
         "",
         hunt="test network/test_groups.py::test_a_node_without_its_log_votes_again_in_all_groups",
     ),

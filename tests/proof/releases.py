@@ -38,9 +38,7 @@ class Mixed:
         self.written = 0
 
     def start(self, node: int, release: Path) -> None:
-        options = (
-            f"--id {node} --cluster {self.cluster} --data {self.data}/{node} --listen 127.0.0.1:{self.ports[node]}"
-        )
+        options = f"--id {node} --cluster {self.cluster} --data {self.data}/{node} --resp 127.0.0.1:{self.ports[node]}"
         command = [sys.executable, "-m", "paxos", "serve", *options.split()]
         self.processes[node] = subprocess.Popen(command, cwd=release, env={**os.environ, "PYTHONPATH": str(release)})
 

@@ -57,7 +57,7 @@ class Other(Script):
 
 def groups_of(engine: Other, table: GroupTable) -> Groups:
     def make(row: GroupRow, view: object, whole: bool) -> Group:
-        side = Mock()
+        side = Mock(applied=0)
         side.leads.return_value = side.waits.return_value = side.applying = False
         side.manager.look.return_value = True
         side.manager.under_way = False
@@ -288,7 +288,7 @@ def test_masterships_go_to_voters_that_take_them() -> None:
         """Returns who was asked to take over groups."""
         for side in sides:
             side.give_to.reset_mock()
-        groups._spread(False)
+        groups.spreading.tick(False)
         return [call.args[0] for side in sides for call in side.give_to.call_args_list]
 
     assert given() == [3, 3, 3]

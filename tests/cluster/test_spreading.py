@@ -1,0 +1,81 @@
+"""Which node leads which groups, and in which order a node with a new disk gets its votes back."""
+
+from __future__ import annotations
+
+import contextlib
+from collections import Counter
+from collections.abc import Iterable
+from typing import Any
+
+from calls import master_of
+from paxos.testing.cluster import Callback, Cluster
+from paxos.testing.workload import Registers
+
+
+def cluster_of(**options: Any) -> contextlib.closing[Cluster]:
+    kinds = {"registers": lambda node, before: Registers()}
+    return contextlib.closing(Cluster(kinds["registers"], kinds=kinds, **options))
+
+
+def make(cluster: Cluster, count: int, *voters: int) -> list[int]:
+    rows: list[Any] = []
+    for number in range(count):
+        master_of(cluster).groups.create(Callback(rows.append), f"{voters} {number}", "registers", voters or None, 10)
+    assert cluster.run_until(lambda: len(rows) == count, 10)
+    cluster.run(2)
+    return [row.id for row in rows]
+
+
+def led(cluster: Cluster, groups: Iterable[int]) -> Counter[int]:
+    return Counter(master.id for group in groups if (master := cluster.master(group)))
+
+
+def test_groups_stay_at_the_node_with_the_highest_priority() -> None:
+    with cluster_of(own={2: {"priority": 2}}) as cluster:
+        groups = make(cluster, 6)
+        cluster.run(3)
+        before = len(cluster.masters)
+        cluster.run(30)
+        assert (led(cluster, groups), len(cluster.masters)) == ({2: 6}, before)
+
+
+def test_busy_groups_spread_and_then_stay() -> None:
+    with cluster_of() as cluster:
+        groups = make(cluster, 9)
+        busy = [group for group in groups if cluster.master(group) is cluster.replicas[0]]
+        changes = []
+        for _ in range(1200):
+            for group in busy:
+                cluster.replicas[0].submit(Callback(), b"set:k:v:", group=group)
+            cluster.run(0.05)
+            changes.append(len(cluster.masters))
+        assert (led(cluster, busy), led(cluster, groups)) == ({1: 1, 2: 1, 3: 1}, {1: 3, 2: 3, 3: 3})
+        assert changes[800] == changes[-1]
+
+
+def test_a_node_hands_over_all_groups_and_gets_none_for_a_minute() -> None:
+    with cluster_of() as cluster:
+        groups, master, done = make(cluster, 6), master_of(cluster), Callback()
+        master.groups.spreading.transfer_all(done, 0, 10)
+        assert cluster.run_until(done.done, 5)
+        cluster.run(50)
+        assert master.id not in led(cluster, [0, *groups])
+        cluster.run(30)
+        assert led(cluster, groups) == {1: 2, 2: 2, 3: 2}
+
+
+def test_a_new_disk_gets_its_votes_in_endangered_groups_first_and_dead_groups_delay_nothing() -> None:
+    with cluster_of(nodes=5) as cluster:
+        make(cluster, 10, 1, 2)  # these lose their majority
+        safe, endangered = make(cluster, 24), make(cluster, 4, 1, 2, 3)
+        wiped = cluster.replicas[0]
+        cluster.crash(wiped)
+        cluster.world.wipe(wiped.index)
+        assert wiped.start()
+
+        def voting(groups: list[int]) -> int:
+            return sum(wiped.side(group) is not None and wiped.status(group)["votes"] for group in groups)
+
+        assert cluster.run_until(lambda: voting(endangered) == 4, 20)
+        assert voting(safe) < 12
+        assert cluster.run_until(lambda: voting(safe) == 24, 20)
