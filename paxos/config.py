@@ -204,6 +204,10 @@ class Options:
         names."""
         known = {field.name for field in fields(cls)}
         unknown = sorted(set(options) - known)
+        if "key_lifetime" in unknown:
+            raise ConfigError(
+                "key_lifetime must be the same on all nodes, so it is no option: call set_key_lifetime() once"
+            )
         if unknown:
             raise ConfigError(f"unknown option {unknown[0]!r}; the options are: {', '.join(sorted(known))}")
         return cls(**options)

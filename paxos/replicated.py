@@ -14,7 +14,7 @@ from typing import Any, ClassVar, Final
 import msgspec
 
 from paxos.commands import RAISED, CommandMethod, Method, Query, QueryMethod, contains, hints_of, since_of, too_early
-from paxos.errors import ConfigError, InvalidValue
+from paxos.errors import ConfigError, InvalidValue, VersionRefused
 from paxos.inspection import UNVERSIONED, known_versions, set_by_node
 from paxos.statemachine import SnapshotReader, SnapshotWriter, StateMachine, read_exactly
 
@@ -86,6 +86,10 @@ class _Rules:
                     "its values"
                 )
             self.state[name] = kind, msgspec.msgpack.Decoder(hint).decode
+        if isinstance(version := getattr(owner, "version", None), int) and "version" not in self.state:
+            raise TypeError(
+                f"{owner.__name__} has `version = {version}`. List all versions instead, as in `versions = (1, 2)`"
+            )
         for name, since in {**self.since, **{method.name: method.since for method in self.commands.values()}}.items():
             if since > known[1]:
                 raise TypeError(
@@ -212,6 +216,11 @@ class Replicated(StateMachine):
             return rules.commands[type(rules.decode(value))].since
         except msgspec.DecodeError as error:
             name = type(self).__name__
+            if (since := since_of(value)) > known_versions(type(self))[1]:
+                raise VersionRefused(
+                    f"the command needs version {since} of the rules, but this node has older code of {name}. Nothing was "
+                    "proposed"
+                ) from None
             raise InvalidValue(f"{value[:40]!r} is no command of {name}: {error}. Propose {name}.method(...)") from None
 
     def read(self, query: Any) -> object:

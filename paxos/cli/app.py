@@ -198,7 +198,7 @@ Examples:
 @click.option("--window", type=click.IntRange(1, 64), default=8, show_default=True,
               help="Number of instances that are proposed at the same time.")  # fmt: skip
 @click.option("--groups", type=click.IntRange(0, 10_000), default=0, metavar="N",
-              help="Spread the clients over N groups, whose masters are on all nodes.  [default: only the first group]")  # fmt: skip
+              help="Spread the clients over N groups, led by all nodes.  [default: only the first group]")  # fmt: skip
 @click.option("--remote", is_flag=True, help="Propose at another node instead of the master.")
 @click.option("--data", type=click.Path(file_okay=False, path_type=Path),
               help="A directory on the disk to measure.  [default: a temporary one]")  # fmt: skip

@@ -291,6 +291,12 @@ def _instance(node: StoppedNode, options: LogOptions, instance: int) -> bool:
         if "master" in fields:
             click.echo(f"  {fields['master']}")
         for at, (origin, machine, data) in enumerate(values):
+            if origin == 0 and len(data) == 16 and not options.as_hex:
+                version, time = struct.unpack("<4xIq", data)
+                click.echo(
+                    f"  place {at}: stamp of the master, time {time / 1e9 or 'unchanged'}, version {version or 'unchanged'}"
+                )
+                continue
             shown = data.hex() if options.as_hex else _printable(data)
             click.echo(
                 f"  place {at}, checksum {value_checksum(data)}: value of node {origin}, state machine {machine}, "

@@ -12,5 +12,7 @@ LIMIT = 40.0
 
 async def run(at: str | tuple[str, int]) -> None:
     """Upgrades the cluster, and prints the version. Raises :class:`paxos.cli.resp_client.RequestFailed`."""
-    version = await request(at, "PAXOS.UPGRADE", timeout=LIMIT, late=". You may repeat the command")
-    click.echo(f"the cluster uses the newest format and the newest rules that its members know (version {version})")
+    before, version = await request(at, "PAXOS.UPGRADE", timeout=LIMIT, late=". You may repeat the command")
+    click.echo(
+        f"version {version} of the rules is in force (before: {before['paxos_version']}), with the newest format"
+    )

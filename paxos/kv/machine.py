@@ -68,6 +68,9 @@ class KvStateMachine(StateMachine):
     the node calls it from one thread.
     """
 
+    #: After the first release, a new operation needs a new version here: see CONTRIBUTING.md.
+    versions = (1,)
+
     def __init__(self) -> None:
         self._take(State())
 

@@ -53,13 +53,14 @@ class AsyncCounter(Handle):
         super().__init__(node, machine, timeout)
         self._name = name
 
-    async def add(self, amount: int = 1, *, token: Token | None = None) -> int:
+    async def add(self, amount: int = 1, *, key: str | None = None, token: Token | None = None) -> int:
         """Adds ``amount``, which may be negative, and returns the new total.
 
-        After :exc:`paxos.OutcomeUnknown`, call this method again only with the same token. Otherwise the amount may be
+        After :exc:`paxos.OutcomeUnknown`, call this method again only with the same key or token. Otherwise the amount may be
         added twice.
         """
-        return await self._propose(Counter.add(self._name, amount), token)
+        call = Counter.add(self._name, amount)
+        return await (self._propose(call, token) if key is None else self._execute(call, key))
 
     async def total(self) -> int:
         """Returns the total. It contains every amount whose ``add`` has returned."""

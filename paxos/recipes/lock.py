@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import AsyncIterator
+import threading
+import time
+from collections.abc import AsyncIterator, Iterator
 from types import TracebackType
 from typing import Final
 
-from paxos import PaxosError, Replicated, command, query
+from paxos import PaxosError, Replicated, SyncClientGroup, SyncGroup, command, query
 from paxos.recipes.handle import LOOK, PASSING, AnyNode, Handle, Seconds
 
 __all__ = ["AsyncLock", "Lock", "LockLost"]
@@ -18,15 +20,17 @@ SURE: Final = 0.75
 #: The least time in seconds between two searches for leases that have ended.
 SWEEP: Final = 0.1
 
+_blocks: dict[object, contextlib.AbstractAsyncContextManager[int]] = {}  # the blocks that run now, by task and lock
+
 
 class LockLost(PaxosError):
-    """The lease of a lock could not be renewed in time, so the block was cancelled. Another process may have the lock."""
+    """The lease of a lock could not be renewed in time. Another process may have the lock."""
 
 
 class Lock(Replicated):
     """A state machine with any number of locks.
 
-    :meth:`on` returns one of them, for asyncio. With threads, use the commands: ``node.execute(Lock.acquire("db", 10))``.
+    :meth:`on` returns one of them, for asyncio. :meth:`held` is for threads.
     """
 
     _held: dict[str, tuple[int, float]]  # the token, and the end of the lease
@@ -90,6 +94,54 @@ class Lock(Replicated):
         """
         return AsyncLock(node, name, lease, machine)
 
+    @classmethod
+    @contextlib.contextmanager
+    def held(
+        cls, node: SyncGroup | SyncClientGroup, name: str, *, lease: float = 10.0, machine: int = 0
+    ) -> Iterator[int]:
+        """Waits for a lock, and holds it: ``with Lock.held(node, "db") as token:``. This is :meth:`on` for threads.
+
+        A thread renews the lease. Nothing can cancel the block, so send the token with each request.
+
+        :raises LockLost: at the end of the block, if the lease may have ended earlier.
+        """
+        if not isinstance(node, SyncGroup | SyncClientGroup):
+            raise TypeError(
+                f"held() takes a paxos.SyncNode, a client of connect_sync() or a group of these, not {node!r:.80}"
+            )
+        while True:
+            sure = time.monotonic() + SURE * lease
+            with contextlib.suppress(*PASSING):  # if the lock was taken nevertheless, its lease ends by itself
+                if token := node.execute(cls.acquire(name, lease), timeout=lease / 4, machine=machine):
+                    break
+            time.sleep(LOOK)
+            while node.read(cls.holder(name), consistency="stale", machine=machine) and time.monotonic() < sure:
+                time.sleep(LOOK)
+        ended = threading.Event()
+
+        def renew(token: int) -> None:
+            nonlocal sure
+            while not ended.wait(lease / 8):
+                asked = time.monotonic()
+                with contextlib.suppress(PaxosError):  # if no attempt succeeds, the end of the block reports it
+                    holds = node.propose(cls.renew(name, token, lease), timeout=lease / 4, machine=machine)
+                    sure = asked + SURE * lease if holds else asked
+
+        threading.Thread(target=renew, args=(token,), name="paxos-lock", daemon=True).start()
+        try:
+            yield token
+        finally:
+            ended.set()
+            kept = time.monotonic() < sure
+            with contextlib.suppress(PaxosError):  # then the lease ends by itself
+                kept = node.execute(cls.release(name, token), timeout=lease / 4, machine=machine)
+        if not kept:
+            raise _lost(name, token)
+
+
+def _lost(name: str, token: int) -> LockLost:
+    return LockLost(f"the lease of the lock {name!r} (token {token}) could not be renewed in time")
+
 
 class AsyncLock(Handle):
     """A lock on a node, for asyncio: ``async with lock as token:``. Several tasks may use the same object.
@@ -107,20 +159,22 @@ class AsyncLock(Handle):
         super().__init__(node, machine, lease / 4)
         self._name = name
         self._lease = lease
-        self._blocks: dict[object, contextlib.AbstractAsyncContextManager[int]] = {}
+
+    def _user(self) -> object:
+        return asyncio.current_task(), self._node, self._machine, self._name
 
     async def __aenter__(self) -> int:
-        if asyncio.current_task() in self._blocks:
+        if self._user() in _blocks:
             raise RuntimeError(f"this task holds the lock {self._name!r} already, so it would wait for itself")
         block = self._block()
         token = await block.__aenter__()
-        self._blocks[asyncio.current_task()] = block
+        _blocks[self._user()] = block
         return token
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        await self._blocks.pop(asyncio.current_task()).__aexit__(kind, error, trace)
+        await _blocks.pop(self._user()).__aexit__(kind, error, trace)
 
     async def _take(self) -> tuple[int, float]:
         """Waits for the lock. Returns the token, and a time of the event loop before the lease began."""
@@ -146,9 +200,7 @@ class AsyncLock(Handle):
         except TimeoutError:
             if not limit.expired():
                 raise  # the block has its own time limits
-            raise LockLost(
-                f"the lease of the lock {self._name!r} (token {token}) could not be renewed in time"
-            ) from None
+            raise _lost(self._name, token) from None
         finally:
             renewing.cancel()
             with contextlib.suppress(PaxosError):  # then the lease ends by itself

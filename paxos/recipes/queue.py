@@ -138,6 +138,8 @@ class AsyncQueue(Handle):
 
     async def ack(self, job: Job) -> bool:
         """Deletes an item, because its work is done. Returns False if another worker has done this before."""
+        if not isinstance(job, Job):
+            raise TypeError(f"ack() takes the Job that get() has returned, not {job!r:.80}")
         return await self._execute(Queue.ack(job.id))
 
     async def waiting(self) -> int:

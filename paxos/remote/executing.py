@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from paxos.errors import NotAvailable, OutcomeUnknown, Overloaded, PaxosError
 from paxos.remote.link import Call
-from paxos.runtime.completion import Completion, complete, complete_with
+from paxos.runtime.completion import Completion, complete, complete_with, nanoseconds
 from paxos.runtime.executing import in_doubt
 
 __all__ = ["RemoteExecuting"]
@@ -38,7 +38,7 @@ class RemoteExecuting:
         self._group = group
         self._key = key
         self._words = words
-        self._until = time.monotonic() + timeout
+        self._until = time.monotonic() + nanoseconds(timeout) / 1e9
         self._length = FIRST
         self._late_at = 0.0
         self._keyed: tuple[bytes, int, int] | None = None

@@ -306,7 +306,6 @@ def _execute(
     if not 0 <= term.kept <= term.expiry < 1 << 63:
         raise PaxosError(f"{term} is no answer of the call TERM")
     _check(group, int(machine), classes)
-    group.check_commands((value,), int(machine))
     Executing(group, reply, value, key, timeout, int(machine), term).go()
 
 

@@ -38,6 +38,7 @@ EMPTY: Final = _STAMP.pack(1, STAMP, 0, 0, 0)
 #: The kind of the first group.
 FIRST: Final = ""
 _DONE: Final = Answer(Verdict.DONE)
+_NEVER: Final = 9e9  # seconds since the epoch; later times do not fit into a stamp
 _HEAD: Final = struct.Struct("<II")  # version of the snapshot, size of the JSON text that follows
 _LONGEST: Final = 1 << 24  # bytes of this text
 
@@ -71,6 +72,15 @@ _state: Final = msgspec.json.Decoder(tuple[int, int, bool, dict[int, Knows], dic
 
 def pack_change(change: Knows | Raise | Lifetime) -> bytes:
     return bytes([1, CHANGE, 0, 0]) + msgspec.json.encode(change)
+
+
+def _wake_at(machine: StateMachine) -> float:
+    at = machine.wake_at()
+    if not isinstance(at, int | float | None):
+        raise TypeError(
+            f"{type(machine).__name__}.wake_at() must return seconds since the epoch, or None, but not {at!r:.80}"
+        )
+    return _NEVER if at is None else at
 
 
 class Agreed(StateMachine):
@@ -140,7 +150,7 @@ class Agreed(StateMachine):
         self._put_in_force()
         self.keys.forget(self.time)
         for id_, machine in self.timed.items():
-            if time and self._applies(id_) and (at := machine.wake_at()) is not None and at <= machine.now:
+            if time and self._applies(id_) and _wake_at(machine) <= machine.now:
                 self.check_values([id_])
                 machine.wake()
 
@@ -159,7 +169,7 @@ class Agreed(StateMachine):
             return _DONE
         if record[1] == KEYED and len(record) >= KEYED_HEAD:
             self.keyed = True
-            return self.keys.take(record, self.time, step, self._applies)
+            return self.keys.take(record, self.time, self.in_force, step, self._applies)
         if record[1] != CHANGE:
             raise UnknownVersion(f"instance {self._instance} has a record of a newer release of paxos: install it here")
         change = _change(record[4:])
@@ -183,7 +193,7 @@ class Agreed(StateMachine):
         if self._next != self.in_force:
             self._put_in_force()
         if self.timed:
-            times = [at for machine in self.timed.values() if (at := machine.wake_at()) is not None and at < 9e9]
+            times = [at for at in map(_wake_at, self.timed.values()) if at < _NEVER]
             self.due = int(max(min(times), 0) * 1e9) if times else None
             self.news = True
 

@@ -18,7 +18,10 @@ FOREVER = 10**17  # a time in ns that is longer than any time limit, but easily 
 
 def nanoseconds(timeout: float) -> int:
     """A time limit in s, which may be infinite, as the ns that the engine takes."""
-    return int(min(timeout * 1e9, FOREVER))
+    try:
+        return int(min(timeout * 1e9, FOREVER))
+    except TypeError:
+        raise TypeError(f"timeout={timeout!r} must be a number of seconds") from None
 
 
 class Completion(Protocol):

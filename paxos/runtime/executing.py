@@ -16,6 +16,7 @@ from paxos.errors import (
     Refused,
     ResultNotKept,
     ValueTooLarge,
+    VersionRefused,
 )
 from paxos.runtime.agreed import Lifetime, pack_change
 from paxos.runtime.completion import Completion, complete, complete_with, nanoseconds
@@ -41,6 +42,11 @@ _ERRORS: Final[dict[Verdict, tuple[type[PaxosError], str]]] = {
     ),
     Verdict.EXPIRED: (NotAvailable, "the call has expired before its value was chosen"),
     Verdict.FULL: (Overloaded, f"the group keeps {MAX_KEYS} keys, which is the limit: wait, or shorten their lifetime"),
+    Verdict.TOO_EARLY: (
+        VersionRefused,
+        "the command needs a later version of the rules than the one in force. Nothing was "
+        "changed. When all nodes have the new code, call upgrade() at one of them",
+    ),
     Verdict.FENCED: (Fenced, "no node could apply this value, and an operator has skipped it"),
     Verdict.NOT_KEPT: (
         ResultNotKept,
@@ -150,6 +156,7 @@ class Executing(Timing):
                 f"{KEYED_HEAD} bytes for the key)"
             )
         group.validate((value,), machine)
+        self._since = group.version_for((value,), machine)
         self._value, self._key, self._machine, self._term = value, key, machine, term
 
     def _attempt(self) -> None:
@@ -159,7 +166,7 @@ class Executing(Timing):
             self._term = self._new_term()
         if self._key is None:
             self._key, self._term = f"n{group.unique()} {self._term.kept}".encode(), self._term._replace(kept=0)
-        record = pack_keyed(self._key, *self._term, self._machine, self._value)
+        record = pack_keyed(self._key, *self._term, self._machine, self._value, self._since)
         group.submit_record(self, record, max(self._until - group.now(), 0) / 1e9, self._machine, AGREED)
 
     def set_result(self, answer: Answer, /) -> None:

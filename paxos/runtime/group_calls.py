@@ -67,10 +67,16 @@ class Creating(Answered):
                     )
                 )
             return
+        early = self._groups.table.newest == 0 and first.master_id not in self._groups.table.kinds
         members = self._groups.first_voters(self._name, self._voters)
         if goes := self._groups.going(members):
             # This change began before there were groups, so the new group would not follow it.
             self.set_result(GroupAnswer(refusal=f"the nodes {list(goes)} are leaving the cluster", missing=goes))
+            return
+        if early:
+            # Until the master has reported its kinds, it may begin such a change at any moment.
+            if not self._wait():
+                self.set_exception(NotAvailable("no master has answered in time"))
             return
         record = pack_create(self._name, self._kind, members, self._voters is None)
         self._groups.propose(self, record, max(self._until - self._groups.now(), 0) / 1e9)

@@ -484,8 +484,8 @@ class Groups:
                 self.propose(NOBODY, record, 5.0)
 
     def any(self) -> bool:
-        """Whether there are groups besides the first one."""
-        return bool(self.table.rows)
+        """Whether there are groups besides the first one, or may be soon. This holds before this node reports its kinds."""
+        return self._wanted_here or not self.table.unused
 
     def held(self, node: int) -> list[str]:
         """Returns the names of the groups in which a node votes."""
@@ -493,7 +493,7 @@ class Groups:
 
     def hold(self, node: int) -> bool:
         """Whether a node votes in other groups, or may get a vote there. If so, asks the groups to do without it."""
-        if self.table.unused:
+        if not self.any():
             return False
         if node in self.table.leaving.values() and node not in self.first.changes.present().voters:
             return bool(self.held(node))  # it cannot wait for its turn, because the node that leaves first waits for it
@@ -520,9 +520,9 @@ class Groups:
 
         A cluster without groups needs none. So ``kinds=`` costs nothing there, and older releases can be in the cluster.
         """
-        known = self.table.kinds.get(self.first.node_id, ()) == self._kinds
+        known = self.table.kinds.get(self.first.node_id) == self._kinds
         # The versions come first, because the first group of a kind begins with the highest one that its nodes know.
-        return not known and (self._wanted_here or not self.table.unused) and self.versions.reported
+        return not known and self.any() and self.versions.reported
 
     def _tell(self) -> None:
         """Reports the kinds that this node knows, until the table has them."""

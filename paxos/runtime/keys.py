@@ -5,11 +5,14 @@ after which it has no effect, and the table keeps a key at least until the expir
 
 Records are values for the reserved id ``AGREED``, and little-endian. Times are ns since the epoch.
 
-    format u8 = 1, kind u8 = 18, zero u16, skipped u32, machine u32, kept u64, expiry u64, key 16 bytes, value 16 bytes,
-    the value
+    format u8 = 1, kind u8 = 18, zero u16, skipped u32, since u32, machine u32, kept u64, expiry u64, key 16 bytes,
+    value 16 bytes, the value
 
 ``key`` and ``value`` are checksums. ``kept`` is the time at which the lifetime of the key begins. 0: no later call will use
 this key, so it is kept only until the expiry. As for sessions, no decision depends on a result.
+
+``since`` is the version of the rules that the value needs. Before this version the key is not used up, so the call can be
+repeated after an upgrade.
 """
 
 from __future__ import annotations
@@ -40,7 +43,7 @@ from paxos.runtime.sessions import (
 __all__ = ["KEYED", "KEYED_HEAD", "MAX_KEYS", "KeyTable", "pack_keyed", "skip_instead"]
 
 KEYED: Final = 18
-_KEYED: Final = struct.Struct("<BBHIIQQ16s16s")
+_KEYED: Final = struct.Struct("<BBHIIIQQ16s16s")
 KEYED_HEAD: Final = _KEYED.size
 _TABLE: Final = struct.Struct("<QI")  # lifetime, keys
 _ENTRY: Final = struct.Struct("<16s16sQBI")  # key, value, until, verdict, size of the result
@@ -56,9 +59,9 @@ def _checksum(data: bytes) -> bytes:
     return hashlib.blake2b(data, digest_size=16).digest()
 
 
-def pack_keyed(key: bytes, kept: int, expiry: int, machine: int, value: bytes) -> bytes:
+def pack_keyed(key: bytes, kept: int, expiry: int, machine: int, value: bytes, since: int = 1) -> bytes:
     same = _checksum(_checksum(value) + machine.to_bytes(4, "little"))
-    return _KEYED.pack(1, KEYED, 0, 0, machine, kept, expiry, _checksum(key), same) + value
+    return _KEYED.pack(1, KEYED, 0, 0, since, machine, kept, expiry, _checksum(key), same) + value
 
 
 def skip_instead(record: bytes) -> bytes:
@@ -116,9 +119,11 @@ class KeyTable:
             else:
                 heapq.heappush(self._ends, (self._keys[key].until, key))
 
-    def take(self, record: bytes, time: int, step: Step, applies: Callable[[int], bool]) -> Answer | Given:
+    def take(
+        self, record: bytes, time: int, version: int, step: Step, applies: Callable[[int], bool]
+    ) -> Answer | Given:
         """Takes a record. ``applies(machine)`` is False if a state machine has stored this instance already."""
-        _, _, _, skipped, machine, kept, expiry, key, value = _KEYED.unpack_from(record)
+        _, _, _, skipped, since, machine, kept, expiry, key, value = _KEYED.unpack_from(record)
         entry = self._keys.get(key)
         if entry is not None and time <= entry.until:
             if entry.value != value:
@@ -129,6 +134,8 @@ class KeyTable:
             return entry.outcome if isinstance(entry.outcome, Given) else Answer(entry.outcome)
         if time > expiry:
             return EXPIRED
+        if since > version:
+            return Answer(Verdict.TOO_EARLY)
         if entry is None and len(self._keys) >= MAX_KEYS:
             return FULL
         until = max(expiry, max(time, kept) + self.lifetime if kept else 0)

@@ -114,7 +114,7 @@ class OtherGroups(Protocol):
     """The state of all other groups. The first group asks for it before a node leaves the cluster."""
 
     def any(self) -> bool:
-        """Whether there are other groups."""
+        """Whether there are other groups, or may be soon."""
 
     def held(self, node: int) -> list[str]:
         """Returns the names of the groups in which a node votes."""

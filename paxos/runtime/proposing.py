@@ -84,10 +84,14 @@ class Proposing(Receiver):
         if self.closed:  # `close` may have ended all calls before this one was added
             call.end(self.gone())
 
+    def version_for(self, values: Sequence[bytes], machine: int) -> int:
+        """Returns the version of the rules that values need. Raises an error if they must be commands, but are none."""
+        taker = self._machines.get(machine)
+        return 1 if taker is None or taker.commands_of is None else max(map(taker.refuse, values), default=1)
+
     def check_commands(self, values: Sequence[bytes], machine: int) -> None:
         """Raises an error if a state machine takes only commands, and some node could not apply one of these values."""
-        taker = self._machines.get(machine)
-        if taker is not None and taker.commands_of is not None and max(map(taker.refuse, values), default=1) > 1:
+        if self.version_for(values, machine) > 1:
             self.versions.need_format("a command with since=")
 
     def submit(self, completion: Completion, value: bytes, timeout: float, machine: int) -> None:

@@ -124,6 +124,8 @@ class Verdict(enum.IntEnum):
     """Parts of the large value are missing. It was not applied, and never will be."""
     OTHER_VALUE = 12
     """The key belongs to another value. Nothing was applied."""
+    TOO_EARLY = 13
+    """The value with a key needs a later version of the rules. Nothing was applied."""
 
 
 @dataclass(frozen=True, slots=True)

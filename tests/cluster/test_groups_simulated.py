@@ -561,3 +561,20 @@ def test_a_master_does_not_sleep_without_a_majority(cluster: Cluster, idle: int)
     assert master is not None
     cluster.crash(next(r for r in cluster.replicas if r is not master and r.id in cluster.rows()[group].voters))
     assert cluster.run_until(lambda: cluster.master(group) is None, 2)
+
+
+@pytest.mark.parametrize("kind", [ChangeKind.REMOVE, ChangeKind.REPLACE])
+def test_the_first_group_keeps_its_majority_if_a_voter_leaves_at_the_same_moment(kind: ChangeKind) -> None:
+    """Without groups, a change of the members does not wait for any. So try each delay between the two calls."""
+    kinds = {"registers": lambda node, before: Registers()}
+    for delay in range(0, 30, 2):
+        with contextlib.closing(Cluster(kinds["registers"], kinds=kinds, nodes=4, first=3)) as cluster:
+            master = master_of(cluster)
+            maker, goes = (replica for replica in cluster.replicas[:3] if replica is not master)
+            cluster.run(0.2)
+            maker.groups.create(Callback(), "one", "registers", (maker.id, goes.id), 2)
+            cluster.run(delay / 1000)
+            words = (goes.id, 0, "") if kind is ChangeKind.REMOVE else (4, goes.id, "node4:7101")
+            master.groups.first.changes.wish(Callback(), MembershipChange.checked(kind, *words), 20)
+            assert cluster.run_until(lambda m=master, id_=goes.id: id_ not in m.groups.first.changes.members.ids, 20)  # type: ignore[misc]
+            assert [row for row in cluster.rows().values() if goes.id in row.voters] == [], delay

@@ -13,6 +13,7 @@ import paxos
 from banks import Bank, FeeBank, OnlyFeeBank
 from embedded_cluster import Cluster, run
 from nodes import DEADLINE, until
+from paxos.cli import main
 from paxos.engine import formats
 from paxos.recipes import Lock
 from paxos.runtime.sessions import AGREED
@@ -72,8 +73,12 @@ async def test_an_absent_node_and_one_that_went_back_hold_the_version_back(world
     assert (world.node(2).status().version, world.node(2).status().held_back_by) == (1, (3,))
     await world.deploy(3, FeeBank)
     await world.deploy(2, Bank)
+    await world.sleep(2)
     with pytest.raises(paxos.VersionRefused, match=r"FeeBank\.collect needs version 2"):
-        await world.node(1).execute(FeeBank.collect())
+        await world.node(1).propose(FeeBank.collect())
+    for node in (1, 2):
+        with pytest.raises(paxos.VersionRefused, match="the command needs"):
+            await world.node(node).execute(FeeBank.collect().data, key="early")
     await world.sleep(1)
     with pytest.raises(paxos.VersionRefused, match=r"nodes \[2\] hold"):
         await world.node(1).upgrade()
@@ -82,6 +87,7 @@ async def test_an_absent_node_and_one_that_went_back_hold_the_version_back(world
     await world.crash(2)  # its row speaks for it
     assert await world.node(1).upgrade() == 2
     assert await world.node(3).execute(Bank.deposit(10)) == 19
+    assert await world.node(3).execute(FeeBank.collect(), key="early") == 1, "the refusal has not used up the key"
     assert await (await world.start(2)).read(Bank.balance()) == 19, "the replay uses the rules of each instance"
 
 
@@ -260,3 +266,17 @@ def test_a_class_without_versions_may_use_the_names_for_itself() -> None:
             return self.version
 
     assert make_machines(Document)[0].apply(0, b"") == 1
+
+
+def test_version_is_no_spelling_of_versions() -> None:
+    with pytest.raises(paxos.ConfigError, match="List all versions instead"):
+        type("Wrong", (Bank,), {"version": 2})().check()
+
+
+def test_the_command_line_upgrades(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    async def story(c: Cluster) -> None:
+        await deploy(c, FeeBank, 1, serve=f"unix:{tmp_path}/s")
+        assert await asyncio.to_thread(main, ["upgrade", "--at", f"unix:{tmp_path}/s"]) == 0
+        assert capsys.readouterr().out == "version 2 of the rules is in force (before: 1), with the newest format\n"
+
+    run(tmp_path, story, machine=Bank, count=1)

@@ -4,10 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 import pytest
 
 import paxos
+from nodes import book, until
 from paxos.recipes import Job, Lock, LockLost, Queue
 from paxos.testing import SimCluster, simulate
 
@@ -52,7 +55,7 @@ async def test_a_lock_is_renewed_and_is_free_after_its_holder_is_cut_off(world: 
         assert token == 2
         assert not await world.node(2).execute(Lock.release("a", 1))
         with pytest.raises(RuntimeError, match="wait for itself"):
-            await lock.__aenter__()
+            await Lock.on(world.node(2), "a").__aenter__()
     with pytest.raises(LockLost, match="'a'"):
         await holder
     with pytest.raises(TimeoutError):
@@ -108,3 +111,22 @@ def test_no_lease_begins_before_there_is_a_time() -> None:
     assert locks.acquire("a", 60) is None
     locks.now = 100.0
     assert locks.acquire("a", 60) == 1
+
+
+def test_threads_take_turns_and_hear_of_a_lost_lock(tmp_path: Path) -> None:
+    with paxos.SyncNode.open(tmp_path, node_id=1, cluster=book(1), state_machine=Lock) as node:
+
+        def turn(_: int) -> int:
+            with Lock.held(node, "a", lease=60) as token:
+                assert node.read(Lock.holder("a")) == token
+                return token
+
+        with ThreadPoolExecutor(3) as pool:
+            assert sorted(pool.map(turn, range(6))) == [1, 2, 3, 4, 5, 6]
+        locks = node._group.machines[0]
+        assert isinstance(locks, Lock)
+        with Lock.held(node, "a"):
+            first = locks._held["a"]
+            asyncio.run(until(lambda: locks._held["a"] > first, "the lease is renewed"))
+        with pytest.raises(LockLost), Lock.held(node, "a") as token:
+            node.execute(Lock.release("a", token))
