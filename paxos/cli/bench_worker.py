@@ -119,7 +119,7 @@ def main() -> int:
     """Runs the node with the options in the first argument, a JSON object. Returns the exit status."""
     options = json.loads(sys.argv[1])
     # Log only errors. Otherwise the first nodes to start would log warnings, because the other nodes do not run yet.
-    logging.basicConfig(level=logging.ERROR, format=f"node {options['node_id']}: %(message)s")
+    logging.basicConfig(level=logging.ERROR, format="%(message)s")
     try:
         asyncio.run(work(options))
     except (paxos.PaxosError, OSError) as error:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import itertools
 from collections.abc import Iterator, Sequence
 from typing import Any, ClassVar
 
@@ -500,7 +499,7 @@ def test_the_elections_of_many_groups_begin_one_after_another() -> None:
             cluster.run(0.001)
             begun.append(sum(node.status(group)["elections"] for group in groups))
         assert begun[-1] == 40
-        assert max(after - before for before, after in itertools.pairwise([0, *begun])) <= 6  # in a millisecond
+        assert all(count <= 5 * milliseconds + 1 for milliseconds, count in enumerate(begun, 1))
     finally:
         cluster.close()
 
