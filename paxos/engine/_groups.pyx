@@ -230,14 +230,16 @@ cdef void groups_ask(Host *h) noexcept nogil:
     A group without a majority cannot answer. So it must not keep the others from getting their turn.
     """
     cdef uint32_t i, connected, sent = 0
+    cdef const Group *g
     if h.outside == 0 or h.now < h.ask_due:
         return
     h.ask_due = h.now + ASK_EVERY
     connected = h.link.connected(h.link.context)
     for i in range(h.group_count):
-        if sent < ASK_FIRST and h.groups[i].outside and _endangered(h.groups[i], connected):
+        g = h.groups[(<uint64_t>h.now // ASK_EVERY * 7919 + i) % h.group_count]     # the search begins elsewhere each time
+        if sent < ASK_FIRST and g.outside and _endangered(g, connected):
             sent += 1
-            _join(h, h.groups[i])
+            _join(h, g)
     for i in range(h.group_count):
         if sent == ASK_FOR:
             return

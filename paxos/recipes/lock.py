@@ -21,6 +21,7 @@ SURE: Final = 0.75
 SWEEP: Final = 0.1
 
 _blocks: dict[object, contextlib.AbstractAsyncContextManager[int]] = {}  # the blocks that run now, by task and lock
+_threads: set[object] = set()  # the same for threads
 
 
 class LockLost(PaxosError):
@@ -109,14 +110,21 @@ class Lock(Replicated):
             raise TypeError(
                 f"held() takes a paxos.SyncNode, a client of connect_sync() or a group of these, not {node!r:.80}"
             )
+        if (user := (threading.get_ident(), node, machine, name)) in _threads:
+            raise RuntimeError(f"this thread holds the lock {name!r} already, so it would wait for itself")
         while True:
-            sure = time.monotonic() + SURE * lease
+            begun = time.monotonic()
             with contextlib.suppress(*PASSING):  # if the lock was taken nevertheless, its lease ends by itself
-                if token := node.execute(cls.acquire(name, lease), timeout=lease / 4, machine=machine):
+                token = node.execute(cls.acquire(name, lease), timeout=lease / 4, machine=machine)
+                if token is not None and time.monotonic() < begun + lease / 2:
                     break
+                while (
+                    node.read(cls.holder(name), consistency="stale", machine=machine)
+                    and time.monotonic() < begun + lease
+                ):
+                    time.sleep(LOOK)
             time.sleep(LOOK)
-            while node.read(cls.holder(name), consistency="stale", machine=machine) and time.monotonic() < sure:
-                time.sleep(LOOK)
+        sure = begun + SURE * lease
         ended = threading.Event()
 
         def renew(token: int) -> None:
@@ -128,9 +136,11 @@ class Lock(Replicated):
                     sure = asked + SURE * lease if holds else asked
 
         threading.Thread(target=renew, args=(token,), name="paxos-lock", daemon=True).start()
+        _threads.add(user)
         try:
             yield token
         finally:
+            _threads.remove(user)
             ended.set()
             kept = time.monotonic() < sure
             with contextlib.suppress(PaxosError):  # then the lease ends by itself
@@ -185,9 +195,9 @@ class AsyncLock(Handle):
                 token = await self._execute(self._acquire)
                 if token is not None and loop.time() < asked + self._lease / 2:
                     return token, asked
+                while await self._read(Lock.holder(self._name), "stale") and loop.time() < asked + self._lease:
+                    await asyncio.sleep(LOOK)
             await asyncio.sleep(LOOK)
-            while await self._read(Lock.holder(self._name), "stale") is not None and loop.time() < asked + self._lease:
-                await asyncio.sleep(LOOK)
 
     @contextlib.asynccontextmanager
     async def _block(self) -> AsyncIterator[int]:

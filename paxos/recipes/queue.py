@@ -132,9 +132,10 @@ class AsyncQueue(Handle):
             with contextlib.suppress(*PASSING):  # if an item was taken nevertheless, it comes back
                 if (job := await self._propose(self._take)) is not None:
                     return job
+                while not await self._read(Queue.waiting(self._name), "stale"):
+                    await asyncio.sleep(LOOK)
+                continue
             await asyncio.sleep(LOOK)
-            while not await self._read(Queue.waiting(self._name), "stale"):
-                await asyncio.sleep(LOOK)
 
     async def ack(self, job: Job) -> bool:
         """Deletes an item, because its work is done. Returns False if another worker has done this before."""

@@ -416,7 +416,7 @@ class MembershipChanges:
         if self.members.pending:
             where += ", and a change is chosen but not in force yet"
         if wish.change.removes and self.groups is not None and (names := self.groups.held(wish.change.node_id)):
-            where += f", and the node still votes in {len(names)} groups, such as {names[0]!r}"
+            where += f", and the node still votes in {len(names)} groups, such as {', '.join(map(repr, names[:10]))}"
         return OutcomeUnknown(
             f"{wish.change} was not finished within {wish.timeout:g} s, but may still happen ({where}). Check that a "
             "majority of the voters is up, and look at the members before you ask again"
@@ -449,9 +449,9 @@ class MembershipChanges:
             comes = change.kind is not ChangeKind.REMOVE and table.find(change.node_id) is None
             if comes and self.groups is not None and not self.groups.forgotten(change.node_id):
                 continue  # otherwise the groups would also let the new member go
-            if change.kind is ChangeKind.REPLACE and self.groups is not None and self.groups.any():
+            if change.kind is ChangeKind.REPLACE and change.other in table.voters and self.groups and self.groups.any():
                 # The old node still votes in the other groups. So the new one is added, and the old one goes later.
-                if table.find(change.other) is not None and table.find(change.node_id) is not None:
+                if table.find(change.node_id) is not None:
                     if self.groups.leave(change.other, change.node_id):
                         self._answer(node, number, DONE, _CHOSEN.pack(chosen) + data)
                     continue

@@ -59,7 +59,8 @@ class Stamps:
         """Call this after the agreed state of a group has changed. A timer waits at least for ``least`` seconds."""
         agreed = group.agreed
         format_ = self._versions.format if agreed.unused else 2
-        group.large.whole = format_ != 2
+        if group.large.whole != (format_ != 2):
+            group.large.whole, group.proposes = format_ != 2, -1  # the short way has the old limit
         if agreed.time:
             self.clock.saw(agreed.time)
         timed = format_ == 2 and bool(agreed.timed or agreed.keyed)

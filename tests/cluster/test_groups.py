@@ -477,7 +477,7 @@ def test_the_list_of_groups_shows_what_this_node_knows(tmp_path: Path) -> None:
     async def story(c: Cluster) -> None:
         here = await c.nodes[1].create_group("here", kind="sum", timeout=DEADLINE)
         await c.nodes[1].create_group("away", kind="sum", voters=[2], timeout=DEADLINE)
-        await here.propose(b"1", timeout=DEADLINE)
+        await here.execute(b"1", timeout=DEADLINE)
         covered = await here.checkpoint()
         await c.nodes[1].transfer_all(2)
         first, second = c.nodes[1].groups()

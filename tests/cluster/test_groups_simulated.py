@@ -577,3 +577,12 @@ def test_the_first_group_keeps_its_majority_if_a_voter_leaves_at_the_same_moment
             master.groups.first.changes.wish(Callback(), MembershipChange.checked(kind, *words), 20)
             assert cluster.run_until(lambda m=master, id_=goes.id: id_ not in m.groups.first.changes.members.ids, 20)  # type: ignore[misc]
             assert [row for row in cluster.rows().values() if goes.id in row.voters] == [], delay
+
+
+def test_a_node_that_is_no_member_cannot_be_replaced(cluster: Cluster) -> None:
+    make(cluster)
+    errors: list[PaxosError] = []
+    change = MembershipChange.checked(ChangeKind.REPLACE, 4, 9, "node4:7101")
+    master_of(cluster).groups.first.changes.wish(Callback(failed=errors.append), change, 5)
+    cluster.run(1)
+    assert "node 9 is no member" in str(errors)

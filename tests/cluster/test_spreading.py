@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import itertools
 from collections import Counter
 from collections.abc import Iterable
 from typing import Any
@@ -58,7 +59,9 @@ def test_a_node_hands_over_all_groups_and_gets_none_for_a_minute() -> None:
         groups, master, done = make(cluster, 6), master_of(cluster), Callback()
         master.groups.spreading.transfer_all(done, 0, 10)
         assert cluster.run_until(done.done, 5)
+        cluster.replicas[master.id % 3].groups.spreading.transfer_all(Callback(), 0, 10)
         cluster.run(50)
+        assert len(led(cluster, [0, *groups])) == 1
         assert master.id not in led(cluster, [0, *groups])
         cluster.run(30)
         assert led(cluster, groups) == {1: 2, 2: 2, 3: 2}
@@ -79,3 +82,11 @@ def test_a_new_disk_gets_its_votes_in_endangered_groups_first_and_dead_groups_de
         assert cluster.run_until(lambda: voting(endangered) == 4, 20)
         assert voting(safe) < 12
         assert cluster.run_until(lambda: voting(safe) == 24, 20)
+
+
+def test_groups_with_different_voters_come_to_rest() -> None:
+    with cluster_of(nodes=4) as cluster:
+        groups = [group for voters in itertools.combinations((1, 2, 3, 4), 2) for group in make(cluster, 2, *voters)]
+        before = len(cluster.masters)
+        cluster.run(20)
+        assert (set(led(cluster, groups).values()), len(cluster.masters)) == ({3}, before)

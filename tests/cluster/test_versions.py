@@ -162,6 +162,7 @@ def test_all_groups_of_a_kind_get_its_version(tmp_path: Path) -> None:
         first = await c.nodes[1].create_group("first of its kind", kind="later", timeout=DEADLINE)
         assert await first.execute(Bank.deposit(10)) == 9
         await c.nodes[1].upgrade(timeout=DEADLINE)
+        await until(lambda: group.status().version == 2, "the group follows its kind")
         assert await group.execute(Bank.deposit(10)) == 19
         after = await c.nodes[2].create_group("afterwards", kind="bank", timeout=DEADLINE)
         assert await after.execute(Bank.deposit(10)) == 9

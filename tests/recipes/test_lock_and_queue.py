@@ -128,5 +128,5 @@ def test_threads_take_turns_and_hear_of_a_lost_lock(tmp_path: Path) -> None:
         with Lock.held(node, "a"):
             first = locks._held["a"]
             asyncio.run(until(lambda: locks._held["a"] > first, "the lease is renewed"))
-        with pytest.raises(LockLost), Lock.held(node, "a") as token:
+        with pytest.raises(LockLost), Lock.held(node, "a", lease=60) as token:
             node.execute(Lock.release("a", token))
