@@ -67,6 +67,7 @@ class Creating(Answered):
                     )
                 )
             return
+        seen = first.applied if first.versions.format > 1 else None
         early = self._groups.table.newest == 0 and first.master_id not in self._groups.table.kinds
         members = self._groups.first_voters(self._name, self._voters)
         if goes := self._groups.going(members):
@@ -78,7 +79,7 @@ class Creating(Answered):
             if not self._wait():
                 self.set_exception(NotAvailable("no master has answered in time"))
             return
-        record = pack_create(self._name, self._kind, members, self._voters is None)
+        record = pack_create(self._name, self._kind, members, self._voters is None, seen)
         self._groups.propose(self, record, max(self._until - self._groups.now(), 0) / 1e9)
 
     def set_result(self, result: Any, /) -> None:

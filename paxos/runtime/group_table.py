@@ -99,9 +99,15 @@ def _pack(do: str, **fields: object) -> bytes:
     return bytes([FORMAT]) + json.dumps({"do": do, **fields}, sort_keys=True, separators=(",", ":")).encode()
 
 
-def pack_create(name: str, kind: str, members: Iterable[tuple[int, str]], everywhere: bool) -> bytes:
-    """Returns the record that makes a group. ``members``: see :class:`GroupRow`."""
-    return _pack("create", name=name, kind=kind, members=sorted(members), everywhere=everywhere)
+def pack_create(
+    name: str, kind: str, members: Iterable[tuple[int, str]], everywhere: bool, seen: int | None = None
+) -> bytes:
+    """Returns the record that makes a group. ``members``: see :class:`GroupRow`.
+
+    ``seen`` is the last instance that the caller has applied. It needs format 2.
+    """
+    more = {} if seen is None else {"seen": seen}
+    return _pack("create", name=name, kind=kind, members=sorted(members), everywhere=everywhere, **more)
 
 
 def pack_drop(name: str) -> bytes:
@@ -149,6 +155,7 @@ class GroupTable(StateMachine):
         self.next_id = 1
         #: For each group whose voters have changed: the version of its table of members, as its master has last reported.
         self.versions: dict[int, int] = {}
+        self._left = -1  # the last instance at which a node has left
         self.made: Any = lambda row: None
         self.dropped: Any = lambda row, instance: None
         #: Called before a kind without groups gets one, with the first voters and all nodes that know the kind.
@@ -187,7 +194,9 @@ class GroupTable(StateMachine):
         except (ValueError, LookupError, TypeError, AttributeError) as error:
             return GroupAnswer(refusal=f"a record about groups is not valid: {error}")
 
-    def _create(self, instance: int, name: str, kind: str, members: Sequence[Any], everywhere: bool) -> GroupAnswer:
+    def _create(
+        self, instance: int, name: str, kind: str, members: Sequence[Any], everywhere: bool, seen: int | None = None
+    ) -> GroupAnswer:
         there = self.find(name)
         if there is not None:
             if there.kind == kind:
@@ -203,6 +212,9 @@ class GroupTable(StateMachine):
             return GroupAnswer(refusal=refusal, missing=missing)
         if leaving := tuple(node for node, _ in voters if node in self.leaving):
             return GroupAnswer(refusal=f"the nodes {list(leaving)} are leaving the cluster", missing=leaving)
+        if seen is not None and seen < self._left:
+            # A voter may have left, and come back with another disk. Its old incarnation would never vote.
+            return GroupAnswer(refusal="the members have changed meanwhile", missing=tuple(node for node, _ in voters))
         if len(self.rows) >= MAX_GROUPS:
             return GroupAnswer(refusal=f"there are {MAX_GROUPS} groups already, which is the limit")
         ids = tuple(node for node, _ in voters)
@@ -231,6 +243,7 @@ class GroupTable(StateMachine):
 
     def _leave(self, instance: int, node: int, instead: int | None) -> GroupAnswer:
         if instead is None:
+            self._left = instance
             self.leaving.pop(node, None)
             self.kinds.pop(node, None)  # a request of a node that has not caught up cannot make groups there
         elif self.leaving.keys() - {node}:
@@ -260,10 +273,12 @@ class GroupTable(StateMachine):
     def clear(self) -> None:
         """Forgets all groups. A checkpoint of an older release has no table, because there were no groups."""
         self.rows, self.names, self.kinds, self.leaving, self.versions, self.next_id = {}, {}, {}, {}, {}, 1
+        self._left = -1
 
     def snapshot(self, writer: SnapshotWriter) -> None:
         state = {
             "next": self.next_id,
+            "left": self._left,
             "kinds": sorted(self.kinds.items()),
             "leaving": sorted(self.leaving.items()),
             "versions": sorted(self.versions.items()),
@@ -285,4 +300,4 @@ class GroupTable(StateMachine):
             self.names[group.name] = group.id
         self.kinds = {node: tuple(kinds) for node, kinds in state["kinds"]}
         self.leaving, self.versions = dict(state["leaving"]), dict(state["versions"])
-        self.next_id = state["next"]
+        self.next_id, self._left = state["next"], state.get("left", -1)

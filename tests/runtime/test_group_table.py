@@ -124,3 +124,13 @@ def test_no_group_is_made_with_a_node_that_is_leaving() -> None:
     late = table.apply(13, pack_create("orders", "ledger", MEMBERS, True))
     assert late.missing == (3,), "the request comes from a node that has not caught up"
     assert table.apply(14, pack_create("orders", "ledger", MEMBERS[:2], True)).group
+
+
+def test_a_late_request_makes_no_group_with_a_node_that_has_left_and_come_back() -> None:
+    table, state = GroupTable(), io.BytesIO()
+    for instance, record in enumerate([pack_kinds(1, ["a"]), pack_leaving(1, None), pack_kinds(1, ["a"])]):
+        table.apply(instance, record)
+    table.snapshot(state)
+    table.restore(io.BytesIO(state.getvalue()))
+    assert table.apply(3, pack_create("g", "a", [(1, "01" * 16)], True, seen=0)).missing == (1,)
+    assert table.apply(4, pack_create("g", "a", [(1, "02" * 16)], True, seen=3)).group is not None
