@@ -307,7 +307,7 @@ def test_small_values_are_chosen_while_large_ones_are_sent(tmp_path: Path) -> No
         async with cluster(tmp_path, addresses=addresses, **options) as nodes:
             master = master_of(nodes)
             other, away = (node for node in nodes.values() if node is not master)
-            number = away.status().node_id
+            number, mastership = away.status().node_id, master.status().mastership
             await away.close()
             ended = False
             done = 0
@@ -337,7 +337,7 @@ def test_small_values_are_chosen_while_large_ones_are_sent(tmp_path: Path) -> No
             # sent twice.
             assert sum(s.bytes_sent for s in status) < 2 * 5 * 40 * MIB
             assert len({s.checksum for s in status if s.applied == status[0].applied}) == 1
-            assert sum(s.elections for s in status) == 1
+            assert {s.mastership for s in status} == {mastership}
 
     asyncio.run(body())
 

@@ -349,7 +349,7 @@ def test_a_lost_request_for_another_host_is_repeated() -> None:
 def test_a_group_is_made_after_its_voters_were_replaced() -> None:
     """A replacement that began before there were groups ends without them. Two of them left a group without a majority."""
     groups, done = Mock(now=lambda: 0), Mock(done=lambda: False)
-    groups.first.closed = False
+    groups.first.closed, groups.first.versions.format = False, 1
     groups.first_voters.return_value = [(1, "01" * 16), (2, "02" * 16)]
     groups.going.return_value = (2,)
     Creating(groups, done, "a", "ledger", None, 10**9).go()
