@@ -155,6 +155,7 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
         "protocol/_election.pyx:election_won",
         "    return is_quorum(&r.members, r.chosen, mask)\n",
         "    return is_quorum(&r.members, r.chosen, mask) or mask & ~bit(r.self)\n",
+        hunt="test protocol/test_reports.py::test_an_election_needs_a_majority_of_the_present_voters",
     ),
     # -- the acceptor's promise
     Mutant(
