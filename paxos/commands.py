@@ -258,9 +258,7 @@ class _Descriptor(Generic[S, P, R]):
 
     def _make(self, owner: type) -> Callable[..., Any]:
         """Returns the function that makes a typed value, for calls such as ``Bank.transfer("alice", "bob", 10)``."""
-        made = self._made.get(owner)
-        if made is None:
-            made = self._made[owner] = self.method(owner).maker(self._makes)
+        made = self._made[owner] = self.method(owner).maker(self._makes)
         return made
 
 
@@ -272,7 +270,7 @@ class CommandMethod(_Descriptor[S, P, R]):
     @overload
     def __get__(self, machine: object, owner: type) -> Callable[P, R]: ...
     def __get__(self, machine: Any, owner: type) -> Any:
-        return self._make(owner) if machine is None else self._function.__get__(machine)
+        return (self._made.get(owner) or self._make(owner)) if machine is None else self._function.__get__(machine)
 
 
 class QueryMethod(_Descriptor[S, P, R]):
@@ -284,7 +282,7 @@ class QueryMethod(_Descriptor[S, P, R]):
     @overload
     def __get__(self, machine: object, owner: type) -> Callable[P, R]: ...
     def __get__(self, machine: Any, owner: type) -> Any:
-        return self._make(owner) if machine is None else self._function.__get__(machine)
+        return (self._made.get(owner) or self._make(owner)) if machine is None else self._function.__get__(machine)
 
 
 class _Typed:

@@ -12,6 +12,7 @@ from functools import cached_property
 from typing import Any, ClassVar, Final
 
 import msgspec
+from msgspec.structs import astuple
 
 from paxos.commands import RAISED, CommandMethod, Method, Query, QueryMethod, contains, hints_of, since_of, too_early
 from paxos.errors import ConfigError, InvalidValue, VersionRefused
@@ -199,7 +200,7 @@ class Replicated(StateMachine):
                 results.append(too_early(self.version))
                 continue
             try:
-                result = method.call(self, arguments)
+                result = method.call(self, arguments) if method.keywords else method.function(self, *astuple(arguments))
             except method.raises as error:
                 results.append(method.raised(error))
                 continue

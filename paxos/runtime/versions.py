@@ -150,7 +150,13 @@ class Versions:
             self.format = self.format or 1
             self.look(first)
             if self.compares:
-                self.ask()
+                self._compare(5)
+
+    def _compare(self, attempts: int) -> None:
+        """Asks until all members have answered. Some connections may not be open yet."""
+        if attempts and set(self.first.changes.members.ids) - {self.first.node_id, *self.reports}:
+            self.ask()
+            self.first.later(AGAIN, lambda: self._compare(attempts - 1))
 
     def add(self, group: Group) -> None:
         """Call this for each started group besides the first one."""
