@@ -503,8 +503,20 @@ class Groups:
         """Notes that ``instead`` takes the place of ``node`` in all groups. Returns whether this is chosen."""
         if self.table.leaving.get(node) == instead:
             return True
-        self._once(pack_leaving(node, instead))
+        if not self.joining(node):
+            self._once(pack_leaving(node, instead))
         return False
+
+    def joining(self, node: int) -> list[str]:
+        """Returns the names of the groups that are giving a running node a vote. It may have one before the table says so."""
+        runs = node == self.first.node_id or self._engine.status()["peers"].get(node)
+        if not runs or node in self.table.leaving or node not in self.first.changes.present().voters:
+            return []
+        return [
+            row.name
+            for row in self.table.rows.values()
+            if (row.everywhere or node in row.hosts) and node not in row.voters
+        ]
 
     def forgotten(self, node: int) -> bool:
         """Whether the groups have forgotten an earlier member with this id. If not, asks them to forget it."""

@@ -113,6 +113,8 @@ class ManyGroups:
         """Whether this node may lose its log now. Afterwards, a majority of each group must still have theirs."""
         lost = {*self.faults.rotten, replica.id}
         sets = [*self.asked, *(row.voters for row in self.cluster.rows().values())]
+        if (newest := self.cluster.newest()) is not None:  # the voters after the next node has left
+            sets.append(tuple(set(newest.groups.first.changes.members.voters) - newest.groups.table.leaving.keys()))
         return (
             self.may_rot(replica)
             and self.cluster.now >= self.shaky_until

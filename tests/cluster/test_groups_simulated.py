@@ -586,3 +586,15 @@ def test_a_node_that_is_no_member_cannot_be_replaced(cluster: Cluster) -> None:
     master_of(cluster).groups.first.changes.wish(Callback(failed=errors.append), change, 5)
     cluster.run(1)
     assert "node 9 is no member" in str(errors)
+
+
+def test_a_node_that_is_removed_while_it_joins_a_group_leaves_that_group_first() -> None:
+    """The table of groups learns of a new voter only a second after its promotion."""
+    kinds = {"registers": lambda node, before: Registers()}
+    with contextlib.closing(Cluster(kinds["registers"], kinds=kinds, nodes=4, first=3)) as cluster:
+        group, master = make(cluster), master_of(cluster)
+        changes, inside = master.groups.first.changes, master.sides[group].changes
+        wait(cluster, lambda done: changes.wish(done, MembershipChange.checked(ChangeKind.ADD, 4, 0, "node4:7101"), 10))
+        assert cluster.run_until(lambda: 4 in inside.members.voters, 10)
+        wait(cluster, lambda done: changes.wish(done, MembershipChange.checked(ChangeKind.REMOVE, 4, 0, ""), 10))
+        assert inside.present().voters == (1, 2, 3)
