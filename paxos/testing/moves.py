@@ -263,10 +263,10 @@ class Operator(Moves):
 
     def _renew(self) -> None:
         """Gives a new disk to each node that one request has removed and another one has added, as its alarm advises."""
-        table = self._newest()
+        table, newest = self._newest(), self.cluster.newest()
         for replica in self.cluster.replicas:
             row = table.find(replica.id)
-            awaited = replica.group is not None and replica.id in replica.groups.table.leaving.values()
+            awaited = replica.up and newest is not None and replica.id in newest.groups.table.leaving.values()
             if awaited and row is not None and not self._here(row) and replica.groups.first.changes.removed:
                 self.cluster.world.configured = [row.node for row in table.rows if row.node]
                 self._destroy(replica)
