@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import itertools
 from collections.abc import Iterator, Sequence
 from typing import Any, ClassVar
 
@@ -492,6 +493,7 @@ def test_the_elections_of_many_groups_begin_one_after_another() -> None:
     try:
         groups = [make(cluster, name=str(number)) for number in range(40)]
         (node,) = cluster.replicas
+        cluster.world.disk(node.index, low=1000, high=1000)  # elections that are due during a write begin together
         cluster.crash(node)
         assert node.start()
         begun = []
@@ -499,7 +501,7 @@ def test_the_elections_of_many_groups_begin_one_after_another() -> None:
             cluster.run(0.001)
             begun.append(sum(node.status(group)["elections"] for group in groups))
         assert begun[-1] == 40
-        assert all(count <= 5 * milliseconds + 1 for milliseconds, count in enumerate(begun, 1))
+        assert max(after - before for before, after in itertools.pairwise([0, *begun])) <= 6  # in a millisecond
     finally:
         cluster.close()
 
@@ -598,3 +600,20 @@ def test_a_node_that_is_removed_while_it_joins_a_group_leaves_that_group_first()
         assert cluster.run_until(lambda: 4 in inside.members.voters, 10)
         wait(cluster, lambda done: changes.wish(done, MembershipChange.checked(ChangeKind.REMOVE, 4, 0, ""), 10))
         assert inside.present().voters == (1, 2, 3)
+
+
+def test_a_master_that_has_not_started_a_group_proposes_nothing_and_hands_over(cluster: Cluster) -> None:
+    """Only Python knows whether the batches of the group need stamps (rule 37)."""
+    group = make(cluster)
+    other = cluster.master(group)
+    assert other is not None
+    late = cluster.replicas[other.index - 1]
+    cluster.run(2)
+    cluster.crash(late)
+    assert late.start()
+    cluster.world.pause_python(late.index, True)
+    cluster.run(1)
+    cluster.world.stand(late.index, group)
+    assert cluster.run_until(lambda: other.sides[group].master_id == late.id, 5)
+    wait(cluster, lambda done: other.submit(done, b"set:k:v:", group=group))
+    assert late.status(group)["proposed_values"] == 0

@@ -177,3 +177,15 @@ def test_only_classes_that_read_the_time_get_it() -> None:
     assert [uses_time(kind) for kind in (Reads, Decorated, Own, Other)] == [True, True, False, False]
     with pytest.raises(AttributeError, match="uses_time = True"):
         _ = Other().now
+
+
+@simulate(Timer, seeds=1, faults="none")
+async def test_two_nodes_whose_clocks_differ_wait_for_the_third(world: SimCluster) -> None:
+    for node in (1, 2, 3):
+        await world.crash(node)
+    world.set_clock(2, -3600)
+    await world.start(1)
+    await world.start(2)
+    await world.sleep(3)
+    await world.start(3)
+    assert abs(await error_at(world, 1)) < 0.1
