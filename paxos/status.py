@@ -13,7 +13,7 @@ __all__ = ["GroupInfo", "NodeStatus"]
 
 @dataclass(frozen=True, slots=True)
 class GroupInfo:
-    """What a node knows about a group. If the group does not run on this node, the last three fields are None."""
+    """A group, as one node sees it. If the group does not run on this node, the last three fields are None."""
 
     name: str
     kind: str

@@ -1,4 +1,4 @@
-"""What the nodes of a group agree on besides the values: the time, the version of the rules, and keys (rules 37 to 39).
+"""The agreed state of a group: the time, the version of the rules, and keys (rules 37 to 39).
 
 This is a hidden state machine with the reserved id ``AGREED``. Its state depends only on the records in the log, so it is the
 same on all nodes, in mirrors, and in each replay. That of the first group also has a row for each member, with the versions

@@ -78,7 +78,7 @@ def _encoded(result: object) -> bytes | Verdict:
         data = msgspec.msgpack.encode(result)
         if len(data) <= MAX_RESULT and type(back := msgspec.msgpack.decode(data)) is type(result) and back == result:
             return data
-    except Exception:  # a result may be any object
+    except Exception:  # a result may be any object. The first caller gets it, and later ones get ResultNotKept
         return Verdict.NOT_KEPT
     return Verdict.NOT_KEPT
 
