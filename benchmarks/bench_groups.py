@@ -2,15 +2,20 @@
 
 Each row of the output is a cluster of three nodes with another number of groups. 1,000 clients at one node share the
 groups. The clusters take turns, so other work on this machine slows down all of them.
+
+To compare with the single group of another revision, name a folder with a built checkout of it. Its row has -1 groups.
 """
 
 from __future__ import annotations
 
 import asyncio
+import shutil
 import statistics
+import sys
 import tempfile
 from pathlib import Path
 from typing import Any, Final
+from unittest import mock
 
 from paxos.cli.bench import Worker, find_master, make_groups, run_window, summarise
 from paxos.cli.bench_load import LoadOptions
@@ -36,10 +41,19 @@ async def start(directory: Path, groups: int) -> tuple[dict[int, Worker], int]:
     return workers, master
 
 
+async def start_other(directory: Path, checkout: Path) -> tuple[dict[int, Worker], int]:
+    """Starts three nodes with the library in ``checkout``, which may be so old that it has no groups."""
+    shutil.copytree(checkout / "paxos", directory / "paxos")
+    worker = directory / "paxos/cli/bench_worker.py"
+    worker.write_text(worker.read_text().replace('**message["options"]', '*list(message["options"].values())[:5]'))
+    with mock.patch("sys.path", [str(directory), *sys.path]):
+        return await start(directory, 0)
+
+
 async def main() -> None:
     """Runs all loads on all clusters, and prints the medians."""
     with tempfile.TemporaryDirectory(prefix="paxos-bench-") as directory:
-        clusters = {}
+        clusters = {-1: await start_other(Path(directory, "other"), Path(other)) for other in sys.argv[1:2]}
         for groups in GROUPS:
             Path(directory, str(groups)).mkdir()
             clusters[groups] = await start(Path(directory, str(groups)), groups)

@@ -93,7 +93,8 @@ class NodeGroup(AnyGroup):
         :raises NodeClosed: the node was closed.
         """
         future: asyncio.Future[Any] = self._loop.create_future()
-        self._submit(future, value, timeout, machine, token)
+        if token is not None or not self._group.submit_plain(future, value, timeout, machine):
+            self._submit(future, value, timeout, machine, token)
         return future
 
     @overload

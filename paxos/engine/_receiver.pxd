@@ -12,6 +12,7 @@ cdef class Receiver:
     cdef public int64_t since       # a state machine may have applied this instance already, but no later one
     cdef public uint32_t machine    # id of the first state machine
     cdef public object apply_batch  # its method, if there is only one
+    cdef public object submit_one   # the method of the engine, if this state machine takes any bytes
     cdef public dict waiting        # the callers that wait for their proposals, with the time limits in ns
     cdef public object lock         # see Group
 

@@ -39,10 +39,14 @@ class Receiver:
     machine: int
     #: The method of the only state machine. None: all values take the long way.
     apply_batch: Callable[[int, Sequence[bytes]], Sequence[object]] | None
+    #: ``NodeBase.submit_one``. None: the first state machine takes only commands, so its values need a check.
+    submit_one: Callable[[Receiver, Any, bytes, float, int], bool] | None
     #: The callers that wait for their proposals, with the time limits in ns.
     waiting: dict[int, tuple[Any, int]]
     #: A thread holds this lock while it adds a caller to ``waiting``.
     lock: Any
+    def submit_plain(self, completion: Any, value: object, timeout: float, machine: int) -> bool:
+        """Proposes bytes that need no check. Returns False if the value must take the long way. Raises Overloaded."""
     def answer_all(self, results: Sequence[Sequence[object]], settled: Sequence[tuple[int, int, int, int]]) -> None:
         """Answers the callers whose proposals an instance contains. See ``_Chosen`` in _node_base.pyi."""
     def raised(self, instance: int, values: list[bytes], place: int | None, error: BaseException) -> None:

@@ -8,11 +8,14 @@ All other events take the long way, through Group.handle.
 """
 from concurrent.futures import InvalidStateError
 
+from cpython.dict cimport PyDict_GetItem
+from cpython.object cimport PyObject
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 from libc.stdlib cimport free
 from libc.string cimport memcpy
 from paxos.engine._admission cimport admission_done
 from paxos.engine._pending_proposals cimport own_chunk, proposal, settle, to_python
+from paxos.engine._prefetch cimport prefetch
 from paxos.engine._queues cimport (
     EVENT_CHOSEN, EVENT_FORMED, EVENT_LOG, Event, GroupQueue, PendingProposal, Queues, clock_now, queues_group, queues_pop,
 )
@@ -63,6 +66,9 @@ cdef class Receiver:
 
     def raised(self, instance, values, place, error):
         raise NotImplementedError
+
+    def submit_plain(self, completion, value, timeout, machine):
+        return self.submit_one is not None and self.submit_one(self, completion, value, timeout, machine)
 
     cdef bint takes(self, const Event *e) noexcept:
         return (self.short_way and <int64_t>e.instance == self.applied + 1 and <int64_t>e.instance > self.since
@@ -140,6 +146,18 @@ cdef class Receiver:
         return 0
 
 
+cdef int _events_ahead(Queues *d, const Event *e, dict receivers) except -1:
+    """Begins to load what the four events after `e` need."""
+    cdef PyObject *next = PyDict_GetItem(receivers, e[2].group)
+    prefetch(e[4].value, 192)
+    prefetch(queues_group(d, e[4].group), sizeof(GroupQueue))
+    prefetch(PyDict_GetItem(receivers, e[4].group), 128)
+    if next != NULL:
+        prefetch(<void *>(<Receiver?>next).apply_batch, 1)
+        prefetch(<void *>(<Receiver>next).waiting, 1)
+    return 0
+
+
 cdef int receive_events(Queues *d, Py_ssize_t max_values, dict parts, dict receivers, dict applied) except -1:
     cdef Event *events
     cdef Event *e
@@ -153,6 +171,8 @@ cdef int receive_events(Queues *d, Py_ssize_t max_values, dict parts, dict recei
     try:
         for i in range(count):
             e = &events[i]
+            if i + 4 < count:
+                _events_ahead(d, e, receivers)
             group = 0 if e.type == EVENT_LOG or e.type == EVENT_FORMED else e.group
             part = parts.get(group)
             if part is None and problem is None and e.type == EVENT_CHOSEN:

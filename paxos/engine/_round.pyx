@@ -54,7 +54,7 @@ from paxos.engine._member_gossip cimport members_heard, members_join, members_me
 from paxos.protocol._proposer cimport proposer_crowded
 from paxos.engine._old_copies cimport copies_hello, copies_log, copies_restore, copies_tell, copies_told
 from paxos.engine._prune cimport prune_full, prune_look, prune_next, prune_rotates
-from paxos.engine._state cimport PEER_BACKLOG, Group, Host, busy_ahead, group_ahead, group_of
+from paxos.engine._state cimport PEER_BACKLOG, Group, Host, arrays_ahead, busy_ahead, group_ahead, group_of
 from paxos.protocol._replica cimport ROLE_MASTER, Replica
 from paxos.protocol._starts cimport starts_heard, starts_newest
 from paxos.log._store cimport (
@@ -418,6 +418,7 @@ cdef bint round_steps(Host *h) noexcept nogil:
     for n in range(submitted):
         if n + 2 < submitted:
             group_ahead(group_of(h, taken[n + 2].group))
+            arrays_ahead(group_of(h, taken[n + 1].group))
         submit(h, &taken[n])
     if stop and h.stop_at == 0:
         stopping(h)

@@ -10,6 +10,7 @@ from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 from paxos.engine._ids cimport Ids, ids_get
 from paxos.engine._queues cimport Queues, Status, Submission
 from paxos.protocol._formation cimport Formation
+from paxos.engine._prefetch cimport prefetch
 from paxos.protocol._replica cimport Options, Replica
 from paxos.log._store cimport Highs, Index, Store
 from paxos.protocol._types cimport Ballot, Dropped, Effect, Membership, Value
@@ -217,28 +218,37 @@ cdef inline Group *group_of(const Host *h, uint32_t id) noexcept nogil:
     return h.groups[0] if id == 0 else <Group *>ids_get(&h.ids, id)
 
 
-cdef extern from *:
-    void __builtin_prefetch(const void *address, ...) nogil
-
 cdef inline void group_ahead(const Group *g) noexcept nogil:
-    """Makes the processor load what the next steps of a group need. `g` may be NULL.
-
-    The state of thousands of groups does not fit into the caches. Without this call, each step would wait for the memory.
-    """
-    cdef size_t i
-    if g == NULL or g.replica == NULL:
+    """Begins to load what the next steps of a group need. `g` may be NULL."""
+    cdef const Replica *r = NULL if g == NULL else g.replica
+    if r == NULL:
         return
-    for i in range(5):
-        __builtin_prefetch(<const char *>g + 64 * i)
-    for i in range(18):
-        __builtin_prefetch(<const char *>g.replica + 64 * i)
-    for i in range(3):
-        __builtin_prefetch(<const char *>&g.replica.members + 64 * i)
+    prefetch(g, <size_t>&g.places[3] - <size_t>g)
+    prefetch(r, <size_t>&r.known[3] - <size_t>r)
+    prefetch(&r.members, 192)
+    prefetch(r.members.since, 1)
+    prefetch(r.heard, 1)
+
+cdef inline void arrays_ahead(const Group *g) noexcept nogil:
+    """Begins to load what the state of a group points to. Call it a step later than group_ahead."""
+    cdef const Replica *r = NULL if g == NULL else g.replica
+    if r == NULL:
+        return
+    prefetch(r.out.effects, 192)
+    prefetch(r.out.arena, 192)
+    prefetch(g.held.items, 1)
+    prefetch(g.held.arena, 128)
+    prefetch(g.highs.highs, 128)
+    if r.slots != NULL:
+        prefetch(&r.slots[r.chosen & (r.slot_room - 1)], 256)
+    if g.index.count:
+        prefetch(&g.index.positions[g.index.count - 1], 1)
+        prefetch(&g.index.chains[g.index.count - 1], 1)
 
 cdef inline void busy_ahead(const Host *h, uint32_t i) noexcept nogil:
     """Call this in a loop over Host.busy before the step of group `i`."""
     if i + 4 < h.busy_count:
-        __builtin_prefetch(h.busy[i + 4])
+        prefetch(h.busy[i + 4], 1)
     if i + 2 < h.busy_count:
         group_ahead(h.busy[i + 2])
 

@@ -29,11 +29,12 @@ from paxos.network._pieces cimport transfer_under_way
 from paxos.engine._member_gossip cimport members_told
 from paxos.engine._old_copies cimport copies_answer
 from paxos.engine._long_write cimport long_write_pause
+from paxos.engine._prefetch cimport prefetch
 from paxos.engine._round cimport (
     ROUND_NOT_ADMITTED, ROUND_NO_GROUP, ROUND_TOO_LARGE, round_arriving, round_begin, round_deadline, round_end,
     round_frame, round_hello, round_peer, round_start, round_steps, round_write, round_writes,
 )
-from paxos.engine._state cimport Host, group_ahead, group_of
+from paxos.engine._state cimport Host, arrays_ahead, group_ahead, group_of
 from paxos.protocol._types cimport (
     FRAME_HELLO, FRAME_MEMBERS, FRAME_PIECE, FRAME_REFUSE, Frame, Hello, MAX_MEMBERS, Member, Membership, NOWHERE,
     PromiseValue, Refuse, Value, WIRE_OLDEST, WIRE_VERSION, bit,
@@ -243,11 +244,28 @@ cdef void receive(Native *n, Conn *conn, const Frame *frame) noexcept nogil:
         net_refuse(net, conn, REASON_LENGTH, NULL, 0)
 
 
+cdef void frames_ahead(const Host *h, const Conn *conn) noexcept nogil:
+    """Begins to load the groups of the next three frames in the buffer. These frames are not checked yet."""
+    cdef size_t at = conn.start
+    cdef Frame next
+    cdef int distance
+    for distance in range(3):
+        if at + sizeof(Frame) > conn.end:
+            return
+        memcpy(&next, conn.buffer + at, sizeof(Frame))
+        at += next.length
+        if distance == 0:
+            arrays_ahead(group_of(h, next.group))
+        elif distance == 1:
+            group_ahead(group_of(h, next.group))
+        else:
+            prefetch(group_of(h, next.group), 1)
+
+
 cdef void read_connection(Native *n, Conn *conn) noexcept nogil:
     cdef uint64_t begun = n.net.bytes_received
     cdef const Frame *frame
     cdef const Frame *arriving
-    cdef Frame next
     while conn.more and n.net.bytes_received - begun < ROUND_BYTES:
         net_read(&n.net, conn)
         while True:
@@ -259,9 +277,8 @@ cdef void read_connection(Native *n, Conn *conn) noexcept nogil:
                 round_arriving(&n.host, arriving)
             if frame == NULL:
                 break
-            if conn.end - conn.start >= sizeof(Frame):
-                memcpy(&next, conn.buffer + conn.start, sizeof(Frame))
-                group_ahead(group_of(&n.host, next.group))
+            if n.host.group_count > 1:
+                frames_ahead(&n.host, conn)
             receive(n, conn, frame)
 
 

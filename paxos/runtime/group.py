@@ -97,6 +97,8 @@ class Group(Proposing):
         self._machines = make_machines(factory)
         self._last = {id_: machine.last_applied() for id_, machine in self._machines.items()}
         self.machine = next(iter(self._machines))
+        if self._machines[self.machine].commands_of is None:
+            self.submit_one = engine.submit_one
         self._validating = {id_ for id_, machine in self._machines.items() if validates(machine)}
         # The highest instance that a state machine claims to have applied before this process started.
         self._claimed = max(self._last.values())

@@ -17,6 +17,7 @@ The records are little-endian:
 
 from __future__ import annotations
 
+import io
 import struct
 from collections.abc import Callable
 from dataclasses import dataclass, field
@@ -63,12 +64,32 @@ class Whole(NamedTuple):
 
 @dataclass(slots=True)
 class _Waiting:
-    """The parts of one value by index. ``size`` includes the heads of their records."""
+    """The parts of one value. ``size`` includes the heads of their records.
+
+    Copying a whole value at its JOIN record would hold up all groups for milliseconds. So each part is copied when it
+    arrives, to the place that it most likely has in the value.
+    """
 
     number: int
     used: int  # the instance of the newest part
-    parts: dict[int, bytes] = field(default_factory=dict)
+    parts: dict[int, slice] = field(default_factory=dict)  # the places in `data`, by index
+    data: io.BytesIO = field(default_factory=io.BytesIO)
     size: int = 0
+
+    def put(self, index: int, part: bytes | memoryview) -> None:
+        # The beginning of the value comes last. It is usually as long as the first part.
+        start = self.data.tell() if self.parts else self.data.seek(len(part))
+        self.parts[index] = slice(start, start + self.data.write(part))
+
+    def whole(self, beginning: bytes) -> bytes:
+        places = [self.parts[index] for index in sorted(self.parts)]
+        starts = [*(place.start for place in places), self.data.tell()]
+        if starts == [len(beginning), *(place.stop for place in places)]:
+            self.data.seek(0)
+            self.data.write(beginning)
+            return self.data.getvalue()  # this makes no copy
+        data = memoryview(self.data.getvalue())
+        return b"".join((beginning, *(data[place] for place in places)))
 
 
 class PartTable:
@@ -97,7 +118,7 @@ class PartTable:
         if waiting.size > MOST:
             del self._waiting[node]
             return False
-        waiting.parts[index] = record[PART_HEAD:]
+        waiting.put(index, memoryview(record)[PART_HEAD:])
         return True
 
     def join(self, record: bytes) -> Whole | None:
@@ -112,7 +133,7 @@ class PartTable:
         del self._waiting[node]
         if len(waiting.parts) != count:
             return None
-        return Whole(machine, b"".join((record[JOIN_HEAD:], *(part for _, part in sorted(waiting.parts.items())))))
+        return Whole(machine, waiting.whole(record[JOIN_HEAD:]))
 
     def decided(self) -> list[tuple[int, int, list[int]]]:
         """Returns the node, the number and the indexes of the parts for each waiting value. This is for tests."""
@@ -127,7 +148,8 @@ class PartTable:
         write(_COUNT.pack(len(self._waiting)))
         for node, waiting in sorted(self._waiting.items()):
             write(_ENTRY.pack(node, waiting.number, waiting.used, len(waiting.parts)))
-            for index, part in sorted(waiting.parts.items()):
+            for index in sorted(waiting.parts):
+                part = waiting.data.getvalue()[waiting.parts[index]]
                 write(_PIECE.pack(index, len(part)))
                 write(part)
 
@@ -144,5 +166,5 @@ class PartTable:
                 waiting.size += PART_HEAD + size
                 if waiting.size > MOST:
                     raise ValueError(f"the checkpoint has parts of more than {MOST} bytes for one value")
-                waiting.parts[index] = take(size) if size else b""
+                waiting.put(index, take(size) if size else b"")
         return table

@@ -160,7 +160,7 @@ RUNNING: Final[tuple[Mutant, ...]] = (
         "parts-not-in-checkpoints",
         "36: a node that starts from a checkpoint lacks the parts of large values",
         "runtime/parts.py:restored",
-        'waiting.parts[index] = take(size) if size else b""',
+        'waiting.put(index, take(size) if size else b"")',
         "take(size)",
     ),
     Mutant(

@@ -5,18 +5,21 @@ from __future__ import annotations
 import asyncio
 import concurrent.futures
 import io
+import tracemalloc
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
 import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
 
 import paxos
 from nodes import DEADLINE, Journal, cluster
 from paxos.runtime.events import UNKNOWN
 from paxos.runtime.group import Group
 from paxos.runtime.large_values import Budget
-from paxos.runtime.parts import LIFETIME, pack_join, pack_part
+from paxos.runtime.parts import LIFETIME, PartTable, pack_join, pack_part
 from paxos.runtime.sessions import (
     SESSIONS,
     Answer,
@@ -272,3 +275,35 @@ def test_nodes_take_large_values_with_and_without_tokens(tmp_path: Path) -> None
 
 def test_simulated_nodes_agree_on_waiting_parts() -> None:
     assert run(Plan(nodes=3, kinds=("kill", "wipe", "checkpoint-hangs", "transfer")), 15).violation is None
+
+
+@settings(deadline=None, max_examples=300, derandomize=True)
+@given(
+    st.binary(max_size=2), st.lists(st.tuples(st.integers(0, 3), st.binary(max_size=2)), min_size=1), st.integers(0, 5)
+)
+def test_parts_of_any_size_and_order_are_joined_by_index(
+    first: bytes, parts: list[tuple[int, bytes]], saved: int
+) -> None:
+    table = PartTable()
+    for instance, (index, part) in enumerate(parts):
+        table.add(instance, pack_part(1, 7, index, memoryview(part)))
+        if instance == saved:
+            table.snapshot((file := io.BytesIO()).write)
+            table = PartTable.restored(io.BytesIO(file.getvalue()).read)
+    newest = dict(parts)
+    whole = table.join(pack_join(1, 7, len(newest), 0, memoryview(first)))
+    assert whole == (0, first + b"".join(newest[index] for index in sorted(newest)))
+
+
+def test_a_join_does_not_copy_the_value() -> None:
+    table, part = PartTable(), memoryview(bytes(1 << 20))
+    tracemalloc.start()
+    try:
+        for index in range(20):
+            table.add(index, pack_part(1, 7, index, part))
+        tracemalloc.reset_peak()
+        before = tracemalloc.get_traced_memory()[0]
+        assert table.join(pack_join(1, 7, 20, 0, part)) is not None
+        assert tracemalloc.get_traced_memory()[1] - before < 10 << 20
+    finally:
+        tracemalloc.stop()
