@@ -53,7 +53,7 @@ async def start_other(directory: Path, checkout: Path) -> tuple[dict[int, Worker
 async def main() -> None:
     """Runs all loads on all clusters, and prints the medians."""
     with tempfile.TemporaryDirectory(prefix="paxos-bench-") as directory:
-        clusters = {-1: await start_other(Path(directory, "other"), Path(other)) for other in sys.argv[1:2]}
+        clusters = {-1: await start_other(Path(directory, "other"), Path(sys.argv[1]))} if sys.argv[1:] else {}
         for groups in GROUPS:
             Path(directory, str(groups)).mkdir()
             clusters[groups] = await start(Path(directory, str(groups)), groups)
