@@ -2,6 +2,9 @@
 
 ``PAXOS_PROOF=1`` also builds those below ``tests/proof``, in place. Only the tests of a checkout need them.
 
+``PAXOS_OPENSSL`` links OpenSSL statically, as wheels need it. It names the prefix of an installation, or is ``system``.
+Without it, the shared library of the system is used.
+
 ``PAXOS_DEBUG`` selects a variant:
 
 - ``1``: with bounds, overflow and None checks, AddressSanitizer and UndefinedBehaviorSanitizer. The first error that a
@@ -41,8 +44,11 @@ KEPT = Path(os.environ.get("PAXOS_BUILD_KEPT", "build/kept")).absolute()
 # Warnings about C that Cython generates for the loop variables of range(). The sources cannot avoid them.
 GENERATED = ["-Wno-sign-compare"]
 
+# The modules read what the network and the disk give them.
+HARDENED = ["-fstack-protector-strong", "-fstack-clash-protection", "-U_FORTIFY_SOURCE", "-D_FORTIFY_SOURCE=2"]
+
 # These come last, so that they override other flags. Optimized C would merge many branches of the source.
-COUNTED = ["-O0", "--coverage"]
+COUNTED = ["-O0", "-U_FORTIFY_SOURCE", "--coverage"]
 
 DIRECTIVES: dict[str, object] = {
     "language_level": 3,
@@ -80,7 +86,10 @@ def sanitizers() -> str:
 def flags() -> tuple[list[str], list[str]]:
     """The compiler flags and the linker flags of this variant."""
     if not DEBUG:
-        return ["-O2", "-g0", "-fvisibility=hidden", "-pthread", *GENERATED], ["-pthread"]
+        return ["-O2", "-g0", "-fvisibility=hidden", "-pthread", *HARDENED, *GENERATED], [
+            "-pthread",
+            "-Wl,-z,relro,-z,now",
+        ]
     compile_args = ["-O1", "-g", "-fno-omit-frame-pointer", "-fvisibility=hidden", "-pthread", *GENERATED]
     link_args = ["-pthread"]
     if checks := sanitizers():
@@ -128,7 +137,7 @@ class BuildExt(build_ext):
         options = (ext.extra_compile_args, ext.extra_link_args, ext.define_macros)
         made_of = hashlib.sha256(repr((commands, options, sys.version, sysconfig.get_path("include"))).encode())
         made_of.update(self.version)
-        for source in ext.sources:
+        for source in (*ext.sources, *ext.extra_objects):
             made_of.update(Path(source).read_bytes())
         return KEPT / VARIANT / f"{ext.name}.{made_of.hexdigest()}.so"
 
@@ -136,6 +145,25 @@ class BuildExt(build_ext):
 def replace(source: Path, target: Path) -> None:
     """Copies a file. A process that has the old file open or loaded keeps the old one."""
     os.replace(shutil.copy(source, target.with_name(f".{target.name}.{os.getpid()}")), target)
+
+
+def link_openssl(module: Extension) -> None:
+    prefix = os.environ.get("PAXOS_OPENSSL")
+    if not prefix:
+        module.libraries += ["ssl", "crypto"]
+        return
+    for name in ("libssl.a", "libcrypto.a"):
+        archive = f"{prefix}/lib/{name}"
+        if prefix == "system":
+            archive = subprocess.check_output(["cc", f"-print-file-name={name}"], text=True).strip()
+        if not os.path.exists(archive):
+            raise SystemExit(f"PAXOS_OPENSSL={prefix}: {archive} is missing. Build it with wheels/openssl.sh")
+        module.extra_objects.append(archive)
+    if prefix != "system":
+        module.include_dirs.append(f"{prefix}/include")
+    module.define_macros.append(("PAXOS_OWN_OPENSSL", "1"))
+    # With hidden symbols, this OpenSSL and that of Python never call each other.
+    module.extra_link_args.append("-Wl,--exclude-libs,ALL")
 
 
 def extensions() -> list[Extension]:
@@ -166,6 +194,7 @@ def extensions() -> list[Extension]:
         cache=str(KEPT / "c"),
         quiet=True,
     )
+    link_openssl(next(module for module in built if module.name == "paxos.network._tls"))
     return built
 
 

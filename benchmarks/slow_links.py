@@ -40,7 +40,7 @@ async def node(told: dict[str, Any]) -> None:
     cluster = {int(number): address for number, address in told["cluster"].items()}
     opened = await paxos.Node.open(
         told["data"], node_id=told["node"], cluster=cluster, state_machine=Length, max_value=size,
-        segment_bytes=max(64 << 20, 2 * size),
+        segment_bytes=max(64 << 20, 2 * size), insecure=True,
     )  # fmt: skip
     await opened.wait_ready(30)
     await asyncio.sleep(1)

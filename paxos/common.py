@@ -3,6 +3,7 @@ wait."""
 
 from __future__ import annotations
 
+import logging
 import os
 import resource
 import shutil
@@ -22,12 +23,13 @@ from paxos.checkpoints.same_code import loaded_code
 from paxos.checkpoints.scrub import Scrub
 from paxos.children import open_standard_streams
 from paxos.commands import Command, Query, typed, typed_many
-from paxos.config import Options, address_text, parse_address, parse_cluster
+from paxos.config import Options, address_text, parse_address, parse_cluster, unprotected
 from paxos.engine._node_base import NodeBase
 from paxos.errors import ConfigError, NodeClosed
 from paxos.inspection import known_versions
 from paxos.mounts import check_mount, warn_of_volume
 from paxos.network._engine import Engine
+from paxos.network.credentials import Sources
 from paxos.remote.server import Server
 from paxos.runtime.background import Background, Threads
 from paxos.runtime.completion import Completion
@@ -40,6 +42,7 @@ from paxos.runtime.mastership import Master
 from paxos.runtime.membership import ChangeKind, Members, MembershipChange
 from paxos.runtime.own_thread import OwnThreadGroup, Workers
 from paxos.runtime.reconcile import Reconcile
+from paxos.runtime.renewal import Renewal
 from paxos.runtime.results import Results
 from paxos.runtime.tokens import Token, propose
 from paxos.statemachine import SnapshotReader, SnapshotWriter, StateMachine, StateMachineFactory, make_machines
@@ -124,9 +127,11 @@ def open_group(
             f"{max(options.segment_bytes, LARGEST_FILE)} bytes. Raise the limit with LimitFSIZE= of systemd, or ulimit -f"
         )
     book = parse_cluster(node_id, cluster)
+    sources, danger = Sources(options), unprotected(book, bind, options)
+    credentials = sources.read()
     engine = Engine(
         os.fspath(path), node_id, book, bind=parse_address(bind) if bind is not None else None,
-        **engine_options(options),
+        credentials=credentials, insecure=options.insecure, refuse_new=danger, **engine_options(options),
     )  # fmt: skip
     background = Threads(engine.poke)
     workers = Workers(background.bring)
@@ -198,6 +203,12 @@ def open_group(
     try:
         first = NoMachine if state_machine is None else state_machine
         make(engine, first, alarms, background, engine.start, None)
+        if credentials is not None:
+            Renewal(engine, sources, credentials, background, alarms).look()
+            if options.insecure:
+                danger = "this node has TLS, but insecure=True still lets anybody in. Remove it when all nodes have TLS"
+        if danger is not None:
+            alarms.sound("insecure", "%s", danger, level=logging.ERROR)
     except BaseException:
         background.close()
         engine.stop()

@@ -5,10 +5,11 @@ from __future__ import annotations
 import inspect
 import ipaddress
 import logging
+import os
 import re
 import socket
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, fields
+from dataclasses import dataclass, field, fields
 from typing import Literal, TypedDict, Unpack
 
 from paxos.alarm import Alarm
@@ -24,12 +25,14 @@ __all__ = [
     "parse_address",
     "parse_cluster",
     "reachable_from",
+    "unprotected",
 ]
 
 logger = logging.getLogger("paxos")
 
 MAX_MEMBERS = 31
 MAX_ID = (1 << 32) - 2  # the largest node id
+SECRET_BYTES = 32
 MAX_HOST = 247  # maximum number of characters in a host, so that HOST:PORT fits into a membership
 
 
@@ -37,7 +40,8 @@ MAX_HOST = 247  # maximum number of characters in a host, so that HOST:PORT fits
 class Options:
     """The options of a node. Times are in seconds and sizes in bytes.
 
-    Every option may differ between the nodes of a cluster. So you can change an option on one node after the other.
+    Every option may differ between the nodes of a cluster. So you can change an option on one node after the other. For ``tls``
+    and ``secret``, follow the steps in docs/how-to/security.md.
 
     Invalid values, and combinations that cannot work, raise :exc:`ConfigError`.
     """
@@ -129,6 +133,16 @@ class Options:
     """Ids of at most 8 nodes. If this node has no vote, for example because it is a follower, it learns the chosen
     values from one of them: the first in the list that answers. If none answers or the list is empty, the node chooses
     a source itself."""
+    tls: str | os.PathLike[str] | None = None
+    """Folder with the certificates for TLS between the nodes: ``ca.crt``, ``tls.crt`` and ``tls.key``. ``paxos certs`` makes
+    such folders. The node reads the files again when they change. See docs/how-to/security.md."""
+    secret: bytes | str | os.PathLike[str] | None = field(default=None, repr=False)
+    """A secret that all nodes share, for TLS without certificates: 32 random bytes, or the path of a file that
+    ``paxos certs --secret`` has made. The node reads the file again when it changes."""
+    insecure: bool = False
+    """Talk to nodes without TLS. Anybody who reaches the port can then act as a member. A new node with addresses other than
+    loopback needs ``tls``, ``secret`` or this option. Together with ``tls`` or ``secret``, this option lets a running cluster
+    change to TLS."""
     serve: str | None = None
     """Address at which the node serves other processes of this machine: ``unix:PATH`` or ``HOST:PORT``. They use it with
     :func:`paxos.connect`. Only processes of the same user can use a socket in the file system, because its mode is 0600.
@@ -174,9 +188,16 @@ class Options:
         check_rate("checkpoint_rate")
         check_rate("fetch_rate")
         check("scrub_rate", 0, 1 << 50)
-        for field in fields(self):
-            if isinstance(field.default, bool) and not isinstance(value := getattr(self, field.name), bool):
-                raise ConfigError(f"option {field.name}={value!r} must be True or False")
+        for option in fields(self):
+            if isinstance(option.default, bool) and not isinstance(value := getattr(self, option.name), bool):
+                raise ConfigError(f"option {option.name}={value!r} must be True or False")
+        if self.tls is not None and not _is_path(self.tls):
+            raise ConfigError(f"option tls={self.tls!r} must be the path of a folder that `paxos certs` has made")
+        if self.secret is not None and not _is_secret(self.secret):  # this message must not show the value
+            raise ConfigError(
+                f"option secret= must be {SECRET_BYTES} random bytes, or the path of a file that `paxos certs --secret "
+                "FILE` has made. For the text in such a file, write bytes.fromhex(text)"
+            )
         if self.require_mount is not None and (not isinstance(self.require_mount, str) or not self.require_mount):
             raise ConfigError(f"option require_mount={self.require_mount!r} must be the path of a mount point")
         if len(self.follow) > 8 or not all(map(_is_id, self.follow)):
@@ -244,6 +265,9 @@ class NodeOptions(TypedDict, total=False):
     auto_upgrade: bool
     require_mount: str | None
     follow: Sequence[int]
+    tls: str | os.PathLike[str] | None
+    secret: bytes | str | os.PathLike[str] | None
+    insecure: bool
     serve: str | None
     on_alarm: Callable[[Alarm], object] | None
 
@@ -338,6 +362,21 @@ def doubts(node_id: int, book: Mapping[int, tuple[str, int]], listening: str, fo
     return said
 
 
+def unprotected(book: Mapping[int, tuple[str, int]], bind: str | None, options: Options) -> str | None:
+    """Returns a warning if other machines may reach a node that has no TLS, and nobody has said that this is intended."""
+    if options.tls is not None or options.secret is not None or options.insecure:
+        return None
+    for host, port in [*([parse_address(bind)] if bind is not None else []), *book.values()]:
+        if reachable_from(host) != "this machine":
+            return (
+                f"{address_text(host, port)} is no loopback address, and this node has no TLS. Anybody who reaches its "
+                "port could read and change all data. Give all nodes a shared secret (`paxos certs --secret FILE`, then "
+                "secret= or --secret), or certificates (`paxos certs`, then tls= or --tls). If you trust the whole network, "
+                "or if other nodes still run without TLS, add insecure=True or --insecure"
+            )
+    return None
+
+
 def own_name_known(node_id: int, cluster: Mapping[int, str], bind: str | None, seconds: int) -> bool:
     """Returns whether the name resolves under which the node listens. The name of a new container is often not known
     yet, so the node then waits.
@@ -356,6 +395,17 @@ def own_name_known(node_id: int, cluster: Mapping[int, str], bind: str | None, s
             )  # fmt: skip
         return False
     return True
+
+
+def _is_path(path: object) -> bool:
+    return isinstance(path, str | os.PathLike) and path != "" and "\0" not in str(path)
+
+
+def _is_secret(secret: object) -> bool:
+    if isinstance(secret, bytes):
+        return len(secret) == SECRET_BYTES
+    # If the text of a secret counted as a path, the error about the missing file would show it.
+    return _is_path(secret) and not re.fullmatch(r"[0-9a-fA-F\s]{64,}", str(secret))
 
 
 def _is_id(node: object) -> bool:

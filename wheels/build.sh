@@ -7,6 +7,7 @@ case $python in */*) python=$(cd "$(dirname "$python")" && pwd)/$(basename "$pyt
 cd "$(dirname "$0")/.."
 rm -rf build/wheel wheelhouse
 unset PAXOS_PROOF  # a wheel has the package alone
+export PAXOS_OPENSSL=${PAXOS_OPENSSL:-system}
 mkdir -p build/wheel wheelhouse
 # What the sources of the sdist give when they are translated, and is what was compiled before, is not compiled again (setup.py).
 export PAXOS_BUILD_KEPT=${PAXOS_BUILD_KEPT:-$(pwd)/build/kept}

@@ -13,6 +13,7 @@ import click
 from paxos import PaxosError, parse_address
 from paxos.remote.addresses import parse_endpoint
 
+from .certs_command import certs
 from .member_commands import at_option, member, members, node_id
 from .output import complain
 from .params import (
@@ -71,6 +72,12 @@ Example, on each of three machines with its own --id:
               help="Ids and addresses of all nodes. Names are resolved at each attempt to connect.")  # fmt: skip
 @click.option("--bind", metavar="HOST:PORT", callback=parsed(check_address),
               help="Address to listen on for other nodes.  [default: its address in --cluster]")  # fmt: skip
+@click.option("--tls", type=click.Path(file_okay=False, path_type=Path),
+              help="Folder with the certificates of this node, for TLS between the nodes. `paxos certs` makes it.")  # fmt: skip
+@click.option("--secret", type=click.Path(dir_okay=False, path_type=Path),
+              help="File with a secret that all nodes share, for TLS without certificates. `paxos certs` makes it.")  # fmt: skip
+@click.option("--insecure", is_flag=True,
+              help="Talk to nodes without TLS. Anybody who reaches the port for nodes can then act as a member.")  # fmt: skip
 @click.option(
     "--data",
     type=click.Path(file_okay=False, path_type=Path),
@@ -507,6 +514,7 @@ def sim(**given: Any) -> None:
 
 
 cli.add_command(members)
+cli.add_command(certs)
 cli.add_command(member)
 
 

@@ -53,11 +53,13 @@ class Worker:
         self._process = process
 
     @classmethod
-    async def start(cls, node_id: int, cluster: dict[int, str], directory: Path, window: int = 8) -> Worker:
-        """Starts a node with a data directory in ``directory``."""
+    async def start(
+        cls, node_id: int, cluster: dict[int, str], directory: Path, window: int = 8, **options: object
+    ) -> Worker:
+        """Starts a node with a data directory in ``directory``. ``options`` are further options of the node."""
         told = {"node_id": node_id, "cluster": cluster, "data": str(directory / str(node_id)), "window": window}
         process = await asyncio.create_subprocess_exec(
-            *(*RUN_MODULE, "paxos.cli.bench_worker", json.dumps(told)),
+            *(*RUN_MODULE, "paxos.cli.bench_worker", json.dumps(told | {"more": options})),
             stdin=asyncio.subprocess.PIPE,
             stdout=asyncio.subprocess.PIPE,
             # Ctrl-C goes to this process only. If this process is killed, the nodes end because their stdin ends.

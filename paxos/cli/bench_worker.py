@@ -53,6 +53,7 @@ async def work(options: dict[str, Any]) -> None:
         state_machine=Echo,
         window=options["window"],
         kinds={"echo": Echo},
+        **options["more"],
     )
     load: asyncio.Task[None] | None = None
     measure = asyncio.Event()

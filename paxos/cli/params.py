@@ -17,7 +17,7 @@ from paxos.config import MAX_ID
 PLAIN: Final = {
     field.name: type(field.default)
     for field in dataclasses.fields(Options)
-    if isinstance(field.default, bool | int | float) and field.name != "window"
+    if isinstance(field.default, bool | int | float) and field.name not in ("window", "insecure")
 }
 UNITS: Final = {"K": 1 << 10, "M": 1 << 20, "G": 1 << 30, "T": 1 << 40}
 WORDS: Final = {"yes": True, "no": False, "true": True, "false": False}

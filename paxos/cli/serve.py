@@ -49,6 +49,9 @@ class ServeOptions:
     node_id: int
     cluster: dict[int, str]
     bind: str | None
+    tls: Path | None
+    secret: Path | None
+    insecure: bool
     data: Path
     resp: tuple[str, int]
     timeout: float
@@ -183,6 +186,9 @@ async def _run(
                 node_id=options.node_id,
                 cluster=options.cluster,
                 bind=options.bind,
+                tls=options.tls,
+                secret=options.secret,
+                insecure=options.insecure,
                 state_machine=KvStateMachine,
                 kinds={KIND: KvStateMachine},
                 window=options.window,

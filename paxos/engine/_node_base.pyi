@@ -1,7 +1,7 @@
 """The common base class of the engine and a simulated node, and the types of its events."""
 
 from collections.abc import Mapping, Sequence
-from typing import Any, Literal, NoReturn, TypeAlias, TypedDict
+from typing import Any, Literal, NoReturn, NotRequired, TypeAlias, TypedDict
 
 from typing_extensions import disjoint_base
 
@@ -107,6 +107,7 @@ class _Status(TypedDict):
     bytes_sent: int
     bytes_received: int
     frames_dropped: int
+    certificate_expires: NotRequired[int]
     frames_refused: dict[str, int]
     core_refused: int
     read_rounds: int

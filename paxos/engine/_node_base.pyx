@@ -48,7 +48,7 @@ cdef tuple ROLES = ("follower", "asking", "preparing", "master")
 cdef tuple REASON_NAMES = (
     "magic", "version", "length", "crc", "type", "body", "not_for_me", "other_cluster", "not_member",
     "other_incarnation", "other_config", "no_common_version", "old_copy", "no_hello", "sender", "not_admitted",
-    "direction", "group", "too_many", "piece",
+    "direction", "group", "too_many", "piece", "tls",
 )
 if len(REASON_NAMES) != REASONS:
     raise ImportError("paxos: the number of refusal reasons differs from the number of their names")

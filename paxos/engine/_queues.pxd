@@ -42,7 +42,7 @@ cdef enum AlarmKind:                # the alarm that an EVENT_LOG raises; 0: non
     ALARM_NEWER_MEMBERS = 5
 
 cdef enum:
-    REASONS = 20                    # how many reasons there are for refusing a frame or a connection, see _net
+    REASONS = 21                    # how many reasons there are for refusing a frame or a connection, see _net
 
 cdef struct Event:
     int type
@@ -149,7 +149,7 @@ cdef struct Status:                 # the state of the node; the engine updates 
     uint64_t bytes_sent
     uint64_t bytes_received
     uint64_t frames_dropped
-    uint64_t refused[20]
+    uint64_t refused[21]
     uint32_t members
     uint32_t nodes[31]
     uint32_t connected              # bit i: the connection to member i is up

@@ -9,6 +9,7 @@ from paxos.network._outqueue cimport OutQueue
 from paxos.network._pieces cimport Transfer
 from paxos.network._resolver cimport Lookup
 from paxos.network._sockets cimport Address
+from paxos.network._tls cimport Tls, TlsContext
 
 cdef enum:                          # why a frame or a connection was refused; also used as an index into Net.refused
     REASON_MAGIC = 0                # reasons 0 to 5 are equal to a FrameError minus FRAME_BAD_MAGIC
@@ -31,6 +32,7 @@ cdef enum:                          # why a frame or a connection was refused; a
     REASON_GROUP = 17               # a frame is for a group that does not exist here; the connection stays open
     REASON_TOO_MANY = 18            # MAX_ACCEPTED connections are open
     REASON_PIECE = 19               # a piece of a large frame does not fit the previous pieces
+    REASON_TLS = 20                 # the other side has not proved by TLS that it is the node that it claims to be
 
 cdef enum ConnKind:
     CONN_DIALLED = 1
@@ -62,6 +64,10 @@ cdef struct Conn:
     size_t capacity
     Transfer transfer               # the large frame that is arriving in pieces
     Address address
+    Tls *tls                        # NULL: the connection is plain, or `undecided`
+    bint undecided                  # true until the first byte shows whether the other side speaks TLS
+    bint familiar                   # true if the connection comes from the IP address of a member; see _gate
+    uint32_t reads                  # number of reads before the other side has proved that it is a member
 
 cdef enum:                          # where an address of a peer comes from; an index into Peer.places
     PLACE_MEMBERS = 0               # from the membership
@@ -88,6 +94,8 @@ cdef struct Peer:
     uint32_t at                     # index of the place where this node looks for the peer now
     int64_t asked                   # time when this node stops waiting for the lookup; 0: the node is not waiting
     Address address                 # the IP address that this node dialled last
+    Address source                  # the IP address from which the peer has connected last
+    bint plain                      # true if the next attempt must not use TLS; see Net.insecure
     bint turn                       # true if the last connection failed or lasted under 1 s; then try the next address
     Conn *dialled                   # the connection that this node has dialled, or NULL
     Conn *accepted                  # the connection that the peer has dialled, or NULL
@@ -121,7 +129,12 @@ cdef struct Net:
     Configured configured[31]
     Conn *accepted[64]
     uint32_t accepted_count
-    int64_t accept_again            # time when this node accepts connections again after descriptors ran out; else 0
+    int64_t accept_again            # time when this node accepts connections again; 0: it accepts them
+    int64_t filter_until            # until this time, only the addresses of members reach the listening socket; or 0
+    int64_t paid_at[2]              # time when a budget has paid for all work so far, by Conn.familiar
+    TlsContext *tls                 # NULL: this node uses no TLS
+    TlsContext *renewed             # the next context, or NULL. Other threads set it, with stream_renew
+    bint insecure                   # true if this node also talks to nodes without TLS, although it has a context
     Conn **dead
     size_t dead_count
     size_t dead_size
@@ -133,9 +146,9 @@ cdef struct Net:
     uint64_t bytes_sent
     uint64_t bytes_received
     uint64_t dropped                # number of frames that were dropped because a queue was full
-    uint64_t refused[20]            # number of refusals, by reason
-    int64_t logged_at[20]           # time of the last log message about a refusal, by reason
-    uint64_t backlog[20]            # number of refusals since the last log message, by reason
+    uint64_t refused[21]            # number of refusals, by reason
+    int64_t logged_at[21]           # time of the last log message about a refusal, by reason
+    uint64_t backlog[21]            # number of refusals since the last log message, by reason
 
 cdef enum:
     NO_PEER = 0xFFFFFFFF
@@ -146,6 +159,8 @@ cdef enum:
 
 # Counts a refusal. Logs it unless a refusal for the same reason was logged in the last ten seconds.
 cdef void note(Net *net, int reason, const Conn *conn) noexcept nogil
+# Like note, with another text than the usual one for this reason.
+cdef void note_as(Net *net, int reason, const Conn *conn, const char *why) noexcept nogil
 # Logs an error of a system call.
 cdef void complain(Net *net, const char *what, int error) noexcept nogil
 cdef Conn *conn_new(int fd, int kind, int state, int64_t now, int64_t deadline, const Address *address) noexcept nogil

@@ -14,6 +14,7 @@ from paxos.network._sockets cimport (
     EPOLL_CTL_DEL, IPPROTO_TCP, SOL_SOCKET, SO_KEEPALIVE, TCP_KEEPCNT, TCP_KEEPIDLE, TCP_KEEPINTVL, TCP_NODELAY,
     TCP_NOTSENT_LOWAT, TCP_USER_TIMEOUT, address_text, close, epoll_ctl, epoll_event, setsockopt,
 )
+from paxos.network._tls cimport tls_free
 from paxos.protocol._types cimport WIRE_VERSION, bit, xrealloc, xzalloc
 
 cdef enum:
@@ -26,7 +27,7 @@ cdef enum:
     NOTE_EVERY = 10                 # minimum number of seconds between two log messages for the same reason
 
 cdef const char **REASON_TEXT = [
-    "it does not speak this protocol (bad magic)",
+    "it does not speak this protocol (bad magic), or it uses TLS and this node has neither tls= nor secret=",
     "it speaks another version of the protocol",
     "a frame's length is out of bounds",
     "a frame's checksum is wrong",
@@ -46,11 +47,16 @@ cdef const char **REASON_TEXT = [
     "",                             # a frame for an unknown group closes no connection
     "too many connections are open",
     "a piece of a large frame does not fit the previous pieces",
+    "it does not use TLS. If it is a node, give it tls= or secret=, too",
 ]
 
 
 cdef void note(Net *net, int reason, const Conn *conn) noexcept nogil:
-    cdef char text[512]
+    note_as(net, reason, conn, REASON_TEXT[reason])
+
+
+cdef void note_as(Net *net, int reason, const Conn *conn, const char *why) noexcept nogil:
+    cdef char text[640]
     cdef char address[80]
     net.refused[reason] += 1
     if net.logged_at[reason] and net.now - net.logged_at[reason] < NOTE_EVERY * <int64_t>SECOND:
@@ -59,9 +65,9 @@ cdef void note(Net *net, int reason, const Conn *conn) noexcept nogil:
     address_text(&conn.address, address, sizeof(address))
     if net.backlog[reason]:
         snprintf(text, sizeof(text), "closed the connection with %s: %s (and %llu more for this reason since the last "
-                 "message)", address, REASON_TEXT[reason], <unsigned long long>net.backlog[reason])
+                 "message)", address, why, <unsigned long long>net.backlog[reason])
     else:
-        snprintf(text, sizeof(text), "closed the connection with %s: %s", address, REASON_TEXT[reason])
+        snprintf(text, sizeof(text), "closed the connection with %s: %s", address, why)
     net.logged_at[reason] = net.now
     net.backlog[reason] = 0
     queues_log(net.queues, 30, text)
@@ -101,6 +107,7 @@ cdef Conn *conn_new(int fd, int kind, int state, int64_t now, int64_t deadline, 
 
 cdef void conn_free(Conn *conn) noexcept nogil:
     transfer_free(&conn.transfer)
+    tls_free(conn.tls)
     free(conn.buffer)
     free(conn)
 
@@ -146,7 +153,13 @@ cdef void drop(Net *net, Conn *conn) noexcept nogil:
         p.turn = not conn_held(net, conn)
         if not p.turn:
             p.backoff = BACKOFF_LOW * MILLISECOND
-        back_off(net, p)
+        # A node without TLS closes the connection without a word. The next attempt goes to the same address.
+        p.plain = net.insecure and conn.tls != NULL and conn.tls.closed and not conn.tls.heard
+        if p.plain:
+            p.turn = False
+            p.next_dial = net.now
+        else:
+            back_off(net, p)
         net.to_greet &= ~bit(conn.peer)
         net.came_up &= ~bit(conn.peer)
         net.went_down |= bit(conn.peer)

@@ -24,6 +24,7 @@ from paxos.network._sockets cimport (
     Address, address_equal, address_family, address_pointer, address_set, address_size, address_split, address_text,
     connect, getsockopt, socket, socklen_t,
 )
+from paxos.network._tls cimport tls_new
 from paxos.protocol._types cimport bit
 
 cdef enum:
@@ -227,7 +228,11 @@ cdef void connected(Net *net, Conn *conn) noexcept nogil:
         return
     conn.state = CONN_HANDSHAKE
     conn.deadline = net.now + HELLO_TIMEOUT * <int64_t>SECOND
-    net.to_greet |= bit(conn.peer)
+    if net.tls != NULL and not net.peers[conn.peer].plain:
+        conn.tls = tls_new(net.tls, conn.fd, conn.node)
+        conn.more = True            # the first read begins the handshake, and the HELLO follows after it
+    else:
+        net.to_greet |= bit(conn.peer)
 
 
 cdef void dial_proved(Net *net, Conn *conn) noexcept nogil:

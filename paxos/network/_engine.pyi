@@ -4,6 +4,7 @@ from collections.abc import Mapping
 from typing import final
 
 from paxos.engine._node_base import NodeBase
+from paxos.network.credentials import Credentials
 
 __test__: dict[str, str]
 
@@ -15,6 +16,9 @@ class Engine(NodeBase):
     names. The name to listen on is resolved once, in the constructor. The name of another node is resolved again for
     each attempt to connect. If the membership contains an address for a node, the engine ignores the address in
     ``addresses``. ``options`` are those of ``_configure`` in ``engine/_node_base.pyx``.
+
+    With ``credentials``, the engine talks only TLS, unless it is ``insecure``. If ``refuse_new`` is given and the directory
+    has never belonged to a cluster, the constructor raises ConfigError with this text.
 
     The constructor raises ConfigError (for a wrong option or address, or a port in use), DirectoryInUse,
     WrongDirectory, DamagedLog or StorageError. If a log write fails later, the process ends with status 74 and a
@@ -33,8 +37,16 @@ class Engine(NodeBase):
         segment_size: int = ...,
         direct: bool = True,
         quarantine: bool = True,
+        credentials: Credentials | None = None,
+        insecure: bool = False,
+        refuse_new: str | None = None,
         **options: int | tuple[int, ...],
     ) -> None: ...
+    @property
+    def validity(self) -> tuple[int, int]:
+        """From when and until when the certificate is valid, in seconds since the epoch. Zeros: there is none."""
+    def renew(self, credentials: Credentials) -> None:
+        """Replaces the credentials within a second. Raises ConfigError if the new ones cannot be used."""
     def start(self, applied: int) -> int:
         """Starts the native thread. May be called only once. Raises NodeClosed after stop().
 

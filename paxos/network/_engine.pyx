@@ -16,8 +16,10 @@ from paxos.engine._queues cimport ORDER_STEP_LOG, queues_free, queues_init, queu
 from paxos.engine._node_base cimport NodeBase
 from paxos.network._host cimport Native, native_ask, native_init, native_run
 from paxos.network._net cimport net_abandon, net_free, net_init, net_members
+from paxos.network._stream cimport stream_renew
+from paxos.network._tls cimport TlsContext, context_free, context_new
 from paxos.engine._state cimport Host
-from paxos.protocol._formation cimport STATE_FORMED
+from paxos.protocol._formation cimport STATE_EMPTY, STATE_FORMED
 from paxos.protocol._types cimport Membership, xzalloc
 
 from paxos.config import address_text, doubts, parse_address, reachable_from
@@ -87,33 +89,39 @@ cdef class Engine(NodeBase):
     cdef object __weakref__
     cdef bint step_log              # true after the engine was told to write the debug log
     cdef bint foreign               # true if this process is a forked child of the process that runs the engine
+    cdef readonly tuple validity
 
     def __cinit__(self):
         self.native = <Native *>xzalloc(sizeof(Native))
         self.host = &self.native.host
         native_init(self.native)
+        self.validity = (0, 0)
         self.guard = threading.Lock()
         _engines.add(self)
         if queues_init(&self.host.queues, True) != 0:
             raise OSError("no eventfd or mutex can be made")
 
     def __init__(self, directory, node_id, addresses, *, bind=None, segment_size=64 << 20, direct=True, quarantine=True,
-                 **options):
+                 credentials=None, insecure=False, refuse_new=None, **options):
         if self.log is not None or self.stopped:
             raise RuntimeError("an Engine can be opened only once")
         self._configure(node_id, addresses, segment_size=segment_size, **options)
         book = {node: address_text(*addresses[node]) for node in sorted(addresses)}
         listens_only = reachable_from(addresses[node_id][0]) == "nowhere"
         where = own("bind=", bind) if bind is not None else own(f"node {node_id} in cluster=", addresses[node_id])
+        if credentials is not None:
+            context_free(self.context(credentials))     # a wrong file is refused before the log is touched
         sock = None
         named = "bind=" if bind is not None else "cluster= (on all nodes)"
         cdef Membership configured = self.host.configured
         try:
             seed, fresh_hi, fresh_lo = struct.unpack("<3Q", os.urandom(24))
             self.recover(directory, segment_size, bool(direct), bool(quarantine), seed, fresh_hi, fresh_lo)
+            if refuse_new is not None and self.host.formation.state == STATE_EMPTY and not self.host.formation.lost:
+                raise ConfigError(refuse_new)
             where_found = "" if listens_only else book[node_id]
             sock = listen(node_id, where, named)
-            self.open_net(book, sock, where_found)
+            self.open_net(book, sock, where_found, credentials, insecure)
             with nogil:
                 native_ask(self.native)
             self.refuse_outgrown()
@@ -122,7 +130,7 @@ cdef class Engine(NodeBase):
                 self.host.configured = configured
                 self.recover(directory, segment_size, bool(direct), bool(quarantine), seed, fresh_hi, fresh_lo)
                 sock = listen(node_id, where, named)
-                self.open_net(book, sock, where_found)
+                self.open_net(book, sock, where_found, credentials, insecure)
         except BaseException:
             self.release()
             if sock is not None:
@@ -130,7 +138,24 @@ cdef class Engine(NodeBase):
             self.stopped = True
             raise
 
-    cdef int open_net(self, dict book, object sock, str own) except -1:
+    cdef TlsContext *context(self, object credentials) except NULL:
+        cdef TlsContext *context = context_new(credentials, self.host.options.node)
+        self.validity = (context.issued, context.expires)
+        return context
+
+    def renew(self, credentials):
+        cdef TlsContext *context = self.context(credentials)
+        if self.stopped:            # stop() cannot come between this test and the next call, because it needs the GIL
+            context_free(context)
+        else:
+            stream_renew(&self.native.net, context)
+
+    def status(self):
+        status = NodeBase.status(self)
+        status["certificate_expires"] = self.validity[1]
+        return status
+
+    cdef int open_net(self, dict book, object sock, str own, object credentials, bint insecure) except -1:
         """Prepares the connections. ``own`` is the address that this node tells the other nodes, or ""."""
         cdef Host *h = self.host
         cdef Net *net = &self.native.net
@@ -144,6 +169,9 @@ cdef class Engine(NodeBase):
         sock.detach()               # from here on, net_free() closes this socket
         if error:
             raise OSError(error, os.strerror(error))
+        if credentials is not None:
+            net.tls = self.context(credentials)
+        net.insecure = insecure
         text = own.encode("ascii")
         snprintf(h.formation.address, sizeof(h.formation.address), "%s", <const char *>text)
         for node, address in book.items():

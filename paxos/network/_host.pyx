@@ -13,6 +13,7 @@ from paxos.network._conn cimport (
     REASON_NOT_ADMITTED, REASON_NOT_FOR_ME, REASON_NO_HELLO, REASON_SENDER, Conn, Net, Peer,
 )
 from paxos.network._dial cimport dial_named, dial_proved
+from paxos.network._gate cimport gate_charge, gate_clock
 from paxos.engine._queues cimport Status, clock_now, queues_log, queues_sleep
 from paxos.protocol._formation cimport (
     Formation, HELLO_FRAME, HELLO_NEWER, MEMBERS_FRAME, REFUSE_NONE, REFUSE_NOT_FOR_ME, REFUSE_NOT_MEMBER,
@@ -262,7 +263,7 @@ cdef void frames_ahead(const Host *h, const Conn *conn) noexcept nogil:
             prefetch(group_of(h, next.group), 1)
 
 
-cdef void read_connection(Native *n, Conn *conn) noexcept nogil:
+cdef void read_frames(Native *n, Conn *conn) noexcept nogil:
     cdef uint64_t begun = n.net.bytes_received
     cdef const Frame *frame
     cdef const Frame *arriving
@@ -280,6 +281,14 @@ cdef void read_connection(Native *n, Conn *conn) noexcept nogil:
             if n.host.group_count > 1:
                 frames_ahead(&n.host, conn)
             receive(n, conn, frame)
+
+
+cdef void read_connection(Native *n, Conn *conn) noexcept nogil:
+    cdef bint unproved = conn.more and conn.peer == NO_PEER and n.net.tls != NULL
+    cdef int64_t begun = gate_clock() if unproved else 0
+    read_frames(n, conn)
+    if unproved and conn.peer == NO_PEER:
+        gate_charge(&n.net, conn, begun)
 
 
 cdef void read_answer(Native *n, Conn *conn, bint only_hello) noexcept nogil:

@@ -5,7 +5,8 @@ The module _dial connects to other nodes. Incoming connections have these limits
 
 - This node closes a connection at the first wrong byte. Refusals are counted by reason. For each reason, there is at
   most one log message in ten seconds.
-- Before the handshake, a connection may use one page of memory. The handshake must finish within a few seconds.
+- Before the handshake, a connection may use one page of memory, and the buffers of TLS. The handshake must
+  finish within a few seconds.
 - After the handshake, a connection has a larger buffer, and memory for one large frame that arrives in pieces.
 
 The queue of frames for a peer is limited, too. If it is full, new frames are dropped and counted. The protocol
@@ -20,19 +21,23 @@ from paxos.protocol._codec cimport FRAME_BAD_MAGIC, FRAME_OK, FRAME_SHORT, frame
 from paxos.network._conn cimport (
     BACKOFF_HIGH, BACKOFF_LOW, CONN_ACCEPTED, CONN_CLOSED, CONN_CONNECTING, CONN_DIALLED, CONN_HANDSHAKE, CONN_LINGER,
     CONN_OPEN, HELLO_TIMEOUT, MAX_ACCEPTED, NO_PEER, PEER_PLACES, PLACE_HELLO, PLACE_MEMBERS, REASON_LENGTH,
-    REASON_MAGIC, REASON_NO_HELLO, REASON_PIECE, REASON_TOO_MANY, Address, Peer, complain, conn_free, conn_new, drop, note, options, watch,
+    REASON_MAGIC, REASON_NO_HELLO, REASON_PIECE, REASON_TLS, REASON_TOO_MANY, Address, Peer, complain, conn_free,
+    conn_new, drop, note, note_as, options, watch,
 )
 from paxos.engine._queues cimport Queues, boottime, queues_log
 from paxos.log._reserve cimport FOR_LOG, reserve_lend, reserve_refill
 from paxos.network._dial cimport connected, dial_due, dial_failed, dial_named, dial_to
-from paxos.network._outqueue cimport out_consume, out_drop, out_holds, out_iovecs, out_push
+from paxos.network._gate cimport gate_admits, gate_charge, gate_clock, gate_pause, gate_tick
+from paxos.network._outqueue cimport out_drop, out_holds, out_push
 from paxos.network._pieces cimport TRANSFER_MORE, TRANSFER_WHOLE, transfer_done, transfer_take
 from paxos.network._resolver cimport lookup_drop
 from paxos.network._sockets cimport (
-    EPOLLERR, EPOLLHUP, EPOLLIN, EPOLLOUT, EPOLL_CLOEXEC, EPOLL_CTL_ADD, EPOLL_CTL_MOD, MSG_NOSIGNAL, SHUT_WR,
-    SOCK_CLOEXEC, SOCK_NONBLOCK, accept4, address_pointer, address_room, close, epoll_create1, epoll_ctl, epoll_event,
-    epoll_wait, iovec, msghdr, read, recv, send, sendmsg, shutdown,
+    EPOLLERR, EPOLLHUP, EPOLLIN, EPOLLOUT, EPOLL_CLOEXEC, EPOLL_CTL_ADD, EPOLL_CTL_MOD, SHUT_WR, SOCK_CLOEXEC,
+    SOCK_NONBLOCK, accept4, address_pointer, address_room, close, epoll_create1, epoll_ctl, epoll_event, epoll_wait, read,
+    shutdown,
 )
+from paxos.network._stream cimport stream_flush, stream_read, stream_send, stream_take_renewed, stream_waits
+from paxos.network._tls cimport context_free
 from paxos.protocol._types cimport (
     FRAME_PIECE, FRAME_WHOLE, Frame, Membership, Refuse, Value, bit, xrealloc,
 )
@@ -44,31 +49,54 @@ cdef enum:
     COMPLAIN_EVERY = 60             # s
     SMALL_BUFFER = 4096             # size of the read buffer before the handshake, and for answers to a HELLO
     BUFFER = 262144                 # size of the read buffer after the handshake
-    FLUSH_BYTES = 16777216          # maximum bytes that one call of flush_peer sends
     OUT_RESERVE = 4194304           # part of each peer's queue that is reserved for small frames, in bytes
-    IOVECS = 128
     EVENTS = 128
 
 # ---- accepting ----
 
-cdef void listen_for(Net *net, unsigned int events) noexcept nogil:
-    cdef epoll_event e
-    memset(&e, 0, sizeof(e))
-    e.events = events
-    e.data.ptr = &net.listening
-    if epoll_ctl(net.epoll, EPOLL_CTL_MOD, net.listening, &e) != 0:
-        complain(net, "epoll_ctl failed", errno)
+cdef bint expendable(const Conn *a, const Conn *b) noexcept nogil:
+    """Returns whether `a` is less likely than `b` to become the connection of a member."""
+    return a.opened <= b.opened if a.familiar == b.familiar else b.familiar
+
+
+cdef void admit(Net *net, Conn *conn) noexcept nogil:
+    cdef Conn *oldest = conn
+    cdef uint32_t i
+    cdef int error
+    conn.undecided = net.tls != NULL
+    if net.tls != NULL and not gate_admits(net, conn):
+        note_as(net, REASON_TOO_MANY, conn, "too many connections come from addresses that no member has")
+        drop(net, conn)
+        return
+    if net.accepted_count == MAX_ACCEPTED:
+        # Members must be able to connect even if strangers use up all connections. So close the oldest connection
+        # without a finished handshake.
+        for i in range(net.accepted_count):
+            if net.accepted[i].state != CONN_OPEN and expendable(net.accepted[i], oldest):
+                oldest = net.accepted[i]
+        note(net, REASON_TOO_MANY, oldest)
+        drop(net, oldest)
+        if oldest == conn:
+            return
+    net.accepted[net.accepted_count] = conn
+    net.accepted_count += 1
+    error = options(net, conn.fd)
+    if error == 0 and watch(net, conn, EPOLL_CTL_ADD, EPOLLIN) != 0:
+        error = errno
+    if error:
+        complain(net, "an accepted connection cannot be used", error)
+        drop(net, conn)
 
 
 cdef void take_connection(Net *net) noexcept nogil:
     cdef Address address
     cdef Conn *conn
-    cdef Conn *oldest
-    cdef uint32_t i
+    cdef int64_t begun
     cdef int fd
     cdef int n
     cdef int error
     for n in range(16):
+        begun = gate_clock()
         fd = accept4(net.listening, address_pointer(&address), address_room(&address), SOCK_NONBLOCK | SOCK_CLOEXEC)
         error = errno if fd < 0 else 0
         if reserve_lend(error, FOR_LOG):
@@ -86,31 +114,14 @@ cdef void take_connection(Net *net) noexcept nogil:
                     net.logged_at[REASON_TOO_MANY] = net.now
                     complain(net, "no connection can be accepted", error)
                 net.refused[REASON_TOO_MANY] += 1
-                listen_for(net, 0)  # otherwise epoll would report the waiting connection again and again
-                net.accept_again = net.now + 100 * <int64_t>MILLISECOND
+                gate_pause(net, net.now + 100 * <int64_t>MILLISECOND)
                 return
             complain(net, "accepting a connection failed", error)
             return
         conn = conn_new(fd, CONN_ACCEPTED, CONN_HANDSHAKE, net.now, net.now + HELLO_TIMEOUT * <int64_t>SECOND, &address)
-        if net.accepted_count == MAX_ACCEPTED:
-            # Members must be able to connect even if strangers use up all connections. So close the oldest connection
-            # without a finished handshake.
-            oldest = conn
-            for i in range(net.accepted_count):
-                if net.accepted[i].state != CONN_OPEN and net.accepted[i].opened <= oldest.opened:
-                    oldest = net.accepted[i]
-            note(net, REASON_TOO_MANY, oldest)
-            drop(net, oldest)
-            if oldest == conn:
-                continue
-        net.accepted[net.accepted_count] = conn
-        net.accepted_count += 1
-        error = options(net, fd)
-        if error == 0 and watch(net, conn, EPOLL_CTL_ADD, EPOLLIN) != 0:
-            error = errno
-        if error:
-            complain(net, "an accepted connection cannot be used", error)
-            drop(net, conn)
+        admit(net, conn)
+        if net.tls != NULL:
+            gate_charge(net, conn, begun)
 
 
 # ---- reading ----
@@ -139,8 +150,7 @@ cdef uint32_t limit(const Conn *conn) noexcept nogil:
 
 cdef void net_read(Net *net, Conn *conn) noexcept nogil:
     cdef size_t need = 0
-    cdef size_t room
-    cdef ssize_t n
+    cdef size_t room, n
     if conn.state == CONN_CLOSED:
         return
     if conn.state == CONN_LINGER:
@@ -153,20 +163,9 @@ cdef void net_read(Net *net, Conn *conn) noexcept nogil:
     room = conn.capacity - conn.end
     if room == 0:
         return                      # the buffer contains a whole frame, which the caller must take first
-    n = recv(conn.fd, conn.buffer + conn.end, room, 0)
-    if n > 0:
-        conn.end += n
-        net.bytes_received += n
-        conn.more = <size_t>n == room
-        return
-    conn.more = False
-    if n == 0:
-        drop(net, conn)
-        return
-    if errno == EINTR:
-        conn.more = True
-    elif errno != EAGAIN:
-        drop(net, conn)             # the peer has reset the connection; this is not logged
+    n = stream_read(net, conn, conn.buffer + conn.end, room)
+    conn.end += n
+    net.bytes_received += n
 
 
 cdef const Frame *next_frame(Net *net, Conn *conn) noexcept nogil:
@@ -206,7 +205,7 @@ cdef const Frame *next_frame(Net *net, Conn *conn) noexcept nogil:
     return <const Frame *>data
 
 
-cdef const Frame *net_frame(Net *net, Conn *conn) noexcept nogil:
+cdef const Frame *whole_frame(Net *net, Conn *conn) noexcept nogil:
     cdef const Frame *frame
     cdef int state
     cdef int error = 0
@@ -231,15 +230,18 @@ cdef const Frame *net_frame(Net *net, Conn *conn) noexcept nogil:
         return NULL
 
 
+cdef const Frame *net_frame(Net *net, Conn *conn) noexcept nogil:
+    cdef const Frame *frame = whole_frame(net, conn)
+    if frame != NULL and conn.tls != NULL and conn.tls.node != 0 and frame.sender != conn.tls.node:
+        note_as(net, REASON_TLS, conn, "it speaks as another node than its certificate names")
+        drop(net, conn)
+        return NULL
+    return frame
+
+
 cdef bint net_hello(Net *net, Conn *conn, uint8_t version, const uint8_t *hello, size_t size) noexcept nogil:
     conn.version = version
-    # These are the first bytes on the connection. The kernel takes all of them, unless the connection is gone.
-    if send(conn.fd, hello, size, MSG_NOSIGNAL) != <ssize_t>size:
-        drop(net, conn)
-        return False
-    net.frames_sent += 1
-    net.bytes_sent += size
-    return True
+    return stream_send(net, conn, hello, size)
 
 
 cdef void net_opened(Net *net, Conn *conn, uint32_t peer) noexcept nogil:
@@ -247,6 +249,7 @@ cdef void net_opened(Net *net, Conn *conn, uint32_t peer) noexcept nogil:
     if p.accepted != NULL and p.accepted != conn:
         drop(net, p.accepted)       # the peer has dialled again, so its older connection is dead
     p.accepted = conn
+    p.source = conn.address
     if p.dialled != NULL and p.dialled.state == CONN_OPEN and not net_same(conn, p.dialled):
         drop(net, p.dialled)        # it leads to another process with the id of the peer
     conn.peer = peer
@@ -276,11 +279,9 @@ cdef void net_refuse(Net *net, Conn *conn, int reason, const uint8_t *frame, siz
     # The frame tells the peer the reason. Closing a socket with unread bytes would reset the connection, and the frame
     # could be lost. So this node first closes only its sending side, ignores incoming bytes for a moment, and then
     # closes the socket.
-    if send(conn.fd, frame, size, MSG_NOSIGNAL) != <ssize_t>size or shutdown(conn.fd, SHUT_WR) != 0:
+    if not stream_send(net, conn, frame, size) or shutdown(conn.fd, SHUT_WR) != 0:
         drop(net, conn)
         return
-    net.frames_sent += 1
-    net.bytes_sent += size
     if conn.peer != NO_PEER and net.peers[conn.peer].accepted == conn:
         net.peers[conn.peer].accepted = NULL
         net.went_down |= bit(conn.peer)
@@ -301,32 +302,6 @@ cdef void net_refused(Net *net, Conn *conn, const Refuse *refuse) noexcept nogil
                  <const char *>(refuse + 1))
         queues_log(net.queues, 40, text)
     drop(net, conn)
-
-
-cdef void flush_peer(Net *net, Peer *p) noexcept nogil:
-    cdef iovec iov[IOVECS]
-    cdef msghdr message
-    cdef ssize_t n
-    cdef int64_t left = FLUSH_BYTES
-    while p.out.bytes and left > 0 and p.dialled != NULL and not p.dialled.blocked:
-        memset(&message, 0, sizeof(message))
-        message.msg_iov = iov
-        message.msg_iovlen = out_iovecs(&p.out, iov, IOVECS)
-        n = sendmsg(p.dialled.fd, &message, MSG_NOSIGNAL)
-        if n >= 0:
-            net.bytes_sent += n
-            left -= n
-            out_consume(&p.out, n)
-            continue
-        if errno == EINTR:
-            continue
-        if errno == EAGAIN:
-            p.dialled.blocked = True
-            if watch(net, p.dialled, EPOLL_CTL_MOD, EPOLLIN | EPOLLOUT) != 0:
-                complain(net, "epoll_ctl failed", errno)
-                drop(net, p.dialled)
-        else:
-            drop(net, p.dialled)
 
 
 # ---- the round ----
@@ -381,7 +356,7 @@ cdef void net_members(void *context, const Membership *m) noexcept nogil:
         if p.accepted != accepted:
             drop(net, p.accepted)
         memcpy(named, p.places[PLACE_HELLO].text, sizeof(named))
-        flush_peer(net, p)          # the queue may contain the frame that tells the peer about its removal
+        stream_flush(net, p)        # the queue may contain the frame that tells the peer about its removal
         if p.dialled != NULL:
             drop(net, p.dialled)
         out_drop(&p.out)
@@ -411,6 +386,8 @@ cdef void net_free(Net *net) noexcept nogil:
             lookup_drop(net.peers[i].places[k].lookup)
     net_sweep(net)
     free(net.dead)
+    context_free(net.tls)
+    context_free(net.renewed)
     if close(net.listening) != 0:
         complain(net, "closing the listening socket failed", errno)
     if net.epoll >= 0 and close(net.epoll) != 0:
@@ -501,16 +478,15 @@ cdef void net_flush(void *context, int64_t now) noexcept nogil:
     for i in range(net.peer_count):
         if later and net.peers[i].dialled != NULL:
             net.peers[i].dialled.blocked = False    # there may be room since the last net_poll(), so try again
-        flush_peer(net, &net.peers[i])
+        stream_flush(net, &net.peers[i])
 
 
 cdef void net_tick(Net *net) noexcept nogil:
     cdef uint32_t i
     cdef Peer *p
     cdef Conn *conn
-    if net.accept_again and net.now >= net.accept_again:
-        net.accept_again = 0
-        listen_for(net, EPOLLIN)
+    gate_tick(net)
+    stream_take_renewed(net)
     for i in range(net.peer_count):
         p = &net.peers[i]
         if p.known and p.dialled == NULL and (p.asked or net.now >= p.next_dial):
@@ -535,6 +511,8 @@ cdef void net_tick(Net *net) noexcept nogil:
 cdef int64_t net_deadline(const Net *net) noexcept nogil:
     cdef int64_t when = net.accept_again if net.accept_again else INT64_MAX
     cdef uint32_t i
+    if net.filter_until:
+        when = min(when, net.filter_until)
     for i in range(net.peer_count):
         if not net.peers[i].known:
             continue
@@ -571,6 +549,6 @@ cdef bint net_more(const Net *net) noexcept nogil:
         if net.accepted[i].more:
             return True
     for i in range(net.peer_count):
-        if net.peers[i].out.bytes and net.peers[i].dialled != NULL and not net.peers[i].dialled.blocked:
+        if stream_waits(&net.peers[i]):
             return True
     return False

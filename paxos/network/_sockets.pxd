@@ -33,6 +33,17 @@ cdef extern from *:
     static inline int px_address_equal(const px_address *a, const px_address *b) {
         return a->size == b->size && memcmp(&a->data, &b->data, a->size) == 0;
     }
+    /* Writes the IP address as four numbers; IPv4 has the form ::ffff:a.b.c.d. Returns 0 if there is no address. */
+    static inline int px_address_words(const px_address *a, uint32_t *words) {
+        uint32_t raw[4] = {0, 0, htonl(0xFFFF), 0};
+        if (a->data.ss_family == AF_INET)
+            memcpy(raw + 3, &((const struct sockaddr_in *)&a->data)->sin_addr, 4);
+        else
+            memcpy(raw, &((const struct sockaddr_in6 *)&a->data)->sin6_addr, 16);
+        for (int i = 0; i < 4; i++)
+            words[i] = ntohl(raw[i]);
+        return a->size != 0;
+    }
     /* Splits HOST:PORT or [IPV6]:PORT. host needs room for all of text. Returns 0, or -1 if text has another form. */
     static inline int px_address_split(const char *text, char *host, unsigned *port) {
         const char *colon = strrchr(text, ':');
@@ -69,6 +80,7 @@ cdef extern from *:
         pass
     int address_set "px_address_set"(Address *a, const char *text, unsigned int port) noexcept nogil
     bint address_equal "px_address_equal"(const Address *a, const Address *b) noexcept nogil
+    bint address_words "px_address_words"(const Address *a, uint32_t *words) noexcept nogil
     int address_split "px_address_split"(const char *text, char *host, unsigned int *port) noexcept nogil
     void address_text "px_address_text"(const Address *a, char *out, size_t size) noexcept nogil
 
@@ -99,7 +111,7 @@ cdef extern from "<sys/socket.h>" nogil:
     int SOL_SOCKET
     int SO_ERROR
     int SO_KEEPALIVE
-    int MSG_NOSIGNAL
+    int MSG_NOSIGNAL, MSG_PEEK
     int SHUT_WR
 
 cdef extern from "<netinet/tcp.h>" nogil:

@@ -59,4 +59,5 @@ def status_of(group: Group) -> NodeStatus:
         alarms=group.alarms.counts, version=group.agreed.in_force, format=group.versions.format,
         held_back_by=tuple(group.versions.held_back([group.kind] if group.kind else group.versions.known)),
         time=group.agreed.time / 1e9, keys=len(group.agreed.keys), key_lifetime=group.agreed.keys.lifetime / 1e9,
+        certificate_expires=s.get("certificate_expires", 0),
     )  # fmt: skip

@@ -104,11 +104,11 @@ def _options(options: NodeOptions) -> Options:
             f"option require_mount={options['require_mount']!r}: simulated disks are no volumes that can be mounted, so "
             "omit this option in a simulation"
         )
-    if options.get("serve") is not None:
-        raise ConfigError(
-            f"option serve={options['serve']!r}: other processes cannot reach a simulated node, so omit this option in a "
-            "simulation"
-        )
+    for name in ("serve", "tls", "secret", "insecure"):
+        if options.get(name):
+            raise ConfigError(
+                f"option {name}=: other processes cannot reach a simulated node, so omit this option in a simulation"
+            )
     checked = Options.make(**options)
     if "log_budget" in options:
         return checked

@@ -18,6 +18,7 @@ from proof.mutants_running import RUNNING
 from proof.mutants_segments import SEGMENTS
 from proof.mutants_sessions import SESSIONS
 from proof.mutants_skips import SKIPS
+from proof.mutants_tls import TLS
 
 __all__ = ["MUTANTS", "Mutant"]
 
@@ -689,5 +690,6 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     # -- rules 33 and 34: skipped values
     *SKIPS,
     *AGREED,
+    *TLS,
     *GROUPS,
 )

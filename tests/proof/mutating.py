@@ -115,7 +115,7 @@ def _compile(source: Path) -> None:
         old.unlink()
     _translate(source)
     flags = ["-O0", "-w", "-shared", "-fPIC", "-pthread", f"-I{INCLUDE}"]
-    step = [*COMPILER, *flags, str(source.with_suffix(".c")), "-o", str(library)]
+    step = [*COMPILER, *flags, str(source.with_suffix(".c")), "-o", str(library), "-lssl", "-lcrypto"]
     run = subprocess.run(step, cwd=source.parent.parent, capture_output=True, text=True, check=False)
     if run.returncode != 0:
         raise ConfigError(f"the mutant does not compile: {' '.join(step[:4])} …\n{run.stderr}")

@@ -1,0 +1,139 @@
+"""The options tls, secret and insecure, and ``paxos certs``, as an operator uses them."""
+
+from __future__ import annotations
+
+import asyncio
+import shutil
+import subprocess
+import sys
+import time
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import paxos
+from nodes import DEADLINE, PATIENT, Journal, book, until
+from paxos.children import environment
+from paxos.cli import main
+from paxos.cli.certs import Authority
+from paxos.runtime import renewal
+from ports import free_port
+
+
+@pytest.fixture(autouse=True)
+def _in_a_new_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(renewal, "PERIOD", 0.02)
+
+
+def certs(words: str) -> int:
+    return main(["certs", *words.split()])
+
+
+def alone(**options: Any) -> paxos.SyncNode:
+    return paxos.SyncNode.open("data", node_id=1, state_machine=Journal, **({"cluster": book(1)} | options))
+
+
+def test_a_new_node_that_others_can_reach_needs_a_decision() -> None:
+    for exposed in ({"bind": f"0.0.0.0:{free_port()}"}, {"cluster": book(1) | {2: "192.0.2.1:7101"}}):
+        with pytest.raises(paxos.ConfigError, match=r"no loopback address.*--secret.*--tls.*--insecure"):
+            alone(**exposed)
+    far = {"cluster": {1: "192.0.2.1:7101"}, "bind": book(1)[1]}
+    for options, alarms in (
+        ({"insecure": True}, {}),
+        ({}, {"insecure": 1}),  # the cluster is formed now, so it goes on
+        ({"secret": bytes(32), "insecure": True}, {"insecure": 1}),
+        ({"secret": bytes(32)}, {}),
+    ):
+        with alone(**far, **options) as node:
+            node.propose(b"x", timeout=DEADLINE)
+            assert node.status().alarms == alarms
+
+
+@pytest.mark.parametrize(
+    ("mistake", "said"),
+    [
+        ("rm tls.key", "tls.key cannot be read"),
+        ("cp ../node-2/* .", "certificate of node 2, but this is node 1"),
+        ("cp ../node-2/tls.key .", "is not the key of"),
+        ("cp tls.crt tls.key", "must hold a private key"),
+        ("truncate -s 300 tls.crt", "tls.crt: certificate 1 cannot be used"),
+        ("rm ca.crt; mkfifo ca.crt", "ca.crt: certificate 1 cannot be used"),
+        ("ln -sf /dev/zero ca.crt", "has more than"),
+        ("cp ../../other/ca.crt .", "would refuse .* issuer"),
+        ("cp ../../other/node-1/* .", "would refuse .* expired"),
+        ("cp ../ca.crt tls.crt; cp ../ca.key tls.key", "names no node"),
+    ],
+)
+def test_wrong_files_are_refused_before_the_log_is_made(mistake: str, said: str) -> None:
+    assert certs("certs --nodes 1,2") == 0
+    Authority(Path("other")).issue(1, -0.01)
+    subprocess.run(mistake, shell=True, cwd="certs/node-1", check=True)
+    with pytest.raises(paxos.ConfigError, match=said):
+        alone(tls="certs/node-1")
+    assert not Path("data").exists()
+
+
+def test_no_message_shows_a_secret() -> None:
+    Path("weak").write_text("abcabc\n")
+    for secret in (b"abcabc", "abcabc" + "0" * 58, "weak"):
+        with pytest.raises(paxos.ConfigError, match="paxos certs --secret") as refusal:
+            alone(secret=secret)
+        assert "abcabc" not in str(refusal.value)
+    assert "aaaa" not in repr(paxos.Options(secret=b"a" * 32))
+
+
+def test_certs_keeps_secrets_private_and_never_replaces_a_last_copy() -> None:
+    assert certs("--secret secret") == certs("certs --nodes 1 --name shop") == 0
+    kept = {name: Path(name).read_bytes() for name in ("secret", "certs/ca.key", "certs/node-1/tls.key")}
+    assert certs("certs --nodes 2") == 0
+    assert certs("--secret secret") == certs("certs --nodes 1 --name bank") == certs("certs --nodes 1 --host a:1") == 1
+    Path("certs/ca.crt").unlink()
+    assert certs("certs --nodes 1") == 1
+    assert certs("certs") == certs("certs --secret new") == certs("new --nodes 1 --name a/b") == 2
+    for name, data in kept.items():
+        assert (Path(name).read_bytes(), Path(name).stat().st_mode & 0o777) == (data, 0o600)
+
+
+def test_a_running_node_warns_of_its_certificate_and_takes_a_new_one() -> None:
+    async def story() -> None:
+        authority = Authority(Path("certs"))
+        heard: list[paxos.Alarm] = []
+        common = {"cluster": book(2), "state_machine": Journal, **PATIENT}
+        async with (
+            paxos.Node.open("1", node_id=1, tls=authority.issue(1, 0.005), on_alarm=heard.append, **common) as node,
+            paxos.Node.open("2", node_id=2, tls=authority.issue(2, 1), **common) as other,
+        ):
+            await node.propose(b"a", timeout=DEADLINE)
+            master = node.master()
+            await until(lambda: heard, "the warning")
+            shutil.copy("certs/node-2/tls.key", "certs/node-1")
+            await until(lambda: len(heard) == 2, "the wrong key is noticed")
+            assert "valid only until" in heard[0].text
+            assert "goes on with what it has read before" in heard[1].text
+            assert certs("certs --nodes 1") == 0
+            await until(lambda: node.status().certificate_expires > time.time() + 700 * 86_400, "the new certificate")
+            await node.propose(b"b", timeout=DEADLINE)
+            assert node.master() == master
+            assert (node.status().alarms, other.status().alarms) == ({"certificate": 2}, {})
+
+    asyncio.run(story())
+
+
+@pytest.mark.processes
+def test_a_program_may_end_while_its_nodes_use_tls() -> None:
+    program = f"""
+import ctypes
+libc = ctypes.CDLL(None)
+libc.__cxa_atexit(libc.usleep, 1_500_000, None)  # the engines get time after the exit handler of OpenSSL
+import ssl
+from paxos.network._engine import Engine
+from paxos.network.credentials import Credentials
+ssl.create_default_context()
+book = { {node: ("127.0.0.1", free_port()) for node in (1, 2)} }
+engines = [Engine(str(node), node, book, credentials=Credentials((bytes([node]) * 32,))) for node in book]
+for engine in engines:
+    engine.start(-1)
+"""
+    subprocess.run([sys.executable, "-c", program], env=environment(), check=True, timeout=DEADLINE)

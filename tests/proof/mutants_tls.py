@@ -1,0 +1,63 @@
+"""Mutants of TLS between nodes."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from proof.mutant import Mutant
+
+__all__ = ["TLS"]
+
+_ACCEPTS: Final = "test network/test_tls.py::test_only_the_certificate_of_a_member_gets_an_answer"
+_DIALS: Final = "test network/test_tls.py::test_a_node_tells_nothing_to_a_stranger_at_the_address_of_a_member"
+
+TLS: Final[tuple[Mutant, ...]] = (
+    Mutant(
+        "any-authority",
+        "40: a certificate of any authority counts",
+        "network/_tls.pyx:_check_peer",
+        "o.X509_verify_cert(check) != 1",
+        "False",
+        hunt=_ACCEPTS,
+    ),
+    Mutant(
+        "any-cluster",
+        "40: a certificate for another cluster counts",
+        "network/_tls.pyx:_check_peer",
+        " or strcmp(cluster, t.context.cluster) != 0",
+        "",
+        hunt=_ACCEPTS,
+    ),
+    Mutant(
+        "any-sender",
+        "40: the certificate of one node counts for another",
+        "network/_net.pyx:net_frame",
+        "frame.sender != conn.tls.node",
+        "False",
+        hunt=_ACCEPTS,
+    ),
+    Mutant(
+        "any-node-answers",
+        "40: a node greets whoever has a certificate",
+        "network/_tls.pyx:_check_peer",
+        "t.dialled and node != t.dialled",
+        "False",
+        hunt=_DIALS,
+    ),
+    Mutant(
+        "plain-accepted",
+        "40: a node with TLS takes plain frames",
+        "network/_stream.pyx:stream_read",
+        "not net.insecure",
+        "False",
+        hunt=_ACCEPTS,
+    ),
+    Mutant(
+        "plain-dialled",
+        "40: a stranger can make a node give up TLS",
+        "network/_conn.pyx:drop",
+        "net.insecure and ",
+        "",
+        hunt=_DIALS,
+    ),
+)

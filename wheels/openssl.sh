@@ -1,0 +1,18 @@
+#!/usr/bin/env bash
+# Builds the static OpenSSL that the wheels of a release contain. Name PREFIX in PAXOS_OPENSSL to link it.
+# Usage: wheels/openssl.sh PREFIX [ARCHIVE]   (without ARCHIVE, the source is downloaded)
+set -euo pipefail
+version=3.5.9  # the series with long-term support until April 2030
+sha256=603f5602e2eef00d77fbd429d34dcd5822bb301757a1bc9cdb24c670f1eb859a
+prefix=$(realpath -m "$1")
+scratch=$(mktemp -d)
+trap 'rm -rf "$scratch"' EXIT
+archive=${2:-$scratch/source.tar.gz}
+[ $# -gt 1 ] || curl -fsSL -o "$archive" "https://github.com/openssl/openssl/releases/download/openssl-$version/openssl-$version.tar.gz"
+echo "$sha256  $archive" | sha256sum --check --quiet
+tar -xzf "$archive" -C "$scratch" --strip-components 1
+cd "$scratch"
+./Configure --prefix="$prefix" --libdir=lib -fPIC -fstack-protector-strong -D_FORTIFY_SOURCE=2 \
+    no-shared no-module no-dso no-engine no-atexit no-autoload-config no-legacy no-comp no-dtls no-quic no-apps no-docs no-tests
+make --silent --jobs "$(nproc)" build_libs
+make --silent install_dev
