@@ -77,8 +77,8 @@ With ``plain``, the last three simplifications are off. The tests compare the re
 The model has one group, because a second one could show no other errors. The cores of two groups share no memory. They
 share the log, so a crash keeps the oldest records of both groups up to one place. But for each group alone, these are
 just its own oldest records, and the model tries every number of them. So every run with two groups is a run of this model
-for each of them. The engine has everything that groups share. ``testing/test_two_groups.py`` and the campaigns with groups
-test whole engines.
+for each of them. The engine has everything that groups share. So the scopes with two groups run whole engines: see
+``explore_groups``.
 
 The model has no timers besides the events above. It also has no checkpoints, reads, leases and log files. A record is
 either complete or missing. The tests of the log cover damaged and incomplete files.
@@ -94,6 +94,7 @@ import time
 from collections.abc import Iterable
 from dataclasses import dataclass
 
+from proof import explore_groups
 from proof._explorer import Explorer
 
 PREVOTE = 16
@@ -572,6 +573,13 @@ def _frame(frame: bytes) -> str:
 # ---- the command line ----
 
 
+def explore_named(name: str, most: int = 0, *, progress: bool = False) -> Result | explore_groups.Result:
+    """Explores a scope of the core, or one with two groups."""
+    if name in SCOPES:
+        return explore(SCOPES[name], most, progress=progress)
+    return explore_groups.explore(explore_groups.SCOPES[name], most, progress=progress)
+
+
 def _listing(scopes: Iterable[Scope]) -> str:
     lines = []
     for scope in scopes:
@@ -592,23 +600,26 @@ def _listing(scopes: Iterable[Scope]) -> str:
 def main(arguments: list[str] | None = None) -> int:
     parser = argparse.ArgumentParser(
         prog="python -m proof.explore",
-        description="Explores small scopes of the core exhaustively. "
+        description="Explores small scopes exhaustively. "
         "Exit status 1: a violation was found and is printed with its schedule.",
     )
     parser.add_argument(
         "scopes", nargs="*", metavar="SCOPE", help="scopes to explore (default: those that the tests run)"
     )
     parser.add_argument("--list", action="store_true", help="list all scopes and exit")
-    parser.add_argument("--max-states", type=int, default=0, metavar="N", help="stop after about N states of a scope")
+    parser.add_argument("--max-states", type=int, default=0, metavar="N", help="stop after about N states or runs of a scope")
     options = parser.parse_args(arguments)
     if options.list:
         print("Scopes that the tests run:\n" + _listing(CI) + "\nLarger scopes:\n" + _listing(LARGE))
+        print("Scopes with two groups on one log:")
+        for scope in explore_groups.SCOPES.values():
+            print(f"  {scope.name:<14} {scope.about}")
         return 0
-    if unknown := [name for name in options.scopes if name not in SCOPES]:
+    if unknown := [name for name in options.scopes if name not in SCOPES and name not in explore_groups.SCOPES]:
         parser.error(f"no such scope: {', '.join(unknown)} (see --list)")
     failed = False
-    for name in options.scopes or [scope.name for scope in CI]:
-        result = explore(SCOPES[name], options.max_states, progress=sys.stderr.isatty())
+    for name in options.scopes or [scope.name for scope in CI] + [scope.name for scope in explore_groups.CI]:
+        result = explore_named(name, options.max_states, progress=sys.stderr.isatty())
         print(result, flush=True)
         if result.violation is not None:
             failed = True

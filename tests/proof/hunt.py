@@ -79,10 +79,11 @@ def main(arguments: Sequence[str]) -> int:
     faulthandler.enable()
     kind, *scope, first, end = arguments
     if kind == "explore":
-        from proof.explore import SCOPES, explore
+        from proof.explore import Result, explore_named
 
-        result = explore(SCOPES[scope[0]])
-        print(f"{result.states:,} states of scope {scope[0]}: {result.violation or 'nothing found'}", flush=True)
+        result = explore_named(scope[0])
+        tried = f"{result.states:,} states" if isinstance(result, Result) else f"{result.runs:,} runs"
+        print(f"{tried} of scope {scope[0]}: {result.violation or 'nothing found'}", flush=True)
         return CAUGHT if result.violation is not None else 0
     if kind == "test":
         return _test(scope[0])

@@ -37,7 +37,8 @@ class Mutant:
     - ``idle``: idle clusters whose master is paused, cut off or killed;
     - ``log``: random tests of a log on its disk (see ``logs``);
     - ``explore SCOPE``: every order of events in a small scope of the bare core. Some bugs of the core appear only
-      there, because a real node writes its log before it handles more frames;
+      there, because a real node writes its log before it handles more frames. The scopes ``groups-*`` try every
+      fault at every moment of two groups on one log;
     - ``test FILE::NAME``: one test below ``tests/``, for a bug that needs a rare order of events.
     """
     more: tuple[tuple[str, str, str], ...] = ()

@@ -142,4 +142,28 @@ GROUPS: Final[tuple[Mutant, ...]] = (
         "",
         hunt="test network/test_groups.py::test_a_node_without_its_log_votes_again_in_all_groups",
     ),
+    Mutant(
+        "durable-in-another-group",
+        "2: a group takes the number of durable records of the first group for its own",
+        "engine/_effects.pyx:execute_effects",
+        "durable = g.replica.durable if",
+        "durable = h.groups[0].replica.durable if",
+        hunt="explore groups-write",
+    ),
+    Mutant(
+        "records-of-a-dropped-group-refused",
+        "35: a restart takes the records of a dropped group for damage, and all groups lose the log",
+        "engine/_round.pyx:host_restore",
+        " or groups_dropped(h, group)",
+        "",
+        hunt="explore groups-drop",
+    ),
+    Mutant(
+        "idle-group-not-logged-again",
+        "15: a segment is deleted, and the promise of an idle group in it is not written again",
+        "engine/_prune.pyx:_move",
+        "        replica_base_again(g.replica, h.now)\n",
+        "        pass\n",
+        hunt="explore groups-prune",
+    ),
 )
