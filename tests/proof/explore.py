@@ -607,7 +607,9 @@ def main(arguments: list[str] | None = None) -> int:
         "scopes", nargs="*", metavar="SCOPE", help="scopes to explore (default: those that the tests run)"
     )
     parser.add_argument("--list", action="store_true", help="list all scopes and exit")
-    parser.add_argument("--max-states", type=int, default=0, metavar="N", help="stop after about N states or runs of a scope")
+    parser.add_argument(
+        "--max-states", type=int, default=0, metavar="N", help="stop after about N states or runs of a scope"
+    )
     options = parser.parse_args(arguments)
     if options.list:
         print("Scopes that the tests run:\n" + _listing(CI) + "\nLarger scopes:\n" + _listing(LARGE))

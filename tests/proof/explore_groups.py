@@ -26,7 +26,6 @@ from enum import Enum
 from itertools import combinations, count, product
 
 from bare_nodes import SECOND, Nodes
-
 from paxos.errors import PaxosError
 from paxos.testing._sim import Violation
 
@@ -57,7 +56,9 @@ class Fault:
     number: int = 0
 
     def __str__(self) -> str:
-        return f"at {self.at:,} ns, " + self.kind.value.format(nodes=" and ".join(map(str, self.nodes)), number=self.number)
+        return f"at {self.at:,} ns, " + self.kind.value.format(
+            nodes=" and ".join(map(str, self.nodes)), number=self.number
+        )
 
 
 class Cluster(Nodes):
@@ -238,7 +239,12 @@ CI = (
     Scope("groups-make", "the second group is made and elects a master, and both choose a value", _make, direct=False),
     Scope("groups-drop", "the second group is dropped while both choose a value", _drop),
     # A node without a log would need a checkpoint of another node.
-    Scope("groups-prune", "a segment with records of both groups is deleted while one chooses a value", _prune, wipes=False),
+    Scope(
+        "groups-prune",
+        "a segment with records of both groups is deleted while one chooses a value",
+        _prune,
+        wipes=False,
+    ),
 )
 LARGE = (
     Scope("groups-swap", "two masters propose a value each, and hand their groups to each other", _swap, direct=False),
@@ -331,7 +337,12 @@ def explore(scope: Scope, max_runs: int = 0, *, progress: bool = False) -> Resul
         if len(faults) < scope.faults:
             waiting.extend((*faults, fault) for fault in _faults(scope, moments))
         if progress and result.runs % 20 == 0:
-            print(f"\r{scope.name}: {result.runs:,} runs, {len(waiting):,} waiting", end="\x1b[K", file=sys.stderr, flush=True)
+            print(
+                f"\r{scope.name}: {result.runs:,} runs, {len(waiting):,} waiting",
+                end="\x1b[K",
+                file=sys.stderr,
+                flush=True,
+            )
     if progress:
         print("\r", end="\x1b[K", file=sys.stderr, flush=True)
     result.complete = not waiting and result.violation is None

@@ -31,7 +31,9 @@ def test_no_fault_breaks_a_rule(scope: Scope) -> None:
         ("groups-prune", [0, 1], [1, 2], 2),
     ],
 )
-def test_the_work_of_a_scenario_is_done_while_faults_happen(name: str, values: list[int], masters: list[int], oldest: int) -> None:
+def test_the_work_of_a_scenario_is_done_while_faults_happen(
+    name: str, values: list[int], masters: list[int], oldest: int
+) -> None:
     """Otherwise, a scope would disturb only an idle cluster, and pass."""
     cluster = Cluster(direct=SCOPES[name].direct)
     with closing(cluster.world) as world:
@@ -47,7 +49,9 @@ def test_the_work_of_a_scenario_is_done_while_faults_happen(name: str, values: l
             assert [entry[6] for entry in world.timeline() if entry[2:4] == (WRITTEN, 0)] == [2]
 
 
-def test_command_prints_the_fault_behind_a_violation(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:
+def test_command_prints_the_fault_behind_a_violation(
+    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
     def wrong_checkpoint(cluster: Cluster) -> None:
         CI[0].scenario(cluster)
         cluster.checkpoints[1] = 0, 1  # after a restart, the first value is applied twice

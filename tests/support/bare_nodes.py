@@ -3,13 +3,11 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from dataclasses import replace
 from typing import Any
 
-import pytest
-
-from paxos.runtime.membership import HEAD, LEAVING, ROW, VOTER, Row, Table
+from paxos.runtime.membership import HEAD, ROW, VOTER, Row, Table
 from paxos.testing._sim import SimNodeBase, World
 
 SECOND = 10**9
@@ -93,5 +91,3 @@ class Nodes:
         table = Table.decode(master.membership())
         master.change(replace(table, rows=change(table)).change())
         self.until(lambda: Table.decode(master.membership()).version > table.version)
-
-

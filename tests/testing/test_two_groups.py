@@ -9,8 +9,8 @@ from collections.abc import Iterator
 from dataclasses import replace
 
 import pytest
-from bare_nodes import Nodes
 
+from bare_nodes import Nodes
 from paxos.runtime.membership import LEAVING, Table
 
 PREPARE = 18
