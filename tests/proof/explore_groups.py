@@ -25,9 +25,9 @@ from dataclasses import dataclass
 from enum import Enum
 from itertools import combinations, count, product
 
-from bare_nodes import SECOND, Nodes
 from paxos.errors import PaxosError
 from paxos.testing._sim import Violation
+from proof.bare_nodes import SECOND, Nodes
 
 NODES = (1, 2, 3)
 FRAME, WRITTEN = 0, 3  # kinds of entries in the timeline

@@ -10,8 +10,8 @@ from dataclasses import replace
 
 import pytest
 
-from bare_nodes import Nodes
 from paxos.runtime.membership import LEAVING, Table
+from proof.bare_nodes import Nodes
 
 PREPARE = 18
 
