@@ -54,7 +54,7 @@ class Creating(Answered):
         self._until = until
         self._pause = FIRST_AGAIN
 
-    def go(self) -> None:
+    def attempt(self) -> None:
         """Proposes the record. If the cluster is not formed yet, waits for it."""
         first = self._groups.first
         if not first.changes.present().voters:
@@ -91,19 +91,18 @@ class Creating(Answered):
         """Tries again soon. Returns False if the time limit has passed."""
         if self._groups.now() >= self._until or self.done():
             return False
-        self._groups.creating.add(self)
-        self._groups.background.later(self._pause, self._again)
-        self._pause = min(2 * self._pause, AGAIN)
-        if self._groups.first.closed:  # `Groups.close` may have ended all calls before this one was added
-            self.set_exception(self._groups.first.gone())
+        pause, self._pause = self._pause, min(2 * self._pause, AGAIN)
+        self._groups.first.retry(self, pause)
         return True
 
-    def _again(self) -> None:
-        self._groups.creating.discard(self)
+    def go(self) -> None:
         try:
-            self.go()
+            self.attempt()
         except PaxosError as error:
-            self.set_exception(error)
+            self.end(error)
+
+    def end(self, error: PaxosError, /) -> None:
+        self.set_exception(error)
 
 
 class Away:

@@ -107,8 +107,8 @@ class Groups:
     """All groups of a node. Use it on the applying thread only, except where a method says otherwise.
 
     ``make(row, engine, whole)`` returns the started Python side of a group. If ``whole`` is False, its state machines do
-    nothing. ``kinds`` has the versions of each kind here. The state machines of groups may have files in ``directory``;
-    None: the disk is simulated. ``workers`` are the threads of the state machines that ask for one.
+    nothing. ``kinds`` maps each kind to the versions that this node knows. The state machines of groups keep their files
+    in ``directory``, which is None in the simulator. ``workers`` runs the state machines that have ``own_thread``.
     ``wall()`` reads the wall clock in ns.
     """
 
@@ -160,7 +160,6 @@ class Groups:
         self.spreading = Spreading(engine, first, self.table, self._groups)
         self._asked: dict[bytes, int] = {}
         self._turns = 0  # counts the questions for the members of groups
-        self.creating: set[Creating] = set()  # calls that will try again soon to make a group
         self.versions = Versions(engine, first, background, lambda: (first, *self._groups.values()), kinds, wall)
         first.changes.groups = self
         self.table.made = self._made
@@ -484,7 +483,10 @@ class Groups:
                 self.propose(NOBODY, record, 5.0)
 
     def any(self) -> bool:
-        """Whether there are groups besides the first one, or may be soon. This holds before this node reports its kinds."""
+        """Whether the cluster has other groups, or a program has asked for one.
+
+        A node reports its kinds only after this is true.
+        """
         return self._wanted_here or not self.table.unused
 
     def held(self, node: int) -> list[str]:
@@ -496,7 +498,8 @@ class Groups:
         if not self.any():
             return False
         if node in self.table.leaving.values() and node not in self.first.changes.present().voters:
-            return bool(self.held(node))  # it cannot wait for its turn, because the node that leaves first waits for it
+            # Nodes leave one at a time, but this node is to replace the one that is leaving. Each would wait for the other.
+            return bool(self.held(node))
         return not self.leave(node, 0) or bool(self.held(node))
 
     def leave(self, node: int, instead: int) -> bool:
@@ -570,7 +573,7 @@ class Groups:
             )
         self._wanted_here = True
         until = self._engine.now() + nanoseconds(timeout)
-        Creating(self, completion, name, kind, None if voters is None else tuple(voters), until).go()
+        Creating(self, completion, name, kind, None if voters is None else tuple(voters), until).attempt()
 
     def first_voters(self, name: str, voters: tuple[int, ...] | None) -> list[tuple[int, str]]:
         """Returns the first members of a new group. Raises ConfigError if they cannot be members."""
@@ -675,5 +678,3 @@ class Groups:
         for group in self._groups.values():
             group.close()
         self.first.close()
-        while self.creating:
-            self.creating.pop().set_exception(self.first.gone())
