@@ -124,7 +124,7 @@ cdef Replica *replica_new(const Options *options, const Membership *members, uin
     r.inc_lo = inc_lo
     r.restart_count = restart_count
     membership_self(r)
-    r.alpha = ALPHA
+    r.alpha = members.alpha if members.alpha else ALPHA
     r.may_lead = True
     r.random = seed if seed != 0 else 0x9E3779B97F4A7C15
     r.slot_room = r.pending_room = ROOM if options.group == 0 else LITTLE_ROOM

@@ -590,7 +590,7 @@ class Node(NodeGroup, AnyNode):
         return await self._start(lambda future: Upgrading(self._groups.versions, future, timeout))
 
     async def create_group(
-        self, name: str, *, kind: str, voters: Sequence[int] | None = None, timeout: float = 10.0
+        self, name: str, *, kind: str, voters: Sequence[int] | None = None, alpha: int = 64, timeout: float = 10.0
     ) -> NodeGroup:
         """Makes a group on all nodes, and returns it. If the group exists already with this kind, only returns it. If the
         cluster is not formed yet, waits for it.
@@ -603,11 +603,16 @@ class Node(NodeGroup, AnyNode):
             group must know this kind.
         :param voters: the nodes that hold the group. None: all voters of the cluster, also later ones. If this node is
             not among them, the methods of the returned group raise ``NotAvailable``. The error names the right nodes.
-        :raises ConfigError: the name, the kind or the voters are not valid.
+        :param alpha: a change of the voters is in force after so many instances, 1 to 64. The group also has at most so
+            many instances under way. An existing group keeps its alpha.
+        :raises ConfigError: the name, the kind, the voters or alpha are not valid.
+        :raises VersionRefused: alpha is below 64, and the cluster needs :meth:`upgrade` first.
         :raises GroupRefused: the group exists with another kind, or some nodes do not know the kind.
         :raises OutcomeUnknown, NotAvailable: the group may or may not exist. Call this method again.
         """
-        row: GroupRow = await self._start(lambda future: self._groups.create(future, name, kind, voters, timeout))
+        row: GroupRow = await self._start(
+            lambda future: self._groups.create(future, name, kind, voters, timeout, alpha)
+        )
         return self._handle(self._groups.made(row))
 
     def group(self, name: str) -> NodeGroup:

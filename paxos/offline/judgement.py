@@ -68,6 +68,7 @@ from paxos.errors import DamagedCheckpoint, RecoveryRefused
 from paxos.offline.log import Progress
 from paxos.offline.records import Value, mastership_of, membership_fields
 from paxos.offline.survivors import Ballot, Checkpoint, Run, Survivor
+from paxos.runtime.membership import ALPHA
 
 __all__ = [
     "Electorate",
@@ -84,7 +85,6 @@ __all__ = [
 #: cannot have held so many elections.
 LEAP: Final = 1 << 32
 ROUND_MAX: Final = 1 << 48
-ALPHA: Final = 64
 RECORD: Final = 72  # bytes that a LEARN record takes in the log, not counting its value
 VOTER, LEAVING = "voter", "leaving"
 
@@ -549,8 +549,9 @@ class Judgement:
                 report.certain += 1
             else:
                 report.unknown.append(found)
-        if above and above[-1] - ALPHA >= report.kept:
-            report.certainly_lost = report.kept, above[-1] - ALPHA + 1
+        alpha = ALPHA if self._first is None else membership_fields(self._first)["alpha"]
+        if above and above[-1] - alpha >= report.kept:
+            report.certainly_lost = report.kept, above[-1] - alpha + 1
 
     @staticmethod
     def _same(instance: int, survivors: list[Survivor]) -> None:

@@ -359,6 +359,7 @@ class StoppedNode:
         state, membership = replay.state(), membership_fields(replay.membership())
         system.members, system.membership_version = membership["members"], membership["version"]
         system.in_force, system.before, system.as_of = membership["in_force"], membership["before"], membership["as_of"]
+        system.alpha = membership["alpha"]
         system.master, system.mastership = membership["master"], membership["mastership"]
         system.lease_ns, system.outsider = membership["lease_ns"], state["outsider"]
         round_, node, high, low = state["promised"]

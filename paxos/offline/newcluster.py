@@ -57,7 +57,7 @@ from paxos.runtime.group_table import (
     pack_kinds,
     pack_leaving,
 )
-from paxos.runtime.membership import VOTER, Row, Table
+from paxos.runtime.membership import ALPHA, VOTER, Row, Table
 from paxos.runtime.skips import SKIPS, SkipList, ValueId, unpack_skip
 
 __all__ = ["NewCluster", "check_place", "make_cluster"]
@@ -68,7 +68,6 @@ MARKER: Final = "paxos-recover"
 REPORT: Final = "recovered.json"
 FLUSH: Final = 1 << 20
 _SKIPS: Final = SKIPS.to_bytes(4, "little")
-ALPHA: Final = 64
 MAX_MEMBERS: Final = 31
 FORMATION, FORMED, PROMISE, LEARN, WATERMARK, BASE, DROPPED = 3, 4, 5, 7, 8, 9, 11
 #: The largest number of records about groups in one instance.
@@ -261,7 +260,7 @@ def renewed_groups(
             hosts = cluster.voters if row.everywhere else wanted_hosts(cluster, (), row.hosts, load)
             load.update(hosts)
             members = [(node, incarnation_text(*incarnations[node])) for node in hosts]
-            new = add(pack_create(row.name, row.kind, members, row.everywhere))
+            new = add(pack_create(row.name, row.kind, members, row.everywhere, alpha=row.alpha))
             assert new is not None
             groups.append((new, judgement))
     return records, groups
@@ -342,7 +341,7 @@ class _Maker:
         report = judgement.report
         return membership_bytes(
             1, {node: self.incarnations[node] for node in row.hosts}, mastership=report.mastership,
-            mastered=report.kept, lease=judgement.lease, settled=0,
+            mastered=report.kept, lease=judgement.lease, alpha=row.alpha, settled=0,
         )  # fmt: skip
 
     def _group(

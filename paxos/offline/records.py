@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from paxos.protocol._codec import checksum
-from paxos.runtime.membership import CHANGE, HEAD, ROLES, ROW
+from paxos.runtime.membership import ALPHA, CHANGE, HEAD, ROLES, ROW
 
 __all__ = ["TYPES", "WITH_INSTANCE", "Record", "Value", "ballot_text", "incarnation_text"]
 
@@ -246,12 +246,12 @@ def membership_fields(data: bytes) -> dict[str, Any]:
     In the result, ``before`` has the nodes that vote in the instances below ``in_force``. Raises struct.error or
     ValueError for invalid bytes.
     """
-    version, count, mastership, mastered, lease, in_force, as_of, master, before = HEAD.unpack_from(data)
+    version, count, alpha, mastership, mastered, lease, in_force, as_of, master, before = HEAD.unpack_from(data)
     rows = _rows(data[HEAD.size :], count)
     return {
         "version": version, "members": rows, "in_force": in_force, "as_of": as_of,
         "before": [row["node"] for row in rows if before >> row["place"] & 1],
-        "master": master, "mastership": mastership, "mastered": mastered, "lease_ns": lease,
+        "master": master, "mastership": mastership, "mastered": mastered, "lease_ns": lease, "alpha": alpha or ALPHA,
     }  # fmt: skip
 
 
@@ -272,7 +272,7 @@ def formation_bytes(signature: bytes, alpha: int, members: Mapping[int, tuple[in
 
 def mastership_of(membership: bytes) -> int:
     """Returns the mastership version in an encoded membership."""
-    version: int = HEAD.unpack_from(membership)[2]
+    version: int = HEAD.unpack_from(membership)[3]
     return version
 
 
@@ -283,6 +283,7 @@ def membership_bytes(
     mastership: int = 0,
     mastered: int = 0,
     lease: int = 0,
+    alpha: int = ALPHA,
     settled: int,
 ) -> bytes:
     """Encodes a membership for a BASE record or for the manifest of a checkpoint.
@@ -293,7 +294,7 @@ def membership_bytes(
     """
     rows = (ROW.pack(node, 0, *incarnation, 0, 0, 0) for node, incarnation in sorted(members.items()))
     before = (1 << len(members)) - 1
-    head = (version, len(members), mastership, mastered, lease, max(settled - 1, 0), settled, 0, before)
+    head = (version, len(members), alpha % ALPHA, mastership, mastered, lease, max(settled - 1, 0), settled, 0, before)
     return HEAD.pack(*head) + b"".join(rows)
 
 

@@ -14,7 +14,7 @@ from libc.stdlib cimport free
 from libc.string cimport memcpy, memset
 
 from paxos.protocol._types cimport (
-    ADDRESS_MAX, Accept, Accepted, Ballot, ChunkHead, Effect, FRAME_ACCEPT, FRAME_ACCEPTED, FRAME_FORM, FRAME_FORM_OK,
+    ALPHA, ADDRESS_MAX, Accept, Accepted, Ballot, ChunkHead, Effect, FRAME_ACCEPT, FRAME_ACCEPTED, FRAME_FORM, FRAME_FORM_OK,
     FRAME_FORMED, FRAME_FORWARD, FRAME_FORWARD_REFUSED, FRAME_HEARTBEAT, FRAME_HEARTBEAT_REPLY, FRAME_HELLO,
     FRAME_ALIVE, FRAME_CARRY, FRAME_JOIN, FRAME_LOG_TRUNCATED, FRAME_LEARN, FRAME_LEARNED, FRAME_MAGIC, FRAME_MEMBERS,
     FRAME_PREPARE, FRAME_PREVOTE, FRAME_PREVOTE_REPLY, FRAME_PROMISE, FRAME_PIECE, FRAME_PROMISE_VALUE,
@@ -233,6 +233,8 @@ cdef int members_check(const uint8_t *data, size_t size) noexcept nogil:
         return -1
     memcpy(&head, data, sizeof(MembershipHead))
     if head.lease > LEASE_MAX or head.count > MAX_MEMBERS or head.before >> head.count:
+        return -1
+    if head.alpha >= ALPHA:
         return -1
     return rows_check(data + sizeof(MembershipHead), size - sizeof(MembershipHead), head.count)
 

@@ -428,6 +428,8 @@ cdef int learner_restore_base(Replica *r, uint64_t first, const uint8_t *body, u
         # Until the first change, the members must be those of the formation. Otherwise the record belongs to another
         # cluster.
         return -1
+    if members.alpha:               # the replica of a group is made before this record is read
+        r.alpha = r.members.alpha = members.alpha
     membership_install(r, &members)
     r.was_member = r.was_member or base.was_member
     r.promised = base.promised

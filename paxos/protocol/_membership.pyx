@@ -6,7 +6,7 @@ and this row is called the place of the member. A member keeps its place until i
 the index of a member is the number of its row.
 
 **A change** is a value that is proposed and chosen like any other. It contains the whole new table. A change that is
-chosen at instance c is in force from instance e = c + alpha on (rule 7). Alpha is 64.
+chosen at instance c is in force from instance e = c + alpha on (rule 7). The alpha of a group never changes.
 
     ------------ c ------------------------- e --------------------->
       the old voters choose                  | the new voters choose
@@ -34,7 +34,7 @@ The table does not tell which nodes voted at instances below `as_of`. So the nod
 its watermark has reached `as_of`. A table from the node's own log does not cause such a wait, because the log has a
 watermark record after each change.
 """
-from libc.stdint cimport uint8_t, uint32_t, uint64_t
+from libc.stdint cimport uint8_t, uint16_t, uint32_t, uint64_t
 from libc.string cimport memcpy, memset, strcmp, strlen
 
 from paxos.protocol._codec cimport members_check, out_effect, rows_check
@@ -389,7 +389,8 @@ cdef void membership_write(const Membership *m, uint8_t *out) noexcept nogil:
     cdef MembershipHead head
     memset(&head, 0, sizeof(head))
     head.version = m.version
-    head.count = m.count
+    head.count = <uint16_t>m.count
+    head.alpha = <uint16_t>m.alpha
     head.mastership = m.mastership
     head.mastered = m.mastered
     head.lease = m.lease
@@ -408,6 +409,7 @@ cdef int membership_read(Membership *m, const uint8_t *data, size_t size) noexce
     memcpy(&head, data, sizeof(head))
     _read_rows(m, data + sizeof(head), head.count)
     m.version = head.version
+    m.alpha = head.alpha
     m.mastership = head.mastership
     m.mastered = head.mastered
     m.lease = head.lease

@@ -84,7 +84,7 @@ cdef struct Counters:
 
 cdef struct Replica:
     Options options
-    uint64_t alpha                  # ALPHA; some tests use a smaller number
+    uint64_t alpha                  # a membership change chosen at instance c is in force from c + alpha on
     uint32_t self                   # place of this node; NOWHERE: it has no place
     uint32_t restart_count
     uint64_t signature

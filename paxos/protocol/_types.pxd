@@ -240,7 +240,8 @@ cdef struct Mastership:             # the value that names a new master, or chan
 
 cdef struct MembershipHead:         # head of a membership in records, frames and manifests; followed by `count` rows
     uint32_t version
-    uint32_t count
+    uint16_t count
+    uint16_t alpha                  # as in Membership
     uint64_t mastership
     uint64_t mastered
     uint64_t lease
@@ -370,7 +371,7 @@ cdef enum:
     FRAME_MAGIC = 0x31465850        # "PXF1"
     SEGMENT_MAGIC = 0x31535850      # "PXS1"
     BLOCK = 4096                    # every write to the log starts and ends at a multiple of this many bytes
-    ALPHA = 64                      # a membership change chosen at instance c is in force from c + ALPHA on
+    ALPHA = 64                      # the alpha of the first group, and the largest one of other groups (rule 7)
     RING = 1024                     # a node stores values for at most this many instances above its watermark
     MAX_MEMBERS = 31
     PLACES = 32                     # number of rows in the table of members, including row NOWHERE
@@ -507,6 +508,7 @@ cdef struct Membership:             # the table of members; a member always stay
     uint64_t mastered               # all instances below this one are included in `mastership`, `lease` and `master`
     uint64_t lease                  # length of leases in ns; 0: there are no leases
     uint32_t master                 # id of the node that took over last
+    uint32_t alpha                  # the alpha of the group, which never changes; 0: ALPHA
     Member members[32]
     uint64_t since[32]              # for each row: first instance where the member's vote counts
     uint32_t instead[32]            # for each row: id of the node that the learner will replace as voter; 0: none

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any, Final
 from paxos.errors import GroupRefused, NotAvailable, OutcomeUnknown, PaxosError, UnknownGroup
 from paxos.runtime.completion import Completion, complete, complete_with
 from paxos.runtime.group_table import GroupAnswer, GroupRow, pack_create
+from paxos.runtime.membership import ALPHA
 
 if TYPE_CHECKING:
     from paxos.runtime.groups import Groups
@@ -45,13 +46,21 @@ class Creating(Answered):
     """A call that makes a group."""
 
     def __init__(
-        self, groups: Groups, completion: Completion, name: str, kind: str, voters: tuple[int, ...] | None, until: int
+        self,
+        groups: Groups,
+        completion: Completion,
+        name: str,
+        kind: str,
+        voters: tuple[int, ...] | None,
+        until: int,
+        alpha: int = ALPHA,
     ) -> None:
         super().__init__(completion, name)
         self._groups = groups
         self._kind = kind
         self._voters = voters
         self._until = until
+        self._alpha = alpha
         self._pause = FIRST_AGAIN
 
     def attempt(self) -> None:
@@ -79,7 +88,11 @@ class Creating(Answered):
             if not self._wait():
                 self.set_exception(NotAvailable("no master has answered in time"))
             return
-        record = pack_create(self._name, self._kind, members, self._voters is None, seen)
+        if self._alpha != ALPHA:
+            if first.versions.format == 0 and self._wait():  # this node has not caught up
+                return
+            first.versions.need_format(f"group {self._name!r}: alpha={self._alpha}")
+        record = pack_create(self._name, self._kind, members, self._voters is None, seen, self._alpha)
         self._groups.propose(self, record, max(self._until - self._groups.now(), 0) / 1e9)
 
     def set_result(self, result: Any, /) -> None:

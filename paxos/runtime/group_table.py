@@ -17,7 +17,7 @@ from dataclasses import asdict, dataclass, replace
 from typing import Any, Final
 
 from paxos.errors import ConfigError
-from paxos.runtime.membership import VOTER, Row, Table
+from paxos.runtime.membership import ALPHA, VOTER, Row, Table
 from paxos.statemachine import SnapshotReader, SnapshotWriter, StateMachine
 
 __all__ = [
@@ -25,6 +25,7 @@ __all__ = [
     "GroupAnswer",
     "GroupRow",
     "GroupTable",
+    "checked_alpha",
     "checked_name",
     "group_of_file",
     "pack_create",
@@ -63,11 +64,13 @@ class GroupRow:
     """The nodes that hold the group, if it is not on all of them."""
     voters: tuple[int, ...]
     """The voters as the master of the group has last reported them."""
+    alpha: int = ALPHA
+    """The number of instances after which a change of the voters is in force (rule 7)."""
 
     def first_members(self) -> bytes:
         """Returns the first table of members of the group, as the engine encodes it."""
         rows = [Row(node, VOTER, int(inc[:16], 16), int(inc[16:], 16)) for node, inc in self.members]
-        return Table(1, 0, tuple(rows)).first()
+        return Table(1, 0, tuple(rows)).first(self.alpha)
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,6 +92,13 @@ def checked_name(what: str, name: object) -> str:
     return name
 
 
+def checked_alpha(name: str, alpha: object) -> int:
+    """Checks the alpha of the group ``name``, and returns it. Raises ConfigError if it is not valid."""
+    if type(alpha) is not int or not 1 <= alpha <= ALPHA:
+        raise ConfigError(f"group {name!r}: alpha={alpha!r} must be a whole number from 1 to {ALPHA}")
+    return alpha
+
+
 def group_of_file(name: str) -> int:
     """Returns the id of the group that a file in ``checkpoints/`` belongs to. The names of the first group have no id."""
     match = re.match(r"g([1-9][0-9]{0,9})-", name)
@@ -100,13 +110,20 @@ def _pack(do: str, **fields: object) -> bytes:
 
 
 def pack_create(
-    name: str, kind: str, members: Iterable[tuple[int, str]], everywhere: bool, seen: int | None = None
+    name: str,
+    kind: str,
+    members: Iterable[tuple[int, str]],
+    everywhere: bool,
+    seen: int | None = None,
+    alpha: int = ALPHA,
 ) -> bytes:
     """Returns the record that makes a group. ``members``: see :class:`GroupRow`.
 
-    ``seen`` is the last instance that the caller has applied. It needs format 2.
+    ``seen`` is the last instance that the caller has applied. It needs format 2, and so does a smaller ``alpha``.
     """
     more = {} if seen is None else {"seen": seen}
+    if alpha != ALPHA:
+        more["alpha"] = alpha
     return _pack("create", name=name, kind=kind, members=sorted(members), everywhere=everywhere, **more)
 
 
@@ -195,7 +212,14 @@ class GroupTable(StateMachine):
             return GroupAnswer(refusal=f"a record about groups is not valid: {error}")
 
     def _create(
-        self, instance: int, name: str, kind: str, members: Sequence[Any], everywhere: bool, seen: int | None = None
+        self,
+        instance: int,
+        name: str,
+        kind: str,
+        members: Sequence[Any],
+        everywhere: bool,
+        seen: int | None = None,
+        alpha: int = ALPHA,
     ) -> GroupAnswer:
         there = self.find(name)
         if there is not None:
@@ -219,7 +243,7 @@ class GroupTable(StateMachine):
             return GroupAnswer(refusal=f"there are {MAX_GROUPS} groups already, which is the limit")
         ids = tuple(node for node, _ in voters)
         row = GroupRow(self.next_id, checked_name("group", name), checked_name("kind", kind), instance, voters,
-                       bool(everywhere), ids, ids)  # fmt: skip
+                       bool(everywhere), ids, ids, checked_alpha(name, alpha))  # fmt: skip
         if not any(other.kind == kind for other in reversed(self.rows.values())):
             self.first_of_kind(kind, voters, [node for node, kinds in self.kinds.items() if kind in kinds])
         self.next_id += 1
@@ -282,7 +306,10 @@ class GroupTable(StateMachine):
             "kinds": sorted(self.kinds.items()),
             "leaving": sorted(self.leaving.items()),
             "versions": sorted(self.versions.items()),
-            "groups": [asdict(row) for row in self.rows.values()],
+            # An older release cannot read a row with an alpha.
+            "groups": [
+                dict(item for item in asdict(row).items() if item != ("alpha", ALPHA)) for row in self.rows.values()
+            ],
         }
         writer.write(bytes([VERSION]) + json.dumps(state, sort_keys=True, separators=(",", ":")).encode())
 

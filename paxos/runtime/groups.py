@@ -31,6 +31,7 @@ from paxos.runtime.group_table import (
     GROUPS,
     GroupRow,
     GroupTable,
+    checked_alpha,
     checked_name,
     pack_drop,
     pack_hosts,
@@ -38,7 +39,7 @@ from paxos.runtime.group_table import (
     pack_leaving,
     pack_voters,
 )
-from paxos.runtime.membership import VOTER, ChangeKind, MembershipChange, Table
+from paxos.runtime.membership import ALPHA, VOTER, ChangeKind, MembershipChange, Table
 from paxos.runtime.spreading import Spreading
 from paxos.runtime.versions import Versions
 from paxos.status import GroupInfo
@@ -560,20 +561,27 @@ class Groups:
         return self._engine.now()
 
     def create(
-        self, completion: Completion, name: str, kind: str, voters: Iterable[int] | None, timeout: float
+        self,
+        completion: Completion,
+        name: str,
+        kind: str,
+        voters: Iterable[int] | None,
+        timeout: float,
+        alpha: int = ALPHA,
     ) -> None:
         """Makes a group. ``completion`` gets its row after this node has applied the record. May be called on any thread.
 
         Waits until the cluster is formed, and until all nodes know the kind.
         """
         checked_name("group", name)
+        checked_alpha(name, alpha)
         if kind not in self._kinds:
             raise ConfigError(
                 f"group {name!r}: this node does not know the kind {kind!r}, only {list(self._kinds)}; add it to kinds="
             )
         self._wanted_here = True
         until = self._engine.now() + nanoseconds(timeout)
-        Creating(self, completion, name, kind, None if voters is None else tuple(voters), until).attempt()
+        Creating(self, completion, name, kind, None if voters is None else tuple(voters), until, alpha).attempt()
 
     def first_voters(self, name: str, voters: tuple[int, ...] | None) -> list[tuple[int, str]]:
         """Returns the first members of a new group. Raises ConfigError if they cannot be members."""

@@ -18,6 +18,7 @@ from paxos.config import MAX_MEMBERS, address_text, member_id, parse_address, re
 from paxos.errors import ConfigError, MembershipRefused
 
 __all__ = [
+    "ALPHA",
     "ChangeKind",
     "ClusterView",
     "Member",
@@ -38,9 +39,12 @@ Role = Literal["voter", "learner", "follower", "leaving"]
 ROLES: Final[tuple[Role, ...]] = ("voter", "learner", "follower", "leaving")
 VOTER, LEARNER, FOLLOWER, LEAVING = range(4)
 
-#: The fields of an encoded membership that come before its rows: version, number of places, mastership, mastered,
-#: lease, in force, as of, master, before.
-HEAD: Final = struct.Struct("<IIQQQQQII")
+#: The alpha of the first group, and the largest one of other groups (rule 7).
+ALPHA: Final = 64
+
+#: The fields of an encoded membership that come before its rows: version, number of places, alpha (0: ALPHA),
+#: mastership, mastered, lease, in force, as of, master, before.
+HEAD: Final = struct.Struct("<IHHQQQQQII")
 #: The fields of a row: node, role, incarnation (two halves), since, instead, size of the address. The address follows.
 ROW: Final = struct.Struct("<IIQQQII")
 #: The fields of an encoded change that come before its rows: version, number of places.
@@ -143,7 +147,7 @@ class Table:
     def decode(cls, data: bytes) -> Table:
         """Decodes the engine's membership. Raises ValueError if the bytes are not valid."""
         try:
-            version, count, _, _, _, in_force, _, _, _ = HEAD.unpack_from(data)
+            version, count, _, _, _, _, in_force, _, _, _ = HEAD.unpack_from(data)
             at = HEAD.size
             rows = []
             for _ in range(count):
@@ -160,10 +164,10 @@ class Table:
             raise ValueError(f"not a table of members: {error}") from error
         return cls(version, in_force, tuple(rows))
 
-    def first(self) -> bytes:
+    def first(self, alpha: int) -> bytes:
         """Encodes this table as the first members of a new group. All members must be voters."""
         voters = (1 << len(self.rows)) - 1
-        return HEAD.pack(self.version, len(self.rows), 0, 0, 0, 0, 0, 0, voters) + self._encoded()
+        return HEAD.pack(self.version, len(self.rows), alpha % ALPHA, 0, 0, 0, 0, 0, 0, voters) + self._encoded()
 
     def change(self) -> bytes:
         """Encodes this table as a change that replaces the chosen table with the number ``version``."""
@@ -242,7 +246,7 @@ def true_from(data: bytes) -> int:
 
     For a lower watermark, the membership may be too new.
     """
-    as_of: int = HEAD.unpack_from(data)[6]
+    as_of: int = HEAD.unpack_from(data)[7]
     return as_of
 
 

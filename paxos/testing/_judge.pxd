@@ -75,6 +75,7 @@ cdef struct Judge:
     uint64_t sig_hi                 # signature in these records
     uint64_t sig_lo
     uint32_t changes                # version of the membership: the number of chosen changes that took effect
+    uint32_t alpha                  # as the first record about the group names it
     bint leases                     # true once the group has chosen a length of leases above 0
     Epoch *epochs                   # ranges of instances with their voters, in ascending order
     size_t epoch_count

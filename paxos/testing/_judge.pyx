@@ -63,6 +63,7 @@ cdef void judge_init(Judge *j, uint32_t nodes, uint32_t voters) noexcept nogil:
     memset(j, 0, sizeof(Judge))
     j.main = j
     j.nodes = nodes
+    j.alpha = ALPHA
     _epoch(j, 0, voters)
 
 
@@ -162,6 +163,9 @@ cdef void made(Judge *j, uint32_t index, const uint8_t *table, size_t size) noex
     if begins:
         j.changes = 1
         j.epochs[0].voters = voters
+        j.alpha = m.alpha if m.alpha else ALPHA
+    elif m.alpha != j.alpha % ALPHA:
+        judge_found(j, "the alpha of a group has changed (rule 7)", index, 0)
     elif m.version == 1 and voters != j.epochs[0].voters:
         judge_found(j, "two nodes made a group with different members (rule 7)", index, 0)
 
@@ -403,7 +407,7 @@ cdef void judge_sent(Judge *main, uint32_t index, uint32_t life, const uint8_t *
             judge_found(j, "a ballot was used without a durable majority of promises", index,
                         (<const Accept *>body).instance)
         accept_sent(j, index, <const Accept *>body, value, body + sizeof(Accept))
-        if (<const Accept *>body).instance >= f.chosen + ALPHA:
+        if (<const Accept *>body).instance >= f.chosen + j.alpha:
             judge_found(j, "an instance was proposed beyond alpha", index, (<const Accept *>body).instance)
 
 
@@ -477,14 +481,14 @@ cdef void changed(Judge *j, uint64_t instance, const Value *value) noexcept nogi
             # already contains the new incarnation when the node becomes a voter.
             if l.named and (l.inc_hi != row.inc_hi or l.inc_lo != row.inc_lo) or (
                     l.lost and l.since == 0 and (l.gone_hi != row.inc_hi or l.gone_lo != row.inc_lo)):
-                l.since = instance + ALPHA
+                l.since = instance + j.alpha
         l.named = True
         # A node that was removed has no incarnation in its row. It may still vote until it learns of the removal.
         if row.inc_hi != 0 or row.inc_lo != 0:
             l.inc_hi = row.inc_hi
             l.inc_lo = row.inc_lo
     if others or voters != now.voters:
-        _epoch(j, instance + ALPHA, voters)
+        _epoch(j, instance + j.alpha, voters)
 
 
 cdef void reigned(Judge *j, uint64_t instance, const Value *value) noexcept nogil:

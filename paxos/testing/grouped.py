@@ -17,6 +17,7 @@ from typing import Final
 from paxos.errors import PaxosError, Refused
 from paxos.runtime.group import Group
 from paxos.runtime.group_table import GroupRow
+from paxos.runtime.membership import ALPHA
 from paxos.testing.cluster import MS, SECOND, Callback, Cluster, Replica, Violation
 from paxos.testing.faults import Faults
 from paxos.testing.moves import ASKED_FOR
@@ -50,6 +51,7 @@ class ManyGroups:
         self, seed: int, cluster: Cluster, faults: Faults, *, count: int, machines: int, leased: bool = False
     ) -> None:
         self.dice = random.Random(f"many groups {seed}")
+        self.alphas = random.Random(f"alphas {seed}")
         self.cluster = cluster
         self.faults = faults
         self.count = count
@@ -95,8 +97,9 @@ class ManyGroups:
             self.asked = [*self.asked[-9:], voters]
         if self.faults.rotten:
             self.shaky_until = self.cluster.now + 3 * SECOND
+        alpha = self.alphas.choice([1, 2, 3, 8, ALPHA, ALPHA])
         try:
-            replica.groups.create(Callback(partial(self._hit, "made")), name, KIND, voters, 2.0)
+            replica.groups.create(Callback(partial(self._hit, "made")), name, KIND, voters, 2.0, alpha)
         except PaxosError:
             self.hits["refused"] += 1
 

@@ -134,3 +134,13 @@ def test_a_late_request_makes_no_group_with_a_node_that_has_left_and_come_back()
     table.restore(io.BytesIO(state.getvalue()))
     assert table.apply(3, pack_create("g", "a", [(1, "01" * 16)], True, seen=0)).missing == (1,)
     assert table.apply(4, pack_create("g", "a", [(1, "02" * 16)], True, seen=3)).group is not None
+
+
+def test_the_default_alpha_leaves_records_and_checkpoints_as_older_releases_know_them() -> None:
+    table, record, out = table_with("ledger"), pack_create("a", "ledger", MEMBERS, True), io.BytesIO()
+    table.apply(10, record)
+    table.snapshot(out)
+    assert b"alpha" not in record + out.getvalue()
+    table.apply(11, pack_create("b", "ledger", MEMBERS, True, alpha=2))
+    assert table.apply(12, pack_create("c", "ledger", MEMBERS, True, alpha=0)).refusal
+    assert [row.alpha for row in copy_of(table).rows.values()] == [64, 2]

@@ -70,7 +70,7 @@ class Engines:
             incarnation = self.incarnations[node]
             rows += ROW.pack(node, VOTER, incarnation >> 64, incarnation & (1 << 64) - 1, 0, 0, 0)
         count = len(rows) // ROW.size
-        return HEAD.pack(1, count, 0, 0, 0, 0, 0, 0, (1 << count) - 1) + rows
+        return HEAD.pack(1, count, 0, 0, 0, 0, 0, 0, 0, (1 << count) - 1) + rows
 
     def make_groups(self, *groups: int, nodes: Iterable[int] = (), applied: int = -1) -> None:
         """Makes groups with all nodes as voters, on the named nodes or on all running ones."""

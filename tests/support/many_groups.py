@@ -244,7 +244,7 @@ class ManyGroups:
         chosen = self.dice.sample(rows, self.dice.randrange(3, len(rows) + 1))
         group = len(self.first) + 1
         self.voters[group] = {row.node - 1 for row in chosen}
-        self.first[group] = HEAD.pack(1, len(chosen), 0, 0, 0, 0, 0, 0, (1 << len(chosen)) - 1) + b"".join(
+        self.first[group] = HEAD.pack(1, len(chosen), 0, 0, 0, 0, 0, 0, 0, (1 << len(chosen)) - 1) + b"".join(
             ROW.pack(row.node, VOTER, row.inc_hi, row.inc_lo, 0, 0, 0) for row in chosen
         )
         for node in self.nodes:

@@ -75,7 +75,7 @@ class Nodes:
         """Makes a group on these nodes, except ``but``. At the first call, they all are its first members."""
         if group not in self.first:
             rows = [row for row in Table.decode(self.handles[nodes[0]].membership()).rows if row.node in nodes]
-            self.first[group] = HEAD.pack(1, len(rows), 0, 0, 0, 0, 0, 0, (1 << len(rows)) - 1) + b"".join(
+            self.first[group] = HEAD.pack(1, len(rows), 0, 0, 0, 0, 0, 0, 0, (1 << len(rows)) - 1) + b"".join(
                 ROW.pack(row.node, VOTER, row.inc_hi, row.inc_lo, 0, 0, 0) for row in rows
             )
         for node in set(nodes) - {but}:
