@@ -4,6 +4,9 @@ An operator adds, removes and replaces nodes once, in the first group. The votes
 value in its own log (rule 7). So the master of each group compares the members of its group with those of the cluster,
 and proposes the next step, until they fit. A new incarnation of a member needs no step here: it asks for its place itself
 (rule 10).
+
+The table of groups learns of a new voter only after its promotion. So the master of a group announces each learner in the
+table before it adds the learner. The removal of a node waits for all groups that have announced it.
 """
 
 from __future__ import annotations
@@ -78,7 +81,9 @@ def next_members(
         if (there is None or there.role == FOLLOWER) and known is not None and (known.inc_hi or known.inc_lo):
             instead = next((row.node for row in unwanted if row.role == VOTER and row.node not in replaced), 0)
             return group.put(Row(node, LEARNER, known.inc_hi, known.inc_lo, instead=instead))
-    if any(row.role == LEARNER and row.node in wanted for row in group.rows):
+    if needless := group.learners.difference(wanted):  # their removal must not wait for a learner that is down
+        return group.without(min(needless))
+    if group.learners:
         return None  # the next step comes after the learner has caught up, and has become a voter
     for row in unwanted:
         if _keeps_majority(group, cluster, row.node):

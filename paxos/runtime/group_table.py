@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import asdict, dataclass, replace
 from typing import Any, Final
 
@@ -31,6 +31,7 @@ __all__ = [
     "pack_create",
     "pack_drop",
     "pack_hosts",
+    "pack_joining",
     "pack_kinds",
     "pack_leaving",
     "pack_voters",
@@ -149,9 +150,18 @@ def pack_hosts(group: int, hosts: Iterable[int]) -> bytes:
     return _pack("hosts", group=group, hosts=sorted(hosts))
 
 
-def pack_voters(group: int, version: int, voters: Iterable[int]) -> bytes:
-    """Returns the record with which the master of a group reports its voters. ``version`` counts the changes."""
-    return _pack("voters", group=group, version=version, voters=sorted(voters))
+def pack_joining(group: int, version: int, node: int) -> bytes:
+    """Returns the record that allows a group to add a learner to this ``version`` of its members. It needs format 2."""
+    return _pack("joining", group=group, version=version, node=node)
+
+
+def pack_voters(group: int, version: int, voters: Iterable[int], learners: Collection[int] = ()) -> bytes:
+    """Returns the record with which the master of a group reports its voters. ``version`` counts the changes.
+
+    ``learners`` are the nodes that are still joining. They need format 2.
+    """
+    more = {"learners": sorted(learners)} if learners else {}
+    return _pack("voters", group=group, version=version, voters=sorted(voters), **more)
 
 
 class GroupTable(StateMachine):
@@ -172,6 +182,9 @@ class GroupTable(StateMachine):
         self.next_id = 1
         #: For each group whose voters have changed: the version of its table of members, as its master has last reported.
         self.versions: dict[int, int] = {}
+        #: By group: the nodes that may have a vote before the master reports it. Each has the version of the members to
+        #: which the group may add it.
+        self.joining: dict[int, dict[int, int]] = {}
         self._left = -1  # the last instance at which a node has left
         self.made: Any = lambda row: None
         self.dropped: Any = lambda row, instance: None
@@ -206,7 +219,7 @@ class GroupTable(StateMachine):
             record = json.loads(value[1:])
             actions: dict[str, Callable[..., GroupAnswer]] = {}
             actions |= {"create": self._create, "drop": self._drop, "kinds": self._knows, "voters": self._report}
-            actions |= {"leaving": self._leave, "hosts": self._move}
+            actions |= {"leaving": self._leave, "hosts": self._move, "joining": self._join}
             return actions[record.pop("do")](instance, **record)
         except (ValueError, LookupError, TypeError, AttributeError) as error:
             return GroupAnswer(refusal=f"a record about groups is not valid: {error}")
@@ -258,6 +271,7 @@ class GroupTable(StateMachine):
             return GroupAnswer(refusal=f"there is no group {name!r}")
         del self.rows[row.id], self.names[name]
         self.versions.pop(row.id, None)
+        self.joining.pop(row.id, None)
         self.dropped(row, instance)
         return GroupAnswer(row)
 
@@ -284,11 +298,23 @@ class GroupTable(StateMachine):
             self.made(row)
         return GroupAnswer(row)
 
-    def _report(self, instance: int, group: int, version: int, voters: Sequence[int]) -> GroupAnswer:
+    def _join(self, instance: int, group: int, version: int, node: int) -> GroupAnswer:
+        if self.leaving.get(node) == 0:  # its removal may be under way, and would not wait for this group
+            return GroupAnswer(refusal=f"node {node} is leaving the cluster")
+        known = self.joining.get(group, {})
+        if group in self.rows and version >= max(self.versions.get(group, 0), known.get(node, 0)):
+            self.joining[group] = {**known, int(node): int(version)}
+        return GroupAnswer()
+
+    def _report(
+        self, instance: int, group: int, version: int, voters: Sequence[int], learners: Sequence[int] = ()
+    ) -> GroupAnswer:
         row = self.rows.get(group)
         if row is None or version <= self.versions.get(group, 0):
             return GroupAnswer(row)
         self.versions[group] = version
+        if still := {node: at for node, at in self.joining.pop(group, {}).items() if at >= version or node in learners}:
+            self.joining[group] = still
         self.rows[group] = replace(row, voters=tuple(map(int, voters)))
         return GroupAnswer(self.rows[group])
 
@@ -297,7 +323,7 @@ class GroupTable(StateMachine):
     def clear(self) -> None:
         """Forgets all groups. A checkpoint of an older release has no table, because there were no groups."""
         self.rows, self.names, self.kinds, self.leaving, self.versions, self.next_id = {}, {}, {}, {}, {}, 1
-        self._left = -1
+        self.joining, self._left = {}, -1
 
     def snapshot(self, writer: SnapshotWriter) -> None:
         state = {
@@ -311,6 +337,8 @@ class GroupTable(StateMachine):
                 dict(item for item in asdict(row).items() if item != ("alpha", ALPHA)) for row in self.rows.values()
             ],
         }
+        if self.joining:
+            state["joining"] = sorted((group, sorted(nodes.items())) for group, nodes in self.joining.items())
         writer.write(bytes([VERSION]) + json.dumps(state, sort_keys=True, separators=(",", ":")).encode())
 
     def restore(self, reader: SnapshotReader) -> None:
@@ -327,4 +355,5 @@ class GroupTable(StateMachine):
             self.names[group.name] = group.id
         self.kinds = {node: tuple(kinds) for node, kinds in state["kinds"]}
         self.leaving, self.versions = dict(state["leaving"]), dict(state["versions"])
+        self.joining = {group: dict(nodes) for group, nodes in state.get("joining", ())}
         self.next_id, self._left = state["next"], state.get("left", -1)

@@ -35,6 +35,7 @@ from paxos.runtime.group_table import (
     checked_name,
     pack_drop,
     pack_hosts,
+    pack_joining,
     pack_kinds,
     pack_leaving,
     pack_voters,
@@ -418,6 +419,7 @@ class Groups:
         cluster, _ = self.first.changes.read()
         wish = (cluster.version, tuple(self.table.leaving.items()))
         self._unfit |= stirred if wish == self._fitted else dict.fromkeys(self._groups)
+        self._unfit |= dict.fromkeys(self.table.joining)
         self._fitted = wish
         changes = 0
         rows, groups = self.table.rows, self._groups
@@ -438,17 +440,33 @@ class Groups:
             after = next_members(members, cluster, wanted, followers(cluster) if row.everywhere else ())
             if members.pending(chosen):
                 continue
+            joining = self.table.joining.get(id_, {})
+            if after is None and members.version in joining.values():
+                # An announced node is not wanted any more. A new version cancels a change that may still add it.
+                after = members
             if after is not None:
+                if not self._announced(id_, members, after):
+                    continue
                 changes += 1
                 with contextlib.suppress(PaxosError):  # the next call tries again
                     group.change_members(after.change())
-            elif frozenset(row.voters) != members.voters:
-                self._once(pack_voters(id_, members.version, members.voters))
+            elif frozenset(row.voters) != members.voters or joining.keys() - members.learners:
+                learners = members.learners if self.versions.format > 1 else ()
+                self._once(pack_voters(id_, members.version, members.voters, learners))
             elif members.voters == wanted:
                 del self._unfit[id_]
         if self.first.leads():
             for node, instead in list(self.table.leaving.items()):
                 self._let_go(cluster, node, instead)
+
+    def _announced(self, group: int, members: Table, after: Table) -> bool:
+        """Whether the table of groups knows the learner that a change adds. If not, tells the table."""
+        for node in after.learners - members.learners:
+            if self.versions.format != 1 and self.table.joining.get(group, {}).get(node) != members.version:
+                if self.versions.format:  # 0: this node does not know the format yet
+                    self._once(pack_joining(group, members.version, node))
+                return False
+        return True
 
     def _wanted(self, row: GroupRow, members: Table, cluster: Table) -> frozenset[int] | None:
         """Returns the voters that a group should have. None: first, the table must name a new host."""
@@ -491,8 +509,9 @@ class Groups:
         return self._wanted_here or not self.table.unused
 
     def held(self, node: int) -> list[str]:
-        """Returns the names of the groups in which a node votes."""
-        return [row.name for row in self.table.rows.copy().values() if node in row.voters]
+        """Returns the names of the groups in which a node votes, or may have got a vote."""
+        rows, joining = self.table.rows.copy(), self.table.joining
+        return [row.name for row in rows.values() if node in row.voters or node in joining.get(row.id, ())]
 
     def hold(self, node: int) -> bool:
         """Whether a node votes in other groups, or may get a vote there. If so, asks the groups to do without it."""
@@ -507,20 +526,8 @@ class Groups:
         """Notes that ``instead`` takes the place of ``node`` in all groups. Returns whether this is chosen."""
         if self.table.leaving.get(node) == instead:
             return True
-        if not self.joining(node):
-            self._once(pack_leaving(node, instead))
+        self._once(pack_leaving(node, instead))
         return False
-
-    def joining(self, node: int) -> list[str]:
-        """Returns the names of the groups that are giving a running node a vote. It may have one before the table says so."""
-        runs = node == self.first.node_id or self._engine.status()["peers"].get(node)
-        if not runs or node in self.table.leaving or node not in self.first.changes.present().voters:
-            return []
-        return [
-            row.name
-            for row in self.table.rows.values()
-            if (row.everywhere or node in row.hosts) and node not in row.voters
-        ]
 
     def forgotten(self, node: int) -> bool:
         """Whether the groups have forgotten an earlier member with this id. If not, asks them to forget it."""

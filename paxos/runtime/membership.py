@@ -190,6 +190,11 @@ class Table:
         """The ids of the voters, without voters that are being removed."""
         return frozenset(row.node for row in self.rows if row.node and row.role == VOTER)
 
+    @property
+    def learners(self) -> frozenset[int]:
+        """The ids of the nodes that become voters as soon as they have caught up."""
+        return frozenset(row.node for row in self.rows if row.node and row.role == LEARNER)
+
     def pending(self, chosen: int) -> bool:
         """Returns whether the newest change is not in force yet. If so, the next change must wait.
 

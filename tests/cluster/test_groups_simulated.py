@@ -12,7 +12,7 @@ import pytest
 from calls import Call, master_of
 from paxos.alarm import Alarm
 from paxos.checkpoints.maker import Maker
-from paxos.errors import NotAvailable, PaxosError
+from paxos.errors import ConfigError, NotAvailable, PaxosError
 from paxos.runtime.membership import ChangeKind, MembershipChange
 from paxos.testing.campaign import Outcome, Plan, run
 from paxos.testing.cluster import MS, Callback, Cluster
@@ -590,7 +590,8 @@ def test_a_node_that_is_no_member_cannot_be_replaced(cluster: Cluster) -> None:
     assert "node 9 is no member" in str(errors)
 
 
-def test_a_node_that_is_removed_while_it_joins_a_group_leaves_that_group_first() -> None:
+@pytest.mark.parametrize("stops", [False, True])
+def test_a_node_that_is_removed_while_it_joins_a_group_leaves_that_group_first(stops: bool) -> None:
     """The table of groups learns of a new voter only a second after its promotion."""
     kinds = {"registers": lambda node, before: Registers()}
     with contextlib.closing(Cluster(kinds["registers"], kinds=kinds, nodes=4, first=3)) as cluster:
@@ -598,6 +599,8 @@ def test_a_node_that_is_removed_while_it_joins_a_group_leaves_that_group_first()
         changes, inside = master.groups.first.changes, master.sides[group].changes
         wait(cluster, lambda done: changes.wish(done, MembershipChange.checked(ChangeKind.ADD, 4, 0, "node4:7101"), 10))
         assert cluster.run_until(lambda: 4 in inside.members.voters, 10)
+        if stops:
+            cluster.crash(cluster.replicas[3])
         wait(cluster, lambda done: changes.wish(done, MembershipChange.checked(ChangeKind.REMOVE, 4, 0, ""), 10))
         assert inside.present().voters == (1, 2, 3)
 
@@ -617,3 +620,44 @@ def test_a_master_that_has_not_started_a_group_proposes_nothing_and_hands_over(c
     assert cluster.run_until(lambda: other.sides[group].master_id == late.id, 5)
     wait(cluster, lambda done: other.submit(done, b"set:k:v:", group=group))
     assert late.status(group)["proposed_values"] == 0
+
+
+@pytest.mark.parametrize("alpha", [1, 5, 64])
+def test_a_group_keeps_its_alpha_after_a_restart(cluster: Cluster, alpha: int) -> None:
+    row = wait(cluster, lambda done: master_of(cluster).groups.create(done, "one", "registers", None, 10, alpha))
+    write(cluster, row.id, b"before")
+    for replica in cluster.replicas:
+        wait(cluster, replica.groups.first.checkpoint)
+    for replica in cluster.replicas:
+        cluster.crash(replica)
+        assert replica.start()
+    cluster.run(2)
+    write(cluster, row.id, b"after")
+    master = cluster.master(row.id)
+    assert master is not None
+    assert master.groups.row("one").alpha == alpha
+    side = master.sides[row.id]
+    members, chosen = side.changes.read()
+    side.change_members(members.without(master.id % 3 + 1).change())
+    assert cluster.run_until(lambda: len(side.changes.members.voters) == 2, 10)
+    assert side.changes.read()[0].in_force == chosen + alpha
+
+
+@pytest.mark.parametrize("alpha", [0, 65, 2.0, True, None])
+def test_a_wrong_alpha_is_refused(cluster: Cluster, alpha: Any) -> None:
+    with pytest.raises(ConfigError, match=f"'one': alpha={alpha} must be a whole number from 1 to 64"):
+        master_of(cluster).groups.create(Callback(), "one", "registers", None, 10, alpha)
+
+
+@pytest.mark.parametrize("step", ["announced", "learner"])
+def test_a_node_that_stops_before_its_promotion_in_a_group_can_be_removed(step: str) -> None:
+    kinds = {"registers": lambda node, before: Registers()}
+    with contextlib.closing(Cluster(kinds["registers"], kinds=kinds, nodes=4, first=3)) as cluster:
+        group, master = make(cluster), master_of(cluster)
+        changes, inside = master.groups.first.changes, master.sides[group].changes
+        wait(cluster, lambda done: changes.wish(done, MembershipChange.checked(ChangeKind.ADD, 4, 0, "node4:7101"), 10))
+        assert cluster.run_until(lambda: bool(master.groups.held(4)), 10)
+        cluster.crash(cluster.replicas[3])
+        assert cluster.run_until(lambda: (4 in inside.members.ids) == (step == "learner"), 10)
+        wait(cluster, lambda done: changes.wish(done, MembershipChange.checked(ChangeKind.REMOVE, 4, 0, ""), 10))
+        assert inside.present().ids == (1, 2, 3)

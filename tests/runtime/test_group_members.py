@@ -115,3 +115,8 @@ def test_a_voter_stays_while_the_group_needs_it_for_one_that_lost_its_log() -> N
     after = next_members(THREE, table(n1=VOTER, n2=VOTER, n3=VOTER), {2, 3})
     assert after is not None
     assert after.voters == {2, 3}
+
+
+def test_an_unwanted_learner_does_not_wait_for_another_learner() -> None:
+    group, cluster = table(n1=VOTER, n2=LEARNER, n3=LEARNER), THREE
+    assert next_members(group, cluster, {1, 3}) == group.without(2)

@@ -13,6 +13,7 @@ from paxos.runtime.group_table import (
     checked_name,
     pack_create,
     pack_drop,
+    pack_joining,
     pack_kinds,
     pack_leaving,
     pack_voters,
@@ -144,3 +145,22 @@ def test_the_default_alpha_leaves_records_and_checkpoints_as_older_releases_know
     table.apply(11, pack_create("b", "ledger", MEMBERS, True, alpha=2))
     assert table.apply(12, pack_create("c", "ledger", MEMBERS, True, alpha=0)).refusal
     assert [row.alpha for row in copy_of(table).rows.values()] == [64, 2]
+
+
+def test_a_node_is_joining_until_newer_members_do_not_have_it_as_a_learner() -> None:
+    table = table_with("ledger")
+    table.apply(10, pack_create("a", "ledger", MEMBERS, True))
+    for record, joining in (
+        (pack_joining(1, 2, 4), {1: {4: 2}}),
+        (pack_joining(1, 1, 4), {1: {4: 2}}),
+        (pack_voters(1, 2, [1, 2]), {1: {4: 2}}),
+        (pack_voters(1, 3, [1, 2], [4]), {1: {4: 2}}),
+        (pack_voters(1, 4, [1, 2, 4]), {}),
+        (pack_joining(1, 2, 4), {}),
+        (pack_leaving(5, 0), {}),
+        (pack_joining(1, 4, 5), {}),
+        (pack_joining(1, 4, 6), {1: {6: 4}}),
+        (pack_drop("a"), {}),
+    ):
+        table.apply(11, record)
+        assert copy_of(table).joining == joining, record
