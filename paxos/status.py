@@ -13,7 +13,8 @@ __all__ = ["GroupInfo", "NodeStatus"]
 
 @dataclass(frozen=True, slots=True)
 class GroupInfo:
-    """A group, as one node sees it. If the group does not run on this node, the last three fields are None."""
+    """A group, as one node sees it. If the group does not run on this node, ``master``, ``instance`` and ``size`` are
+    None."""
 
     name: str
     kind: str
@@ -26,6 +27,12 @@ class GroupInfo:
     """The number of instances that this node has applied."""
     size: int | None = None
     """The size of the newest checkpoint on this node in bytes. 0: there is none."""
+    alpha: int = 64
+    """See :meth:`Node.create_group`."""
+    joining: tuple[int, ...] = ()
+    """The nodes that are to become voters."""
+    leaving: tuple[int, ...] = ()
+    """The nodes that are to leave the group."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -37,10 +37,10 @@ def _examples(command: str) -> str:
     return "\n".join(["\b", "Examples:", *lines])
 
 
-def _run(at: str | tuple[str, int], words: tuple[str, ...], timeout: float, as_json: bool) -> None:
+def _run(at: str | tuple[str, int], words: tuple[str, ...], timeout: float, as_json: bool, every: bool = False) -> None:
     from . import members as module
 
-    asyncio.run(module.run(at, words, timeout, as_json))
+    asyncio.run(module.run(at, words, timeout, as_json, every))
 
 
 def _change(words: Callable[..., tuple[object, ...]]) -> click.Command:
@@ -63,14 +63,19 @@ Examples:
   paxos members --at 10.0.0.1:6379
   paxos members --at unix:/run/app/paxos.sock
   paxos members --at 10.0.0.1:6379 --json | jq '.members[].node_id'
+  paxos members --at 10.0.0.1:6379 --json | jq '.groups[] | select(.master == 2) | .name'
 """
 )
 @at_option
+@click.option("--all", "every", is_flag=True, help="Show all groups, not only 20. --json always has all groups.")
 @json_option
-def members(at: str | tuple[str, int], as_json: bool) -> None:
+def members(at: str | tuple[str, int], every: bool, as_json: bool) -> None:
     """Show the members of a cluster, as a running node knows them.
 
     The command fails until this node has joined a cluster.
+
+    If the cluster has groups, the command also shows their masters and voters. Groups that change their voters or have
+    no master come first.
 
     \b
     Roles:
@@ -79,7 +84,7 @@ def members(at: str | tuple[str, int], as_json: bool) -> None:
       follower  learns and answers reads, but never votes
       leaving   is being removed, and votes until the removal is in force
     """
-    _run(at, (), 0.0, as_json)
+    _run(at, (), 0.0, as_json, every)
 
 
 @click.group(epilog=_examples("paxos member"))

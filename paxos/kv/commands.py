@@ -349,11 +349,9 @@ def _info(session: Session, words: Words) -> Local | Work:
     return Work(work)
 
 
-def members_reply(members: Members) -> Map:
+def members_reply(session: Session, members: Members) -> Map:
     """Returns the reply to a client that asks for the members."""
-    fields = members_fields(members)
-    fields[b"members"] = [Map(list(row.items())) for row in fields[b"members"]]
-    return Map(list(fields.items()))
+    return members_fields(members, session.server.node.groups(), lambda fields: Map(list(fields.items())))
 
 
 def _member(session: Session, words: Words) -> Local | Work:
@@ -364,7 +362,7 @@ def _member(session: Session, words: Words) -> Local | Work:
 
     async def work() -> Reply:
         method = getattr(session.server.node, change.method)
-        return members_reply(await method(*change.arguments, **change.options))
+        return members_reply(session, await method(*change.arguments, **change.options))
 
     return Work(work)
 
@@ -576,7 +574,7 @@ _COMMANDS: Final[dict[bytes, tuple[int, int, Handler]]] = {
     b"MULTI": (1, 1, _multi),
     b"PAXOS.CHECKPOINT": (1, 1, lambda session, words: Work(session.server.checkpoint)),
     b"PAXOS.MEMBER": (2, _ANY, _member),
-    b"PAXOS.MEMBERS": (1, 1, lambda session, words: Local(members_reply(session.server.node.members()))),
+    b"PAXOS.MEMBERS": (1, 1, lambda session, words: Local(members_reply(session, session.server.node.members()))),
     b"PAXOS.SKIP": (4, 4, _skip),
     b"PAXOS.UPGRADE": (1, 1, _upgrade),
     b"PING": (1, 2, lambda session, words: Local(PONG if len(words) == 1 else words[1])),

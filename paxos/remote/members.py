@@ -13,13 +13,16 @@ name. The server sends the reply when the method would return.
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 
 if TYPE_CHECKING:
     from paxos.runtime.membership import Members
+    from paxos.status import GroupInfo
 
 __all__ = ["Change", "members_fields", "parse_change"]
+
+T = TypeVar("T")
 
 TIMEOUT: Final = 10.0
 LONGEST: Final = 86400.0
@@ -33,8 +36,8 @@ class Change(NamedTuple):
     options: dict[str, Any]
 
 
-def members_fields(members: Members) -> dict[bytes, Any]:
-    """Returns the members for a reply. The value of ``members`` is a list with a dictionary for each member."""
+def members_fields(members: Members, groups: Sequence[GroupInfo], form: Callable[[dict[bytes, Any]], T]) -> T:
+    """Returns the reply with the members, and with the groups if there are any. ``form`` encodes each map."""
     rows = [
         {
             b"node_id": member.node_id,
@@ -45,7 +48,24 @@ def members_fields(members: Members) -> dict[bytes, Any]:
         }
         for member in members.members
     ]
-    return {b"version": members.version, b"pending": int(members.pending), b"members": rows}
+    fields = {b"version": members.version, b"pending": int(members.pending), b"members": [form(row) for row in rows]}
+    if groups:
+        fields[b"groups"] = [form(_group_fields(group)) for group in groups]
+    return form(fields)
+
+
+def _group_fields(group: GroupInfo) -> dict[bytes, Any]:
+    return {
+        b"name": group.name.encode(),
+        b"kind": group.kind.encode(),
+        b"id": group.id,
+        b"alpha": group.alpha,
+        b"here": int(group.instance is not None),
+        b"master": None if group.master is None else group.master.node_id,
+        b"voters": list(group.voters),
+        b"joining": list(group.joining),
+        b"leaving": list(group.leaving),
+    }
 
 
 def _text(word: bytes) -> str:

@@ -44,14 +44,13 @@ def _flat(fields: dict[bytes, Any]) -> list[Any]:
     return [each for pair in fields.items() for each in pair]
 
 
-def _told(members: Members) -> list[Any]:
-    fields = members_fields(members)
-    fields[b"members"] = [_flat(row) for row in fields[b"members"]]
-    return _flat(fields)
+def _told(group: Group, members: Members) -> list[Any]:
+    others = group.changes.groups
+    return members_fields(members, () if others is None else others.all(), _flat)
 
 
 def _members(group: Group, reply: _Reply) -> None:
-    reply.set_result(_told(group.changes.present()))
+    reply.set_result(_told(group, group.changes.present()))
 
 
 def _checked(change: Change) -> MembershipChange:
@@ -68,7 +67,7 @@ def _checked(change: Change) -> MembershipChange:
 
 def _member(group: Group, reply: _Reply, *words: bytes) -> None:
     change = parse_change(list(words))
-    reply.form = _told
+    reply.form = lambda members: _told(group, members)
     group.changes.wish(reply, _checked(change), change.options["timeout"])
 
 

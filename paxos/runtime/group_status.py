@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING, TypeVar
 
 from paxos.errors import NodeClosed, NotAvailable, PaxosError
-from paxos.status import NodeStatus
+from paxos.runtime.group_table import GroupTable
+from paxos.status import GroupInfo, NodeStatus
 
 if TYPE_CHECKING:
     from paxos.runtime.group import Group
     from paxos.runtime.proposing import Proposing
 
-__all__ = ["in_group", "status_of"]
+__all__ = ["group_infos", "in_group", "status_of"]
 
 E = TypeVar("E", bound=PaxosError)
 
@@ -60,3 +62,16 @@ def status_of(group: Group) -> NodeStatus:
         held_back_by=tuple(group.versions.held_back([group.kind] if group.kind else group.versions.known)),
         time=group.agreed.time / 1e9, keys=len(group.agreed.keys), key_lifetime=group.agreed.keys.lifetime / 1e9,
     )  # fmt: skip
+
+
+def group_infos(table: GroupTable, here: Mapping[int, Group], voters: Iterable[int]) -> Iterator[GroupInfo]:
+    """Describes all groups of the table. ``here`` are those that run on this node. ``voters`` are those of the cluster."""
+    staying = set(voters).difference(table.leaving.copy())
+    for id_, row in sorted(table.rows.copy().items()):
+        master = instance = size = None
+        if (group := here.get(id_)) is not None:
+            master, instance, size = group.mastership.now, group.applied + 1, group.manager.size
+        wanted = staying if row.everywhere else staying.intersection(row.hosts)
+        joining = tuple(sorted(wanted.difference(row.voters)))
+        leaving = tuple(sorted({*row.voters, *table.joining.get(id_, ())} - wanted))
+        yield GroupInfo(row.name, row.kind, id_, row.voters, master, instance, size, row.alpha, joining, leaving)

@@ -27,6 +27,7 @@ from paxos.runtime.group_calls import Answered, Away, Creating
 from paxos.runtime.group_files import DroppedFiles
 from paxos.runtime.group_members import followers, next_members, wanted_hosts, wanted_voters
 from paxos.runtime.group_saves import Saves
+from paxos.runtime.group_status import group_infos
 from paxos.runtime.group_table import (
     GROUPS,
     GroupRow,
@@ -658,15 +659,7 @@ class Groups:
 
     def all(self) -> list[GroupInfo]:
         """Returns all groups besides the first one, ordered by id. May be called on any thread."""
-        found = []
-        for id_, row in sorted(self.table.rows.copy().items()):
-            known = (
-                ()
-                if (group := self._groups.get(id_)) is None
-                else (group.mastership.now, group.applied + 1, group.manager.size)
-            )
-            found.append(GroupInfo(row.name, row.kind, id_, row.voters, *known))
-        return found
+        return list(group_infos(self.table, self._groups, self.first.changes.members.voters))
 
     # -- the end
 

@@ -53,6 +53,7 @@ from paxos.runtime.membership import (
     judge,
 )
 from paxos.runtime.subscriptions import Subscriptions
+from paxos.status import GroupInfo
 
 __all__ = ["MESSAGES", "MembershipChanges"]
 
@@ -115,6 +116,9 @@ class OtherGroups(Protocol):
 
     def any(self) -> bool:
         """Whether there are other groups, or may be soon."""
+
+    def all(self) -> list[GroupInfo]:
+        """Returns all other groups."""
 
     def held(self, node: int) -> list[str]:
         """Returns the names of the groups in which a node votes, or may have got a vote."""

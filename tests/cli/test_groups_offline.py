@@ -39,7 +39,9 @@ async def _live(path: Path) -> None:
 def test_the_tools_know_all_groups(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     asyncio.run(_live(tmp_path))
     directory = tmp_path / "1"
-    assert "groups besides the first one: 2" in capsys.readouterr().out
+    told = capsys.readouterr().out
+    assert "groups besides the first one: 2" in told
+    assert told.endswith("node 1 leads 2\ngroup  master  voters  under way\none    1       1\nthree  1       1\n")
 
     def lines(status: int, *arguments: object) -> list[dict[str, Any]]:
         assert main([str(argument) for argument in arguments]) == status

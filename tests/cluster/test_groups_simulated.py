@@ -659,5 +659,6 @@ def test_a_node_that_stops_before_its_promotion_in_a_group_can_be_removed(step: 
         assert cluster.run_until(lambda: bool(master.groups.held(4)), 10)
         cluster.crash(cluster.replicas[3])
         assert cluster.run_until(lambda: (4 in inside.members.ids) == (step == "learner"), 10)
+        assert [(info.joining, info.leaving) for info in master.groups.all()] == [((4,), ())]
         wait(cluster, lambda done: changes.wish(done, MembershipChange.checked(ChangeKind.REMOVE, 4, 0, ""), 10))
         assert inside.present().ids == (1, 2, 3)

@@ -14,7 +14,7 @@ from nodes import STATUS, table
 from paxos.alarm import Alarms
 from paxos.checkpoints.manager import CheckpointManager
 from paxos.checkpoints.policy import CheckpointPolicy
-from paxos.errors import ConfigError, NotAvailable
+from paxos.errors import ConfigError, NotAvailable, VersionRefused
 from paxos.runtime.background import Threads
 from paxos.runtime.group import Group
 from paxos.runtime.group_calls import Creating
@@ -64,7 +64,7 @@ def groups_of(engine: Other, table: GroupTable) -> Groups:
         return side  # type: ignore[no-any-return]
 
     groups = Groups(engine, group(engine, table=table), Threads(engine.poke), {}, make)  # type: ignore[arg-type]
-    groups.versions = Mock()
+    groups.versions = Mock(format=1)  # in this format, groups add learners without an announcement
     return groups
 
 
@@ -355,6 +355,15 @@ def test_a_group_is_made_after_its_voters_were_replaced() -> None:
     Creating(groups, done, "a", "ledger", None, 10**9).go()
     groups.propose.assert_not_called()
     groups.going.return_value = ()
-    ((_, again), _) = groups.background.later.call_args
-    again()
+    ((call, _), _) = groups.first.retry.call_args
+    call.go()
     groups.propose.assert_called_once()
+
+
+def test_a_small_alpha_needs_the_new_format() -> None:
+    groups, done = Mock(now=lambda: 0), Mock(done=lambda: False)
+    groups.first.versions.format, groups.going.return_value, groups.first_voters.return_value = 1, (), []
+    groups.first.versions.need_format.side_effect = error = VersionRefused("needs format 2")
+    Creating(groups, done, "a", "ledger", None, 10**9, 2).go()
+    done.set_exception.assert_called_once_with(error)
+    groups.propose.assert_not_called()
