@@ -85,6 +85,9 @@ class FakeNode:
     async def read(self, query: bytes) -> object:
         return (await self.read_many([query]))[0]
 
+    def groups(self) -> list[object]:
+        return []
+
     def members(self) -> paxos.Members:
         return self.table
 
