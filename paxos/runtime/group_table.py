@@ -12,12 +12,12 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import asdict, dataclass, replace
 from typing import Any, Final
 
 from paxos.errors import ConfigError
-from paxos.runtime.membership import VOTER, Row, Table
+from paxos.runtime.membership import ALPHA, VOTER, Row, Table
 from paxos.statemachine import SnapshotReader, SnapshotWriter, StateMachine
 
 __all__ = [
@@ -25,11 +25,13 @@ __all__ = [
     "GroupAnswer",
     "GroupRow",
     "GroupTable",
+    "checked_alpha",
     "checked_name",
     "group_of_file",
     "pack_create",
     "pack_drop",
     "pack_hosts",
+    "pack_joining",
     "pack_kinds",
     "pack_leaving",
     "pack_voters",
@@ -63,11 +65,13 @@ class GroupRow:
     """The nodes that hold the group, if it is not on all of them."""
     voters: tuple[int, ...]
     """The voters as the master of the group has last reported them."""
+    alpha: int = ALPHA
+    """The number of instances after which a change of the voters is in force (rule 7)."""
 
     def first_members(self) -> bytes:
         """Returns the first table of members of the group, as the engine encodes it."""
         rows = [Row(node, VOTER, int(inc[:16], 16), int(inc[16:], 16)) for node, inc in self.members]
-        return Table(1, 0, tuple(rows)).first()
+        return Table(1, 0, tuple(rows)).first(self.alpha)
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,6 +93,13 @@ def checked_name(what: str, name: object) -> str:
     return name
 
 
+def checked_alpha(name: str, alpha: object) -> int:
+    """Checks the alpha of the group ``name``, and returns it. Raises ConfigError if it is not valid."""
+    if type(alpha) is not int or not 1 <= alpha <= ALPHA:
+        raise ConfigError(f"group {name!r}: alpha={alpha!r} must be a whole number from 1 to {ALPHA}")
+    return alpha
+
+
 def group_of_file(name: str) -> int:
     """Returns the id of the group that a file in ``checkpoints/`` belongs to. The names of the first group have no id."""
     match = re.match(r"g([1-9][0-9]{0,9})-", name)
@@ -100,13 +111,20 @@ def _pack(do: str, **fields: object) -> bytes:
 
 
 def pack_create(
-    name: str, kind: str, members: Iterable[tuple[int, str]], everywhere: bool, seen: int | None = None
+    name: str,
+    kind: str,
+    members: Iterable[tuple[int, str]],
+    everywhere: bool,
+    seen: int | None = None,
+    alpha: int = ALPHA,
 ) -> bytes:
     """Returns the record that makes a group. ``members``: see :class:`GroupRow`.
 
-    ``seen`` is the last instance that the caller has applied. It needs format 2.
+    ``seen`` is the last instance that the caller has applied. It needs format 2, and so does a smaller ``alpha``.
     """
     more = {} if seen is None else {"seen": seen}
+    if alpha != ALPHA:
+        more["alpha"] = alpha
     return _pack("create", name=name, kind=kind, members=sorted(members), everywhere=everywhere, **more)
 
 
@@ -132,9 +150,18 @@ def pack_hosts(group: int, hosts: Iterable[int]) -> bytes:
     return _pack("hosts", group=group, hosts=sorted(hosts))
 
 
-def pack_voters(group: int, version: int, voters: Iterable[int]) -> bytes:
-    """Returns the record with which the master of a group reports its voters. ``version`` counts the changes."""
-    return _pack("voters", group=group, version=version, voters=sorted(voters))
+def pack_joining(group: int, version: int, node: int) -> bytes:
+    """Returns the record that allows a group to add a learner to this ``version`` of its members. It needs format 2."""
+    return _pack("joining", group=group, version=version, node=node)
+
+
+def pack_voters(group: int, version: int, voters: Iterable[int], learners: Collection[int] = ()) -> bytes:
+    """Returns the record with which the master of a group reports its voters. ``version`` counts the changes.
+
+    ``learners`` are the nodes that are still joining. They need format 2.
+    """
+    more = {"learners": sorted(learners)} if learners else {}
+    return _pack("voters", group=group, version=version, voters=sorted(voters), **more)
 
 
 class GroupTable(StateMachine):
@@ -155,6 +182,9 @@ class GroupTable(StateMachine):
         self.next_id = 1
         #: For each group whose voters have changed: the version of its table of members, as its master has last reported.
         self.versions: dict[int, int] = {}
+        #: By group: the nodes that may have a vote before the master reports it. Each has the version of the members to
+        #: which the group may add it.
+        self.joining: dict[int, dict[int, int]] = {}
         self._left = -1  # the last instance at which a node has left
         self.made: Any = lambda row: None
         self.dropped: Any = lambda row, instance: None
@@ -189,13 +219,20 @@ class GroupTable(StateMachine):
             record = json.loads(value[1:])
             actions: dict[str, Callable[..., GroupAnswer]] = {}
             actions |= {"create": self._create, "drop": self._drop, "kinds": self._knows, "voters": self._report}
-            actions |= {"leaving": self._leave, "hosts": self._move}
+            actions |= {"leaving": self._leave, "hosts": self._move, "joining": self._join}
             return actions[record.pop("do")](instance, **record)
         except (ValueError, LookupError, TypeError, AttributeError) as error:
             return GroupAnswer(refusal=f"a record about groups is not valid: {error}")
 
     def _create(
-        self, instance: int, name: str, kind: str, members: Sequence[Any], everywhere: bool, seen: int | None = None
+        self,
+        instance: int,
+        name: str,
+        kind: str,
+        members: Sequence[Any],
+        everywhere: bool,
+        seen: int | None = None,
+        alpha: int = ALPHA,
     ) -> GroupAnswer:
         there = self.find(name)
         if there is not None:
@@ -219,7 +256,7 @@ class GroupTable(StateMachine):
             return GroupAnswer(refusal=f"there are {MAX_GROUPS} groups already, which is the limit")
         ids = tuple(node for node, _ in voters)
         row = GroupRow(self.next_id, checked_name("group", name), checked_name("kind", kind), instance, voters,
-                       bool(everywhere), ids, ids)  # fmt: skip
+                       bool(everywhere), ids, ids, checked_alpha(name, alpha))  # fmt: skip
         if not any(other.kind == kind for other in reversed(self.rows.values())):
             self.first_of_kind(kind, voters, [node for node, kinds in self.kinds.items() if kind in kinds])
         self.next_id += 1
@@ -234,6 +271,7 @@ class GroupTable(StateMachine):
             return GroupAnswer(refusal=f"there is no group {name!r}")
         del self.rows[row.id], self.names[name]
         self.versions.pop(row.id, None)
+        self.joining.pop(row.id, None)
         self.dropped(row, instance)
         return GroupAnswer(row)
 
@@ -260,11 +298,23 @@ class GroupTable(StateMachine):
             self.made(row)
         return GroupAnswer(row)
 
-    def _report(self, instance: int, group: int, version: int, voters: Sequence[int]) -> GroupAnswer:
+    def _join(self, instance: int, group: int, version: int, node: int) -> GroupAnswer:
+        if self.leaving.get(node) == 0:  # its removal may be under way, and would not wait for this group
+            return GroupAnswer(refusal=f"node {node} is leaving the cluster")
+        known = self.joining.get(group, {})
+        if group in self.rows and version >= max(self.versions.get(group, 0), known.get(node, 0)):
+            self.joining[group] = {**known, int(node): int(version)}
+        return GroupAnswer()
+
+    def _report(
+        self, instance: int, group: int, version: int, voters: Sequence[int], learners: Sequence[int] = ()
+    ) -> GroupAnswer:
         row = self.rows.get(group)
         if row is None or version <= self.versions.get(group, 0):
             return GroupAnswer(row)
         self.versions[group] = version
+        if still := {node: at for node, at in self.joining.pop(group, {}).items() if at >= version or node in learners}:
+            self.joining[group] = still
         self.rows[group] = replace(row, voters=tuple(map(int, voters)))
         return GroupAnswer(self.rows[group])
 
@@ -273,7 +323,7 @@ class GroupTable(StateMachine):
     def clear(self) -> None:
         """Forgets all groups. A checkpoint of an older release has no table, because there were no groups."""
         self.rows, self.names, self.kinds, self.leaving, self.versions, self.next_id = {}, {}, {}, {}, {}, 1
-        self._left = -1
+        self.joining, self._left = {}, -1
 
     def snapshot(self, writer: SnapshotWriter) -> None:
         state = {
@@ -282,8 +332,13 @@ class GroupTable(StateMachine):
             "kinds": sorted(self.kinds.items()),
             "leaving": sorted(self.leaving.items()),
             "versions": sorted(self.versions.items()),
-            "groups": [asdict(row) for row in self.rows.values()],
+            # An older release cannot read a row with an alpha.
+            "groups": [
+                dict(item for item in asdict(row).items() if item != ("alpha", ALPHA)) for row in self.rows.values()
+            ],
         }
+        if self.joining:
+            state["joining"] = sorted((group, sorted(nodes.items())) for group, nodes in self.joining.items())
         writer.write(bytes([VERSION]) + json.dumps(state, sort_keys=True, separators=(",", ":")).encode())
 
     def restore(self, reader: SnapshotReader) -> None:
@@ -300,4 +355,5 @@ class GroupTable(StateMachine):
             self.names[group.name] = group.id
         self.kinds = {node: tuple(kinds) for node, kinds in state["kinds"]}
         self.leaving, self.versions = dict(state["leaving"]), dict(state["versions"])
+        self.joining = {group: dict(nodes) for group, nodes in state.get("joining", ())}
         self.next_id, self._left = state["next"], state.get("left", -1)
