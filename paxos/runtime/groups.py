@@ -27,18 +27,21 @@ from paxos.runtime.group_calls import Answered, Away, Creating
 from paxos.runtime.group_files import DroppedFiles
 from paxos.runtime.group_members import followers, next_members, wanted_hosts, wanted_voters
 from paxos.runtime.group_saves import Saves
+from paxos.runtime.group_status import group_infos
 from paxos.runtime.group_table import (
     GROUPS,
     GroupRow,
     GroupTable,
+    checked_alpha,
     checked_name,
     pack_drop,
     pack_hosts,
+    pack_joining,
     pack_kinds,
     pack_leaving,
     pack_voters,
 )
-from paxos.runtime.membership import VOTER, ChangeKind, MembershipChange, Table
+from paxos.runtime.membership import ALPHA, VOTER, ChangeKind, MembershipChange, Table
 from paxos.runtime.spreading import Spreading
 from paxos.runtime.versions import Versions
 from paxos.status import GroupInfo
@@ -107,8 +110,8 @@ class Groups:
     """All groups of a node. Use it on the applying thread only, except where a method says otherwise.
 
     ``make(row, engine, whole)`` returns the started Python side of a group. If ``whole`` is False, its state machines do
-    nothing. ``kinds`` has the versions of each kind here. The state machines of groups may have files in ``directory``;
-    None: the disk is simulated. ``workers`` are the threads of the state machines that ask for one.
+    nothing. ``kinds`` maps each kind to the versions that this node knows. The state machines of groups keep their files
+    in ``directory``, which is None in the simulator. ``workers`` runs the state machines that have ``own_thread``.
     ``wall()`` reads the wall clock in ns.
     """
 
@@ -160,7 +163,6 @@ class Groups:
         self.spreading = Spreading(engine, first, self.table, self._groups)
         self._asked: dict[bytes, int] = {}
         self._turns = 0  # counts the questions for the members of groups
-        self.creating: set[Creating] = set()  # calls that will try again soon to make a group
         self.versions = Versions(engine, first, background, lambda: (first, *self._groups.values()), kinds, wall)
         first.changes.groups = self
         self.table.made = self._made
@@ -418,6 +420,7 @@ class Groups:
         cluster, _ = self.first.changes.read()
         wish = (cluster.version, tuple(self.table.leaving.items()))
         self._unfit |= stirred if wish == self._fitted else dict.fromkeys(self._groups)
+        self._unfit |= dict.fromkeys(self.table.joining)
         self._fitted = wish
         changes = 0
         rows, groups = self.table.rows, self._groups
@@ -438,17 +441,33 @@ class Groups:
             after = next_members(members, cluster, wanted, followers(cluster) if row.everywhere else ())
             if members.pending(chosen):
                 continue
+            joining = self.table.joining.get(id_, {})
+            if after is None and members.version in joining.values():
+                # An announced node is not wanted any more. A new version cancels a change that may still add it.
+                after = members
             if after is not None:
+                if not self._announced(id_, members, after):
+                    continue
                 changes += 1
                 with contextlib.suppress(PaxosError):  # the next call tries again
                     group.change_members(after.change())
-            elif frozenset(row.voters) != members.voters:
-                self._once(pack_voters(id_, members.version, members.voters))
+            elif frozenset(row.voters) != members.voters or joining.keys() - members.learners:
+                learners = members.learners if self.versions.format > 1 else ()
+                self._once(pack_voters(id_, members.version, members.voters, learners))
             elif members.voters == wanted:
                 del self._unfit[id_]
         if self.first.leads():
             for node, instead in list(self.table.leaving.items()):
                 self._let_go(cluster, node, instead)
+
+    def _announced(self, group: int, members: Table, after: Table) -> bool:
+        """Whether the table of groups knows the learner that a change adds. If not, tells the table."""
+        for node in after.learners - members.learners:
+            if self.versions.format != 1 and self.table.joining.get(group, {}).get(node) != members.version:
+                if self.versions.format:  # 0: this node does not know the format yet
+                    self._once(pack_joining(group, members.version, node))
+                return False
+        return True
 
     def _wanted(self, row: GroupRow, members: Table, cluster: Table) -> frozenset[int] | None:
         """Returns the voters that a group should have. None: first, the table must name a new host."""
@@ -484,39 +503,32 @@ class Groups:
                 self.propose(NOBODY, record, 5.0)
 
     def any(self) -> bool:
-        """Whether there are groups besides the first one, or may be soon. This holds before this node reports its kinds."""
+        """Whether the cluster has other groups, or a program has asked for one.
+
+        A node reports its kinds only after this is true.
+        """
         return self._wanted_here or not self.table.unused
 
     def held(self, node: int) -> list[str]:
-        """Returns the names of the groups in which a node votes."""
-        return [row.name for row in self.table.rows.copy().values() if node in row.voters]
+        """Returns the names of the groups in which a node votes, or may have got a vote."""
+        rows, joining = self.table.rows.copy(), self.table.joining
+        return [row.name for row in rows.values() if node in row.voters or node in joining.get(row.id, ())]
 
     def hold(self, node: int) -> bool:
         """Whether a node votes in other groups, or may get a vote there. If so, asks the groups to do without it."""
         if not self.any():
             return False
         if node in self.table.leaving.values() and node not in self.first.changes.present().voters:
-            return bool(self.held(node))  # it cannot wait for its turn, because the node that leaves first waits for it
+            # Nodes leave one at a time, but this node is to replace the one that is leaving. Each would wait for the other.
+            return bool(self.held(node))
         return not self.leave(node, 0) or bool(self.held(node))
 
     def leave(self, node: int, instead: int) -> bool:
         """Notes that ``instead`` takes the place of ``node`` in all groups. Returns whether this is chosen."""
         if self.table.leaving.get(node) == instead:
             return True
-        if not self.joining(node):
-            self._once(pack_leaving(node, instead))
+        self._once(pack_leaving(node, instead))
         return False
-
-    def joining(self, node: int) -> list[str]:
-        """Returns the names of the groups that are giving a running node a vote. It may have one before the table says so."""
-        runs = node == self.first.node_id or self._engine.status()["peers"].get(node)
-        if not runs or node in self.table.leaving or node not in self.first.changes.present().voters:
-            return []
-        return [
-            row.name
-            for row in self.table.rows.values()
-            if (row.everywhere or node in row.hosts) and node not in row.voters
-        ]
 
     def forgotten(self, node: int) -> bool:
         """Whether the groups have forgotten an earlier member with this id. If not, asks them to forget it."""
@@ -557,20 +569,27 @@ class Groups:
         return self._engine.now()
 
     def create(
-        self, completion: Completion, name: str, kind: str, voters: Iterable[int] | None, timeout: float
+        self,
+        completion: Completion,
+        name: str,
+        kind: str,
+        voters: Iterable[int] | None,
+        timeout: float,
+        alpha: int = ALPHA,
     ) -> None:
         """Makes a group. ``completion`` gets its row after this node has applied the record. May be called on any thread.
 
         Waits until the cluster is formed, and until all nodes know the kind.
         """
         checked_name("group", name)
+        checked_alpha(name, alpha)
         if kind not in self._kinds:
             raise ConfigError(
                 f"group {name!r}: this node does not know the kind {kind!r}, only {list(self._kinds)}; add it to kinds="
             )
         self._wanted_here = True
         until = self._engine.now() + nanoseconds(timeout)
-        Creating(self, completion, name, kind, None if voters is None else tuple(voters), until).go()
+        Creating(self, completion, name, kind, None if voters is None else tuple(voters), until, alpha).attempt()
 
     def first_voters(self, name: str, voters: tuple[int, ...] | None) -> list[tuple[int, str]]:
         """Returns the first members of a new group. Raises ConfigError if they cannot be members."""
@@ -640,15 +659,7 @@ class Groups:
 
     def all(self) -> list[GroupInfo]:
         """Returns all groups besides the first one, ordered by id. May be called on any thread."""
-        found = []
-        for id_, row in sorted(self.table.rows.copy().items()):
-            known = (
-                ()
-                if (group := self._groups.get(id_)) is None
-                else (group.mastership.now, group.applied + 1, group.manager.size)
-            )
-            found.append(GroupInfo(row.name, row.kind, id_, row.voters, *known))
-        return found
+        return list(group_infos(self.table, self._groups, self.first.changes.members.voters))
 
     # -- the end
 
@@ -675,5 +686,3 @@ class Groups:
         for group in self._groups.values():
             group.close()
         self.first.close()
-        while self.creating:
-            self.creating.pop().set_exception(self.first.gone())
