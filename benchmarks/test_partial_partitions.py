@@ -131,8 +131,11 @@ class Clients:
     async def client(self, node: int) -> RespClient:
         if self._idle[node]:
             return self._idle[node].pop()
-        self._all.append(await RespClient.connect(self.nodes[node].resp, self.nodes[node].host))
-        return self._all[-1]
+        client = await RespClient.connect(self.nodes[node].resp, self.nodes[node].host)
+        self._all.append(client)
+        if (password := self.nodes[node].password) is not None:
+            await client.call("AUTH", password)
+        return client
 
     async def info(self) -> dict[int, dict[str, str]]:
         found = {}

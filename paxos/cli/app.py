@@ -11,9 +11,10 @@ from typing import Any
 import click
 
 from paxos import PaxosError, parse_address
+from paxos.kv import Access
 from paxos.remote.addresses import parse_endpoint
 
-from .member_commands import at_option, member, members, node_id
+from .member_commands import member, members, node_id
 from .output import complain
 from .params import (
     check_address,
@@ -26,11 +27,13 @@ from .params import (
     parse_seeds,
     parsed,
 )
+from .target import Target, at_option, login_options
 
 EXAMPLES = """\b
 Examples:
   paxos demo
-  paxos serve --id 1 --cluster 1=10.0.0.1:7101,2=10.0.0.2:7101,3=10.0.0.3:7101 --data /var/lib/paxos --resp 0.0.0.0:6379
+  paxos serve --id 1 --cluster 1=10.0.0.1:7101,2=10.0.0.2:7101,3=10.0.0.3:7101 --data /var/lib/paxos \\
+    --resp 0.0.0.0:6379 --resp-password-file /etc/paxos/password
   paxos bench --clients 1000 --value-size 100 --seconds 5
   paxos verify /var/lib/paxos        # stop the node first
   paxos log /var/lib/paxos
@@ -62,8 +65,9 @@ def cli(ctx: click.Context) -> None:
 @cli.command(
     epilog="""\b
 Example, on each of three machines with its own --id:
-  paxos serve --id 1 --cluster 1=10.0.0.1:7101,2=10.0.0.2:7101,3=10.0.0.3:7101 --data /var/lib/paxos --resp 0.0.0.0:6379
-  redis-cli -h 10.0.0.1 set greeting hello
+  paxos serve --id 1 --cluster 1=10.0.0.1:7101,2=10.0.0.2:7101,3=10.0.0.3:7101 --data /var/lib/paxos \\
+    --resp 0.0.0.0:6379 --resp-password-file /etc/paxos/password
+  redis-cli -h 10.0.0.1 --askpass set greeting hello
 """
 )
 @click.option("--id", "node_id", type=node_id, required=True, help="Id of this node. It must be in --cluster.")
@@ -78,7 +82,17 @@ Example, on each of three machines with its own --id:
     help="Data directory of this node. It is made if it does not exist.",
 )
 @click.option("--resp", metavar="HOST:PORT", callback=parsed(parse_address), required=True,
-              help="Address to listen on for Redis clients.")  # fmt: skip
+              help="Address to listen on for Redis clients. If other machines may reach it, clients need a password or "
+              "a certificate. See docs/how-to/redis-security.md.")  # fmt: skip
+@click.option("--resp-password-file", type=click.Path(dir_okay=False, path_type=Path),
+              help="File with one password for all Redis clients. It gives all rights.")  # fmt: skip
+@click.option("--resp-acl-file", type=click.Path(dir_okay=False, path_type=Path),
+              help="File with users, their passwords and their rights, like the aclfile of Redis.")  # fmt: skip
+@click.option("--resp-tls", metavar="DIR", type=click.Path(file_okay=False, path_type=Path),
+              help="Require TLS from Redis clients. DIR has tls.crt and tls.key. The node loads them again when they "
+              "change.")  # fmt: skip
+@click.option("--resp-client-ca", type=click.Path(dir_okay=False, path_type=Path),
+              help="With --resp-tls: Redis clients need a certificate from an authority in this file.")  # fmt: skip
 @click.option("--timeout", type=click.FloatRange(0.001, 600), default=5.0, show_default=True,
               help="Seconds until a command that is not finished gets an error.")  # fmt: skip
 @click.option(
@@ -126,7 +140,8 @@ def serve(**given: Any) -> None:
     """
     from . import serve as module
 
-    options = module.ServeOptions(**given)
+    files = {name: given.pop(f"resp_{name}") for name in ("password_file", "acl_file", "tls", "client_ca")}
+    options = module.ServeOptions(**given, access=Access(**files))
     if options.node_id not in options.cluster:
         named = ", ".join(map(str, options.cluster))
         raise click.BadParameter(f"{options.node_id} is not in --cluster, which names {named}", param_hint="--id")
@@ -325,8 +340,9 @@ Examples:
 @click.argument("address", callback=parsed(parse_endpoint))
 @click.option("--timeout", type=click.FloatRange(min=0.1), default=3600.0, show_default=True,
               help="Seconds after which the command gives up.")  # fmt: skip
+@login_options("address")
 @json_option
-def checkpoint(address: str | tuple[str, int], timeout: float, as_json: bool) -> None:
+def checkpoint(address: Target, timeout: float, as_json: bool) -> None:
     """Make a checkpoint on a running node. ADDRESS is that of its --resp or serve=.
 
     When the command ends, the checkpoint is on disk and was verified. The node may then delete the part of the log that
@@ -340,12 +356,14 @@ def checkpoint(address: str | tuple[str, int], timeout: float, as_json: bool) ->
 @cli.command(
     epilog="""\b
 Example:
-  paxos copy 10.0.0.1:6379 10.0.0.1:6380
+  paxos copy 10.0.0.1:6379 10.0.0.1:6380 --old-password-file old.txt --new-password-file new.txt
 """
 )
 @click.argument("old", metavar="OLD", callback=parsed(parse_address))
 @click.argument("new", metavar="NEW", callback=parsed(parse_address))
-def copy(old: tuple[str, int], new: tuple[str, int]) -> None:
+@login_options("old", "old-")
+@login_options("new", "new-")
+def copy(old: Target, new: Target) -> None:
     """Copy all keys of a running key-value service to a new one, for example to one with another number of groups.
 
     OLD and NEW are the addresses of one node of each service, as in its --resp. Stop all clients first. NEW must have no
@@ -366,7 +384,7 @@ Example:
 @click.argument("place", metavar="PLACE", type=click.IntRange(0))
 @click.argument("checksum", metavar="CHECKSUM")
 @at_option
-def skip(instance: int, place: int, checksum: str, at: str | tuple[str, int]) -> None:
+def skip(instance: int, place: int, checksum: str, at: Target) -> None:
     """Skip a value that no node of the key-value service can apply.
 
     The alarm apply-failed names INSTANCE, PLACE and CHECKSUM. Ask a node that has raised this alarm. Afterwards these
@@ -384,7 +402,7 @@ Example:
 """
 )
 @at_option
-def upgrade(at: str | tuple[str, int]) -> None:
+def upgrade(at: Target) -> None:
     """Put new rules and formats in force, after all nodes have the new code.
 
     Afterwards no node can go back to the old code. If some members still have it, the command names them. See

@@ -7,9 +7,10 @@ import json
 import click
 
 from .resp_client import request
+from .target import Target
 
 
-async def run(address: str | tuple[str, int], timeout: float, as_json: bool) -> None:
+async def run(address: Target, timeout: float, as_json: bool) -> None:
     """Makes the checkpoint and prints the result. Raises :class:`paxos.cli.resp_client.RequestFailed`."""
     late = ". The node may still be making the checkpoint: see paxos_checkpoint in INFO paxos"
     fields, instance = await request(address, "PAXOS.CHECKPOINT", timeout=timeout, late=late)

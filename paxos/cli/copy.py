@@ -11,7 +11,8 @@ from typing import Final
 
 import click
 
-from .resp_client import ReplyError, RequestFailed, RespClient, request
+from .resp_client import ReplyError, RequestFailed, RespClient, connect, request
+from .target import Target
 
 #: Number of keys that are copied at the same time, each with its own connections.
 _WORKERS: Final = 200
@@ -28,7 +29,7 @@ _NAMED: Final = 10
 _Do = Callable[[RespClient, RespClient, bytes], Awaitable[None]]
 
 
-async def run(old: tuple[str, int], new: tuple[str, int]) -> None:
+async def run(old: Target, new: Target) -> None:
     """Copies all keys, and prints their number.
 
     Raises :class:`RequestFailed` if the new service was not empty, or if a key differs afterwards because a client has
@@ -38,13 +39,11 @@ async def run(old: tuple[str, int], new: tuple[str, int]) -> None:
     there = (await request(new, "DBSIZE"))[1]
     if there and not before[0]:
         raise RequestFailed(
-            f"the old service {old[0]}:{old[1]} has no keys, but the new one {new[0]}:{new[1]} has {there}. Are the two "
+            f"the old service {old} has no keys, but the new one {new} has {there}. Are the two "
             "addresses swapped? The old service comes first"
         )
     if there:  # never advise to delete them, because they may be the only copy
-        raise RequestFailed(
-            f"{new[0]}:{new[1]} has {there} keys already. Start a new, empty service, and give its address"
-        )
+        raise RequestFailed(f"{new} has {there} keys already. Start a new, empty service, and give its address")
     keys = await _keys(old)
     await _each(old, new, keys, _copy, "copied")
     after = await _state(old)
@@ -58,10 +57,10 @@ async def run(old: tuple[str, int], new: tuple[str, int]) -> None:
                 f"{', …' if len(differ) > _NAMED else ''}. Stop all clients, start a new, empty service, and repeat the "
                 "command with its address"
             )
-    click.echo(f"copied {len(keys)} keys from {old[0]}:{old[1]} to {new[0]}:{new[1]}")
+    click.echo(f"copied {len(keys)} keys from {old} to {new}")
 
 
-async def _differences(old: tuple[str, int], new: tuple[str, int]) -> list[bytes]:
+async def _differences(old: Target, new: Target) -> list[bytes]:
     """Returns the keys that have different values in the two services, or are missing in one of them."""
     here, there = set(await _keys(old)), set(await _keys(new))
     differ = list(here ^ there)
@@ -69,7 +68,7 @@ async def _differences(old: tuple[str, int], new: tuple[str, int]) -> list[bytes
     return sorted(differ)
 
 
-async def _each(old: tuple[str, int], new: tuple[str, int], keys: Collection[bytes], do: _Do, done: str) -> None:
+async def _each(old: Target, new: Target, keys: Collection[bytes], do: _Do, done: str) -> None:
     """Calls ``do`` for all keys, many at the same time. ``done`` is the word for the error message."""
     left = deque(keys)
     failures: list[Exception] = []
@@ -86,7 +85,7 @@ async def _each(old: tuple[str, int], new: tuple[str, int], keys: Collection[byt
         ) from failures[0]
 
 
-async def _state(at: tuple[str, int]) -> tuple[object, ...]:
+async def _state(at: Target) -> tuple[object, ...]:
     """Returns numbers that change with each write to a service."""
     count = (await request(at, "DBSIZE"))[1]  # afterwards, this node has applied all writes
     fields, text = await request(at, "INFO", "groups")
@@ -95,16 +94,16 @@ async def _state(at: tuple[str, int]) -> tuple[object, ...]:
     return count, *(groups or [fields["paxos_chosen"]])
 
 
-async def _keys(at: tuple[str, int], prefix: bytes = b"") -> list[bytes]:
+async def _keys(at: Target, prefix: bytes = b"") -> list[bytes]:
     """Returns all keys that begin with ``prefix``. Asks for fewer at a time if the answer would be too large."""
-    client = await RespClient.connect(at[1], at[0])
+    client = await connect(at)
     try:
         pattern = b"".join([b"\\" + bytes([byte]) if byte in b"*?[\\" else bytes([byte]) for byte in prefix]) + b"*"
         found: list[bytes] = await client.call("KEYS", pattern, timeout=_WITHIN)
         return found
     except ReplyError as error:
         if "the answer has" not in str(error):
-            raise RequestFailed(f"{at[0]}:{at[1]}: {error}") from error
+            raise RequestFailed(f"{at}: {error}") from error
         found = [prefix] if await client.call("EXISTS", prefix) else []
     finally:
         client.close()
@@ -113,11 +112,11 @@ async def _keys(at: tuple[str, int], prefix: bytes = b"") -> list[bytes]:
     return found
 
 
-async def _work(old: tuple[str, int], new: tuple[str, int], keys: deque[bytes], do: _Do) -> None:
+async def _work(old: Target, new: Target, keys: deque[bytes], do: _Do) -> None:
     """Calls ``do`` for one key after the other until none is left."""
-    source = await RespClient.connect(old[1], old[0])
+    source = await connect(old)
     try:
-        target = await RespClient.connect(new[1], new[0])
+        target = await connect(new)
         try:
             while keys:
                 await do(source, target, keys.popleft())

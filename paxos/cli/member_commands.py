@@ -10,11 +10,11 @@ from typing import Any, Final
 import click
 
 from paxos.config import MAX_ID
-from paxos.remote.addresses import parse_endpoint
 
 from .params import check_address, json_option, parsed
+from .target import Target, at_option
 
-__all__ = ["at_option", "member", "members", "node_id"]
+__all__ = ["member", "members", "node_id"]
 
 EXAMPLES: Final = """\
 paxos member add 4 10.0.0.4:7101 --at 10.0.0.1:6379
@@ -27,8 +27,6 @@ paxos member move 4 10.0.1.4:7101 --at 10.0.0.1:6379
 """
 
 node_id = click.IntRange(1, MAX_ID)
-at_option = click.option("--at", metavar="ADDRESS", callback=parsed(parse_endpoint), required=True,
-                         help="A running node: the address of its --resp or serve=.")  # fmt: skip
 
 
 def _examples(command: str) -> str:
@@ -37,7 +35,7 @@ def _examples(command: str) -> str:
     return "\n".join(["\b", "Examples:", *lines])
 
 
-def _run(at: str | tuple[str, int], words: tuple[str, ...], timeout: float, as_json: bool) -> None:
+def _run(at: Target, words: tuple[str, ...], timeout: float, as_json: bool) -> None:
     from . import members as module
 
     asyncio.run(module.run(at, words, timeout, as_json))
@@ -51,7 +49,7 @@ def _change(words: Callable[..., tuple[object, ...]]) -> click.Command:
                   help="Seconds after which the command gives up. The change may still happen.")  # fmt: skip
     @json_option
     @functools.wraps(words)
-    def run(at: str | tuple[str, int], timeout: float, as_json: bool, **given: Any) -> None:
+    def run(at: Target, timeout: float, as_json: bool, **given: Any) -> None:
         _run(at, tuple(map(str, words(**given))), timeout, as_json)
 
     return member.command(epilog=_examples(f"paxos member {words.__name__}"))(run)
@@ -67,7 +65,7 @@ Examples:
 )
 @at_option
 @json_option
-def members(at: str | tuple[str, int], as_json: bool) -> None:
+def members(at: Target, as_json: bool) -> None:
     """Show the members of a cluster, as a running node knows them.
 
     The command fails until this node has joined a cluster.

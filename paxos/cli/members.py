@@ -10,13 +10,14 @@ from typing import Any, Final
 import click
 
 from .resp_client import RequestFailed, request
+from .target import Target
 
 #: The node ends a request after a time limit. The command waits this number of seconds longer for the answer.
 GRACE: Final = 5.0
 _MAYBE: Final = "The change may still happen"
 
 
-async def run(at: str | tuple[str, int], words: tuple[str, ...], timeout: float, as_json: bool) -> None:
+async def run(at: Target, words: tuple[str, ...], timeout: float, as_json: bool) -> None:
     """Makes a change, and prints the members. ``words`` are the arguments of ``PAXOS.MEMBER``. Without arguments, this
     function only prints the members.
 

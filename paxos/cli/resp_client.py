@@ -3,14 +3,18 @@
 from __future__ import annotations
 
 import asyncio
+import ssl
 from collections.abc import Callable
 from typing import Any, Final
 
 import hiredis
 
 from paxos import PaxosError
+from paxos.kv.tls import reason_of
 
-#: Time limit for the answer to INFO, in seconds.
+from .target import Target, variable
+
+#: Time limit for connecting and logging in, and for the answer to INFO, in seconds.
 _INFO_WITHIN: Final = 10.0
 #: Error codes that tell a person nothing that the text after them does not say.
 _PLAIN_CODES: Final = ("ERR", "UNAVAILABLE", "UNKNOWN")
@@ -34,9 +38,9 @@ class RespClient:
         self._parser: Any = hiredis.Reader(replyError=make_error)
 
     @classmethod
-    async def connect(cls, port: int, host: str = "127.0.0.1") -> RespClient:
+    async def connect(cls, port: int, host: str = "127.0.0.1", tls: ssl.SSLContext | None = None) -> RespClient:
         """Connects to a server. Raises ``OSError``."""
-        return cls(*await asyncio.open_connection(host, port))
+        return cls(*await asyncio.open_connection(host, port, ssl=tls))
 
     @classmethod
     async def connect_path(cls, path: str) -> RespClient:
@@ -77,27 +81,84 @@ class RequestFailed(PaxosError):
     """A node cannot be reached, or has not done what it was asked for. The message says why."""
 
 
-async def request(
-    address: str | tuple[str, int], *words: str, timeout: float = 10.0, late: str = ""
-) -> tuple[dict[str, str], Any]:
+async def connect(target: Target) -> RespClient:
+    """Connects to a running node, and logs in. Raises :class:`RequestFailed`."""
+    address = target.address
+    try:
+        async with asyncio.timeout(_INFO_WITHIN):
+            if isinstance(address, str):
+                return await RespClient.connect_path(address)
+            client = await RespClient.connect(address[1], address[0], target.tls)
+            try:
+                await _log_in(client, target)
+            except BaseException:
+                client.close()
+                raise
+            return client
+    except (OSError, ReplyError, hiredis.ProtocolError) as error:
+        why = reason_of(error) if isinstance(error, OSError) else str(error)
+        usual = "Name the address that a running node was given with --resp or serve=, not one of --cluster"
+        raise RequestFailed(f"{target}: {why.rstrip('.') or 'no answer'}. {_way_in(target, error) or usual}") from error
+
+
+async def _log_in(client: RespClient, target: Target) -> None:
+    if target.user is None and target.password is None:
+        return
+    # PING comes first, so that a forgotten --tls-ca does not send the password unencrypted.
+    try:
+        await client.call("PING")
+        if target.user is None:  # the node needs no password
+            return
+    except ReplyError as error:
+        if error.code not in ("NOAUTH", "NOPERM"):
+            raise
+    try:
+        await client.call("AUTH", target.user or "default", target.password or b"")
+    except ReplyError as error:
+        if error.code == "WRONGPASS":
+            raise
+        # The reply is not shown, because the error for an unknown command quotes the password.
+        raise RequestFailed(f"{target}: this server does not accept AUTH. Leave out --{target.prefix}user") from None
+
+
+def _way_in(target: Target, error: Exception) -> str:
+    """Returns advice for an error of TLS or of the login. For other errors, returns an empty text."""
+    option = f"--{target.prefix}"
+    if isinstance(error, ReplyError):
+        if error.code in ("NOAUTH", "WRONGPASS"):
+            return (
+                f"Give the password with {option}password-file FILE or in {variable(target.prefix + 'password')}, and "
+                f"its user with {option}user"
+            )
+        if error.code == "NOPERM":
+            return f"Give another {option}user, or add the command to this user in the ACL file of the node"
+        return f"Give {option}tls-ca FILE" if "needs TLS" in str(error) else ""
+    if isinstance(error, ssl.SSLCertVerificationError):
+        return (
+            f"The certificate of the node must be valid, name this host, and come from an authority in {option}tls-ca"
+        )
+    if target.tls and isinstance(error, ssl.SSLError | ConnectionResetError | BrokenPipeError | TimeoutError):
+        return (
+            f"Check that the node runs with --resp-tls. If it has --resp-client-ca, give {option}tls-cert and "
+            f"{option}tls-key from that authority"
+        )
+    return ""
+
+
+def _explain_refusal(target: Target, error: Exception) -> None:
+    """Raises :class:`RequestFailed` with advice if the error is one of TLS or of the login."""
+    if advice := _way_in(target, error):
+        why = reason_of(error) if isinstance(error, OSError) else str(error)
+        raise RequestFailed(f"{target}: {why.rstrip('.')}. {advice}") from error
+
+
+async def request(where: Target, *words: str, timeout: float = 10.0, late: str = "") -> tuple[dict[str, str], Any]:
     """Sends a command to a running node. Returns the node's ``INFO paxos`` from before the command, and the reply. Raises
     :class:`RequestFailed`.
 
-    ``address`` is the path of a socket, or host and port. ``late`` is added to the error message if the command was sent,
-    but no reply came.
+    ``late`` is added to the error message if the command was sent, but no reply came.
     """
-    try:
-        if isinstance(address, str):
-            where = f"unix:{address}"
-            client = await RespClient.connect_path(address)
-        else:
-            where = f"{address[0]}:{address[1]}"
-            client = await RespClient.connect(address[1], address[0])
-    except OSError as error:
-        why = error.strerror or str(error)
-        raise RequestFailed(
-            f"{where}: {why}. Name the address that a running node was given with --resp or serve=, not one of --cluster"
-        ) from error
+    client = await connect(where)
     try:
         try:
             fields = await client.info(_INFO_WITHIN)
@@ -106,7 +167,8 @@ async def request(
                 f"{where}: no answer to INFO within {_INFO_WITHIN:g} s: this is no node of the key-value service, or "
                 "it hangs"
             ) from None
-        except (ReplyError, ConnectionError, hiredis.ProtocolError, AttributeError, UnicodeDecodeError) as error:
+        except (ReplyError, OSError, hiredis.ProtocolError, AttributeError, UnicodeDecodeError) as error:
+            _explain_refusal(where, error)
             raise RequestFailed(f"{where}: this is no node of the key-value service ({error})") from error
         if "paxos_node_id" not in fields:
             raise RequestFailed(f"{where}: this is a Redis server, but no node of the key-value service")
@@ -115,9 +177,10 @@ async def request(
         except TimeoutError:
             raise RequestFailed(f"{where}: no answer within {timeout:g} s{late}") from None
         except ReplyError as error:
+            _explain_refusal(where, error)
             text = str(error).removeprefix(error.code).strip() if error.code in _PLAIN_CODES else str(error)
             raise RequestFailed(f"{where}: {text}") from error
-        except ConnectionError as error:
+        except OSError as error:
             raise RequestFailed(f"{where}: {error} before it has answered{late}") from error
     finally:
         client.close()

@@ -12,14 +12,14 @@ import signal
 import socket
 import sys
 from collections.abc import Callable, Coroutine, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, Final, TypeVar
 
 import paxos
 from paxos.children import open_standard_streams
 from paxos.config import address_text, own_name_known, reachable_from
-from paxos.kv import KvServer, KvStateMachine, offer_memory
+from paxos.kv import Access, KvServer, KvStateMachine, offer_memory
 from paxos.kv.cluster import offer_address
 from paxos.kv.groups import KIND, key_groups, number_of_groups, wait_for_masters
 from paxos.kv.server import MAX_CLIENTS, MAX_VALUE
@@ -64,6 +64,7 @@ class ServeOptions:
     """Further options of the node; see :class:`paxos.Options`."""
     log_level: str
     until_stdin_ends: bool
+    access: Access = field(default_factory=Access)
 
 
 def listen(address: tuple[str, int]) -> socket.socket:
@@ -177,6 +178,7 @@ async def _run(
     # Listen first. If the port is in use, the error must come before any change in the data directory.
     sock = listen(options.resp)
     try:
+        options.access.protect(sock)
         opening = asyncio.create_task(
             paxos.Node.open(
                 options.data,
@@ -261,7 +263,13 @@ async def _serve(
     """
     max_value = options.options.get("max_value", MAX_VALUE)
     server = KvServer(
-        node, timeout=options.timeout, max_value=max_value, max_clients=max_clients, reads=options.reads, groups=groups
+        node,
+        timeout=options.timeout,
+        max_value=max_value,
+        max_clients=max_clients,
+        reads=options.reads,
+        groups=groups,
+        access=options.access,
     )
     await server.start(sock=sock)
 
@@ -281,6 +289,7 @@ async def _serve(
     try:
         host, port = options.resp
         shown = f"-h {host} " if host not in ("127.0.0.1", "0.0.0.0", "localhost") else ""
+        shown += "--tls --cacert FILE " if options.access.certificates else ""
         say(
             f"paxos: node {options.node_id} is ready for Redis clients on {host}:{port} (redis-cli {shown}-p {port}), "
             f"log writes: {node.status().log_mode}, data: {options.data}"

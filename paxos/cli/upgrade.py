@@ -5,12 +5,13 @@ from __future__ import annotations
 import click
 
 from .resp_client import request
+from .target import Target
 
 #: Seconds to wait for the answer. The node ends the request earlier.
 LIMIT = 40.0
 
 
-async def run(at: str | tuple[str, int]) -> None:
+async def run(at: Target) -> None:
     """Upgrades the cluster, and prints the version. Raises :class:`paxos.cli.resp_client.RequestFailed`."""
     before, version = await request(at, "PAXOS.UPGRADE", timeout=LIMIT, late=". You may repeat the command")
     click.echo(

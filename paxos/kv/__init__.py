@@ -11,6 +11,7 @@ the log. Clients get linearizable results at every node, unless the server was m
 
 from __future__ import annotations
 
+from .access import Access
 from .machine import KvStateMachine, UnsupportedValue
 from .memory import offer_memory
 from .replies import OK, ErrorReply, Map, Reply, Status
@@ -19,6 +20,7 @@ from .snapshot import MalformedSnapshot, UnsupportedSnapshot
 
 __all__ = [
     "OK",
+    "Access",
     "ErrorReply",
     "KvServer",
     "KvStateMachine",

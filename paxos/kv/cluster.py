@@ -19,6 +19,7 @@ from paxos import NodeClosed, PaxosError, parse_address
 from paxos.config import address_text
 
 from . import values as v
+from .categories import CATEGORIES
 from .replies import Map, Reply, Status
 
 if TYPE_CHECKING:
@@ -37,6 +38,7 @@ _KEYS: Final = {
     **dict.fromkeys((b"EXISTS", b"MGET", b"WATCH"), (True, -1)),
     b"DEL": (False, -1),
 }
+WITH_KEYS: Final = frozenset(_KEYS)
 
 
 def describe(name: bytes, least: int, most: int) -> Reply:
@@ -44,8 +46,9 @@ def describe(name: bytes, least: int, most: int) -> Reply:
     reads, last = _KEYS.get(name, (None, 0))
     flags: list[Reply] = [] if reads is None else [Status(b"readonly" if reads else b"write")]
     first = int(last != 0)
-    # The four lists would name the groups of the command for ACLs, hints, more places of keys, and subcommands.
-    return [name.lower(), least if least == most else -least, flags, first, last, first, [], [], [], []]
+    categories: list[Reply] = [Status(b"@" + kind.encode()) for kind in CATEGORIES.get(name, ("slow",))]
+    # The three empty lists would have hints, more places of keys, and subcommands.
+    return [name.lower(), least if least == most else -least, flags, first, last, first, categories, [], [], []]
 
 
 async def offer_address(node: Node, host: str, port: int, retry: float = 1.0) -> None:

@@ -23,12 +23,15 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 from paxos.remote.members import members_fields, parse_change
 
 from . import values as v
+from .auth import HELLO_NEEDS_AUTH, auth, list_category, load_users, log_in, refusal
+from .categories import CATEGORIES, CONTAINERS
 from .cluster import ANSWERS, describe
 from .groups import CROSS_SLOT, one_slot, slot_of
 from .info import REDIS_VERSION, wanted_sections
 from .machine import NOT_AN_INTEGER, parse_int64
 from .replies import OK, PONG, ErrorReply, Map, Reply, Status
 from .transactions import NEVER, Transaction
+from .users import NOBODY, User
 
 if TYPE_CHECKING:
     from paxos import Members
@@ -83,13 +86,20 @@ class Session:
     """The versions of the keys that the next transaction watches, by ``values.watched_name``."""
     slot: int | None = None
     """If the keys are in several groups: the slot of the watched keys."""
+    user: User = field(init=False)
+    digest: bytes = field(default=b"", repr=False)
+    """The hash of the password with which the client has authenticated."""
+
+    def __post_init__(self) -> None:
+        self.user = self.server.access.first_user()
 
     def line(self) -> bytes:
         """The connection's line in ``CLIENT LIST``."""
-        return b"id=%d addr=%b name=%b db=0 resp=%d" % (
+        return b"id=%d addr=%b name=%b db=0 user=%b resp=%d" % (
             self.client_id,
             self.address.encode(),
             self.name,
+            self.user.name,
             self.protocol,
         )
 
@@ -128,14 +138,29 @@ def dispatch(session: Session, words: Words) -> Entry:
 
 
 def _handle(session: Session, words: Words) -> Entry:
-    entry = _COMMANDS.get(words[0])
+    """All commands pass through this function, also those in a transaction. So it checks the rights of the user."""
+    name = words[0]
+    entry = _COMMANDS.get(name)
     if entry is None:
-        entry = _COMMANDS.get(words[0].upper())
+        name = name.upper()
+        entry = _COMMANDS.get(name)
         if entry is None:
             return _unknown(words)
     least, most, handler = entry
     if not least <= len(words) <= most:
         return _wrong_arity(words[0])
+    if name not in session.user.unchecked:
+        if name in CONTAINERS and len(words) > 1:
+            name += b"|" + words[1][:64].upper()
+            if name not in CATEGORIES:
+                return _unknown_subcommand(words)
+        if (error := refusal(session, name)) is not None:
+            if name == b"EXEC":
+                _forget(session)
+                error = ErrorReply(f"EXECABORT Transaction discarded because of: {error.text}")
+            elif session.multi is not None:
+                session.multi = Multi(refused=True)
+            return Local(error)
     return handler(session, words)
 
 
@@ -394,6 +419,7 @@ def _select(session: Session, words: Words) -> Local:
 def _reset(session: Session, words: Words) -> Local:
     session.name = b""
     session.protocol = 2
+    session.user, session.digest = session.server.access.first_user(), b""
     _forget(session)
     return Local(Status(b"RESET"), protocol=2)
 
@@ -411,6 +437,7 @@ _BAD_NAME: Final = Local(
 def _hello(session: Session, words: Words) -> Local:
     protocol = session.protocol
     name: bytes | None = None
+    login: Words = []
     if len(words) > 1:
         wanted = parse_int64(words[1])
         if wanted is None:
@@ -427,9 +454,14 @@ def _hello(session: Session, words: Words) -> Local:
                 return _BAD_NAME
             at += 2
         elif option == b"AUTH" and at + 2 < len(words):
-            return Local(ErrorReply("ERR AUTH called without any password configured: this service has no users"))
+            login = words[at + 1 : at + 3]
+            at += 3
         else:
             return Local(ErrorReply(f"ERR Syntax error in HELLO option '{words[at][:64].decode('latin-1')}'"))
+    if login and (error := log_in(session, *login)) is not None:
+        return Local(error)
+    if session.user is NOBODY:
+        return Local(HELLO_NEEDS_AUTH)
     session.protocol = protocol
     if name is not None:
         session.name = name
@@ -443,6 +475,19 @@ def _hello(session: Session, words: Words) -> Local:
         (b"modules", []),
     ]
     return Local(Map(pairs), protocol=protocol)
+
+
+def _acl(session: Session, words: Words) -> Local | Work:
+    sub = words[1].upper()
+    if len(words) > (3 if sub == b"CAT" else 2):
+        return _wrong_arity(b"acl|" + sub)
+    if sub == b"CAT":
+        return Local(list_category(*words[2:]))
+    if sub == b"WHOAMI":
+        return Local(session.user.name)
+    if sub == b"USERS":
+        return Local([*sorted(session.server.access.users)])
+    return Work(lambda: load_users(session)) if sub == b"LOAD" else _unknown_subcommand(words)
 
 
 def _command(session: Session, words: Words) -> Local:
@@ -542,11 +587,13 @@ _MAX_WATCHED: Final = 1000
 #: Commands that take effect at once, also after ``MULTI``.
 _AT_ONCE: Final = frozenset({b"EXEC", b"DISCARD", b"RESET", b"QUIT", b"POST", b"HOST:"})
 #: Commands that are refused after ``MULTI``, in addition to those whose result is a :class:`Work`.
-_NOT_KEPT: Final = frozenset({b"MULTI", b"WATCH", b"HELLO", b"CONFIG"})
+_NOT_KEPT: Final = frozenset({b"MULTI", b"WATCH", b"AUTH", b"HELLO", b"CONFIG"})
 
 #: Each command with its smallest and largest number of words, and its handler. The name of the command counts as a
-#: word.
+#: word. A command also needs a category in ``categories.py``.
 _COMMANDS: Final[dict[bytes, tuple[int, int, Handler]]] = {
+    b"ACL": (2, _ANY, _acl),
+    b"AUTH": (2, _ANY, lambda session, words: Local(auth(session, words))),
     b"APPEND": (3, 3, lambda session, words: v.encode_append(words[1], words[2])),
     b"CLIENT": (2, _ANY, _client),
     b"CLUSTER": (2, _ANY, _cluster),

@@ -34,12 +34,16 @@ from paxos import ConfigError, Consistency, OutcomeUnknown, PartialOutcome, Paxo
 from paxos.remote._requests import ProtocolError, RequestReader
 from paxos.remote.listener import Listener
 
+from .access import Access
 from .commands import Entry, Local, Session, Work, dispatch
 from .groups import Caller, Parts, group_of
 from .info import info_text
 from .memory import available_memory
 from .replies import ErrorReply, Reply, encode, size_of
+from .strangers import Stranger
+from .tls import Tunnel, reason_of
 from .transactions import Transaction
+from .users import NOBODY
 from .values import OP_MEMORY, READ_ONLY, encode_bare
 
 if TYPE_CHECKING:  # a process that only makes snapshots of the state machine needs no nodes
@@ -95,6 +99,7 @@ class KvServer:
         and in answers that they have not taken. Default: an eighth of the memory of this machine or container.
     :param reads: the consistency of read-only commands.
     :param groups: the groups that have the keys, from :func:`key_groups`. Default: the state machine of the node.
+    :param access: users and certificates. Default: all clients have all rights, but only on a loopback address.
     """
 
     def __init__(
@@ -107,7 +112,11 @@ class KvServer:
         client_memory: int | None = None,
         reads: Consistency = "linearizable",
         groups: Sequence[NodeGroup] = (),
+        access: Access | None = None,
     ) -> None:
+        self.access = access or Access()
+        self.strangers: dict[Stranger, None] = {}
+        self._renewing: asyncio.Task[None] | None = None
         self.node: Node = node
         self.max_value = max_value
         self.max_clients = max_clients
@@ -123,15 +132,27 @@ class KvServer:
         self._started = time.monotonic()
         self._listener: Listener | None = None
 
-    async def start(self, host: str = "", port: int = 0, *, sock: socket.socket | None = None) -> None:
+    async def start(self, host: str = "127.0.0.1", port: int = 0, *, sock: socket.socket | None = None) -> None:
         """Listens on ``host:port``, or on ``sock``, which must be bound already. Raises ``OSError`` if that fails.
 
         If ``host`` is a name, its first address counts. If it is empty, the server listens on all IPv4 addresses.
+        Raises ConfigError, and closes the socket, if other machines could connect without a password or certificate.
         """
         if sock is None:
             loop = asyncio.get_running_loop()
             found = await loop.getaddrinfo(host or "0.0.0.0", port, type=socket.SOCK_STREAM)
             sock = socket.create_server(found[0][4], family=found[0][0])
+        try:
+            self.access.protect(sock)
+        except ConfigError:
+            sock.close()
+            raise
+        if self.access.certificates is not None:
+            self._renewing = asyncio.create_task(self.access.certificates.watch())
+        elif self.access.public:
+            logger.warning(
+                "Redis clients send passwords and data to %s unencrypted: use --resp-tls", self.access.public
+            )
         self._listener = Listener(
             sock,
             lambda: _Connection(self),
@@ -151,6 +172,8 @@ class KvServer:
         if self._listener is not None:
             self._listener.close()
             self._listener = None
+        if self._renewing is not None:
+            self._renewing.cancel()
         for connection in list(self.connections):
             connection.finish()
         under_way: list[asyncio.Future[Any]] = [*self.working]
@@ -384,6 +407,8 @@ class _Connection(asyncio.Protocol):
         self._transaction: Transaction | None = None  # the one that the batch was sent as
         self._ready: deque[object] = deque()
         self._transport: asyncio.Transport | None = None
+        self._tunnel: Tunnel | None = None
+        self._stranger: Stranger | None = None
         self._protocol = 2  # RESP version of the next reply to send; session.protocol is that of the newest command
         self._reading = True
         self._writable = True
@@ -400,6 +425,9 @@ class _Connection(asyncio.Protocol):
         self.session = Session(server, next(server.client_ids), address)
         self._transport = transport
         server.connections.add(self)
+        if server.access.certificates is not None:
+            self._tunnel = Tunnel(server.access.certificates.context, transport)
+        self._review(0)
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._transport = None
@@ -407,6 +435,7 @@ class _Connection(asyncio.Protocol):
         self._queue.clear()
         self._ready.clear()
         self._server.release(self)
+        self._review(0)
 
     def eof_received(self) -> bool:
         # The client has closed its side of the connection. Its commands still get their replies.
@@ -423,8 +452,38 @@ class _Connection(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         if self._closing:
             return
+        if (stranger := self._stranger) is not None:
+            if len(data) > (left := stranger.bytes_left):  # the rest is taken only if the first part authenticates
+                self.data_received(data[:left])
+                self.data_received(data[left:])
+                return
+            stranger.bytes_left -= len(data)
+        if self._tunnel is not None:
+            try:
+                data = self._tunnel.receive(data)
+            except OSError as error:
+                self._reject(f"TLS has failed: {reason_of(error)}")
+                return
         self._reader.feed(data)
         self._take()
+
+    def _review(self, commands: int) -> None:
+        """Begins, enforces or ends the limits for a stranger. ``commands``: how many the client has just sent."""
+        server, stranger = self._server, self._stranger
+        known = self.session.user is not NOBODY and (self._tunnel is None or self._tunnel.open)
+        if known or self._transport is None:
+            if stranger is not None:
+                stranger.leave()
+                self._stranger = None
+        elif stranger is None:
+            self._stranger = Stranger(server.strangers, len(server.connections) >= server.max_clients, self._reject)
+        else:
+            stranger.commands_left -= commands
+            stranger.check()
+
+    def _reject(self, why: str) -> None:
+        self._server.warn(f"{self.session.address} was disconnected: {why}")
+        self.drop(why)
 
     def _take(self) -> None:
         """Queues commands that have arrived. If there are many, the others wait as bytes, which need less memory."""
@@ -436,7 +495,7 @@ class _Connection(asyncio.Protocol):
         max_value = server.max_value
         queue = self._queue
         try:
-            commands = self._reader.commands(_PAUSE_COMMANDS)
+            commands = self._reader.commands(self._stranger.commands_left if self._stranger else _PAUSE_COMMANDS)
         except ProtocolError as error:
             commands = []
             queue.append(Local(ErrorReply(f"ERR {error}"), close=True))
@@ -458,6 +517,10 @@ class _Connection(asyncio.Protocol):
                 break
             queue.append(entry)
         self._go_on()
+        if self._stranger is not None or session.user is NOBODY:
+            self._review(len(commands))
+        if self._tunnel is not None and self._tunnel.ended and not self._reader.more:
+            self.finish()
 
     def complete(self, outcomes: Sequence[object]) -> None:
         """Receives the outcomes of the values in the batch, in order. If the batch consists of an action, ``outcomes``
@@ -488,6 +551,8 @@ class _Connection(asyncio.Protocol):
     def end(self) -> None:
         """Closes the connection now. Replies that the transport has accepted are still sent."""
         if self._transport is not None:
+            if self._tunnel is not None:
+                self._tunnel.close()
             self._transport.close()
 
     def drop(self, why: str) -> None:
@@ -495,7 +560,8 @@ class _Connection(asyncio.Protocol):
         transport = self._transport
         assert transport is not None, "a connection that has ended holds nothing"
         if not transport.get_write_buffer_size():
-            transport.write(f"-ERR {why}\r\n".encode())
+            code = "UNKNOWN" if self._batch else "ERR"  # the node may still execute a batch that is under way
+            (self._tunnel or transport).write(f"-{code} {why}\r\n".encode())
         transport.abort()
         self.connection_lost(None)
 
@@ -524,7 +590,7 @@ class _Connection(asyncio.Protocol):
         waiting = len(queue) + len(self._batch) + len(ready)
         if self._closing:
             if not waiting:
-                transport.close()
+                self.end()
             return
         # After a pause, go on when half of the limits is free again.
         share = 1 if self._reading else 2
@@ -581,7 +647,7 @@ class _Connection(asyncio.Protocol):
             out = bytearray()
             while ready and len(out) < _WRITE_BYTES:
                 self._encode(ready.popleft(), out)
-            transport.write(out)
+            (self._tunnel or transport).write(out)
 
     def _encode(self, reply: object, out: bytearray) -> None:
         if type(reply) is Local:

@@ -12,6 +12,7 @@ import paxos
 from kv_fakes import FakeNode
 from paxos.cli import copy
 from paxos.cli.resp_client import RespClient
+from paxos.cli.target import Target
 from paxos.kv import KvServer, replies
 from paxos.kv import values as v
 from paxos.kv.groups import group_of, slot_of
@@ -33,7 +34,7 @@ def copied(body: Callable[[FakeNode, list[FakeNode], Callable[[], Awaitable[None
         for server in servers:
             await server.start("127.0.0.1", 0)
         try:
-            await body(old, groups, lambda: copy.run(servers[0].address, servers[1].address))
+            await body(old, groups, lambda: copy.run(Target(servers[0].address), Target(servers[1].address)))
         finally:
             for server in servers:
                 await server.close()

@@ -54,11 +54,12 @@ def parse_info(text: bytes | str) -> dict[str, str]:
     return dict(line.split(":", 1) for line in lines if ":" in line and not line.startswith("#"))
 
 
-def connect(host: str, port: int, timeout: float) -> redis.Redis:
+def connect(host: str, port: int, timeout: float, password: str | None = None) -> redis.Redis:
     """A new connection, which never sends a command twice."""
     client = redis.Redis(
         host=host,
         port=port,
+        password=password,
         socket_timeout=timeout,
         socket_connect_timeout=timeout,
         retry=Retry(NoBackoff(), 0),
@@ -77,6 +78,7 @@ class Node:
         self.host = host
         self.address = f"{host}:{port}"
         self.resp = resp
+        self.password = None if host.startswith("127.") else "for-tests"  # other addresses are refused without one
         self.base = cluster.base / f"node{node_id}"
         self.data = self.base / "data"
         self.state = self.base / "power"
@@ -95,6 +97,9 @@ class Node:
             sys.executable, "-m", "paxos", "serve", "--id", str(self.id), "--cluster", self.cluster.addresses(),
             "--data", str(self.data), "--resp", f"{self.host}:{self.resp}", *self.cluster.arguments,
         ]  # fmt: skip
+        if self.password is not None:
+            (self.base / "password").write_text(self.password)
+            command += ["--resp-password-file", str(self.base / "password")]
         environment = {**os.environ, **self.cluster.environment_of(self)}
         # The sources beside these tests come before an installed package.
         environment["PYTHONPATH"] = os.pathsep.join(filter(None, [str(TOP), os.environ.get("PYTHONPATH", "")]))
@@ -129,7 +134,7 @@ class Node:
 
     def client(self, timeout: float = 30.0) -> redis.Redis:
         """A new connection, which never sends a command twice."""
-        return connect(self.host, self.resp, timeout)
+        return connect(self.host, self.resp, timeout, self.password)
 
     def info(self) -> dict[str, str] | None:
         """The fields of ``INFO paxos``, or None if the node does not answer now."""

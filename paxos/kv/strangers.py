@@ -1,0 +1,44 @@
+"""Limits for strangers. A stranger is a client that has not finished its TLS handshake, or has not authenticated."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import Final
+
+#: What a stranger may use. The bytes suffice for a handshake with a chain of certificates, and one full TLS record.
+SECONDS: Final = 10.0
+BYTES: Final = 32 * 1024
+COMMANDS: Final = 32
+#: Largest number of strangers at the same time.
+MOST: Final = 1000
+
+
+class Stranger:
+    """What one stranger may still use. ``drop`` disconnects the client with a reason, and must call :meth:`leave`.
+
+    ``crowd`` has all strangers of the server, oldest first. If there are too many, or if the server is ``full``, the oldest
+    one must go. So silent connections cannot lock out a client that has a password.
+    """
+
+    def __init__(self, crowd: dict[Stranger, None], full: bool, drop: Callable[[str], None]) -> None:
+        if crowd and (full or len(crowd) >= MOST):
+            next(iter(crowd))._drop("too many clients have not authenticated, and this one has waited longest")
+        crowd[self] = None
+        self._crowd = crowd
+        self._drop: Callable[[str], None] = drop
+        self._timer = asyncio.get_running_loop().call_later(
+            SECONDS, drop, f"a client must authenticate within {SECONDS:g} s"
+        )
+        self.bytes_left = BYTES
+        self.commands_left = COMMANDS
+
+    def check(self) -> None:
+        """Disconnects the client if it has nothing left."""
+        if not (self.bytes_left and self.commands_left):
+            self._drop(f"a client must authenticate within its first {COMMANDS} commands and {BYTES} bytes")
+
+    def leave(self) -> None:
+        """Ends the limits, because the client has authenticated or has gone."""
+        self._timer.cancel()
+        del self._crowd[self]

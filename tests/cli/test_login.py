@@ -1,0 +1,111 @@
+"""The commands log in and use TLS, and say what is missing if they cannot."""
+
+from __future__ import annotations
+
+import asyncio
+from pathlib import Path
+
+import click
+import pytest
+
+from kv_certificates import certificate
+from kv_fakes import FakeNode
+from kv_wire import with_server
+from paxos.cli import main
+from paxos.cli.app import cli
+from paxos.cli.processes import free_ports
+from paxos.kv import Access, KvServer, commands, tls
+from paxos.kv import values as v
+
+TLS = "--tls-ca node/tls.crt --tls-cert client/tls.crt --tls-key client/tls.key"
+ADMIN = "--user admin --password-file password"
+
+
+@pytest.fixture(autouse=True)
+def files(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    certificate(Path("node"))
+    certificate(Path("client"))
+    certificate(Path("other"), "192.0.2.1")
+    Path("password").write_text("hunter2\n")
+    Path("acl").write_text("user admin on >hunter2 ~* +@all\nuser app on >hunter2 +info")
+
+
+def strict() -> Access:
+    return Access(acl_file="acl", tls="node", client_ca="client/tls.crt")
+
+
+def checkpoint(access: Access, options: str, status: int) -> None:
+    async def body(node: FakeNode, kv: KvServer, connect: object) -> None:
+        assert await asyncio.to_thread(main, f"checkpoint 127.0.0.1:{kv.address[1]} {options}".split()) == status
+
+    with_server(body, access=access)
+
+
+@pytest.mark.parametrize(
+    ("options", "status", "words"),
+    [
+        (f"{TLS} {ADMIN}", 0, "node 1: "),
+        ("", 1, "needs TLS. Give --tls-ca"),
+        (TLS, 1, "--password-file FILE or in PAXOS_PASSWORD"),
+        (f"{TLS} --password-file password", 1, "WRONGPASS"),
+        (f"{TLS} {ADMIN} --user app", 1, "'paxos.checkpoint' command. Give another --user"),
+        (f"{ADMIN} --tls-ca node/tls.crt", 1, "give --tls-cert"),
+        (f"{ADMIN} {TLS.replace('client', 'other')}", 1, "give --tls-cert"),
+        (f"{ADMIN} {TLS.replace('node', 'other')}", 1, "an authority in --tls-ca"),
+        ("--tls-cert client/tls.crt", 2, "needs --tls-ca"),
+    ],
+)
+def test_a_command_logs_in_or_names_what_is_missing(
+    options: str, status: int, words: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    checkpoint(strict(), options, status)
+    assert words in "".join(capsys.readouterr())
+
+
+def test_the_certificate_must_name_the_host(capsys: pytest.CaptureFixture[str]) -> None:
+    checkpoint(Access(tls="other"), "--tls-ca other/tls.crt", 1)
+    assert "mismatch" in capsys.readouterr().err
+
+
+def test_mistakes_do_not_reveal_the_password(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    sent, real = bytearray(), tls.Tunnel.receive
+    monkeypatch.setattr(tls.Tunnel, "receive", lambda tunnel, data: sent.extend(data) or real(tunnel, data))
+    checkpoint(strict(), ADMIN, 1)
+    assert b"hunter2" not in sent
+    monkeypatch.delitem(commands._COMMANDS, b"AUTH")
+    checkpoint(Access(), ADMIN, 1)
+    assert "hunter2" not in capsys.readouterr().err
+
+
+def test_copy_logs_in_at_both_services(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("PAXOS_OLD_PASSWORD", "hunter2")
+
+    async def body(node: FakeNode, old: KvServer, connect: object) -> None:
+        await node.propose(v.encode_set(b"k", b"v", 0))
+        new = KvServer(copied := FakeNode(), access=strict())
+        await new.start()
+        line = f"copy 127.0.0.1:{old.address[1]} 127.0.0.1:{new.address[1]} {TLS} {ADMIN}".replace("--", "--new-")
+        status = await asyncio.to_thread(main, line.split())
+        await new.close()
+        assert (status, copied.machine._data) == (0, {b"k": b"v"})
+
+    with_server(body, access=Access(password_file="password"))
+
+
+def test_each_command_with_at_can_log_in() -> None:
+    for top in cli.commands.values():
+        for command in top.commands.values() if isinstance(top, click.Group) else [top]:
+            names = {parameter.name for parameter in command.params}
+            assert "at" not in names or {"user", "password_file", "tls_ca"} <= names, command.name
+
+
+def test_serve_refuses_a_public_address_before_it_writes_data(capsys: pytest.CaptureFixture[str]) -> None:
+    peer, resp = free_ports(2)
+    assert main(f"serve --id 1 --cluster 1=127.0.0.1:{peer} --data data --resp 0.0.0.0:{resp}".split()) == 1
+    error = capsys.readouterr().err
+    assert "--resp-password-file FILE" in error
+    assert "--resp-client-ca FILE" in error
+    assert not Path("data").exists()
