@@ -41,7 +41,7 @@ from .info import info_text
 from .memory import available_memory
 from .replies import ErrorReply, Reply, encode, size_of
 from .strangers import Stranger
-from .tls import Tunnel, reason_of
+from .tls import Handshakes, Tunnel, reason_of
 from .transactions import Transaction
 from .users import NOBODY
 from .values import OP_MEMORY, READ_ONLY, encode_bare
@@ -116,6 +116,7 @@ class KvServer:
     ) -> None:
         self.access = access or Access()
         self.strangers: dict[Stranger, None] = {}
+        self.handshakes = Handshakes()
         self._renewing: asyncio.Task[None] | None = None
         self.node: Node = node
         self.max_value = max_value
@@ -435,6 +436,7 @@ class _Connection(asyncio.Protocol):
         self._queue.clear()
         self._ready.clear()
         self._server.release(self)
+        self._server.handshakes.discard(self)
         self._review(0)
 
     def eof_received(self) -> bool:
@@ -450,12 +452,20 @@ class _Connection(asyncio.Protocol):
         self._go_on()
 
     def data_received(self, data: bytes) -> None:
+        if self._tunnel is None or self._tunnel.open:
+            self._receive(data)
+        else:
+            self._pause(True)
+            self._server.handshakes.add(self, lambda: self._receive(data))
+            self._server.hold(self, len(data))
+
+    def _receive(self, data: bytes) -> None:
         if self._closing:
             return
         if (stranger := self._stranger) is not None:
             if len(data) > (left := stranger.bytes_left):  # the rest is taken only if the first part authenticates
-                self.data_received(data[:left])
-                self.data_received(data[left:])
+                self._receive(data[:left])
+                self._receive(data[left:])
                 return
             stranger.bytes_left -= len(data)
         if self._tunnel is not None:

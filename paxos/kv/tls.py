@@ -11,6 +11,8 @@ import asyncio
 import logging
 import socket
 import ssl
+import time
+from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -23,6 +25,8 @@ logger = logging.getLogger("paxos")
 _WATCH_PERIOD: Final = 1.0
 #: The most bytes in a TLS record. The buffers of ``ssl`` never shrink, so they get only this many bytes at a time.
 _RECORD: Final = 16384
+#: Time for handshakes in an iteration of the event loop, as a share of the time for all other work.
+_SHARE: Final = 0.5
 #: The first byte that a TLS client sends.
 _HANDSHAKE: Final = 0x16
 
@@ -103,6 +107,42 @@ class Certificates:
             else:
                 self._seen, reported = versions, ""
                 logger.info("the certificates for Redis clients were loaded again: %s", self._identity[0])
+
+
+class Handshakes:
+    """Lets the steps of handshakes take turns with the other work of the event loop.
+
+    Hundreds of handshakes in a row would stop the loop for so long that the node refuses writes as overloaded.
+    """
+
+    def __init__(self) -> None:
+        self._waiting: dict[object, Callable[[], None]] = {}
+        self._planned = False
+
+    def add(self, connection: object, step: Callable[[], None]) -> None:
+        """Calls ``step`` when its turn has come. A connection has at most one waiting step."""
+        self._waiting[connection] = step
+        self._plan()
+
+    def discard(self, connection: object) -> None:
+        """Frees the step of a connection that has ended."""
+        self._waiting.pop(connection, None)
+
+    def _plan(self) -> None:
+        if self._waiting and not self._planned:
+            self._planned = True
+            asyncio.get_running_loop().call_soon(self._run, time.monotonic())
+
+    def _run(self, since: float) -> None:
+        now = time.monotonic()
+        try:
+            while self._waiting:
+                self._waiting.pop(next(iter(self._waiting)))()
+                if time.monotonic() >= now + (now - since) * _SHARE:
+                    break
+        finally:
+            self._planned = False
+            self._plan()
 
 
 class Tunnel:

@@ -104,3 +104,25 @@ def test_a_key_with_a_passphrase_is_refused(tmp_path: Path) -> None:
     certificate(tmp_path, passphrase=b"x")
     with pytest.raises(ConfigError, match=r"tls\.key has a passphrase"):
         Access(tls=tmp_path)
+
+
+def test_other_work_runs_between_handshakes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    certificate(tmp_path)
+    monkeypatch.setattr(tls, "_SHARE", 0)
+    events: list[str] = []
+
+    def receive(tunnel: tls.Tunnel, data: bytes) -> bytes:
+        events.append("handshake")
+        asyncio.get_running_loop().call_soon(events.append, "other")
+        return b""
+
+    async def body(node: FakeNode, kv: KvServer, connect: Connect) -> None:
+        wires = [await connect() for _ in range(5)]
+        await until(lambda: len(kv.connections) == 5)
+        for wire in wires:
+            wire.writer.write(b"\x16")
+        await until(lambda: len(events) == 10)
+        assert events == ["handshake", "other"] * 5
+
+    monkeypatch.setattr(tls.Tunnel, "receive", receive)
+    with_server(body, access=Access(tls=tmp_path))
