@@ -16,6 +16,10 @@ from paxos.alarm import Alarm
 from paxos.errors import ConfigError
 
 __all__ = [
+    "AUTHORITIES",
+    "CERTIFICATE",
+    "KEY",
+    "SECRET_BYTES",
     "NodeOptions",
     "Options",
     "address_text",
@@ -32,8 +36,12 @@ logger = logging.getLogger("paxos")
 
 MAX_MEMBERS = 31
 MAX_ID = (1 << 32) - 2  # the largest node id
-SECRET_BYTES = 32
 MAX_HOST = 247  # maximum number of characters in a host, so that HOST:PORT fits into a membership
+SECRET_BYTES = 32
+#: The files in the folder of ``tls=``. Kubernetes and cert-manager use the same names.
+AUTHORITIES = "ca.crt"
+CERTIFICATE = "tls.crt"
+KEY = "tls.key"
 
 
 @dataclass(frozen=True, slots=True)

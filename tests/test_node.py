@@ -298,7 +298,7 @@ def test_a_cancelled_proposal_is_still_applied(tmp_path: Path) -> None:
         ({"cluster": {1: "10.0.0.256:7001"}}, "'10.0.0.256' is not a valid host"),
         ({"cluster": {1: "http://10.0.0.1:7001"}}, "is not HOST:PORT"),
         ({"cluster": {1: "::1:7001"}}, r"as in .* or \[::1\]:7101"),
-        ({"cluster": {1: "192.0.2.1:7001"}}, "This machine has no such address"),
+        ({"cluster": {1: "192.0.2.1:7001"}, "insecure": True}, "This machine has no such address"),
         ({"node_id": "1"}, "node id '1' is not an integer"),
         ({"window": 0}, "window=0 is out of range"),
         ({"windows": 1}, "unknown option 'windows'"),
@@ -345,7 +345,7 @@ def test_a_node_warns_once_of_a_doubtful_configuration(
 ) -> None:
     """The addresses 192.0.2.* belong to nobody."""
     port = free_port()
-    arguments: dict[str, Any] = {"path": tmp_path, **options}
+    arguments: dict[str, Any] = {"path": tmp_path, "insecure": True, **options}
     if "bind" in options:
         arguments["bind"] = f"{options['bind']}:{port}"
 

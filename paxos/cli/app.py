@@ -34,7 +34,7 @@ EXAMPLES = """\b
 Examples:
   paxos demo
   paxos serve --id 1 --cluster 1=10.0.0.1:7101,2=10.0.0.2:7101,3=10.0.0.3:7101 --data /var/lib/paxos \\
-    --resp 0.0.0.0:6379 --resp-password-file /etc/paxos/password
+    --secret /etc/paxos/secret --resp 0.0.0.0:6379 --resp-password-file /etc/paxos/password
   paxos bench --clients 1000 --value-size 100 --seconds 5
   paxos verify /var/lib/paxos        # stop the node first
   paxos log /var/lib/paxos
@@ -67,7 +67,7 @@ def cli(ctx: click.Context) -> None:
     epilog="""\b
 Example, on each of three machines with its own --id:
   paxos serve --id 1 --cluster 1=10.0.0.1:7101,2=10.0.0.2:7101,3=10.0.0.3:7101 --data /var/lib/paxos \\
-    --resp 0.0.0.0:6379 --resp-password-file /etc/paxos/password
+    --secret /etc/paxos/secret --resp 0.0.0.0:6379 --resp-password-file /etc/paxos/password
   redis-cli -h 10.0.0.1 --askpass set greeting hello
 """
 )

@@ -16,9 +16,8 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-from paxos.config import SECRET_BYTES, address_text, parse_address
+from paxos.config import AUTHORITIES, CERTIFICATE, KEY, SECRET_BYTES, address_text, parse_address
 from paxos.errors import ConfigError
-from paxos.network.credentials import AUTHORITIES, CERTIFICATE, KEY
 
 AUTHORITY_KEY: Final = "ca.key"
 AUTHORITY_DAYS: Final = 7300

@@ -16,7 +16,9 @@ class Replay:
     node. restore() and restore_base() return False if a record contradicts earlier records. Not thread-safe.
     """
 
-    def __new__(cls, node: int, incarnation: tuple[int, int], restart_count: int, formation: bytes) -> Replay: ...
+    def __new__(
+        cls, node: int, incarnation: tuple[int, int], restart_count: int, formation: bytes, group: int
+    ) -> Replay: ...
     def restore_base(self, first: int, body: bytes) -> bool:
         """Restores the newest BASE record. Call this before restore()."""
     def restore(self, type: int, instance: int, body: bytes) -> bool:

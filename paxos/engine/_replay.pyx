@@ -23,7 +23,7 @@ def voters_in(bytes membership not None):
 cdef class Replay:
     cdef Replica *replica
 
-    def __cinit__(self, uint32_t node, incarnation, uint32_t restart_count, bytes formation not None):
+    def __cinit__(self, uint32_t node, incarnation, uint32_t restart_count, bytes formation not None, uint32_t group):
         cdef Formation f
         cdef Membership alone
         cdef Options options
@@ -34,6 +34,9 @@ cdef class Replay:
         formation_init(&f, node, incarnation[0], incarnation[1], restart_count, &alone, 0, 0, False)
         if formation_restore(&f, RECORD_FORMATION, formation, <uint32_t>len(formation)) != 0:
             raise ValueError(f"this is no formation of a cluster with node {node}")
+        if group != 0:
+            # Its members are in its RECORD_BASE. On a node that joined later, those of the cluster would look newer.
+            memset(&f.first, 0, sizeof(Membership))
         self.replica = replica_new(&options, &f.first, f.sig_lo, f.inc_hi, f.inc_lo, restart_count, 1)
 
     def __dealloc__(self):

@@ -189,7 +189,7 @@ def _logged(found: Recovered) -> dict[int, bytes]:
         return {}
     for group in {0, *bases}:
         try:
-            replay = Replay(found.node, found.incarnation, found.restart_count, formation)
+            replay = Replay(found.node, found.incarnation, found.restart_count, formation, group)
         except ValueError:
             return {}
         if group not in bases or replay.restore_base(*bases[group]):

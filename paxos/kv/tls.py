@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import socket
 import ssl
 import time
 from collections.abc import Callable
@@ -150,9 +149,6 @@ class Tunnel:
 
     def __init__(self, context: ssl.SSLContext, transport: asyncio.Transport) -> None:
         self._transport = transport
-        if (sock := transport.get_extra_info("socket")).family != socket.AF_UNIX:
-            # Otherwise the first reply waits until the client has acknowledged the end of the handshake.
-            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self._in, self._out = ssl.MemoryBIO(), ssl.MemoryBIO()
         self._ssl = context.wrap_bio(self._in, self._out, server_side=True)
         self._begun = False

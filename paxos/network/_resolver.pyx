@@ -7,6 +7,9 @@ from libc.string cimport memcpy, memset, strerror
 from paxos.network._sockets cimport SOCK_STREAM, address_pointer, address_room, close, sockaddr, socklen_t
 from paxos.protocol._types cimport xzalloc
 
+cdef extern from "<sys/eventfd.h>" nogil:
+    int eventfd_write(int fd, uint64_t value)
+
 cdef extern from "<netdb.h>" nogil:
     struct addrinfo:
         int ai_socktype
@@ -25,9 +28,6 @@ cdef extern from "<pthread.h>" nogil:
 cdef extern from "<fcntl.h>" nogil:
     int fcntl(int fd, int command, int argument)
     int F_DUPFD_CLOEXEC
-
-cdef extern from "<unistd.h>" nogil:
-    ssize_t write(int fd, const void *data, size_t size)
 
 cdef extern from * nogil:
     int atomic_add "__atomic_add_fetch"(int *at, int by, int order)
@@ -61,11 +61,10 @@ look_up = ask_system
 
 cdef void *run(void *argument) noexcept nogil:
     cdef Lookup *l = <Lookup *>argument
-    cdef uint64_t one = 1
     look_up(l)
     atomic_add(&l.answered, 1, ACQUIRE_RELEASE)
     # If this fails, the engine finds the answer when it gives up waiting.
-    write(l.wake, &one, sizeof(one))
+    eventfd_write(l.wake, 1)
     close(l.wake)
     lookup_drop(l)
     return NULL

@@ -8,15 +8,10 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
-from paxos.config import SECRET_BYTES, Options
+from paxos.config import AUTHORITIES, CERTIFICATE, KEY, SECRET_BYTES, Options
 from paxos.errors import ConfigError
 
-__all__ = ["AUTHORITIES", "CERTIFICATE", "KEY", "Credentials", "Sources"]
-
-#: The files in the folder of ``tls=``. Kubernetes and cert-manager use the same names.
-AUTHORITIES: Final = "ca.crt"
-CERTIFICATE: Final = "tls.crt"
-KEY: Final = "tls.key"
+__all__ = ["Credentials", "Sources"]
 
 _LARGEST: Final = 1 << 20  # bytes in a file
 _MOST_SECRETS: Final = 4

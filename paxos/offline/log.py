@@ -330,7 +330,7 @@ class StoppedNode:
         if formation is None or (group != 0 and base is None):
             return system
         try:
-            replay = Replay(found.node, found.incarnation, found.restart_count, formation.body)
+            replay = Replay(found.node, found.incarnation, found.restart_count, formation.body, group)
         except ValueError:
             system.contradiction = formation
             return system

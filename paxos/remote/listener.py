@@ -96,6 +96,8 @@ class Listener:
             client.close()
             return
         if client.family != socket.AF_UNIX:
+            # asyncio sets this option only on sockets that it has made. Without it, a second reply may wait for 40 ms.
+            client.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             client.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
             client.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, _SILENT)
             client.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, _ASK_EVERY)

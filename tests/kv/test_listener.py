@@ -62,6 +62,7 @@ def test_silent_clients_are_asked_for_a_sign_of_life() -> None:
         assert connection._transport is not None
         sock = connection._transport.get_extra_info("socket")
         assert sock.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE)
+        assert sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY)
 
     with_server(body)
 

@@ -500,7 +500,7 @@ def test_a_node_waits_until_its_own_name_resolves(
 
     async def main() -> None:
         opening = asyncio.create_task(
-            paxos.Node.open(tmp_path / "1", node_id=1, cluster=cluster, state_machine=Journal)
+            paxos.Node.open(tmp_path / "1", node_id=1, cluster=cluster, state_machine=Journal, insecure=True)
         )
         await until(
             lambda: "its own name 'db1.test' does not resolve (Name or service not known)" in caplog.text, "it says so"
@@ -519,13 +519,13 @@ def test_a_node_opens_although_names_of_others_do_not_resolve(tmp_path: Path, na
 
     async def main() -> None:
         async with await paxos.Node.open(
-            tmp_path / "1", node_id=1, cluster=cluster, bind=f"127.0.0.1:{first}", state_machine=Journal
+            tmp_path / "1", node_id=1, cluster=cluster, bind=f"127.0.0.1:{first}", state_machine=Journal, insecure=True
         ) as node:
             socket.create_connection(("127.0.0.1", first), PATIENCE).close()
             assert not node.status().master_id
 
     asyncio.run(main())
     with paxos.SyncNode.open(
-        tmp_path / "2", node_id=1, cluster=cluster, bind=f"127.0.0.1:{second}", state_machine=Journal
+        tmp_path / "2", node_id=1, cluster=cluster, bind=f"127.0.0.1:{second}", state_machine=Journal, insecure=True
     ):
         socket.create_connection(("127.0.0.1", second), PATIENCE).close()

@@ -158,3 +158,17 @@ def test_problems_of_a_group_are_reported_with_its_name(tmp_path: Path) -> None:
         assert "every log begins above instance 0" in lost.why
         assert [(group.group, group.certain) for group in recovery.report.groups] == [("split", 1)]
     refused("group 'split': .*contradict one another at instance 0", *old.dirs(1, 2))
+
+
+def test_a_node_that_joined_later_knows_the_members_of_its_groups(tmp_path: Path) -> None:
+    async def live(c: Cluster) -> None:
+        await c.nodes[1].add(4, c.spare(4), timeout=DEADLINE)
+        await c.start(4)
+        await c.level()
+        await c.nodes[4].create_group("pair", kind="journal", voters=[2, 4], timeout=DEADLINE)
+        await write(c, "pair", b"first", node=4)
+
+    run(tmp_path, live, **OPTIONS)
+    with StoppedNode(tmp_path / "2") as founder, StoppedNode(tmp_path / "4") as late:
+        assert len(founder.system(group=1).members) == 2
+        assert late.system(group=1).members == founder.system(group=1).members

@@ -100,6 +100,8 @@ class Node:
         if self.password is not None:
             (self.base / "password").write_text(self.password)
             command += ["--resp-password-file", str(self.base / "password")]
+            (self.base / "secret").write_text("5e" * 32)  # so the tests in network namespaces run over TLS
+            command += ["--secret", str(self.base / "secret")]
         environment = {**os.environ, **self.cluster.environment_of(self)}
         # The sources beside these tests come before an installed package.
         environment["PYTHONPATH"] = os.pathsep.join(filter(None, [str(TOP), os.environ.get("PYTHONPATH", "")]))
