@@ -24,7 +24,7 @@ from paxos.cli.app import cli
 FOLDER = Path("docs/reference")
 NOTE = "<!-- Written by `make docs` from the docstrings in the code. Change them there. -->\n"
 GROUPS = {
-    "Nodes": ["Node", "SyncNode", "Options", "NodeStatus", "Alarm", "parse_address"],
+    "Nodes": ["Node", "SyncNode", "Options", "NodeStatus", "Alarm", "BackupInfo", "parse_address"],
     "Groups": ["NodeGroup", "SyncGroup", "GroupInfo"],
     "Other processes": ["connect", "connect_sync", "Client", "SyncClient", "ClientGroup", "SyncClientGroup"],
     "State machines": [

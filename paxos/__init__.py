@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from paxos.runtime.reads import Consistency
     from paxos.runtime.tokens import Outcome, Session, Token
     from paxos.statemachine import SnapshotReader, SnapshotWriter, StateMachine
-    from paxos.status import GroupInfo, NodeStatus
+    from paxos.status import BackupInfo, GroupInfo, NodeStatus
     from paxos.sync import SyncGroup, SyncNode
 
 _CORE = os.path.join(__path__[0], "_core")
@@ -42,12 +42,15 @@ __version__ = "0.1.0"
 
 __all__ = [
     "Alarm",
+    "BackupFailed",
+    "BackupInfo",
     "CheckpointFailed",
     "Client",
     "ClientGroup",
     "Command",
     "ConfigError",
     "Consistency",
+    "DamagedBackup",
     "DamagedCheckpoint",
     "DamagedLog",
     "DirectoryInUse",

@@ -3,9 +3,11 @@ wait."""
 
 from __future__ import annotations
 
+import io
 import os
 import resource
 import shutil
+import threading
 import weakref
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
@@ -13,6 +15,7 @@ from pathlib import Path
 from typing import Any, Final, NoReturn, Protocol, cast
 
 from paxos.alarm import Alarm, Alarms
+from paxos.checkpoints.backup import CATCH_UP, BackupStream
 from paxos.checkpoints.checkpoint import CheckpointStore
 from paxos.checkpoints.maker import Maker
 from paxos.checkpoints.manager import CheckpointManager
@@ -340,6 +343,7 @@ class AnyNode(AnyGroup):
         self._engine = engine
         self._groups = groups
         self._group = groups.first
+        self._thread = threading.current_thread()  # applies values; a SyncNode replaces it by its own
         self._handles: weakref.WeakSet[AnyGroup] = weakref.WeakSet()
         if isinstance(engine, Engine):  # a simulated node has no threads and no descriptors, so it survives a fork
             _nodes.add(self)
@@ -355,6 +359,15 @@ class AnyNode(AnyGroup):
     def on_members_change(self, call: Callable[[Members], object]) -> Callable[[], None]:
         """Calls ``call`` with the new members each time this node learns of a change; see :meth:`on_master_change`."""
         return self._group.changes.watch(call)
+
+    def open_backup(self, *, partial: bool = False, timeout: float = CATCH_UP) -> io.RawIOBase:
+        """Returns a backup as a stream to read from, for example for an upload. Close the stream afterwards.
+
+        The backup begins with the first read. Reads wait for checkpoints, so they raise RuntimeError on the thread that
+        applies values. For the parameters, and for the errors of reads, see :meth:`paxos.Node.backup`.
+        """
+        self.status()  # raises an error in a forked child process
+        return BackupStream(self._groups, partial, timeout, self._thread)
 
     def _change(
         self,

@@ -9,8 +9,10 @@ The type of an error tells whether the proposal was executed:
 from __future__ import annotations
 
 __all__ = [
+    "BackupFailed",
     "CheckpointFailed",
     "ConfigError",
+    "DamagedBackup",
     "DamagedCheckpoint",
     "DamagedLog",
     "DirectoryInUse",
@@ -190,6 +192,10 @@ class DamagedCheckpoint(StorageError):
     the offset."""
 
 
+class DamagedBackup(StorageError):
+    """A backup is damaged or incomplete. The message names the offset, and the data that is stored there."""
+
+
 class DirectoryInUse(StorageError):
     """Another process uses the data directory."""
 
@@ -199,7 +205,7 @@ class WrongDirectory(StorageError):
 
 
 class RecoveryRefused(StorageError):
-    """It is impossible or unsafe to make a new cluster from these directories. Nothing was changed.
+    """It is impossible or unsafe to make a new cluster from these directories or backups. Nothing was changed.
 
     The message says why, and what to do.
     """
@@ -207,3 +213,7 @@ class RecoveryRefused(StorageError):
 
 class CheckpointFailed(PaxosError):
     """A checkpoint could not be made, for the reason in the message. The node continues, and keeps its log."""
+
+
+class BackupFailed(PaxosError):
+    """A backup could not be made, for the reason in the message. The node continues."""

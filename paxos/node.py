@@ -7,8 +7,10 @@ import os
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from concurrent.futures import Future
 from types import TracebackType
-from typing import Any, Self, TypeVar, Unpack, overload
+from typing import Any, BinaryIO, Self, TypeVar, Unpack, overload
 
+from paxos.checkpoints.backup import CATCH_UP
+from paxos.checkpoints.backup_file import save_apart
 from paxos.commands import Command, Query
 from paxos.common import AnyGroup, AnyNode, Process, open_group
 from paxos.config import NodeOptions, Options, own_name_known
@@ -31,7 +33,7 @@ from paxos.runtime.skips import value_id
 from paxos.runtime.tokens import LIFETIME, Outcome, Session, Token, close_session, open_session, outcome
 from paxos.runtime.upgrading import Upgrading
 from paxos.statemachine import StateMachineFactory
-from paxos.status import GroupInfo
+from paxos.status import BackupInfo, GroupInfo
 
 __all__ = ["Node", "NodeGroup"]
 
@@ -646,6 +648,24 @@ class Node(NodeGroup, AnyNode):
         :raises OutcomeUnknown, NotAvailable: the group may still exist. Call this method again.
         """
         await self._start(lambda future: self._groups.drop(future, name, timeout))
+
+    async def backup(self, to: str | os.PathLike[str] | BinaryIO, *, partial: bool = False, timeout: float = CATCH_UP) -> BackupInfo:
+        """Writes a backup of all groups while the cluster runs. ``paxos restore`` makes a new cluster from it.
+
+        The backup has every value that any node has acknowledged before this call. Each group is saved at one moment, but
+        different groups at different moments. The state machines must have snapshots. Cancelling the call ends the backup.
+
+        :param to: the path of a new file, or a stream that takes bytes. The file appears only after it is complete, verified
+            and durable, and only its owner can read it. Another thread writes to the stream, and leaves it open.
+        :param partial: leave out the groups that this node cannot save, such as those that only other nodes hold.
+            ``missing`` of the result names them.
+        :param timeout: the time within which each group must find its master and catch up. The copy has no time limit.
+        :raises ConfigError: the file exists, or its directory does not.
+        :raises BackupFailed: a group is not on this node, has no majority, or cannot make a checkpoint. Or the file cannot
+            be written.
+        :raises NodeClosed: the node was closed.
+        """
+        return await save_apart(self.open_backup(partial=partial, timeout=timeout), to)
 
     async def close(self) -> None:
         """Closes the node. A master first hands its mastership over. Proposals under way end with OutcomeUnknown. You

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from paxos.runtime.mastership import Master
 
-__all__ = ["GroupInfo", "NodeStatus"]
+__all__ = ["BackupInfo", "GroupInfo", "NodeStatus"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -145,3 +145,21 @@ class NodeStatus:
     """Number of keys of ``execute`` that the group keeps."""
     key_lifetime: float = 0.0
     """The time in seconds for which the group keeps a new key."""
+
+
+@dataclass(frozen=True, slots=True)
+class BackupInfo:
+    """Describes a backup that was verified; see :meth:`paxos.Node.backup`."""
+
+    signature: str
+    """The signature of the cluster."""
+    node_id: int
+    """The node that has made the backup."""
+    time: float
+    """When the backup began, by the clock of this node, in seconds since the epoch."""
+    bytes: int
+    """The size of the backup."""
+    instances: dict[str, int]
+    """The number of instances that the backup has of each group, by name. The name of the first group is empty."""
+    missing: dict[str, str]
+    """The groups that a partial backup lacks, by name, each with the reason."""

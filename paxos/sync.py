@@ -11,9 +11,11 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextvars import copy_context
 from functools import partial
 from types import TracebackType
-from typing import Any, Final, Self, TypeVar, Unpack, overload
+from typing import Any, BinaryIO, Final, Self, TypeVar, Unpack, overload
 
 from paxos.alarm import Alarms
+from paxos.checkpoints.backup import CATCH_UP
+from paxos.checkpoints.backup_file import save_backup
 from paxos.commands import Command, Query
 from paxos.common import AnyGroup, AnyNode, open_group
 from paxos.config import NodeOptions, Options, own_name_known
@@ -36,7 +38,7 @@ from paxos.runtime.skips import value_id
 from paxos.runtime.tokens import LIFETIME, Outcome, Session, Token, close_session, open_session, outcome
 from paxos.runtime.upgrading import Upgrading
 from paxos.statemachine import StateMachineFactory
-from paxos.status import GroupInfo
+from paxos.status import BackupInfo, GroupInfo
 
 __all__ = ["SyncGroup", "SyncNode"]
 
@@ -437,6 +439,12 @@ class SyncNode(SyncGroup, AnyNode):
     def drop_group(self, name: str, *, timeout: float = 10.0) -> None:
         """Drops a group, and deletes its data on all nodes; see :meth:`paxos.Node.drop_group`."""
         self._ask(lambda future: self._groups.drop(future, name, timeout), timeout)
+
+    def backup(self, to: str | os.PathLike[str] | BinaryIO, *, partial: bool = False, timeout: float = CATCH_UP) -> BackupInfo:
+        """Writes a backup of all groups to a new file or to a stream; see :meth:`paxos.Node.backup`."""
+        self._not_here()
+        with self.open_backup(partial=partial, timeout=timeout) as stream:
+            return save_backup(stream.read, to)
 
     def close(self, timeout: float = 30.0) -> None:
         """Closes the node. If this node is the master, it first hands over the mastership. Proposals under way end with

@@ -13,8 +13,8 @@ import os
 import shutil
 import struct
 import time
-from collections.abc import Callable
-from contextlib import closing
+from collections.abc import Callable, Container, Iterable, Iterator
+from contextlib import closing, contextmanager
 from dataclasses import replace
 from pathlib import Path
 from typing import BinaryIO, Final
@@ -71,6 +71,7 @@ class CheckpointStore:
         self.damaged: list[tuple[int, str]] = []
         self._rate = rate
         self._busy: set[int] = set()  # instances of checkpoints that are being written, received or removed
+        self._pins: dict[object, range] = {}
 
     # -- listing and verifying
 
@@ -215,6 +216,25 @@ class CheckpointStore:
         return manifest
 
     # -- removing
+
+    @contextmanager
+    def pinned(self, instances: range) -> Iterator[None]:
+        """Inside the ``with`` block, ``surplus`` names no undamaged checkpoint of these instances."""
+        self._pins[pin := object()] = instances
+        try:
+            yield
+        finally:
+            del self._pins[pin]
+
+    def surplus(self, kept: int, damaged: Iterable[int], needed: Container[int]) -> builtins.list[int]:
+        """Returns the instances of the checkpoints to remove: the ``damaged`` ones, and all others except the newest
+        ``kept``, the ``needed`` and the pinned ones."""
+        listed = [each.instance for each in self.list()]
+        there = {instance for instance, _ in self.damaged}.union(listed)
+        bad = [instance for instance in damaged if instance in there]
+        old = [instance for instance in listed if instance not in bad][kept:]
+        spared = [needed, *self._pins.copy().values()]
+        return bad + [instance for instance in old if not any(instance in some for some in spared)]
 
     def remove(self, instance: int) -> None:
         """Removes a checkpoint, even if it is damaged. Its manifest is removed first, and its data files after that."""

@@ -88,7 +88,7 @@ class CheckpointManager:
     ) -> None:
         self._engine = engine
         self._free = free
-        self._store = store
+        self.store = store
         self._background = background
         self._machines = machines
         self._policy = policy
@@ -180,11 +180,11 @@ class CheckpointManager:
         """
         formed, signature, first_kept, log_chosen = self._engine.found()
         first_kept = self.unapplied.open(first_kept)
-        self._store.clean()
+        self.store.clean()
         needed = min(last.values()) + 1 < first_kept
         chosen: Manifest | None = None
         damaged: list[tuple[int, str]] = []
-        for manifest in self._store.list():
+        for manifest in self.store.list():
             if formed and manifest.signature.hex() != signature:
                 raise WrongDirectory(
                     f"the checkpoint of instance {manifest.instance} belongs to another cluster (signature "
@@ -192,14 +192,14 @@ class CheckpointManager:
                     "directory"
                 )
             try:
-                self._store.verify(manifest)
+                self.store.verify(manifest)
             except DamagedCheckpoint as error:
                 damaged.append((manifest.instance, str(error)))
                 continue
             self._server.offer(manifest)
             if chosen is None:
                 chosen = self._newest = manifest
-        for instance, why in damaged + self._store.damaged:
+        for instance, why in damaged + self.store.damaged:
             self._alarms.sound("checkpoint-damaged", DAMAGED, instance, why, instance=instance)
             self._damaged.append(instance)
         if chosen is None or chosen.instance < first_kept:
@@ -220,7 +220,7 @@ class CheckpointManager:
         return chosen
 
     def _restore(self, manifest: Manifest, machines: list[int]) -> None:
-        restore_machines(self._store, manifest, self._machines, self._directory / "restored", machines)
+        restore_machines(self.store, manifest, self._machines, self._directory / "restored", machines)
 
     def formed(self) -> None:
         """Checks that a restored checkpoint belongs to this cluster.
@@ -497,12 +497,8 @@ class CheckpointManager:
         gone: list[int] = []
 
         def remove() -> None:
-            listed = [each.instance for each in self._store.list()]
-            there = {instance for instance, _ in self._store.damaged}.union(listed)
-            bad = [instance for instance in damaged if instance in there]
-            good = [instance for instance in listed if instance not in bad]
-            for instance in bad + [instance for instance in good[self._policy.kept :] if instance not in fetched]:
-                self._store.remove(instance)
+            for instance in self.store.surplus(self._policy.kept, damaged, fetched):
+                self.store.remove(instance)
                 gone.append(instance)
 
         def removed(_: None, error: BaseException | None) -> None:
@@ -537,15 +533,15 @@ class CheckpointManager:
             return
 
         def read() -> Manifest | None:
-            there = [manifest for manifest in self._store.list() if manifest.instance == instance]
+            there = [manifest for manifest in self.store.list() if manifest.instance == instance]
             try:
                 for manifest in there:
-                    self._store.verify(manifest)
+                    self.store.verify(manifest)
                     return manifest
             except DamagedCheckpoint:
                 pass
-            if there or any(instance == damaged for damaged, _ in self._store.damaged):
-                self._store.remove(instance)
+            if there or any(instance == damaged for damaged, _ in self.store.damaged):
+                self.store.remove(instance)
             return None
 
         def done(manifest: Manifest | None, error: BaseException | None) -> None:
@@ -587,7 +583,7 @@ class CheckpointManager:
             return self._engine.log_room() - self._engine.log_used()
 
         self._fetch = Fetch(
-            self._engine, self._background, self._store, sorted(self._engine.status()["peers"]), self._engine.now,
+            self._engine, self._background, self.store, sorted(self._engine.status()["peers"]), self._engine.now,
             needed, self._fetched, free, rate=self._policy.fetch_rate, asked=self._in_vain,
         )  # fmt: skip
 
@@ -601,7 +597,7 @@ class CheckpointManager:
             return
         if manifest is not None and self.spoilt(manifest.instance):
             logger.warning("refused a checkpoint with the effects of a skipped value (instance %d)", manifest.instance)
-            self._background.run(partial(self._store.remove, manifest.instance), self._refused)
+            self._background.run(partial(self.store.remove, manifest.instance), self._refused)
             manifest = None
         if manifest is None:
             self._in_vain += 1
@@ -621,7 +617,7 @@ class CheckpointManager:
                 "checkpoint-foreign", "refused a fetched checkpoint of another cluster (instance %d)",
                 manifest.instance, instance=manifest.instance,
             )  # fmt: skip
-            self._background.run(lambda: self._store.remove(manifest.instance), self._refused)
+            self._background.run(lambda: self.store.remove(manifest.instance), self._refused)
             return
         # A state machine that stores its own state may be newer than the checkpoint. Such a state machine keeps its
         # state.

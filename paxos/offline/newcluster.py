@@ -1,5 +1,5 @@
-"""Makes the data directories of a new cluster from the data that a Recovery has found. Each node gets a log and a
-checkpoint.
+"""Makes the data directories of a new cluster from the data that a Recovery has found, or from a backup. Each node
+gets a log and a checkpoint.
 
 All files are written to ``<to>.unfinished`` and then verified. At the end, this directory is renamed to ``<to>``. The
 formation records are written last. No node starts with a log that lacks these records. So an unfinished log can do no
@@ -11,20 +11,21 @@ from __future__ import annotations
 import copy
 import errno
 import fcntl
+import io
 import itertools
 import json
 import os
 import secrets
 import shutil
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 from typing import Any, Final
 
 from paxos.checkpoints.checkpoint import CheckpointStore
-from paxos.checkpoints.manifest import Manifest
+from paxos.checkpoints.manifest import PIECE, PLAIN, Entry, Manifest
 from paxos.config import MAX_ID
 from paxos.engine.formats import marked
 from paxos.errors import ConfigError, DirectoryInUse, RecoveryRefused, StorageError
@@ -47,11 +48,14 @@ from paxos.offline.records import (
     watermark_bytes,
 )
 from paxos.offline.recover import Recovery
+from paxos.offline.survivors import Checkpoint
 from paxos.offline.verify import verify
+from paxos.protocol._codec import checksum
 from paxos.runtime.group_members import wanted_hosts
 from paxos.runtime.group_table import (
     GROUPS,
     GroupRow,
+    GroupTable,
     pack_create,
     pack_drop,
     pack_kinds,
@@ -60,7 +64,7 @@ from paxos.runtime.group_table import (
 from paxos.runtime.membership import VOTER, Row, Table
 from paxos.runtime.skips import SKIPS, SkipList, ValueId, unpack_skip
 
-__all__ = ["NewCluster", "check_place", "make_cluster"]
+__all__ = ["Kept", "NewCluster", "Origin", "building", "check_place", "free_place", "make_cluster", "write_nodes"]
 
 #: Name of the file that marks a directory as made by this module. A process that writes to the directory holds a lock
 #: on this file.
@@ -87,10 +91,48 @@ class NewCluster:
     """The data directories, by node id."""
     chosen: int
     chain: int
+    lost_groups: tuple[str, ...] = ()
+    """The names of the groups whose loss was accepted."""
+
+
+@dataclass(frozen=True, slots=True)
+class Kept:
+    """What a new cluster gets of one group."""
+
+    source: Checkpoint | None
+    values: Iterable[tuple[int, Value]]
+    """The instances after the checkpoint and below ``end``. They are read only once."""
+    end: int
+    round: int
+    mastership: int
+    """The new cluster uses only higher rounds and versions of the mastership than these."""
+    lease: int
+
+    @classmethod
+    def of(cls, judgement: Judgement) -> Kept:
+        report = judgement.report
+        return cls(judgement.source, judgement.values(), report.kept, report.round, report.mastership, judgement.lease)
+
+
+@dataclass(frozen=True, slots=True)
+class Origin:
+    """All that a new cluster is made from."""
+
+    first: Kept
+    groups: dict[int, Kept]
+    """The other groups, by their ids in ``table``."""
+    table: GroupTable
+    membership: int
+    """The version of the new membership."""
 
 
 def check_place(recovery: Recovery, to: str | os.PathLike[str], nodes: Sequence[int]) -> Path:
     """Returns the path for the new directories. Raises ConfigError if this path or the node ids cannot be used."""
+    return free_place(to, nodes, recovery.places)
+
+
+def free_place(to: str | os.PathLike[str], nodes: Sequence[int], old: Iterable[Path] = ()) -> Path:
+    """Like :func:`check_place`. The path must be outside the ``old`` directories."""
     if not 1 <= len(nodes) <= MAX_MEMBERS or len(set(nodes)) != len(nodes):
         raise ConfigError(
             f"a cluster has 1 to {MAX_MEMBERS} nodes with different ids, not {', '.join(map(str, nodes)) or 'none'}"
@@ -98,7 +140,7 @@ def check_place(recovery: Recovery, to: str | os.PathLike[str], nodes: Sequence[
     if wrong := [node for node in nodes if not 1 <= node <= MAX_ID]:
         raise ConfigError(f"node id {wrong[0]}: ids are from 1 to {MAX_ID}")
     place = Path(os.path.realpath(to))
-    for directory in recovery.places:
+    for directory in old:
         if place == directory or directory in place.parents or place in directory.parents:
             raise ConfigError(
                 f"{place} and {directory} overlap: name a place for the new directories outside the old ones"
@@ -149,22 +191,41 @@ def make_cluster(
             f"the new cluster would lack these groups: {gone}. Name the directories or the backups that have them. If "
             "none exist, accept the loss (--accept-loss)"
         )
+    report = recovery.report
+    groups = {id_: Kept.of(judgement) for id_, judgement in recovery.groups.items()}
+    origin = Origin(Kept.of(recovery.first), groups, recovery.table, report.membership)
+    with building(place, f"Each node needs about {report.bytes} bytes and one more segment of the log") as folder:
+        made = write_nodes(origin, folder, place, nodes, progress)
+        _report(recovery, made, folder, place)
+    return replace(made, lost_groups=tuple(group.name for group in report.lost_groups))
+
+
+def write_nodes(origin: Origin, folder: Path, place: Path, nodes: Sequence[int], progress: Progress) -> NewCluster:
+    """Writes the data directories into ``folder``, which will be renamed to ``place``, and verifies them."""
+    made = _Maker(origin, folder, sorted(nodes), progress).make()
+    return replace(made, directories={node: str(place / str(node)) for node in made.directories})
+
+
+@contextmanager
+def building(place: Path, needs: str) -> Iterator[Path]:
+    """Yields an empty directory, and renames it to ``place`` at the end. Removes it after an error.
+
+    Raises StorageError instead of OSError. If the disk is full, the message includes the sentence ``needs``.
+    """
     try:
         with _aside(place) as folder:
-            made = _Maker(recovery, folder, sorted(nodes), progress).make()
-            _report(recovery, made, folder, place)
+            yield folder
             sync_directory(folder)
             os.rename(folder, place)
         sync_directory(place.parent)
         (place / MARKER).unlink()
     except OSError as error:
         full = error.errno in (errno.ENOSPC, errno.EDQUOT)
-        room = f". Each node needs about {recovery.report.bytes} bytes and one more segment of the log" if full else ""
+        room = f". {needs}" if full else ""
         raise StorageError(
             f"{error.filename or place}: {error.strerror or error}{room}. No new cluster was made. If {place} exists, "
             "do not start nodes from it, and name another place for the next try"
         ) from error
-    return replace(made, directories={node: str(place / str(node)) for node in made.directories})
 
 
 @contextmanager
@@ -231,19 +292,19 @@ def _report(recovery: Recovery, made: NewCluster, folder: Path, place: Path) -> 
 
 
 def renewed_groups(
-    recovery: Recovery, incarnations: Incarnations
-) -> tuple[list[bytes], list[tuple[GroupRow, Judgement]]]:
+    origin: Origin, incarnations: Incarnations
+) -> tuple[list[bytes], GroupTable, list[tuple[GroupRow, Kept]]]:
     """Gives each group a new id and new members in the table of groups.
 
-    Returns the records that do this, and the new rows of the groups that are kept.
+    Returns the records that do this, the table after them, and the new rows of the groups that are kept.
     """
-    table = copy.deepcopy(recovery.table)
+    table = copy.deepcopy(origin.table)
     records: list[bytes] = []
-    groups: list[tuple[GroupRow, Judgement]] = []
+    groups: list[tuple[GroupRow, Kept]] = []
 
     def add(record: bytes) -> GroupRow | None:
         records.append(record)
-        answer = table.apply(recovery.report.kept, record)
+        answer = table.apply(origin.first.end, record)
         assert not answer.refusal, answer.refusal
         return answer.group
 
@@ -257,19 +318,27 @@ def renewed_groups(
     for row in old:
         add(pack_drop(row.name))
     for row in old:
-        if (judgement := recovery.groups.get(row.id)) is not None:
+        if (kept := origin.groups.get(row.id)) is not None:
             hosts = cluster.voters if row.everywhere else wanted_hosts(cluster, (), row.hosts, load)
             load.update(hosts)
             members = [(node, incarnation_text(*incarnations[node])) for node in hosts]
             new = add(pack_create(row.name, row.kind, members, row.everywhere))
             assert new is not None
-            groups.append((new, judgement))
-    return records, groups
+            groups.append((new, kept))
+    return records, table, groups
 
 
 def group_values(records: list[bytes]) -> list[Value]:
     """Returns values that contain these records for the table of groups."""
     return [batch_value(GROUPS, records[at : at + RECORDS]) for at in range(0, len(records), RECORDS)]
+
+
+def _table_file(table: GroupTable) -> tuple[Entry, list[bytes]]:
+    """Returns the entry and the pieces of a checkpoint's file with this table."""
+    table.snapshot(out := io.BytesIO())
+    data = out.getvalue()
+    pieces = [data[at : at + PIECE] for at in range(0, len(data), PIECE)]
+    return Entry(GROUPS, "", len(data), len(data), PLAIN, checksum(data), tuple(map(checksum, pieces))), pieces
 
 
 class _Maker:
@@ -280,9 +349,8 @@ class _Maker:
     the group's log.
     """
 
-    def __init__(self, recovery: Recovery, folder: Path, nodes: Sequence[int], progress: Progress) -> None:
-        self.recovery = recovery
-        self.report = recovery.report
+    def __init__(self, origin: Origin, folder: Path, nodes: Sequence[int], progress: Progress) -> None:
+        self.origin = origin
         self.folder = folder
         self.nodes = nodes
         self.progress = progress
@@ -301,18 +369,23 @@ class _Maker:
                 # Write a promise for a ballot that belongs to no node. The first election will use a higher ballot.
                 # Without this record, nodes that are started too early would find empty logs, and could form a new,
                 # empty cluster.
-                log.append(PROMISE, 0, 0, ballot_bytes(self.report.round))
+                log.append(PROMISE, 0, 0, ballot_bytes(self.origin.first.round))
                 log.flush()
             self.incarnations = {node: (log.incarnation_hi, log.incarnation_lo) for node, log in logs.items()}
-            before = self.recovery.table.newest
-            records, groups = renewed_groups(self.recovery, self.incarnations)
-            self._group(0, self.recovery.first, logs, self._membership(), group_values(records))
+            before = self.origin.table.newest
+            records, table, groups = renewed_groups(self.origin, self.incarnations)
+            kept = self.origin.first
+            if records and kept.source is not None and kept.source.manifest.instance == kept.end:
+                # With the old table in the checkpoint, a node would hand out the old groups until it applies the records.
+                self._group(0, kept, logs, self._membership(), [], table)
+            else:
+                self._group(0, kept, logs, self._membership(), group_values(records))
             if before:
                 for log in logs.values():
                     log.append(DROPPED, 0, 0, dropped_bytes(1, before))
-            for row, judgement in groups:
+            for row, kept in groups:
                 there = {node: logs[node] for node in row.hosts}
-                self._group(row.id, judgement, there, self._members_of(row, judgement), [])
+                self._group(row.id, kept, there, self._members_of(row, kept), [])
             self._form(logs)
         for node in self.nodes:
             self._tidy(self.folder / str(node))
@@ -332,37 +405,38 @@ class _Maker:
         The mastership version continues from the highest version found. This version is also marked as newer than all
         kept instances, so that the old take-overs are not counted again.
         """
+        first = self.origin.first
         return membership_bytes(
-            self.report.membership, self.incarnations, mastership=self.report.mastership, mastered=self.report.kept,
-            lease=self.recovery.first.lease, settled=self.report.kept,
+            self.origin.membership, self.incarnations, mastership=first.mastership, mastered=first.end,
+            lease=first.lease, settled=first.end,
         )  # fmt: skip
 
-    def _members_of(self, row: GroupRow, judgement: Judgement) -> bytes:
+    def _members_of(self, row: GroupRow, kept: Kept) -> bytes:
         """Returns the encoded first membership of another group. Its log has no earlier changes of the members."""
-        report = judgement.report
         return membership_bytes(
-            1, {node: self.incarnations[node] for node in row.hosts}, mastership=report.mastership,
-            mastered=report.kept, lease=judgement.lease, settled=0,
+            1, {node: self.incarnations[node] for node in row.hosts}, mastership=kept.mastership,
+            mastered=kept.end, lease=kept.lease, settled=0,
         )  # fmt: skip
 
     def _group(
-        self, group: int, judgement: Judgement, logs: dict[int, LogStore], membership: bytes, more: list[Value]
+        self, group: int, kept: Kept, logs: dict[int, LogStore], membership: bytes, more: list[Value], table: GroupTable | None = None
     ) -> None:
-        """Writes everything that is kept of a group. The values in ``more`` follow the kept ones.
+        """Writes everything that is kept of a group. The values in ``more`` follow the kept ones. ``table`` replaces
+        the table of groups in the checkpoint.
 
         The mastership is also written as values. A node that joins before the first checkpoint learns all values from
         the log, and never sees the BASE record.
         """
-        more = mastership_values(judgement.report.mastership, judgement.lease) + more
+        more = mastership_values(kept.mastership, kept.lease) + more
         places = [log.files().part(f"g{group}-") if group else log.files() for log in logs.values()]
-        chain = self._checkpoint(judgement, places, membership)
-        first, end = judgement.report.checkpoint, judgement.report.kept
+        chain = self._checkpoint(kept, places, membership, table)
+        first, end = kept.source.manifest.instance if kept.source else 0, kept.end
         # Every log needs a BASE record, even a log that begins at instance 0. This record contains the members and the
         # mastership of the new cluster.
-        base = base_bytes(ballot_bytes(judgement.report.round), chain, membership)
+        base = base_bytes(ballot_bytes(kept.round), chain, membership)
         for log in logs.values():
             log.append(BASE, group, first, base)
-        values: Iterator[tuple[int, Value]] = itertools.chain(judgement.values(), enumerate(more, end))
+        values: Iterator[tuple[int, Value]] = itertools.chain(kept.values, enumerate(more, end))
         if group:
             # Old changes of the members would bring old members back.
             values = ((instance, NOTHING if value.kind == "change" else value) for instance, value in values)
@@ -399,20 +473,22 @@ class _Maker:
         self.progress("writing the logs", end - first, end - first)
         return chain, skips
 
-    def _checkpoint(self, judgement: Judgement, places: list[Files], membership: bytes) -> int:
-        """Copies the checkpoint to each new node. Only the manifest changes: it gets the new signature and the new
-        members. Returns the chain checksum after the checkpoint."""
-        if (source := judgement.source) is None:
+    def _checkpoint(self, kept: Kept, places: list[Files], membership: bytes, table: GroupTable | None) -> int:
+        """Copies the checkpoint to each new node. It gets the new signature, the new members, and ``table`` if there is
+        one. Returns the chain checksum after the checkpoint."""
+        if (source := kept.source) is None:
             return 0
         old = source.manifest
-        manifest = Manifest(old.instance, old.chain, self.signature, membership, old.entries)
+        new, pieces = _table_file(table) if table is not None else (None, [])
+        entries = tuple(new if new and (each.machine, each.path) == (GROUPS, "") else each for each in old.entries)
+        manifest = Manifest(old.instance, old.chain, self.signature, membership, entries)
         read = CheckpointStore(source.files)
-        done, total = 0, old.stored * len(places)
+        done, total = 0, manifest.stored * len(places)
         for files in places:
             store = CheckpointStore(files)
             with store.incoming(manifest) as incoming:
                 for entry, piece in incoming.missing():
-                    data = read.piece(old, entry, piece)
+                    data = pieces[piece] if entries[entry] is new else read.piece(old, entry, piece)
                     incoming.put(entry, piece, data)
                     done += len(data)
                     self.progress("copying the checkpoint", done, total)

@@ -13,6 +13,7 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any, Final, Self
 
+from paxos.checkpoints.backup import table_in
 from paxos.checkpoints.checkpoint import CheckpointStore
 from paxos.errors import ConfigError, RecoveryRefused
 from paxos.offline.judgement import Judgement, LostGroup, NoBeginning, RecoveryReport
@@ -203,10 +204,8 @@ class Recovery:
 
     def _read_table(self) -> None:
         """Computes the table of groups after the last kept instance of the first group."""
-        source = self.first.source
-        if source is not None and any(entry.machine == GROUPS for entry in source.manifest.entries):
-            with CheckpointStore(source.files).open_stream(source.manifest, GROUPS) as stream:
-                self.table.restore(stream)
+        if (source := self.first.source) is not None:
+            self.table = table_in(CheckpointStore(source.files), source.manifest)
         for instance, value in self.first.values():
             if _GROUPS in value.data:
                 for _, machine, record in value.values():

@@ -8,7 +8,7 @@ An empty group stands for the first one. The reply is a list of the number and t
 replies as soon as a result is there. So a read need not wait for a proposal that was sent before it, and the replies may
 come in another order than the calls.
 
-People and the command line send the commands of :mod:`paxos.remote.operators`.
+People and the command line send the commands of :mod:`paxos.remote.operators` and :mod:`paxos.remote.backups`.
 """
 
 from __future__ import annotations
@@ -22,9 +22,11 @@ from typing import TYPE_CHECKING, Any, Final, cast
 
 import msgspec
 
+from paxos.checkpoints.backup import BackupStream
 from paxos.errors import PaxosError
 from paxos.remote._requests import ProtocolError, RequestReader
 from paxos.remote.addresses import Endpoint, give_up
+from paxos.remote.backups import BackupSender
 from paxos.remote.listener import Listener
 from paxos.remote.operators import COMMANDS
 from paxos.remote.replies import LARGEST, VERSION, encode
@@ -113,6 +115,7 @@ class _Connection(asyncio.BufferedProtocol):
         self._out: deque[bytes] = deque()
         self._sending = False  # whether `_flush` will be called soon
         self._refused = False
+        self._backup = BackupSender(functools.partial(BackupStream, server.groups))
         self._under_way = 0  # calls without an answer, if the answers come on this thread
         self.answer = self._answer_here if server.here else self._answer_soon
 
@@ -122,6 +125,7 @@ class _Connection(asyncio.BufferedProtocol):
 
     def connection_lost(self, exc: Exception | None) -> None:
         self.server.connections.discard(self)
+        self._backup.close()
 
     def pause_writing(self) -> None:
         self.transport.pause_reading()  # the client must take its replies first
@@ -163,7 +167,8 @@ class _Connection(asyncio.BufferedProtocol):
 
     def _run_command(self, words: list[bytes]) -> None:
         """Runs a command of a person, who waits for its reply before the next one."""
-        least, most, run = COMMANDS.get(words[0].upper(), (0, -1, None))
+        name = words[0].upper()
+        least, most, run = (0, 99, self._back_up) if name == b"BACKUP" else COMMANDS.get(name, (0, -1, None))
         if run is None or not least <= len(words) - 1 <= most:
             # The connection ends, because this may be a web page that sends commands in the body of a request.
             self._refuse("this is a node for paxos.connect(), and it knows no such command")
@@ -174,6 +179,15 @@ class _Connection(asyncio.BufferedProtocol):
             run(self.server.groups.first, reply, *words[1:])
         except Exception as error:
             reply.set_exception(error)
+
+    def _back_up(self, group: Group, reply: _Reply, *words: bytes) -> None:
+        def done(part: asyncio.Future[bytes]) -> None:
+            if (error := part.exception()) is not None:
+                reply.set_exception(error)
+            else:
+                reply.set_result(part.result())
+
+        self._backup.run(words).add_done_callback(done)
 
     def _answer_here(self, data: bytes) -> None:
         """Sends a reply. If there may be more replies in this iteration of the event loop, they share a write."""

@@ -195,7 +195,7 @@ def test_a_large_group_has_one_mirror_at_a_time(tmp_path: Path, monkeypatch: pyt
                 await asyncio.gather(*(group.propose(b"%d" % number) for group in groups), nodes[1].propose(b"other"))
             made = await asyncio.gather(*(group.checkpoint() for group in groups))
             assert jobs == [1], "the other group has made its checkpoint in this process"
-            own = nodes[1]._groups.get("a").manager._store.list()
+            own = nodes[1]._groups.get("a").manager.store.list()
             assert [each.instance for each in own] == made[:1], "the node can delete the checkpoint later"
             folder = DataDir(tmp_path / "1")
             for id_ in (1, 2):

@@ -250,7 +250,7 @@ def test_a_checkpoint_is_kept_after_one_failed_read(calls: int | None) -> None:
         assert cluster.run_until(lambda: keeps.status()["first_kept"] == made, 10)
         cluster.crash(lost)
         cluster.world.wipe(lost.index)
-        store = group.manager._store
+        store = group.manager.store
         read = store.piece
 
         def piece(manifest: Manifest, entry: int, index: int) -> bytes:
@@ -304,7 +304,7 @@ def test_a_damaged_checkpoint_is_replaced_by_a_new_one(tmp_path: Path, caplog: p
             await until(lambda: node.status().checkpoint >= made, "there is a new checkpoint")
         await until(lambda: bool(heard), "the callback has been called")
         assert [(alarm.kind, alarm.node_id, alarm.instance) for alarm in heard] == [("checkpoint-damaged", 1, made)]
-        store = node._group.manager._store
+        store = node._group.manager.store
         for manifest in store.list():
             store.verify(manifest)
         await c.write(10)

@@ -205,7 +205,7 @@ def test_a_fetched_checkpoint_replaces_a_damaged_one_of_the_same_instance(tmp_pa
         removed: list[tuple[int, int]] = []
         await c.start(hurt)
         node = c.nodes[hurt]
-        store = node._group.manager._store  # type: ignore[attr-defined]
+        store = node._group.manager.store  # type: ignore[attr-defined]
         remove = store.remove
         store.remove = lambda instance: (removed.append((instance, node.status().checkpoint)), remove(instance))
         await until(lambda: node.status().installed == 1, "the checkpoint has arrived")

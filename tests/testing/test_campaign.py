@@ -595,7 +595,7 @@ def test_an_installed_checkpoint_drops_older_values_from_memory(make_registers) 
     assert cluster.run_until(cluster.level, 10)
     node = next(replica for replica in cluster.replicas if replica is not master_of(cluster))
     others = [replica for replica in cluster.replicas if replica is not node]
-    node.group.manager._store.remove(checkpoint(node))
+    node.group.manager.store.remove(checkpoint(node))
     cluster.crash(node)
     for other in others:
         other.group.manager.able = False

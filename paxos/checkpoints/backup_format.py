@@ -1,0 +1,205 @@
+"""Encodes and decodes backups; see docs/reference/backup-format.md.
+
+A backup is a series of records, so it can be written and read in one pass. The reader trusts nothing in it.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from typing import Annotated, Final, Literal, TypeVar
+
+import msgspec
+
+from paxos.checkpoints.manifest import MAX_MANIFEST, Manifest
+from paxos.errors import DamagedBackup, DamagedCheckpoint, StorageError
+from paxos.protocol._codec import checksum
+from paxos.runtime.group_table import MAX_GROUPS, MAX_NAME
+from paxos.status import BackupInfo
+
+__all__ = ["END", "MAGIC", "BackupHead", "BackupReader", "Framer", "GroupHead", "Section", "group_text"]
+
+T = TypeVar("T")
+
+VERSION: Final = 1
+MAGIC: Final = b"PXBACKUP"
+#: The body of the last record.
+END: Final = b"end"
+#: Before each body: its size, and the checksum of all bodies up to this one. So the order of records is checked, too.
+_FRAME: Final = struct.Struct("<II")
+#: The largest body with JSON, in bytes.
+_MAX_TEXT: Final = 1 << 16
+
+
+class _Version(msgspec.Struct):
+    version: int
+
+
+class BackupHead(msgspec.Struct, frozen=True):
+    """The first record. ``groups`` does not count the first group."""
+
+    signature: Annotated[str, msgspec.Meta(pattern=r"\A[0-9a-f]{32}\Z")]
+    node: int
+    time: Annotated[float, msgspec.Meta(ge=0, le=1e11)]
+    groups: Annotated[int, msgspec.Meta(ge=0, le=MAX_GROUPS)]
+    version: int = VERSION
+
+
+class GroupHead(msgspec.Struct, frozen=True):
+    """The first record of a group. A checkpoint follows only if the group is ``saved``."""
+
+    id: Annotated[int, msgspec.Meta(ge=0, lt=1 << 31)]
+    name: Annotated[str, msgspec.Meta(max_length=MAX_NAME)]
+    state: Literal["saved", "dropped", "missing"]
+    why: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class Section:
+    """One group of a backup. ``pieces`` yields (entry, piece, verified bytes), until the next section is read."""
+
+    head: GroupHead
+    manifest: Manifest | None
+    pieces: Iterator[tuple[int, int, bytes]]
+
+
+def group_text(name: str) -> str:
+    """Returns the words for a group in messages."""
+    return f"group {name!r}" if name else "the first group"
+
+
+class Framer:
+    """Frames the records of one backup."""
+
+    def __init__(self) -> None:
+        self._crc = 0
+
+    def frame(self, body: bytes) -> bytes:
+        """Returns the bytes that stand before the next body."""
+        self._crc = checksum(body, self._crc)
+        return _FRAME.pack(len(body), self._crc)
+
+
+class BackupReader:
+    """Reads and verifies a backup. ``read(size)`` returns up to ``size`` bytes, and none at the end.
+
+    ``name`` stands for the backup in errors. ``progress(what, done, total)`` counts groups and bytes. The constructor and
+    the methods raise DamagedBackup, or StorageError if a later release has written the backup.
+    """
+
+    def __init__(
+        self, read: Callable[[int], bytes], name: str, progress: Callable[[str, int, int], object] | None = None
+    ) -> None:
+        self._read = read
+        self.name = name
+        self._progress = progress or (lambda what, done, total: None)
+        self._at = self._begin = 0  # offsets of the next byte, and of the present record
+        self._what = "the head"
+        self._framer = Framer()
+        self._instances: dict[str, int] = {}
+        self._missing: dict[str, str] = {}
+        if self._take(len(MAGIC)) != MAGIC:
+            raise DamagedBackup(f"{name}, offset 0: this is no backup. Name a file that `paxos backup` has written")
+        body = self._record("the head", _MAX_TEXT)
+        if (version := self._decode(body, _Version).version) != VERSION:
+            raise StorageError(
+                f"{name}: format version {version}; this release knows {VERSION}. Use the release that wrote the "
+                "backup, or a later one"
+            )
+        self.head = self._decode(body, BackupHead)
+
+    def sections(self) -> Iterator[Section]:
+        """Yields the groups, ordered by id. The backup is known to be whole only after the iteration has ended."""
+        last = -1
+        for done in range(self.head.groups + 1):
+            head = self._decode(self._record("the head of a group", _MAX_TEXT), GroupHead)
+            if head.id <= last or (not done and head != GroupHead(0, "", "saved")) or not head.why.isprintable():
+                raise self.damaged(f"group {head.id} is not valid here")
+            last = head.id
+            if head.state == "saved":
+                manifest = self._manifest(head.name)
+                self._instances[head.name] = manifest.instance
+                pieces = self._pieces(head.name, manifest)
+                yield Section(head, manifest, pieces)
+                for _ in pieces:  # verifies those that the caller has not taken
+                    continue
+            else:
+                if head.state == "missing":
+                    self._missing[head.name] = head.why
+                yield Section(head, None, iter(()))
+            if self.head.groups:
+                self._progress("groups", done + 1, self.head.groups + 1)
+        if self._record("the end", len(END)) != END:
+            raise self.damaged("this is not the last record")
+        self._begin = self._at
+        if self._read(1):
+            raise self.damaged("there are bytes after the last record")
+
+    def verify(self) -> BackupInfo:
+        """Reads all groups, and describes the backup."""
+        for _ in self.sections():
+            continue
+        head = self.head
+        return BackupInfo(head.signature, head.node, head.time, self._at, self._instances, self._missing)
+
+    def damaged(self, why: str) -> DamagedBackup:
+        """Returns the error for the record that was read last."""
+        return DamagedBackup(
+            f"{self.name}, offset {self._begin} ({self._what}): {why}. Use another copy, or another backup"
+        )
+
+    def _manifest(self, name: str) -> Manifest:
+        body = self._record(f"the manifest of {group_text(name)}", MAX_MANIFEST)
+        try:
+            manifest = Manifest.decode(body, "the manifest")
+        except DamagedCheckpoint as error:
+            raise self.damaged(str(error)) from error
+        if manifest.signature.hex() != self.head.signature:
+            raise self.damaged("the checkpoint belongs to another cluster")
+        if (wrong := manifest.inflated()) is not None:
+            raise self.damaged(wrong)
+        return manifest
+
+    def _pieces(self, name: str, manifest: Manifest) -> Iterator[tuple[int, int, bytes]]:
+        done, total = 0, manifest.stored
+        for index, entry in enumerate(manifest.entries):
+            file = f"file {entry.path!r}" if entry.path else "the snapshot"
+            what = f"{file} of state machine {entry.machine} in {group_text(name)}"
+            whole = 0
+            for piece, crc in enumerate(entry.pieces):
+                data = self._record(what, entry.piece_size(piece))
+                if len(data) != entry.piece_size(piece) or checksum(data) != crc:
+                    raise self.damaged("this piece does not fit the manifest")
+                whole = checksum(data, whole)
+                yield index, piece, data
+                done += len(data)
+                self._progress("reading a checkpoint", done, total)
+            if whole != entry.crc:
+                raise self.damaged(f"the checksum of {what} is wrong")
+
+    def _record(self, what: str, most: int) -> bytes:
+        self._begin, self._what = self._at, what
+        frame = self._take(_FRAME.size)
+        size, _ = _FRAME.unpack(frame)
+        if size > most:
+            raise self.damaged(f"the record announces {size} bytes, but it can have at most {most}")
+        body = self._take(size)
+        if self._framer.frame(body) != frame:
+            raise self.damaged(f"the checksum of this record of {_FRAME.size + size} bytes is wrong")
+        return body
+
+    def _decode(self, body: bytes, kind: type[T]) -> T:
+        try:
+            return msgspec.json.decode(body, type=kind)
+        except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
+            raise self.damaged(f"the record is not valid ({error})") from error
+
+    def _take(self, size: int) -> bytes:
+        parts, end = [], self._at + size
+        while self._at < end:
+            if not (data := self._read(end - self._at)):
+                raise self.damaged(f"the backup is incomplete: it ends after {self._at} bytes")
+            parts.append(data)
+            self._at += len(data)
+        return b"".join(parts)

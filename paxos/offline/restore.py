@@ -1,0 +1,199 @@
+"""Checks backups, and makes a new cluster from them.
+
+A stream can be read only once. So the checkpoints are first unpacked into the unfinished directory of the new cluster.
+:mod:`paxos.offline.newcluster` then copies them to each node.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+import struct
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, closing, contextmanager
+from dataclasses import asdict, replace
+from typing import BinaryIO, Final
+
+import msgspec
+
+from paxos.checkpoints.backup import table_in
+from paxos.checkpoints.backup_format import BackupReader
+from paxos.checkpoints.checkpoint import CheckpointStore
+from paxos.checkpoints.manifest import Manifest
+from paxos.errors import ConfigError, DamagedBackup, RecoveryRefused, StorageError
+from paxos.log._data_dir import DataDir
+from paxos.log._files import Files
+from paxos.offline.judgement import carried_on
+from paxos.offline.log import Progress, silent
+from paxos.offline.newcluster import Kept, NewCluster, Origin, building, free_place, write_nodes
+from paxos.offline.records import membership_fields
+from paxos.offline.survivors import Checkpoint
+from paxos.runtime.group_table import GROUPS, MAX_GROUPS, GroupRow, GroupTable, checked_name
+from paxos.status import BackupInfo
+
+__all__ = ["restore", "verify_backup"]
+
+Backup = str | os.PathLike[str] | BinaryIO
+
+#: The numbers in a membership are below these limits; see protocol/_types.pxd. The new cluster needs room to count on.
+_LIMITS: Final = {"instance": 1 << 55, "version": (1 << 31) - 1, "mastership": 1 << 62, "lease_ns": 60 * 10**9 + 1}
+#: The table of groups has at most this size in bytes, and this size for each group in addition.
+_TABLE, _ROW = 4 << 20, 4 << 10
+#: An error names at most this number of groups.
+_NAMED: Final = 10
+
+
+def verify_backup(backup: Backup, progress: Progress = silent) -> BackupInfo:
+    """Checks every byte of a backup, and describes it. ``backup`` is a path, or a stream that is read to its end.
+
+    :raises DamagedBackup: the backup is damaged or incomplete. The message names the offset.
+    :raises ConfigError: the file cannot be opened.
+    """
+    with _opened(backup, progress) as reader:
+        return reader.verify()
+
+
+def restore(
+    *backups: Backup,
+    to: str | os.PathLike[str],
+    nodes: Sequence[int],
+    accept_loss: bool = False,
+    progress: Progress = silent,
+) -> NewCluster:
+    """Makes a new cluster from a backup, with a data directory ``to``/<id> for each node id.
+
+    A backup is a path, or a stream that is read to its end. From several backups of one cluster, each group gets its newest
+    state. The directory ``to`` appears only after the new cluster is complete and verified. May be called on any thread.
+
+    :param accept_loss: leave out the groups that are in none of the backups. ``lost_groups`` of the result names them.
+    :raises ConfigError: a file cannot be opened, ``to`` is not empty, or the node ids cannot be used.
+    :raises DamagedBackup: a backup is damaged or incomplete. The message names the offset.
+    :raises RecoveryRefused: groups are missing, or the backups belong to different clusters.
+    :raises StorageError: the disk is full or has failed, or another process makes a cluster in the same place.
+    """
+    if not backups:
+        raise ConfigError("no backup was named: name a file that `paxos backup` has written")
+    place = free_place(to, nodes)
+    with ExitStack() as stack:
+        readers = [stack.enter_context(_opened(backup, progress)) for backup in backups]
+        for reader in readers:
+            if reader.head.signature != readers[0].head.signature:
+                raise RecoveryRefused(
+                    f"{readers[0].name} belongs to the cluster with signature {readers[0].head.signature}, but "
+                    f"{reader.name} to the one with {reader.head.signature}: name backups of one cluster only"
+                )
+        room = f"The restore needs {len(nodes) + 1} times the size of the backup, and a segment of the log for each node"
+        with building(place, room) as folder:
+            with closing(DataDir(str(folder / "unpacked"))) as directory:
+                directory.open()
+                unpacked = _Unpacked(directory.files())
+                for reader in readers:
+                    unpacked.add(reader)
+                lost = unpacked.lost()
+                if lost and not accept_loss:
+                    raise _lacking(lost)
+                made = write_nodes(unpacked.origin(), folder, place, nodes, progress)
+            shutil.rmtree(directory.path)
+    return replace(made, lost_groups=tuple(row.name for row in lost))
+
+
+def _lacking(lost: list[GroupRow]) -> RecoveryRefused:
+    named = ", ".join(f"{row.name!r} (on the nodes {list(row.voters)})" for row in lost[:_NAMED])
+    more = f" and {len(lost) - _NAMED} more" if len(lost) > _NAMED else ""
+    return RecoveryRefused(
+        f"the new cluster would lack these groups: {named}{more}. Also name backups of the nodes that have them. If none "
+        "exist, accept the loss (--accept-loss)"
+    )
+
+
+@contextmanager
+def _opened(backup: Backup, progress: Progress) -> Iterator[BackupReader]:
+    with ExitStack() as stack:
+        try:
+            file = stack.enter_context(open(backup, "rb")) if isinstance(backup, str | os.PathLike) else backup
+        except OSError as error:
+            raise ConfigError(f"{backup}: {error.strerror}. Name a file that `paxos backup` has written") from error
+        name, at = str(getattr(file, "name", "the backup")), 0
+
+        def read(size: int) -> bytes:
+            nonlocal at
+            try:
+                data = file.read(size)
+            except OSError as error:  # the caller would blame the disk of the new cluster
+                raise DamagedBackup(f"{name}, offset {at}: it cannot be read ({error}). Use another copy") from error
+            at += len(data)
+            return data
+
+        yield BackupReader(read, name, progress)
+
+
+class _Unpacked:
+    """The newest checkpoint of each group in the backups that were added."""
+
+    def __init__(self, files: Files) -> None:
+        self._files = files
+        self._kept: dict[int, Kept] = {}
+        self._dropped: set[int] = set()
+        self._table = GroupTable()
+        self._membership = 0
+
+    def add(self, reader: BackupReader) -> None:
+        for section in reader.sections():
+            id_, manifest = section.head.id, section.manifest
+            if section.head.state == "dropped":
+                self._dropped.add(id_)
+            if manifest is None or (id_ in self._kept and self._kept[id_].end >= manifest.instance):
+                continue
+            numbers = _numbers(reader, manifest)
+            # Even the first group gets a prefix, so no node can find a checkpoint here.
+            store = CheckpointStore(self._files.part(f"u{id_}-"))
+            with store.incoming(manifest) as incoming:
+                for piece in section.pieces:
+                    incoming.put(*piece)
+                incoming.finish()
+            self._kept[id_] = Kept(
+                Checkpoint(reader.name, store.files, manifest), (), manifest.instance, carried_on(0),
+                carried_on(numbers["mastership"]), numbers["lease_ns"],
+            )  # fmt: skip
+            if id_ == 0:
+                self._table, self._membership = _table(reader, store, manifest), numbers["version"] + 1
+
+    def lost(self) -> list[GroupRow]:
+        return [row for id_, row in self._table.rows.items() if id_ not in self._kept and id_ not in self._dropped]
+
+    def origin(self) -> Origin:
+        groups = {id_: kept for id_, kept in self._kept.items() if id_ and id_ not in self._dropped}
+        return Origin(self._kept[0], groups, self._table, self._membership)
+
+
+def _numbers(reader: BackupReader, manifest: Manifest) -> dict[str, int]:
+    """Returns the checked numbers from which the new cluster counts on."""
+    try:
+        fields = membership_fields(manifest.membership) | {"instance": manifest.instance}
+    except (struct.error, ValueError) as error:
+        raise reader.damaged(f"the members are not valid ({error})") from error
+    for name, limit in _LIMITS.items():
+        if not (name == "instance") <= fields[name] < limit:
+            raise reader.damaged(f"{name} = {fields[name]} is not possible")
+    return {name: fields[name] for name in _LIMITS}
+
+
+def _table(reader: BackupReader, store: CheckpointStore, manifest: Manifest) -> GroupTable:
+    """Returns the checked table of groups in the checkpoint of the first group."""
+    count = reader.head.groups
+    try:
+        if (size := sum(entry.plain for entry in manifest.entries if entry.machine == GROUPS)) > _TABLE + _ROW * count:
+            raise ValueError(f"it has {size} bytes for {count} groups")
+        table = table_in(store, manifest)
+        msgspec.convert((table.next_id, table.leaving), tuple[int, dict[int, int]])
+        if not len(table.rows) == len(table.names) == count or not 0 <= table.newest < (1 << 31) - MAX_GROUPS:
+            raise ValueError("the number of groups is wrong")
+        for row in table.rows.values():
+            msgspec.convert(asdict(row), GroupRow)
+            checked_name("group", row.name)
+            checked_name("kind", row.kind)
+            if not row.hosts or not 0 < row.id <= table.newest:
+                raise ValueError(f"group {row.name!r} has no nodes, or a wrong id")
+    except (ValueError, LookupError, TypeError, AttributeError, RecursionError, msgspec.MsgspecError, StorageError) as error:
+        raise reader.damaged(f"the table of groups is not valid: {error!r:.200}") from error
+    return table

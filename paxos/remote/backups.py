@@ -1,0 +1,60 @@
+"""The command ``BACKUP``, with which ``paxos backup`` fetches a backup::
+
+    BACKUP BEGIN [PARTIAL]      begins a backup, and returns its first bytes
+    BACKUP NEXT                 returns the next bytes, and none at the end
+
+The client asks for each part. So a slow client takes no memory of the node. A backup ends with its connection.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import io
+from collections.abc import Callable, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from typing import Final
+
+from paxos.errors import BackupFailed, ConfigError
+
+__all__ = ["BackupSender"]
+
+#: Bytes in one reply. Other clients wait while the event loop copies them.
+PART: Final = 1 << 18
+
+
+class BackupSender:
+    """Runs ``BACKUP`` for one connection, in its event loop. ``begin(partial)`` returns the stream of a new backup."""
+
+    def __init__(self, begin: Callable[[bool], io.RawIOBase]) -> None:
+        self._begin = begin
+        # A read may wait minutes for a checkpoint, so it does not take one of the shared threads of the event loop.
+        self._under_way: tuple[io.RawIOBase, ThreadPoolExecutor] | None = None
+        self._part: asyncio.Future[bytes] | None = None
+        self._closed = False
+
+    def run(self, words: Sequence[bytes]) -> asyncio.Future[bytes]:
+        """Returns the future of the reply. ``words`` follow the name of the command. Raises PaxosError."""
+        words = [word.upper() for word in words]
+        if self._closed:
+            raise BackupFailed("the connection has ended")
+        if self._part is not None and not self._part.done():
+            raise BackupFailed("wait for the reply to BACKUP before you send it again")
+        if words in ([b"BEGIN"], [b"BEGIN", b"PARTIAL"]):
+            self._end()
+            self._under_way = self._begin(len(words) == 2), ThreadPoolExecutor(1, "paxos-backup")
+        elif words != [b"NEXT"] or self._under_way is None:
+            raise ConfigError("send BACKUP BEGIN [PARTIAL], and then BACKUP NEXT. The command `paxos backup` does this")
+        stream, thread = self._under_way
+        self._part = asyncio.wrap_future(thread.submit(stream.read, PART))
+        return self._part
+
+    def close(self) -> None:
+        """Gives up the backup, because the connection has ended."""
+        self._closed = True
+        self._end()
+
+    def _end(self) -> None:
+        if self._under_way is not None:
+            (stream, thread), self._under_way = self._under_way, None
+            stream.close()
+            thread.shutdown(wait=False)

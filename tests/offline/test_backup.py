@@ -1,0 +1,251 @@
+"""Backups of running nodes, and the clusters that are restored from them."""
+
+from __future__ import annotations
+
+import asyncio
+import io
+import itertools
+import os
+import threading
+import tracemalloc
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import paxos
+from backups import SMALL
+from banks import Bank, FeeBank
+from mirror_machines import Bare, Counted, Filed
+from nodes import DEADLINE, PATIENT, book, cluster, until
+from paxos.checkpoints.checkpoint import CheckpointStore
+from paxos.offline import restore, verify_backup
+
+
+class Listed(Counted):
+    def read(self, query: object) -> list[bytes]:
+        return list(self.values)
+
+
+class ListedFiles(Filed):
+    read = Listed.read
+
+
+class Apart(Listed):
+    own_thread = True
+
+
+class Large(Listed):
+    def snapshot(self, writer: paxos.SnapshotWriter) -> None:
+        for _ in range(16):
+            writer.write(os.urandom(1 << 20))
+
+
+KINDS = {"listed": Listed, "files": ListedFiles, "apart": Apart}
+
+
+@contextmanager
+def running(path: Path, count: int = 1, machine: Any = Listed, **options: Any) -> Iterator[list[paxos.SyncNode]]:
+    addresses, options = book(count), SMALL | (PATIENT if count > 1 else {}) | {"kinds": KINDS} | options
+    with ExitStack() as stack:
+        nodes = [
+            stack.enter_context(paxos.SyncNode.open(path / str(i), node_id=i, cluster=addresses, state_machine=machine, **options))
+            for i in addresses
+        ]
+        yield nodes
+
+
+def wait(condition: Any, what: str) -> None:
+    asyncio.run(until(condition, what))
+
+
+def state(node: paxos.SyncNode) -> dict[str, list[bytes]]:
+    # A program may take its groups as soon as its node is open.
+    groups = {"": node} | {row.name: node.group(row.name) for row in node.groups()}
+    return {name: group.read(None, timeout=DEADLINE) for name, group in groups.items()}
+
+
+def test_a_backup_under_writes_is_restored_with_equal_state(tmp_path: Path) -> None:
+    acknowledged: dict[str, int] = {}
+    stop = threading.Event()
+
+    def write(name: str, group: paxos.SyncGroup) -> None:
+        for number in itertools.takewhile(lambda _: not stop.is_set(), itertools.count()):
+            group.execute(b"%d" % number)
+            acknowledged[name] = number + 1
+
+    with running(tmp_path / "old", 3) as nodes, ThreadPoolExecutor(4) as pool:
+        groups = {kind: nodes[0].create_group(kind, kind=kind, timeout=DEADLINE) for kind in sorted(KINDS)}
+        writers = [pool.submit(write, *each) for each in (groups | {"": nodes[0]}).items()]
+        try:
+            wait(lambda: len(acknowledged) == 4, "all groups have values")
+            nodes[0].create_group("empty", kind="listed", timeout=DEADLINE)
+            before = dict(acknowledged)
+            info = nodes[1].backup(tmp_path / "backup")
+        finally:
+            stop.set()
+        for writer in writers:
+            writer.result()
+        old, master = state(nodes[0]), nodes[0].master()
+    assert info == verify_backup(tmp_path / "backup")
+    assert restore(tmp_path / "backup", to=tmp_path / "new", nodes=[1, 2]).signature != info.signature
+    with running(tmp_path / "new", 2) as nodes:
+        new = state(nodes[1])
+        assert new == state(nodes[0]) == {name: values[: len(new[name])] for name, values in old.items()}
+        assert all(len(new[name]) >= count for name, count in before.items())
+        nodes[0].group("empty").execute(b"goes on")
+        wait(lambda: (now := nodes[0].master()) and now.version > master.version + 1000, "fencing tokens leap")
+
+
+def test_sessions_keys_time_and_versions_are_restored(tmp_path: Path) -> None:
+    def agreed(group: paxos.SyncGroup) -> tuple[int, int]:
+        return group._group.agreed.time, group._group.agreed.keys.lifetime
+
+    with running(tmp_path / "old", kinds={"listed": Listed, "old": Bank, "new": FeeBank}) as (node,):
+        known = []
+        for group in (node, node.create_group("a", kind="listed", timeout=DEADLINE)):
+            token = group.open_session().token()
+            group.set_key_lifetime(777)
+            known.append((token, group.propose(b"1", token=token), group.execute(b"2", key="k"), agreed(group)))
+        assert [node.create_group(kind, kind=kind).execute(Bank.deposit(10)) for kind in ("old", "new")] == [10, 9]
+        node.backup(out := io.BytesIO())
+    restore(io.BytesIO(out.getvalue()), to=tmp_path / "new", nodes=[1])
+    with running(tmp_path / "new", kinds={"listed": Listed, "old": FeeBank, "new": FeeBank}) as (node,):
+        for group, (token, one, two, (time, lifetime)) in zip((node, node.group("a")), known, strict=True):
+            assert agreed(group)[0] >= time > 0
+            assert agreed(group)[1] == lifetime
+            assert (group.execute(b"2", key="k"), group.propose(b"1", token=token)) == (two, one)
+            assert group.read(None) == [b"1", b"2"]
+        assert [node.group(kind).execute(Bank.deposit(10)) for kind in ("old", "new")] == [20, 18]
+        node.upgrade()
+        assert node.group("old").execute(Bank.deposit(10)) == 29
+
+
+def test_a_checkpoint_that_began_before_a_write_is_not_used(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    began, go_on, prove = threading.Event(), threading.Event(), CheckpointStore.prove
+
+    def slowly(*arguments: Any) -> Any:
+        began.set()
+        assert go_on.wait(DEADLINE)
+        return prove(*arguments)
+
+    monkeypatch.setattr(CheckpointStore, "prove", slowly)
+    with running(tmp_path) as (node,), ThreadPoolExecutor(2) as pool:
+        node.execute(b"early")
+        early = pool.submit(node.checkpoint)
+        assert began.wait(DEADLINE)
+        node.execute(b"late")
+        backup = pool.submit(node.backup, io.BytesIO())
+        wait(lambda: len(node._group.manager._waiting) == 2, "the backup waits for the early checkpoint")
+        go_on.set()
+        assert backup.result(DEADLINE).instances[""] > early.result()
+
+
+def test_groups_on_other_nodes_are_never_left_out_silently(tmp_path: Path) -> None:
+    one, two = tmp_path / "one", tmp_path / "two"
+    with running(tmp_path / "old", 2) as nodes:
+        for id_, node in enumerate(nodes, 1):
+            node.create_group(f"on {id_}", kind="listed", voters=[id_], timeout=DEADLINE).execute(b"%d" % id_)
+        with pytest.raises(paxos.BackupFailed, match=r"node 1 lacks 1 of 2 groups: 'on 2' is on the nodes \[2\]"):
+            nodes[0].backup(one)
+        assert list(nodes[0].backup(one, partial=True).missing) == ["on 2"]
+        nodes[1].execute(b"newer")
+        nodes[1].backup(two, partial=True)
+        nodes[1].close()
+        # Node 1 cannot know whether it has all values.
+        with pytest.raises(paxos.BackupFailed, match="the first group: no majority"):
+            nodes[0].backup(io.BytesIO(), partial=True, timeout=0.1)
+    with pytest.raises(paxos.RecoveryRefused, match="would lack these groups: 'on 2'"):
+        restore(one, to=tmp_path / "part", nodes=[1])
+    assert restore(one, to=tmp_path / "part", nodes=[1], accept_loss=True).lost_groups == ("on 2",)
+    with running(tmp_path / "part") as (node,):
+        assert state(node) == {"": [], "on 1": [b"1"]}
+    restore(one, two, one, to=tmp_path / "all", nodes=[1])
+    with running(tmp_path / "all") as (node,):
+        assert state(node) == {"": [b"newer"], "on 1": [b"1"], "on 2": [b"2"]}
+
+
+def test_a_group_that_is_dropped_meanwhile_is_not_confused_with_its_successor(tmp_path: Path) -> None:
+    with running(tmp_path / "old") as (node,), node.open_backup() as stream:
+        node.create_group("a", kind="listed", timeout=DEADLINE).execute(b"old")
+        head = stream.read(20)
+        node.drop_group("a")
+        node.create_group("a", kind="files").execute(b"new")
+        restore(io.BytesIO(head + stream.read()), to=tmp_path / "new", nodes=[1])
+    with running(tmp_path / "new") as (node,):
+        assert state(node) == {"": []}
+
+
+def test_a_slow_reader_keeps_only_its_own_checkpoint_until_it_closes(tmp_path: Path) -> None:
+    with running(tmp_path, checkpoints_kept=1) as (node,):
+
+        def move_on(*kept: int) -> None:
+            for _ in range(2):
+                node.execute(b"more")
+                newest = node.checkpoint()
+            store = node._group.manager.store
+            wait(lambda: [each.instance for each in store.list()] == [newest, *kept], "the others are removed")
+
+        with node.open_backup() as stream:
+            stream.read(20)
+            move_on(node._group.manager.newest)
+        move_on()
+
+
+def test_memory_does_not_grow_with_the_state(tmp_path: Path) -> None:
+    with running(tmp_path / "old", machine=Large) as (node,):
+        tracemalloc.start()
+        try:
+            assert node.backup(tmp_path / "backup").bytes > 16 << 20
+            restore(tmp_path / "backup", to=tmp_path / "new", nodes=[1])
+            assert tracemalloc.get_traced_memory()[1] < 10 << 20
+        finally:
+            tracemalloc.stop()
+
+
+def test_a_damaged_checkpoint_fails_the_backup_and_raises_an_alarm(tmp_path: Path) -> None:
+    alarms: list[paxos.Alarm] = []
+    with running(tmp_path, on_alarm=alarms.append, scrub_rate=0) as (node,), node.open_backup() as stream:
+        stream.read(20)
+        next((tmp_path / "1/checkpoints").glob("*-0.data")).write_bytes(b"rotten")
+        with pytest.raises(paxos.BackupFailed, match="cannot read its checkpoint of the first group"):
+            stream.read()
+        with pytest.raises(paxos.BackupFailed, match="has failed"):
+            stream.read()
+        wait(lambda: "checkpoint-damaged" in [alarm.kind for alarm in alarms], "the alarm")
+
+
+def test_a_group_without_snapshots_is_named(tmp_path: Path) -> None:
+    with running(tmp_path, kinds={"bare": Bare}) as (node,):
+        node.create_group("a", kind="bare", timeout=DEADLINE).execute(b"value")
+        with pytest.raises(paxos.BackupFailed, match=r"checkpoint of group 'a'.*neither snapshot"):
+            node.backup(tmp_path / "backup")
+    assert os.listdir(tmp_path) == ["1"]
+
+
+def test_a_node_for_asyncio_makes_backups(tmp_path: Path) -> None:
+    async def main() -> None:
+        async with cluster(tmp_path, 1, machine=Listed, **SMALL) as nodes:
+            assert await nodes[1].backup(tmp_path / "backup") == verify_backup(tmp_path / "backup")
+            with nodes[1].open_backup() as stream, pytest.raises(RuntimeError, match="wait for itself"):
+                stream.read(1)
+
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize("end", [asyncio.CancelledError, paxos.NodeClosed])
+def test_a_waiting_backup_ends_with_its_task_or_its_node(tmp_path: Path, end: type[BaseException]) -> None:
+    async def main() -> None:
+        async with paxos.Node.open(tmp_path / "1", node_id=1, cluster=book(2), state_machine=Listed, **SMALL) as node:
+            task = asyncio.create_task(node.backup(tmp_path / "backup", timeout=10 * DEADLINE))
+            await until(lambda: node._group.reads._waiting, "the backup waits for a master")
+            task.cancel() if end is asyncio.CancelledError else await node.close()
+            await until(task.done, "the backup has ended")
+            with pytest.raises(end):
+                await task
+            assert os.listdir(tmp_path) == ["1"]
+
+    asyncio.run(main())

@@ -1,0 +1,138 @@
+"""The file of a backup: how it is written, and what a restore does with a damaged or hostile one."""
+
+from __future__ import annotations
+
+import errno
+import io
+import itertools
+import os
+import stat
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import paxos
+from backups import bodies, framed
+from nodes import Journal, book
+from paxos.checkpoints.backup_format import MAGIC
+from paxos.offline import restore, save_backup, verify_backup
+from paxos.offline.records import membership_bytes
+from paxos.protocol._codec import checksum
+from paxos.runtime.group_table import GROUPS
+
+GOOD = framed(bodies())
+
+
+def test_each_wrong_byte_and_each_cut_is_refused_with_its_place() -> None:
+    assert verify_backup(io.BytesIO(GOOD)) == paxos.BackupInfo("00" * 16, 1, 0.0, len(GOOD), {"": 5}, {})
+    starts = [0, *itertools.accumulate([8 + len(body) for body in bodies()], initial=len(MAGIC))]
+    for at in range(len(GOOD)):
+        record = max(start for start in starts if start <= at)
+        for wrong in (GOOD[:at] + bytes([GOOD[at] ^ 1]) + GOOD[at + 1 :], GOOD[:at]):
+            with pytest.raises(paxos.DamagedBackup, match=rf"^the backup, offset {record}\b"):
+                verify_backup(io.BytesIO(wrong))
+
+
+def changed(index: int, old: bytes, new: bytes, **given: Any) -> bytes:
+    """A backup with a changed record, but with right checksums of records and manifest."""
+    records = bodies(**given)
+    body = records[index].replace(old, new)
+    records[index] = body[:4] + checksum(body[8:]).to_bytes(4, "little") + body[8:] if index == 2 else body
+    return framed(records)
+
+
+TABLE = b'\1{"next":1,"kinds":[],"leaving":[],"versions":[],"groups":[]}'
+HOSTILE = {
+    "announces 4294967295 bytes": MAGIC + b"\xff" * 8,
+    "bytes after the last record": GOOD + GOOD,
+    "format version 2": changed(0, b'"version":1', b'"version":2'),
+    "<= 65536": changed(0, b'"groups":0', b'"groups":99999999'),
+    "group 0 is not valid": changed(1, b"saved", b"dropped"),
+    "another cluster": changed(0, b"0000", b"1111"),
+    "contains an empty part": changed(2, b"aa/aa/", b"../../", path="aa/aa/x"),
+    "is absolute": changed(2, b"aetc/", b"/etc/", path="aetc/x"),
+    "file 'a/b' of state machine 0 in the first group.: this piece": changed(3, b"state", b"other", path="a/b"),
+    "instance = 0 ": framed(bodies(instance=0)),
+    "instance = 18446744073709551615": framed(bodies(instance=2**64 - 1)),
+    "mastership = ": framed(bodies(members=membership_bytes(1, {1: (1, 1)}, mastership=2**64 - 1, settled=0))),
+    "members are not valid": framed(bodies(members=b"short")),
+    "table of groups is not valid: Rec": framed(bodies(b"\1" + b"[" * 500_000, machine=GROUPS)),
+    "table of groups is not valid: Validation": framed(bodies(TABLE.replace(b":1", b":1.5"), machine=GROUPS)),
+    "number of groups is wrong": framed(bodies(TABLE.replace(b":1", b":9999999999"), machine=GROUPS)),
+}
+
+
+@pytest.mark.parametrize("why", HOSTILE)
+def test_a_hostile_backup_is_refused_and_leaves_nothing(tmp_path: Path, why: str) -> None:
+    with pytest.raises(paxos.StorageError, match=why):
+        restore(io.BytesIO(HOSTILE[why]), to=tmp_path / "new", nodes=[1])
+    assert not list(tmp_path.iterdir())
+
+
+def test_a_restore_touches_no_data_and_mixes_no_clusters(tmp_path: Path) -> None:
+    (tmp_path / "data").write_text("mine")
+    with pytest.raises(paxos.ConfigError, match="exists already"):
+        restore(io.BytesIO(GOOD), to=tmp_path, nodes=[1])
+    with pytest.raises(paxos.RecoveryRefused, match="one cluster only"):
+        restore(io.BytesIO(GOOD), io.BytesIO(framed(bodies(signature=b"x" * 16))), to=tmp_path / "new", nodes=[1])
+    assert [path.read_text() for path in tmp_path.iterdir()] == ["mine"]
+
+
+@pytest.mark.parametrize("killed", [False, True])
+def test_an_interrupted_restore_leaves_nothing_that_starts(tmp_path: Path, killed: bool) -> None:
+    def interrupt(what: str, done: int, total: int) -> None:
+        if what == "copying the checkpoint":
+            raise KeyboardInterrupt
+
+    with pytest.MonkeyPatch.context() as patch:
+        if killed:
+            patch.setattr("paxos.offline.newcluster._remove", lambda folder: None)
+        with pytest.raises(KeyboardInterrupt):
+            restore(io.BytesIO(GOOD), to=tmp_path / "new", nodes=[1], progress=interrupt)
+    assert os.listdir(tmp_path) == ["new.unfinished"] * killed
+    if killed:
+        with pytest.raises(paxos.StorageError):
+            paxos.SyncNode.open(tmp_path / "new.unfinished/1", node_id=1, cluster=book(1), state_machine=Journal)
+    restore(io.BytesIO(GOOD), to=tmp_path / "new", nodes=[1])
+    assert (os.listdir(tmp_path), os.listdir(tmp_path / "new")) == (["new"], ["1"])
+    assert stat.S_IMODE((tmp_path / "new/1").stat().st_mode) == 0o700
+
+
+def test_the_file_is_private_and_gets_its_name_after_it_is_durable(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    file = tmp_path / "backup"
+    steps: list[object] = []
+    monkeypatch.setattr(os, "fsync", lambda handle: steps.append((os.fstat(handle).st_size, file.exists())))
+    monkeypatch.setattr("paxos.checkpoints.backup_file.sync_directory", lambda path: steps.append(os.listdir(path)))
+    save_backup(io.BytesIO(GOOD).read, file)
+    assert steps == [(len(GOOD), False), ["backup"]]
+    assert (file.read_bytes(), stat.S_IMODE(file.stat().st_mode)) == (GOOD, 0o600)
+
+
+@pytest.mark.parametrize("links", [True, False])
+def test_no_file_is_overwritten_and_no_damaged_backup_is_kept(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, links: bool) -> None:
+    def refuse(*paths: object) -> None:
+        raise OSError(errno.EPERM, "no hard links")
+
+    if not links:
+        monkeypatch.setattr(os, "link", refuse)
+    file = tmp_path / "backup"
+    with pytest.raises(paxos.DamagedBackup):
+        save_backup(io.BytesIO(GOOD[:-1]).read, file)
+    with pytest.raises(paxos.ConfigError, match="exists already"):
+        save_backup(io.BytesIO(GOOD).read, file, lambda *_: file.write_bytes(b"came meanwhile"))
+    with pytest.raises(paxos.ConfigError, match="exists already"):
+        save_backup(lambda size: pytest.fail("the backup has begun"), file)
+    save_backup(io.BytesIO(GOOD).read, tmp_path / "other")
+    assert [path.read_bytes() for path in sorted(tmp_path.iterdir())] == [b"came meanwhile", GOOD]
+
+
+def test_streams_may_give_and_take_a_few_bytes_at_a_time() -> None:
+    source, taken = io.BytesIO(GOOD), io.BytesIO()
+
+    class Narrow(io.RawIOBase):
+        def write(self, data: Any) -> int:
+            return taken.write(data[:2])
+
+    save_backup(lambda size: source.read(min(size, 5)), Narrow())
+    assert taken.getvalue() == GOOD

@@ -1,0 +1,31 @@
+"""Backups that tests put together by hand, and options for nodes that start fast."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import msgspec
+
+from paxos.checkpoints.backup_format import END, MAGIC, BackupHead, Framer, GroupHead
+from paxos.checkpoints.manifest import PLAIN, Entry, Manifest
+from paxos.offline.records import membership_bytes
+from paxos.protocol._codec import checksum
+
+SMALL: dict[str, Any] = {"segment_bytes": 1 << 20, "max_value": 1 << 16, "batch_bytes": 1 << 16, "mirror": False}
+MEMBERS = membership_bytes(1, {1: (1, 1)}, settled=0)
+
+
+def bodies(
+    data: bytes = b"the state", *, machine: int = 0, path: str = "", instance: int = 5, members: bytes = MEMBERS,
+    signature: bytes = bytes(16),
+) -> list[bytes]:  # fmt: skip
+    """The records of a backup with one group: head, group, manifest, piece, end."""
+    entry = Entry(machine, path, len(data), len(data), PLAIN, checksum(data), (checksum(data),))
+    heads = BackupHead(signature.hex(), 1, 0.0, 0), GroupHead(0, "", "saved")
+    return [*map(msgspec.json.encode, heads), Manifest(instance, 7, signature, members, (entry,)).encode(), data, END]
+
+
+def framed(records: list[bytes]) -> bytes:
+    """A backup with these records, and with right checksums."""
+    framer = Framer()
+    return MAGIC + b"".join([framer.frame(body) + body for body in records])
