@@ -14,6 +14,7 @@ from paxos import PaxosError, parse_address
 from paxos.kv import Access
 from paxos.remote.addresses import parse_endpoint
 
+from .backup_commands import backup, restore
 from .member_commands import member, members, node_id
 from .output import complain
 from .params import (
@@ -38,6 +39,7 @@ Examples:
   paxos verify /var/lib/paxos        # stop the node first
   paxos log /var/lib/paxos
   paxos checkpoint 10.0.0.1:6379
+  paxos backup --at 10.0.0.1:6379 monday.paxos
   paxos members --at 10.0.0.1:6379
   paxos member add 4 10.0.0.4:7101 --at 10.0.0.1:6379
   paxos recover /mnt/old2            # after a majority of the nodes was lost for good: shows what is left
@@ -238,12 +240,13 @@ directory_argument = click.argument(
 Examples:
   paxos verify /var/lib/paxos
   paxos verify /var/lib/paxos --json | jq '.findings[]'
+  paxos verify /backup/monday.paxos
 """
 )
-@directory_argument
+@click.argument("path", metavar="DIR|FILE", type=click.Path(exists=True, path_type=Path))
 @json_option
-def verify(directory: Path, as_json: bool) -> None:
-    """Check every byte of a stopped node's data directory. The command changes nothing.
+def verify(path: Path, as_json: bool) -> None:
+    """Check every byte of a stopped node's data directory, or of a backup. The command changes nothing.
 
     For each problem the command prints the place, the effect at the next start, and what to do.
 
@@ -255,7 +258,11 @@ def verify(directory: Path, as_json: bool) -> None:
     """
     from . import verify as module
 
-    if not module.run(directory, as_json):
+    if not path.is_dir():
+        from .backup import check
+
+        check(path, as_json)
+    elif not module.run(path, as_json):
         raise SystemExit(1)
 
 
@@ -524,6 +531,8 @@ def sim(**given: Any) -> None:
         raise SystemExit(1)
 
 
+cli.add_command(backup)
+cli.add_command(restore)
 cli.add_command(members)
 cli.add_command(member)
 

@@ -20,6 +20,7 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final, TypeAlias
 
+from paxos.remote.backups import BackupSender
 from paxos.remote.members import members_fields, parse_change
 
 from . import values as v
@@ -81,6 +82,7 @@ class Session:
     address: str
     name: bytes = b""
     protocol: int = 2
+    backup: BackupSender | None = None
     multi: Multi | None = None
     watched: dict[bytes, int] = field(default_factory=dict)
     """The versions of the keys that the next transaction watches, by ``values.watched_name``."""
@@ -406,6 +408,12 @@ def _skip(session: Session, words: Words) -> Local | Work:
     return Work(work)
 
 
+def _backup(session: Session, words: Words) -> Work:
+    node = session.server.node
+    sender = session.backup = session.backup or BackupSender(lambda partial: node.open_backup(partial=partial))
+    return Work(lambda: sender.run(words[1:]))
+
+
 def _upgrade(session: Session, words: Words) -> Work:
     return Work(session.server.node.upgrade)
 
@@ -595,6 +603,7 @@ _COMMANDS: Final[dict[bytes, tuple[int, int, Handler]]] = {
     b"ACL": (2, _ANY, _acl),
     b"AUTH": (2, _ANY, lambda session, words: Local(auth(session, words))),
     b"APPEND": (3, 3, lambda session, words: v.encode_append(words[1], words[2])),
+    b"BACKUP": (1, _ANY, _backup),
     b"CLIENT": (2, _ANY, _client),
     b"CLUSTER": (2, _ANY, _cluster),
     b"COMMAND": (1, _ANY, _command),

@@ -262,6 +262,8 @@ class KvServer:
         self._held -= connection.held
         connection.held = 0
         self.connections.discard(connection)
+        if connection.session.backup is not None:
+            connection.session.backup.close()
 
     def hold(self, connection: _Connection, held: int) -> None:
         """Counts the bytes that a connection holds now. Disconnects the clients that hold the most if all together hold

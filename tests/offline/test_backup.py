@@ -109,6 +109,7 @@ def test_sessions_keys_time_and_versions_are_restored(tmp_path: Path) -> None:
         for group in (node, node.create_group("a", kind="listed", timeout=DEADLINE)):
             token = group.open_session().token()
             group.set_key_lifetime(777)
+            group.execute(b"0", key="makes the group use the time")
             known.append((token, group.propose(b"1", token=token), group.execute(b"2", key="k"), agreed(group)))
         assert [node.create_group(kind, kind=kind).execute(Bank.deposit(10)) for kind in ("old", "new")] == [10, 9]
         node.backup(out := io.BytesIO())
@@ -118,7 +119,7 @@ def test_sessions_keys_time_and_versions_are_restored(tmp_path: Path) -> None:
             assert agreed(group)[0] >= time > 0
             assert agreed(group)[1] == lifetime
             assert (group.execute(b"2", key="k"), group.propose(b"1", token=token)) == (two, one)
-            assert group.read(None) == [b"1", b"2"]
+            assert group.read(None) == [b"0", b"1", b"2"]
         assert [node.group(kind).execute(Bank.deposit(10)) for kind in ("old", "new")] == [20, 18]
         node.upgrade()
         assert node.group("old").execute(Bank.deposit(10)) == 29
