@@ -40,7 +40,10 @@ async def master_of(ports: list[int]) -> int:
     """Returns the port of the master."""
     async with asyncio.timeout(60):
         while True:
-            with contextlib.suppress(OSError, ReplyError), contextlib.closing(await RespClient.connect(ports[0])) as client:
+            with (
+                contextlib.suppress(OSError, ReplyError),
+                contextlib.closing(await RespClient.connect(ports[0])) as client,
+            ):
                 await client.call("SET", "ready", "yes")
                 if master := int((await client.info())["paxos_master_id"]):
                     return ports[master - 1]

@@ -649,7 +649,9 @@ class Node(NodeGroup, AnyNode):
         """
         await self._start(lambda future: self._groups.drop(future, name, timeout))
 
-    async def backup(self, to: str | os.PathLike[str] | BinaryIO, *, partial: bool = False, timeout: float = CATCH_UP) -> BackupInfo:
+    async def backup(
+        self, to: str | os.PathLike[str] | BinaryIO, *, partial: bool = False, timeout: float = CATCH_UP
+    ) -> BackupInfo:
         """Writes a backup of all groups while the cluster runs. ``paxos restore`` makes a new cluster from it.
 
         The backup has every value that any node has acknowledged before this call. Each group is saved at one moment, but

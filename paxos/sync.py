@@ -440,7 +440,9 @@ class SyncNode(SyncGroup, AnyNode):
         """Drops a group, and deletes its data on all nodes; see :meth:`paxos.Node.drop_group`."""
         self._ask(lambda future: self._groups.drop(future, name, timeout), timeout)
 
-    def backup(self, to: str | os.PathLike[str] | BinaryIO, *, partial: bool = False, timeout: float = CATCH_UP) -> BackupInfo:
+    def backup(
+        self, to: str | os.PathLike[str] | BinaryIO, *, partial: bool = False, timeout: float = CATCH_UP
+    ) -> BackupInfo:
         """Writes a backup of all groups to a new file or to a stream; see :meth:`paxos.Node.backup`."""
         self._not_here()
         with self.open_backup(partial=partial, timeout=timeout) as stream:

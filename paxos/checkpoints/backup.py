@@ -58,7 +58,9 @@ class BackupStream(io.RawIOBase):
     and ends a read that is waiting.
     """
 
-    def __init__(self, groups: Groups, partial: bool, timeout: float = CATCH_UP, applying: threading.Thread | None = None) -> None:
+    def __init__(
+        self, groups: Groups, partial: bool, timeout: float = CATCH_UP, applying: threading.Thread | None = None
+    ) -> None:
         self._applying = applying
         self._stop: Future[None] = Future()
         self._parts = _Taking(groups, partial, timeout, self._stop).parts()
@@ -73,7 +75,9 @@ class BackupStream(io.RawIOBase):
     def readinto(self, buffer: Buffer, /) -> int:
         """Fills the buffer, and returns the number of bytes. Returns a smaller number only at the end."""
         if threading.current_thread() is self._applying:
-            raise RuntimeError("this thread applies values, so it would wait for itself: read the backup on another one")
+            raise RuntimeError(
+                "this thread applies values, so it would wait for itself: read the backup on another one"
+            )
         room, at = memoryview(buffer).cast("B"), 0
         try:
             with self._reading:
@@ -164,7 +168,9 @@ class _Taking:
 
     def _catch_up(self, group: Group) -> None:
         try:
-            self._ask(lambda future: group.reads.submit(future, (), False, group.machine, "linearizable", None, self._timeout))
+            self._ask(
+                lambda future: group.reads.submit(future, (), False, group.machine, "linearizable", None, self._timeout)
+            )
         except NotAvailable as error:
             why = group.refusal(None, "make the backup") or (
                 f"no majority has confirmed within {self._timeout:g} s that this node has all values. Try again, or try "

@@ -53,7 +53,9 @@ Examples:
               help="Ids and addresses of the new nodes. Only the ids are stored.")  # fmt: skip
 @click.option("--to", metavar="DIR", type=click.Path(path_type=Path), required=True,
               help="A new directory. DIR/ID becomes the data directory of the new node ID.")  # fmt: skip
-@click.option("--accept-loss", is_flag=True, help="Make the new cluster even if some groups are in none of the backups.")
+@click.option(
+    "--accept-loss", is_flag=True, help="Make the new cluster even if some groups are in none of the backups."
+)
 @json_option
 def restore(files: tuple[str, ...], cluster: dict[int, str], to: Path, accept_loss: bool, as_json: bool) -> None:
     """Make a new cluster from a backup. With - the backup comes from stdin.

@@ -158,6 +158,15 @@ async def request(where: Target, *words: str, timeout: float = 10.0, late: str =
 
     ``late`` is added to the error message if the command was sent, but no reply came.
     """
+    client, fields = await connect_node(where)
+    try:
+        return fields, await ask(client, where, *words, timeout=timeout, late=late)
+    finally:
+        client.close()
+
+
+async def connect_node(where: Target) -> tuple[RespClient, dict[str, str]]:
+    """Returns a connection to a running node, and its ``INFO paxos``. Raises :class:`RequestFailed`."""
     client = await connect(where)
     try:
         try:
@@ -172,15 +181,21 @@ async def request(where: Target, *words: str, timeout: float = 10.0, late: str =
             raise RequestFailed(f"{where}: this is no node of the key-value service ({error})") from error
         if "paxos_node_id" not in fields:
             raise RequestFailed(f"{where}: this is a Redis server, but no node of the key-value service")
-        try:
-            return fields, await client.call(*words, timeout=timeout)
-        except TimeoutError:
-            raise RequestFailed(f"{where}: no answer within {timeout:g} s{late}") from None
-        except ReplyError as error:
-            _explain_refusal(where, error)
-            text = str(error).removeprefix(error.code).strip() if error.code in _PLAIN_CODES else str(error)
-            raise RequestFailed(f"{where}: {text}") from error
-        except OSError as error:
-            raise RequestFailed(f"{where}: {error} before it has answered{late}") from error
-    finally:
+    except BaseException:
         client.close()
+        raise
+    return client, fields
+
+
+async def ask(client: RespClient, where: Target, *words: str, timeout: float, late: str = "") -> Any:
+    """Sends a command on a connection from :func:`connect_node`, and returns the reply; see :func:`request`."""
+    try:
+        return await client.call(*words, timeout=timeout)
+    except TimeoutError:
+        raise RequestFailed(f"{where}: no answer within {timeout:g} s{late}") from None
+    except ReplyError as error:
+        _explain_refusal(where, error)
+        text = str(error).removeprefix(error.code).strip() if error.code in _PLAIN_CODES else str(error)
+        raise RequestFailed(f"{where}: {text}") from error
+    except OSError as error:
+        raise RequestFailed(f"{where}: {error} before it has answered{late}") from error

@@ -419,7 +419,13 @@ class _Maker:
         )  # fmt: skip
 
     def _group(
-        self, group: int, kept: Kept, logs: dict[int, LogStore], membership: bytes, more: list[Value], table: GroupTable | None = None
+        self,
+        group: int,
+        kept: Kept,
+        logs: dict[int, LogStore],
+        membership: bytes,
+        more: list[Value],
+        table: GroupTable | None = None,
     ) -> None:
         """Writes everything that is kept of a group. The values in ``more`` follow the kept ones. ``table`` replaces
         the table of groups in the checkpoint.

@@ -82,7 +82,9 @@ def restore(
                     f"{readers[0].name} belongs to the cluster with signature {readers[0].head.signature}, but "
                     f"{reader.name} to the one with {reader.head.signature}: name backups of one cluster only"
                 )
-        room = f"The restore needs {len(nodes) + 1} times the size of the backup, and a segment of the log for each node"
+        room = (
+            f"The restore needs {len(nodes) + 1} times the size of the backup, and a segment of the log for each node"
+        )
         with building(place, room) as folder:
             with closing(DataDir(str(folder / "unpacked"))) as directory:
                 directory.open()
@@ -194,6 +196,14 @@ def _table(reader: BackupReader, store: CheckpointStore, manifest: Manifest) -> 
             checked_name("kind", row.kind)
             if not row.hosts or not 0 < row.id <= table.newest:
                 raise ValueError(f"group {row.name!r} has no nodes, or a wrong id")
-    except (ValueError, LookupError, TypeError, AttributeError, RecursionError, msgspec.MsgspecError, StorageError) as error:
+    except (
+        ValueError,
+        LookupError,
+        TypeError,
+        AttributeError,
+        RecursionError,
+        msgspec.MsgspecError,
+        StorageError,
+    ) as error:
         raise reader.damaged(f"the table of groups is not valid: {error!r:.200}") from error
     return table

@@ -52,7 +52,9 @@ def running(path: Path, count: int = 1, machine: Any = Listed, **options: Any) -
     addresses, options = book(count), SMALL | (PATIENT if count > 1 else {}) | {"kinds": KINDS} | options
     with ExitStack() as stack:
         nodes = [
-            stack.enter_context(paxos.SyncNode.open(path / str(i), node_id=i, cluster=addresses, state_machine=machine, **options))
+            stack.enter_context(
+                paxos.SyncNode.open(path / str(i), node_id=i, cluster=addresses, state_machine=machine, **options)
+            )
             for i in addresses
         ]
         yield nodes

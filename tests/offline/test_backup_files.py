@@ -99,7 +99,9 @@ def test_an_interrupted_restore_leaves_nothing_that_starts(tmp_path: Path, kille
     assert stat.S_IMODE((tmp_path / "new/1").stat().st_mode) == 0o700
 
 
-def test_the_file_is_private_and_gets_its_name_after_it_is_durable(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_file_is_private_and_gets_its_name_after_it_is_durable(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     file = tmp_path / "backup"
     steps: list[object] = []
     monkeypatch.setattr(os, "fsync", lambda handle: steps.append((os.fstat(handle).st_size, file.exists())))
@@ -110,7 +112,9 @@ def test_the_file_is_private_and_gets_its_name_after_it_is_durable(tmp_path: Pat
 
 
 @pytest.mark.parametrize("links", [True, False])
-def test_no_file_is_overwritten_and_no_damaged_backup_is_kept(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, links: bool) -> None:
+def test_no_file_is_overwritten_and_no_damaged_backup_is_kept(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, links: bool
+) -> None:
     def refuse(*paths: object) -> None:
         raise OSError(errno.EPERM, "no hard links")
 

@@ -1,0 +1,121 @@
+"""``paxos backup``, ``paxos restore``, and the command ``BACKUP`` of both kinds of servers."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import signal
+import subprocess
+import sys
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, closing
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import paxos
+from backups import SMALL, bodies, framed
+from mirror_machines import Bare, Journal
+from nodes import DEADLINE, book, until
+from paxos.cli import main
+from paxos.cli.resp_client import ReplyError, RespClient
+from paxos.kv import KvServer, KvStateMachine
+from paxos.kv.groups import KIND, key_groups
+
+PAXOS = [sys.executable, "-m", "paxos"]
+DATA = {f"key {number}": os.urandom(50_000) for number in range(30)}
+
+
+@asynccontextmanager
+async def service(path: Path, groups: int, **options: Any) -> AsyncIterator[tuple[KvServer, RespClient]]:
+    options |= SMALL | {"state_machine": KvStateMachine, "kinds": {KIND: KvStateMachine}}
+    async with paxos.Node.open(path, node_id=1, cluster=book(1), **options) as node:
+        server = KvServer(node, groups=await key_groups(node, groups), timeout=DEADLINE)
+        await server.start("127.0.0.1", 0)
+        try:
+            with closing(await RespClient.connect(server.address[1])) as client:
+                yield server, client
+        finally:
+            await server.close()
+
+
+def piped(*arguments: str, data: bytes = b"") -> bytes:
+    return subprocess.run([*PAXOS, *arguments], input=data, stdout=subprocess.PIPE, check=True, timeout=DEADLINE).stdout
+
+
+@pytest.mark.processes
+def test_the_service_is_saved_and_restored_through_pipes(tmp_path: Path) -> None:
+    async def body() -> None:
+        async with service(tmp_path / "old", 3) as (server, client):
+            for key, value in DATA.items():
+                await client.call("SET", key, value)
+            data = await asyncio.to_thread(piped, "backup", "--at", f"127.0.0.1:{server.address[1]}", "-")
+        piped("restore", "-", "--cluster", "1=127.0.0.1:7101", "--to", str(tmp_path / "new"), data=data)
+        async with service(tmp_path / "new/1", 1) as (server, client):
+            assert len(server.lanes) == 3
+            assert {key: await client.call("GET", key) for key in DATA} == DATA
+
+    asyncio.run(body())
+
+
+def test_a_node_with_serve_is_saved_to_a_file(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    at, file = book(1)[1], str(tmp_path / "backup")
+    with paxos.SyncNode.open(
+        tmp_path / "1", node_id=1, cluster=book(1), state_machine=Journal, kinds={"bare": Bare}, serve=at, **SMALL
+    ) as node:
+        node.create_group("a", kind="bare", timeout=DEADLINE)
+        assert main(["backup", "--at", at, file]) == 1
+        assert "use --partial" in capsys.readouterr().err
+        assert main(["backup", "--at", at, file, "--partial"]) == 0
+        assert "MISSING 'a'" in capsys.readouterr().err
+    assert main(["verify", file, "--json"]) == 0
+    assert list(json.loads(capsys.readouterr().out)["missing"]) == ["a"]
+
+
+def test_a_damaged_file_is_refused_with_the_place(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    file, good = tmp_path / "backup", framed(bodies(b"content"))
+    file.write_bytes(good.replace(b"content", b"contend"))
+    for command in (["verify"], ["restore", "--cluster", "1=127.0.0.1:7101", "--to", str(tmp_path / "new")]):
+        assert main([*command, str(file)]) == 1
+        assert (
+            f"{file}, offset {good.index(b'content') - 8} (the snapshot of state machine 0" in capsys.readouterr().err
+        )
+
+
+def test_a_backup_ends_with_its_connection(tmp_path: Path) -> None:
+    async def body() -> None:
+        at = book(1)[1]
+        async with service(tmp_path, 1, serve=at) as (server, client):
+            for key, value in DATA.items():
+                await client.call("SET", key, value)
+            pins = server.node._group.manager.store._pins
+            for each in (client, await RespClient.connect(paxos.parse_address(at)[1])):
+                with closing(each):
+                    with pytest.raises(ReplyError, match="send BACKUP BEGIN"):
+                        await each.call("BACKUP", "NEXT")
+                    for _ in range(2):
+                        assert (await each.call("backup", "begin", timeout=DEADLINE)).startswith(b"PXBACKUP")
+                    assert len(pins) == 1
+                    alive = [*server.connections, *server.node._server.connections]  # the collector must not help
+                await until(lambda: not pins, "the node may remove the checkpoint")
+                del alive
+
+    asyncio.run(body())
+
+
+@pytest.mark.processes
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
+def test_an_interrupted_backup_leaves_no_file(tmp_path: Path, number: signal.Signals) -> None:
+    at = book(1)[1]
+    with (
+        paxos.SyncNode.open(
+            tmp_path / "1", node_id=1, cluster=book(2), state_machine=Journal, serve=at, **SMALL
+        ) as node,
+        subprocess.Popen([*PAXOS, "backup", "--at", at, tmp_path / "backup"], stderr=subprocess.PIPE) as process,
+    ):
+        asyncio.run(until(lambda: node._group.reads._waiting, "the backup waits for a master"))
+        process.send_signal(number)
+        assert b"Traceback" not in process.communicate(timeout=DEADLINE)[1]
+    assert (process.returncode, os.listdir(tmp_path)) == (128 + number, ["1"])
