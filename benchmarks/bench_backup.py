@@ -91,13 +91,13 @@ async def compare(given: argparse.Namespace, ports: list[int], file: Path) -> No
             await client.call("SET", f"data {number}", os.urandom(VALUE))
     for port in ports * 2:  # the first call may only wait for a checkpoint that the filling has caused
         await paxos("checkpoint", f"127.0.0.1:{port}")
-    ratios = []
+    ratios, limit = [], ["--rate", given.limit] if given.limit else []
     for _ in range(given.rounds):
         master = await master_of(ports)
         at = f"127.0.0.1:{next(port for port in ports if (port == master) == given.at_master)}"
         await measure("checkpoint", master, given.rate, paxos("checkpoint", at))
         plain = await measure("nothing", master, given.rate, asyncio.sleep(given.seconds))
-        ratios.append(await measure("backup", master, given.rate, paxos("backup", "--at", at, file)) / plain)
+        ratios.append(await measure("backup", master, given.rate, paxos("backup", "--at", at, file, *limit)) / plain)
         size = file.stat().st_size
         file.unlink()
     each = ", ".join(f"{ratio:.2f}" for ratio in ratios)
@@ -108,6 +108,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--megabytes", type=int, default=1000, help="size of the data")
     parser.add_argument("--rate", type=int, default=5000, help="writes per second")
+    parser.add_argument("--limit", type=float, help="MB per second for the copy: --rate of paxos backup")
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--seconds", type=float, default=10, help="length of a phase without a backup")
     parser.add_argument("--at-master", action="store_true", help="ask the master for the backup, not another node")

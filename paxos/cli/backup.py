@@ -7,6 +7,7 @@ import io
 import json
 import signal
 import sys
+import time
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from dataclasses import asdict
@@ -38,19 +39,24 @@ def _tidy_on_sigterm() -> Iterator[None]:
         signal.signal(signal.SIGTERM, before)
 
 
-def back_up(at: str | tuple[str, int], file: str, partial: bool, timeout: float, as_json: bool) -> None:
+def back_up(
+    at: str | tuple[str, int], file: str, partial: bool, rate: float | None, timeout: float, as_json: bool
+) -> None:
     """Fetches a backup, and prints what it holds. If the backup goes to stdout, prints to stderr."""
     to = sys.stdout.buffer if file == "-" else file
     words = ["BEGIN", "PARTIAL"] if partial else ["BEGIN"]
-    part = io.BytesIO()
+    part, asked = io.BytesIO(), 0.0
 
     async def fetch() -> io.BytesIO:
         return io.BytesIO(await ask(client, at, "BACKUP", *words, timeout=timeout))
 
     def read(size: int) -> bytes:
-        nonlocal part, words
+        nonlocal part, asked, words
         if data := part.read(size):
             return data
+        if rate is not None:
+            time.sleep(max(asked + part.tell() / (rate * 1e6) - time.monotonic(), 0))
+            asked = time.monotonic()
         part, words = runner.run(fetch()), ["NEXT"]
         progress("the node makes a checkpoint", 1, 1)
         return part.read(size)

@@ -24,10 +24,14 @@ Examples:
 @at_option
 @click.option("--partial", is_flag=True,
               help="Leave out the groups that this node cannot save, such as those that only other nodes hold.")  # fmt: skip
+@click.option("--rate", metavar="MB", type=click.FloatRange(min=0.1),
+              help="Fetch at most this many megabytes per second, to spare network and disks.  [default: no limit]")  # fmt: skip
 @click.option("--timeout", type=click.FloatRange(min=0.1), default=3600.0, show_default=True,
               help="Seconds without data after which the command gives up. A checkpoint must fit into them.")  # fmt: skip
 @json_option
-def backup(file: str, at: str | tuple[str, int], partial: bool, timeout: float, as_json: bool) -> None:
+def backup(
+    file: str, at: str | tuple[str, int], partial: bool, rate: float | None, timeout: float, as_json: bool
+) -> None:
     """Write a backup of a running cluster to a new FILE, or with - to stdout.
 
     The backup has every write that was acknowledged before the command began. FILE appears only after it is complete,
@@ -37,7 +41,7 @@ def backup(file: str, at: str | tuple[str, int], partial: bool, timeout: float, 
 
     if file == "-" and sys.stdout.isatty():
         raise click.UsageError("stdout is a terminal: name a file, or use a pipe")
-    module.back_up(at, file, partial, timeout, as_json)
+    module.back_up(at, file, partial, rate, timeout, as_json)
 
 
 @click.command(

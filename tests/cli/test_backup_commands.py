@@ -8,6 +8,7 @@ import os
 import signal
 import subprocess
 import sys
+import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, closing
 from pathlib import Path
@@ -72,6 +73,17 @@ def test_a_node_with_serve_is_saved_to_a_file(tmp_path: Path, capsys: pytest.Cap
         assert "MISSING 'a'" in capsys.readouterr().err
     assert main(["verify", file, "--json"]) == 0
     assert list(json.loads(capsys.readouterr().out)["missing"]) == ["a"]
+
+
+def test_the_copy_is_never_faster_than_its_rate(tmp_path: Path) -> None:
+    at, file = book(1)[1], tmp_path / "backup"
+    with paxos.SyncNode.open(
+        tmp_path / "1", node_id=1, cluster=book(1), state_machine=Journal, serve=at, **SMALL
+    ) as node:
+        node.execute(DATA["key 0"])
+        began = time.monotonic()
+        assert main(["backup", "--at", at, str(file), "--rate", "0.1"]) == 0
+        assert time.monotonic() - began >= file.stat().st_size / 100_000
 
 
 def test_a_damaged_file_is_refused_with_the_place(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
