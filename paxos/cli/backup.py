@@ -21,6 +21,7 @@ from paxos import BackupFailed, BackupInfo
 from paxos.offline import restore, save_backup, verify_backup
 
 from .resp_client import ask, connect_node
+from .target import Target
 from .verify import looking, refusing
 
 __all__ = ["back_up", "bring_back", "check"]
@@ -40,7 +41,7 @@ def _tidy_on_sigterm() -> Iterator[None]:
 
 
 def back_up(
-    at: str | tuple[str, int], file: str, partial: bool, rate: float | None, timeout: float, as_json: bool
+    at: Target, file: str, partial: bool, rate: float | None, timeout: float, as_json: bool
 ) -> None:
     """Fetches a backup, and prints what it holds. If the backup goes to stdout, prints to stderr."""
     to = sys.stdout.buffer if file == "-" else file

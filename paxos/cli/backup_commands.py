@@ -7,8 +7,8 @@ from pathlib import Path
 
 import click
 
-from .member_commands import at_option
 from .params import json_option, parse_cluster, parsed
+from .target import Target, at_option
 
 __all__ = ["backup", "restore"]
 
@@ -30,7 +30,7 @@ Examples:
               help="Seconds without data after which the command gives up. A checkpoint must fit into them.")  # fmt: skip
 @json_option
 def backup(
-    file: str, at: str | tuple[str, int], partial: bool, rate: float | None, timeout: float, as_json: bool
+    file: str, at: Target, partial: bool, rate: float | None, timeout: float, as_json: bool
 ) -> None:
     """Write a backup of a running cluster to a new FILE, or with - to stdout.
 
