@@ -61,7 +61,7 @@ from paxos.runtime.group_table import (
     pack_kinds,
     pack_leaving,
 )
-from paxos.runtime.membership import VOTER, Row, Table
+from paxos.runtime.membership import ALPHA, VOTER, Row, Table
 from paxos.runtime.skips import SKIPS, SkipList, ValueId, unpack_skip
 
 __all__ = ["Kept", "NewCluster", "Origin", "building", "check_place", "free_place", "make_cluster", "write_nodes"]
@@ -72,7 +72,6 @@ MARKER: Final = "paxos-recover"
 REPORT: Final = "recovered.json"
 FLUSH: Final = 1 << 20
 _SKIPS: Final = SKIPS.to_bytes(4, "little")
-ALPHA: Final = 64
 MAX_MEMBERS: Final = 31
 FORMATION, FORMED, PROMISE, LEARN, WATERMARK, BASE, DROPPED = 3, 4, 5, 7, 8, 9, 11
 #: The largest number of records about groups in one instance.
@@ -322,7 +321,7 @@ def renewed_groups(
             hosts = cluster.voters if row.everywhere else wanted_hosts(cluster, (), row.hosts, load)
             load.update(hosts)
             members = [(node, incarnation_text(*incarnations[node])) for node in hosts]
-            new = add(pack_create(row.name, row.kind, members, row.everywhere))
+            new = add(pack_create(row.name, row.kind, members, row.everywhere, alpha=row.alpha))
             assert new is not None
             groups.append((new, kept))
     return records, table, groups
@@ -415,7 +414,7 @@ class _Maker:
         """Returns the encoded first membership of another group. Its log has no earlier changes of the members."""
         return membership_bytes(
             1, {node: self.incarnations[node] for node in row.hosts}, mastership=kept.mastership,
-            mastered=kept.end, lease=kept.lease, settled=0,
+            mastered=kept.end, lease=kept.lease, alpha=row.alpha, settled=0,
         )  # fmt: skip
 
     def _group(

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any, Final
 from paxos.errors import GroupRefused, NotAvailable, OutcomeUnknown, PaxosError, UnknownGroup
 from paxos.runtime.completion import Completion, complete, complete_with
 from paxos.runtime.group_table import GroupAnswer, GroupRow, pack_create
+from paxos.runtime.membership import ALPHA
 
 if TYPE_CHECKING:
     from paxos.runtime.groups import Groups
@@ -45,16 +46,24 @@ class Creating(Answered):
     """A call that makes a group."""
 
     def __init__(
-        self, groups: Groups, completion: Completion, name: str, kind: str, voters: tuple[int, ...] | None, until: int
+        self,
+        groups: Groups,
+        completion: Completion,
+        name: str,
+        kind: str,
+        voters: tuple[int, ...] | None,
+        until: int,
+        alpha: int = ALPHA,
     ) -> None:
         super().__init__(completion, name)
         self._groups = groups
         self._kind = kind
         self._voters = voters
         self._until = until
+        self._alpha = alpha
         self._pause = FIRST_AGAIN
 
-    def go(self) -> None:
+    def attempt(self) -> None:
         """Proposes the record. If the cluster is not formed yet, waits for it."""
         first = self._groups.first
         if not first.changes.present().voters:
@@ -79,7 +88,11 @@ class Creating(Answered):
             if not self._wait():
                 self.set_exception(NotAvailable("no master has answered in time"))
             return
-        record = pack_create(self._name, self._kind, members, self._voters is None, seen)
+        if self._alpha != ALPHA:
+            if first.versions.format == 0 and self._wait():  # this node has not caught up
+                return
+            first.versions.need_format(f"group {self._name!r}: alpha={self._alpha}")
+        record = pack_create(self._name, self._kind, members, self._voters is None, seen, self._alpha)
         self._groups.propose(self, record, max(self._until - self._groups.now(), 0) / 1e9)
 
     def set_result(self, result: Any, /) -> None:
@@ -91,19 +104,18 @@ class Creating(Answered):
         """Tries again soon. Returns False if the time limit has passed."""
         if self._groups.now() >= self._until or self.done():
             return False
-        self._groups.creating.add(self)
-        self._groups.background.later(self._pause, self._again)
-        self._pause = min(2 * self._pause, AGAIN)
-        if self._groups.first.closed:  # `Groups.close` may have ended all calls before this one was added
-            self.set_exception(self._groups.first.gone())
+        pause, self._pause = self._pause, min(2 * self._pause, AGAIN)
+        self._groups.first.retry(self, pause)
         return True
 
-    def _again(self) -> None:
-        self._groups.creating.discard(self)
+    def go(self) -> None:
         try:
-            self.go()
+            self.attempt()
         except PaxosError as error:
-            self.set_exception(error)
+            self.end(error)
+
+    def end(self, error: PaxosError, /) -> None:
+        self.set_exception(error)
 
 
 class Away:
