@@ -21,7 +21,8 @@ if TYPE_CHECKING:
     from paxos.commands import Command, Query, command, query
     from paxos.config import Options, parse_address
     from paxos.errors import *
-    from paxos.node import Node, NodeGroup
+    from paxos.node import Node
+    from paxos.node_group import NodeGroup
     from paxos.replicated import Replicated, Since
     from paxos.runtime.mastership import Master
     from paxos.runtime.membership import Member, Members
@@ -120,6 +121,7 @@ _MODULES = (
     "runtime.membership",
     "runtime.tokens",
     "client",
+    "node_group",
     "node",
     "sync",
 )

@@ -40,9 +40,7 @@ def _tidy_on_sigterm() -> Iterator[None]:
         signal.signal(signal.SIGTERM, before)
 
 
-def back_up(
-    at: Target, file: str, partial: bool, rate: float | None, timeout: float, as_json: bool
-) -> None:
+def back_up(at: Target, file: str, partial: bool, rate: float | None, timeout: float, as_json: bool) -> None:
     """Fetches a backup, and prints what it holds. If the backup goes to stdout, prints to stderr."""
     to = sys.stdout.buffer if file == "-" else file
     words = ["BEGIN", "PARTIAL"] if partial else ["BEGIN"]

@@ -29,9 +29,7 @@ Examples:
 @click.option("--timeout", type=click.FloatRange(min=0.1), default=3600.0, show_default=True,
               help="Seconds without data after which the command gives up. A checkpoint must fit into them.")  # fmt: skip
 @json_option
-def backup(
-    file: str, at: Target, partial: bool, rate: float | None, timeout: float, as_json: bool
-) -> None:
+def backup(file: str, at: Target, partial: bool, rate: float | None, timeout: float, as_json: bool) -> None:
     """Write a backup of a running cluster to a new FILE, or with - to stdout.
 
     The backup has every write that was acknowledged before the command began. FILE appears only after it is complete,

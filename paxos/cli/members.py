@@ -21,9 +21,7 @@ SHOWN: Final = 20
 _MAYBE: Final = "The change may still happen"
 
 
-async def run(
-    at: Target, words: tuple[str, ...], timeout: float, as_json: bool, every: bool = False
-) -> None:
+async def run(at: Target, words: tuple[str, ...], timeout: float, as_json: bool, every: bool = False) -> None:
     """Makes a change, and prints the members. ``words`` are the arguments of ``PAXOS.MEMBER``. Without arguments, this
     function only prints the members. ``every``: print all groups, not only ``SHOWN``.
 

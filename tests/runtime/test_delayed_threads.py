@@ -249,6 +249,13 @@ def test_a_thread_switch_at_any_line_harms_no_call(modules: list[str], tmp_path:
 
 @pytest.mark.proof
 def test_a_thread_switch_at_any_line_harms_no_task(tmp_path: Path) -> None:
-    modules = ("node.py", "runtime/group.py", "runtime/background.py", "runtime/completion.py", "runtime/reads.py")
+    modules = (
+        "node.py",
+        "node_group.py",
+        "runtime/group.py",
+        "runtime/background.py",
+        "runtime/completion.py",
+        "runtime/reads.py",
+    )
     files = {str(PACKAGE / module) for module in modules}
     check(tmp_path, lambda code: code.co_filename in files, lambda path, delay: asyncio.run(use(path, delay)))
