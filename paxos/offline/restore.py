@@ -28,7 +28,7 @@ from paxos.offline.log import Progress, silent
 from paxos.offline.newcluster import Kept, NewCluster, Origin, building, free_place, write_nodes
 from paxos.offline.records import membership_fields
 from paxos.offline.survivors import Checkpoint
-from paxos.runtime.group_table import GROUPS, MAX_GROUPS, GroupRow, GroupTable, checked_name
+from paxos.runtime.group_table import GROUPS, MAX_GROUPS, GroupRow, GroupTable, checked_alpha, checked_name
 from paxos.status import BackupInfo
 
 __all__ = ["restore", "verify_backup"]
@@ -175,7 +175,7 @@ def _numbers(reader: BackupReader, manifest: Manifest) -> dict[str, int]:
     except (struct.error, ValueError) as error:
         raise reader.damaged(f"the members are not valid ({error})") from error
     for name, limit in _LIMITS.items():
-        if not (name == "instance") <= fields[name] < limit:
+        if fields[name] >= limit or (name == "instance" and not manifest.instance):
             raise reader.damaged(f"{name} = {fields[name]} is not possible")
     return {name: fields[name] for name in _LIMITS}
 
@@ -187,13 +187,17 @@ def _table(reader: BackupReader, store: CheckpointStore, manifest: Manifest) -> 
         if (size := sum(entry.plain for entry in manifest.entries if entry.machine == GROUPS)) > _TABLE + _ROW * count:
             raise ValueError(f"it has {size} bytes for {count} groups")
         table = table_in(store, manifest)
-        msgspec.convert((table.next_id, table.leaving), tuple[int, dict[int, int]])
+        msgspec.convert(
+            (table.next_id, table.leaving, table.versions, table.kinds, table.joining),
+            tuple[int, dict[int, int], dict[int, int], dict[int, list[str]], dict[int, dict[int, int]]],
+        )
         if not len(table.rows) == len(table.names) == count or not 0 <= table.newest < (1 << 31) - MAX_GROUPS:
             raise ValueError("the number of groups is wrong")
         for row in table.rows.values():
             msgspec.convert(asdict(row), GroupRow)
             checked_name("group", row.name)
             checked_name("kind", row.kind)
+            checked_alpha(row.name, row.alpha)
             if not row.hosts or not 0 < row.id <= table.newest:
                 raise ValueError(f"group {row.name!r} has no nodes, or a wrong id")
     except (

@@ -18,11 +18,13 @@ import pytest
 
 import paxos
 from backups import SMALL, bodies, framed
+from commands import run
+from kv_certificates import certificate
 from mirror_machines import Bare, Journal
 from nodes import DEADLINE, book, until
 from paxos.cli import main
 from paxos.cli.resp_client import ReplyError, RespClient
-from paxos.kv import KvServer, KvStateMachine
+from paxos.kv import Access, KvServer, KvStateMachine
 from paxos.kv.groups import KIND, key_groups
 
 PAXOS = [sys.executable, "-m", "paxos"]
@@ -30,10 +32,12 @@ DATA = {f"key {number}": os.urandom(50_000) for number in range(30)}
 
 
 @asynccontextmanager
-async def service(path: Path, groups: int, **options: Any) -> AsyncIterator[tuple[KvServer, RespClient]]:
+async def service(
+    path: Path, groups: int, access: Access | None = None, **options: Any
+) -> AsyncIterator[tuple[KvServer, RespClient]]:
     options |= SMALL | {"state_machine": KvStateMachine, "kinds": {KIND: KvStateMachine}}
     async with paxos.Node.open(path, node_id=1, cluster=book(1), **options) as node:
-        server = KvServer(node, groups=await key_groups(node, groups), timeout=DEADLINE)
+        server = KvServer(node, groups=await key_groups(node, groups), timeout=DEADLINE, access=access)
         await server.start("127.0.0.1", 0)
         try:
             with closing(await RespClient.connect(server.address[1])) as client:
@@ -57,6 +61,22 @@ def test_the_service_is_saved_and_restored_through_pipes(tmp_path: Path) -> None
         async with service(tmp_path / "new/1", 1) as (server, client):
             assert len(server.lanes) == 3
             assert {key: await client.call("GET", key) for key in DATA} == DATA
+
+    asyncio.run(body())
+
+
+@pytest.mark.processes
+def test_only_an_admin_gets_a_backup_over_tls(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("PAXOS_PASSWORD", "hunter2")
+    certificate(Path("tls"))
+    Path("acl").write_text("user saver on >hunter2 ~* +backup +info\nuser app on >hunter2 ~* +@all -@admin")
+
+    async def body() -> None:
+        async with service(tmp_path / "1", 1, Access(acl_file="acl", tls="tls")) as (server, _):
+            command = f"backup file --at 127.0.0.1:{server.address[1]} --tls-ca tls/tls.crt --user".split()
+            assert "NOPERM" in (await asyncio.to_thread(run, *command, "app")).stderr
+            assert "a verified backup" in (await asyncio.to_thread(run, *command, "saver")).stdout
 
     asyncio.run(body())
 

@@ -84,7 +84,7 @@ def test_a_backup_under_writes_is_restored_with_equal_state(tmp_path: Path) -> N
         writers = [pool.submit(write, *each) for each in (groups | {"": nodes[0]}).items()]
         try:
             wait(lambda: len(acknowledged) == 4, "all groups have values")
-            nodes[0].create_group("empty", kind="listed", timeout=DEADLINE)
+            nodes[0].create_group("empty", kind="listed", alpha=4, timeout=DEADLINE)
             before = dict(acknowledged)
             info = nodes[1].backup(tmp_path / "backup")
         finally:
@@ -98,6 +98,7 @@ def test_a_backup_under_writes_is_restored_with_equal_state(tmp_path: Path) -> N
         new = state(nodes[1])
         assert new == state(nodes[0]) == {name: values[: len(new[name])] for name, values in old.items()}
         assert all(len(new[name]) >= count for name, count in before.items())
+        assert nodes[0]._groups.row("empty").alpha == 4
         nodes[0].group("empty").execute(b"goes on")
         wait(lambda: (now := nodes[0].master()) and now.version > master.version + 1000, "fencing tokens leap")
 
