@@ -33,6 +33,7 @@ def calls(node, token):
         "execute": lambda: node.execute(b"x"), "set_key_lifetime": lambda: node.set_key_lifetime(5), "upgrade": node.upgrade,
         "resign": node.resign, "set_lease": lambda: node.set_lease(1), "status": node.status,
         "transfer": lambda: node.transfer(2), "wait_ready": node.wait_ready, "transfer_all": node.transfer_all,
+        "backup": lambda: node.backup("never written"), "open_backup": node.open_backup,
         **({"submit": lambda: node.submit(b"x")} if isinstance(node, paxos.SyncNode) else {}),
     }
 

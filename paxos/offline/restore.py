@@ -12,6 +12,7 @@ import struct
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager
 from dataclasses import asdict, replace
+from pathlib import Path
 from typing import BinaryIO, Final
 
 import msgspec
@@ -21,7 +22,7 @@ from paxos.checkpoints.backup_format import BackupReader
 from paxos.checkpoints.checkpoint import CheckpointStore
 from paxos.checkpoints.manifest import Manifest
 from paxos.errors import ConfigError, DamagedBackup, RecoveryRefused, StorageError
-from paxos.log._data_dir import DataDir
+from paxos.log._data_dir import DataDir, segment_number
 from paxos.log._files import Files
 from paxos.offline.judgement import carried_on
 from paxos.offline.log import Progress, silent
@@ -73,7 +74,7 @@ def restore(
     """
     if not backups:
         raise ConfigError("no backup was named: name a file that `paxos backup` has written")
-    place = free_place(to, nodes)
+    place = free_place(to, nodes, filter(_has_log, Path(os.path.realpath(to)).parents))
     with ExitStack() as stack:
         readers = [stack.enter_context(_opened(backup, progress)) for backup in backups]
         for reader in readers:
@@ -97,6 +98,11 @@ def restore(
                 made = write_nodes(unpacked.origin(), folder, place, nodes, progress)
             shutil.rmtree(directory.path)
     return replace(made, lost_groups=tuple(row.name for row in lost))
+
+
+def _has_log(directory: Path) -> bool:
+    """Returns whether this is the data directory of a node."""
+    return any(segment_number(file.name) is not None for file in directory.glob("log/*"))
 
 
 def _lacking(lost: list[GroupRow]) -> RecoveryRefused:

@@ -99,6 +99,12 @@ def test_an_interrupted_restore_leaves_nothing_that_starts(tmp_path: Path, kille
     assert stat.S_IMODE((tmp_path / "new/1").stat().st_mode) == 0o700
 
 
+def test_a_restore_does_not_write_into_a_data_directory(tmp_path: Path) -> None:
+    restore(io.BytesIO(GOOD), to=tmp_path / "old", nodes=[1])
+    with pytest.raises(paxos.ConfigError, match="overlap"):
+        restore(io.BytesIO(GOOD), to=tmp_path / "old/1/log/new", nodes=[1])
+
+
 def test_the_file_is_private_and_gets_its_name_after_it_is_durable(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
