@@ -21,14 +21,15 @@ if TYPE_CHECKING:
     from paxos.commands import Command, Query, command, query
     from paxos.config import Options, parse_address
     from paxos.errors import *
-    from paxos.node import Node, NodeGroup
+    from paxos.node import Node
+    from paxos.node_group import NodeGroup
     from paxos.replicated import Replicated, Since
     from paxos.runtime.mastership import Master
     from paxos.runtime.membership import Member, Members
     from paxos.runtime.reads import Consistency
     from paxos.runtime.tokens import Outcome, Session, Token
     from paxos.statemachine import SnapshotReader, SnapshotWriter, StateMachine
-    from paxos.status import GroupInfo, NodeStatus
+    from paxos.status import BackupInfo, GroupInfo, NodeStatus
     from paxos.sync import SyncGroup, SyncNode
 
 _CORE = os.path.join(__path__[0], "_core")
@@ -42,12 +43,15 @@ __version__ = "0.1.0"
 
 __all__ = [
     "Alarm",
+    "BackupFailed",
+    "BackupInfo",
     "CheckpointFailed",
     "Client",
     "ClientGroup",
     "Command",
     "ConfigError",
     "Consistency",
+    "DamagedBackup",
     "DamagedCheckpoint",
     "DamagedLog",
     "DirectoryInUse",
@@ -117,6 +121,7 @@ _MODULES = (
     "runtime.membership",
     "runtime.tokens",
     "client",
+    "node_group",
     "node",
     "sync",
 )
