@@ -18,8 +18,10 @@ from types import ModuleType
 import click
 
 import paxos
+import paxos.metrics
 import paxos.recipes
 from paxos.cli.app import cli
+from paxos.metrics import catalog
 
 FOLDER = Path("docs/reference")
 NOTE = "<!-- Written by `make docs` from the docstrings in the code. Change them there. -->\n"
@@ -180,6 +182,19 @@ def options() -> str:
     return "\n".join(out) + "\n"
 
 
+def metrics() -> str:
+    out = [NOTE, "# Metrics\n\n[Metrics and health checks](../how-to/metrics.md) shows how to get them."]
+    for title, said, table in (
+        ("Of a node", "These have the label `node_id`. They cover all groups of the node.", catalog.OF_NODE),
+        ("Of a group", "These also have the label `group`. It is empty for the first group.", catalog.OF_GROUP),
+    ):
+        out.append(f"\n## {title}\n\n{said}\n\n| name | type | meaning |\n| --- | --- | --- |")
+        out += [f"| `paxos_{name}` | {catalog.type_of(name)} | {text} |" for name, text in table.items()]
+    out.append("\n## In Python\n\n`import paxos.metrics` offers these.\n")
+    out += [class_page(name, paxos.metrics) for name in paxos.metrics.__all__]
+    return "\n".join(out) + "\n"
+
+
 def commands(command: click.Command, name: str) -> Iterator[str]:
     context = click.Context(
         command, info_name=name, max_content_width=110, terminal_width=110, help_option_names=["-h", "--help"]
@@ -199,7 +214,7 @@ def command_line() -> str:
 
 def pages() -> dict[Path, str]:
     """Every page that is generated, with its text."""
-    made = {"api.md": api(), "options.md": options(), "command-line.md": command_line()}
+    made = {"api.md": api(), "options.md": options(), "command-line.md": command_line(), "metrics.md": metrics()}
     return {FOLDER / name: re.sub(r"\n{3,}", "\n\n", re.sub(r"[ \t]+\n", "\n", text)) for name, text in made.items()}
 
 

@@ -10,10 +10,11 @@ import resource
 import shutil
 import threading
 import weakref
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
-from typing import Any, Final, NoReturn, Protocol, cast
+from typing import TYPE_CHECKING, Any, Final, NoReturn, Protocol, Self, cast
 
 from paxos.alarm import Alarm, Alarms
 from paxos.checkpoints.backup import CATCH_UP, BackupStream
@@ -51,7 +52,10 @@ from paxos.runtime.tokens import Token, propose
 from paxos.statemachine import SnapshotReader, SnapshotWriter, StateMachine, StateMachineFactory, make_machines
 from paxos.status import NodeStatus
 
-__all__ = ["AnyGroup", "AnyNode", "Process", "checkpoint_policy", "engine_options", "open_group"]
+if TYPE_CHECKING:
+    from paxos.metrics.server import MetricsServer
+
+__all__ = ["AnyGroup", "AnyNode", "Process", "checkpoint_policy", "engine_options", "metrics_server", "open_group"]
 
 #: Size of the segment that the largest value of any node needs, in bytes.
 LARGEST_FILE: Final = 67_239_936
@@ -219,6 +223,22 @@ def open_group(
     return engine, groups[0]
 
 
+@contextmanager
+def metrics_server(node_id: int, options: Options) -> Iterator[MetricsServer | None]:
+    """Starts the server of the option ``metrics`` for a block that opens a node. Closes it only if the block fails."""
+    if options.metrics is None:
+        yield None
+        return
+    from paxos.metrics.server import MetricsServer  # other nodes need not load prometheus_client
+
+    server = MetricsServer(options.metrics, node_id)
+    try:
+        yield server
+    except BaseException:
+        server.close()
+        raise
+
+
 class Process(Protocol):
     """The engine of a node, or its replacement in the simulator."""
 
@@ -349,6 +369,7 @@ class AnyNode(AnyGroup):
 
     _forked = False  # True in a forked child of the process that runs the node
     _server: Server | None = None  # serves other processes
+    _metrics: MetricsServer | None = None
 
     def __init__(self, engine: Process, groups: Groups) -> None:
         self._engine = engine
@@ -358,6 +379,12 @@ class AnyNode(AnyGroup):
         self._handles: weakref.WeakSet[AnyGroup] = weakref.WeakSet()
         if isinstance(engine, Engine):  # a simulated node has no threads and no descriptors, so it survives a fork
             _nodes.add(self)
+
+    def _watched_by(self, metrics: MetricsServer | None) -> Self:
+        if metrics is not None:
+            self._metrics = metrics
+            metrics.watch(self)
+        return self
 
     def members(self) -> Members:
         """Returns the members of the cluster that this node knows.

@@ -137,6 +137,9 @@ class Options:
     """Mount point of the volume that holds the data directory. If nothing is mounted there, the node refuses to start.
     Without this option, it would start with an empty directory, and the other nodes would give its place to this new
     incarnation."""
+    metrics: str | None = None
+    """``HOST:PORT`` at which the node answers HTTP requests for ``/metrics``, ``/healthz`` and ``/readyz``, such as
+    ``127.0.0.1:9464``. The pages need no password. They show the names of groups, but no values."""
     follow: Sequence[int] = ()
     """Ids of at most 8 nodes. If this node has no vote, for example because it is a follower, it learns the chosen
     values from one of them: the first in the list that answers. If none answers or the list is empty, the node chooses
@@ -208,6 +211,11 @@ class Options:
             )
         if self.require_mount is not None and (not isinstance(self.require_mount, str) or not self.require_mount):
             raise ConfigError(f"option require_mount={self.require_mount!r} must be the path of a mount point")
+        if self.metrics is not None:
+            try:
+                parse_address(self.metrics)
+            except ConfigError as error:
+                raise ConfigError(f"option metrics: {error}") from None
         if len(self.follow) > 8 or not all(map(_is_id, self.follow)):
             raise ConfigError(f"option follow={self.follow!r}: give up to 8 node ids, as in (2, 3)")
         if self.on_alarm is not None and (not callable(self.on_alarm) or inspect.iscoroutinefunction(self.on_alarm)):
@@ -272,6 +280,7 @@ class NodeOptions(TypedDict, total=False):
     mirror: bool
     auto_upgrade: bool
     require_mount: str | None
+    metrics: str | None
     follow: Sequence[int]
     tls: str | os.PathLike[str] | None
     secret: bytes | str | os.PathLike[str] | None

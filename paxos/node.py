@@ -11,7 +11,7 @@ from typing import BinaryIO, Self, Unpack
 
 from paxos.checkpoints.backup import CATCH_UP
 from paxos.checkpoints.backup_file import save_apart
-from paxos.common import AnyNode, Process, open_group
+from paxos.common import AnyNode, Process, metrics_server, open_group
 from paxos.config import NodeOptions, Options, own_name_known
 from paxos.logs import logs_as
 from paxos.network._engine import Engine
@@ -94,9 +94,10 @@ class Node(NodeGroup, AnyNode):
         :raises StorageError: the directory is in use, belongs to another node, or is damaged.
         """
         checked = Options.make(**options)
-        with logs_as(node_id):
+        with logs_as(node_id), metrics_server(node_id, checked) as metrics:
             if checked.serve is None:
-                return await cls._open(path, node_id, cluster, state_machine, bind, kinds, checked)
+                node = await cls._open(path, node_id, cluster, state_machine, bind, kinds, checked)
+                return node._watched_by(metrics)
             endpoint = Endpoint(checked.serve)
             try:
                 node = await cls._open(path, node_id, cluster, state_machine, bind, kinds, checked)
@@ -105,7 +106,7 @@ class Node(NodeGroup, AnyNode):
             except BaseException:
                 endpoint.close()
                 raise
-            return node
+            return node._watched_by(metrics)
 
     @classmethod
     async def _open(
@@ -337,6 +338,8 @@ class Node(NodeGroup, AnyNode):
         self._ended()
         if self._server is not None:
             await self._server.close()
+        if self._metrics is not None:
+            await asyncio.to_thread(self._metrics.close)
 
     def _ended(self) -> None:
         """Ends all calls that still wait, because the engine has stopped."""

@@ -17,7 +17,7 @@ from paxos.alarm import Alarms
 from paxos.checkpoints.backup import CATCH_UP
 from paxos.checkpoints.backup_file import save_backup
 from paxos.commands import Command, Query
-from paxos.common import AnyGroup, AnyNode, open_group
+from paxos.common import AnyGroup, AnyNode, metrics_server, open_group
 from paxos.config import NodeOptions, Options, own_name_known
 from paxos.errors import NotAvailable, OutcomeUnknown, PaxosError
 from paxos.logs import logs_as
@@ -346,7 +346,7 @@ class SyncNode(SyncGroup, AnyNode):
     ) -> Self:
         """Opens a node. Parameters and errors are those of :meth:`paxos.Node.open`."""
         checked = Options.make(**options)
-        with logs_as(node_id):
+        with logs_as(node_id), metrics_server(node_id, checked) as metrics:
             endpoint = None if checked.serve is None else Endpoint(checked.serve)
             try:
                 waited = 0
@@ -362,7 +362,7 @@ class SyncNode(SyncGroup, AnyNode):
                 node._server = Server(endpoint, node._groups, here=False)
                 node._serving = LoopThread(f"paxos-serve-{node_id}")
                 node._serving.run(node._server.start())
-            return node
+            return node._watched_by(metrics)
 
     def _run(self) -> None:
         poll = select.poll()
@@ -479,6 +479,8 @@ class SyncNode(SyncGroup, AnyNode):
             if server is not None and serving is not None:
                 serving.run(server.close())
                 serving.close()
+            if self._metrics is not None:
+                self._metrics.close()
         for changed in list(self._iterating):
             changed.set()
 

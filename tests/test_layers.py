@@ -19,6 +19,7 @@ LAYERS = (
     "runtime",
     "checkpoints",
     "remote",
+    "metrics",
     "api",
     "recipes",
     "offline",

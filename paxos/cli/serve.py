@@ -68,6 +68,7 @@ class ServeOptions:
     log_level: str
     until_stdin_ends: bool
     access: Access = field(default_factory=Access)
+    metrics: str | None = None
 
 
 def listen(address: tuple[str, int]) -> socket.socket:
@@ -194,6 +195,7 @@ async def _run(
                 state_machine=KvStateMachine,
                 kinds={KIND: KvStateMachine},
                 window=options.window,
+                metrics=options.metrics,
                 follow=options.follow or (),
                 require_mount=options.require_mount,
                 on_alarm=on_alarm,

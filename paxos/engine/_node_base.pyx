@@ -441,13 +441,14 @@ cdef class NodeBase:
     def submit_one(self, Receiver receiver not None, completion, value, double timeout, machine):
         cdef const GroupQueue *q = queues_group(&self.host.queues, self.id)
         cdef bint others = False
-        cdef int64_t deadline
+        cdef int64_t now, deadline
         if (type(value) is not bytes or len(value) > receiver.proposes or machine != receiver.machine
                 or not timeout < 1e8 or q == NULL or self.node().stopped
                 or queues_disk_full(&self.host.queues, self.id, &others) or others):
             return False
-        deadline = clock_now(&self.host.queues.clock) + <int64_t>(timeout * 1e9)
-        entry = (completion, deadline)
+        now = clock_now(&self.host.queues.clock)
+        deadline = now + <int64_t>(timeout * 1e9)
+        entry = (completion, deadline, None if receiver.meter is None else <object>now)
         # From the submission on, this thread keeps the GIL until the caller is in `waiting`. So the applying thread finds it
         # there. For this, nothing that the garbage collector counts may be made in between.
         receiver.waiting[proposals_submit(&self.host.queues, self.id, receiver.machine, (value,), deadline)] = entry

@@ -1,5 +1,6 @@
 # cython: language_level=3
 from libc.stdint cimport int64_t, uint32_t, uint64_t
+from paxos.engine._meter cimport Meter
 from paxos.engine._queues cimport Event, Queues
 
 cdef class Receiver:
@@ -15,6 +16,7 @@ cdef class Receiver:
     cdef public object submit_one   # the method of the engine, if this state machine takes any bytes
     cdef public dict waiting        # the callers that wait for their proposals, with the time limits in ns
     cdef public object lock         # see Group
+    cdef public Meter meter         # None: the node has no metrics
 
     cdef bint takes(self, const Event *e) noexcept
     cdef int take(self, Queues *d, const Event *e) except -1

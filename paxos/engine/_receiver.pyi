@@ -1,11 +1,16 @@
 """The short way of chosen values from the engine to a state machine."""
 
 from collections.abc import Callable, Sequence
-from typing import Any
+from typing import Any, TypeVar
 
 from typing_extensions import disjoint_base
 
+from paxos.engine._meter import Meter
+
 __test__: dict[str, str]
+_E = TypeVar("_E", bound=BaseException)
+_R = TypeVar("_R")
+_T = TypeVar("_T")
 
 class Batch(list[bytes]):
     """The values of an instance for one state machine. The list remembers which value the state machine took last."""
@@ -41,10 +46,16 @@ class Receiver:
     apply_batch: Callable[[int, Sequence[bytes]], Sequence[object]] | None
     #: ``NodeBase.submit_one``. None: the first state machine takes only commands, so its values need a check.
     submit_one: Callable[[Receiver, Any, bytes, float, int], bool] | None
-    #: The callers that wait for their proposals, with the time limits in ns.
-    waiting: dict[int, tuple[Any, int]]
+    #: The callers that wait for their proposals, with the time limits in ns. With a meter, also the times of the calls.
+    waiting: dict[int, tuple[Any, int, int | None]]
     #: A thread holds this lock while it adds a caller to ``waiting``.
     lock: Any
+    #: None: the node has no metrics. Any thread may set a meter, but none may remove it.
+    meter: Meter | None
+    def counted(self, error: _E) -> _E:
+        """Counts a proposal that ends with this error. Returns the error."""
+    def timed(self, apply: Callable[[int, _R], _T], instance: int, runs: _R) -> _T:
+        """Returns ``apply(instance, runs)``, and tells the meter how long it took."""
     def submit_plain(self, completion: Any, value: object, timeout: float, machine: int) -> bool:
         """Proposes bytes that need no check. Returns False if the value must take the long way. Raises Overloaded."""
     def answer_all(self, results: Sequence[Sequence[object]], settled: Sequence[tuple[int, int, int, int]]) -> None:

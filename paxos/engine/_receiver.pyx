@@ -14,13 +14,17 @@ from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 from libc.stdlib cimport free
 from libc.string cimport memcpy
 from paxos.engine._admission cimport admission_done
+from paxos.engine._histogram cimport histogram_add
 from paxos.engine._pending_proposals cimport own_chunk, proposal, settle, to_python
 from paxos.engine._prefetch cimport prefetch
 from paxos.engine._queues cimport (
-    EVENT_CHOSEN, EVENT_FORMED, EVENT_LOG, Event, GroupQueue, PendingProposal, Queues, clock_now, queues_group, queues_pop,
+    EVENT_CHOSEN, EVENT_FORMED, EVENT_LOG, Event, GroupQueue, PendingProposal, Queues, boottime, clock_now, queues_group,
+    queues_pop,
 )
 from paxos.log._values cimport chunk_head, chunk_values
 from paxos.protocol._types cimport VALUE_BATCH, ChunkHead, value_unref
+
+from paxos.errors import PaxosError
 
 
 class Batch(list):
@@ -68,7 +72,27 @@ cdef class Receiver:
         raise NotImplementedError
 
     def submit_plain(self, completion, value, timeout, machine):
-        return self.submit_one is not None and self.submit_one(self, completion, value, timeout, machine)
+        try:
+            return self.submit_one is not None and self.submit_one(self, completion, value, timeout, machine)
+        except PaxosError as error:
+            self.counted(error)
+            raise
+
+    def counted(self, error):
+        if self.meter is not None:
+            self.meter.errors[type(error)] = self.meter.errors.get(type(error), 0) + 1
+        return error
+
+    def timed(self, apply, instance, runs):
+        if self.meter is None:
+            return apply(instance, runs)
+        cdef Py_ssize_t count = 0
+        for _, values in runs:
+            count += len(values)
+        cdef int64_t begun = boottime()
+        results = apply(instance, runs)
+        self.meter.applied(begun, count)
+        return results
 
     cdef bint takes(self, const Event *e) noexcept:
         return (self.short_way and <int64_t>e.instance == self.applied + 1 and <int64_t>e.instance > self.since
@@ -95,6 +119,7 @@ cdef class Receiver:
                     admission_done(&q.admission, d.last_drain, pending.values, pending.bytes)
         batch = [values[0]] if len(values) == 1 else Batch(values)      # the state machine may change this list
         place = None
+        cdef int64_t begun = 0 if self.meter is None else boottime()
         self.applying = True
         try:
             try:
@@ -115,6 +140,8 @@ cdef class Receiver:
         self.applied = <int64_t>e.instance
         self.checksum = <uint32_t>e.a
         self.chained = True
+        if begun:
+            self.meter.applied(begun, len(values))
         p = e.value.data
         while own and p < end:
             memcpy(&head, p, sizeof(ChunkHead))
@@ -125,6 +152,8 @@ cdef class Receiver:
         return 0
 
     def answer_all(self, results, settled):
+        if self.meter is not None:
+            self.meter.now = boottime()
         for seq, run, start, count in settled:
             self.answer(seq, results[run], start, count)
 
@@ -136,6 +165,9 @@ cdef class Receiver:
             if entry is None:
                 return 0                    # the caller already got an error
         caller = (<tuple>entry)[0]
+        if self.meter is not None and (<tuple>entry)[2] is not None:
+            self.meter.answered += 1
+            histogram_add(&self.meter.whole, self.meter.now - <int64_t>(<tuple>entry)[2])
         if count != 1:
             caller.set_results(results[start:start + count])
         elif not caller.done():

@@ -43,6 +43,7 @@ from paxos.engine._groups cimport (
     group_stamp, groups_add, groups_ask, groups_dropped, groups_free, groups_leave, groups_log, groups_restore,
     groups_stand,
 )
+from paxos.engine._histogram cimport histogram_add, shared_set
 from paxos.engine._orders cimport handle_orders
 from paxos.protocol._formation cimport (
     HELLO_NEWER, REFUSE_NONE, REFUSE_OTHER_INCARNATION, STATE_EMPTY, STATE_FORMED, formation_admits, formation_durable,
@@ -275,8 +276,23 @@ cdef void watch_disk(Host *h) noexcept nogil:
 
 # ---- the log ----
 
+cdef void time_trip(Host *h, Group *g, uint64_t before) noexcept nogil:
+    """Times one instance of a master at a time. The instances from `before` on were proposed just now."""
+    cdef const Replica *r = g.replica
+    if r.role != ROLE_MASTER:
+        g.trip_end = 0
+        return
+    if g.trip_end and r.chosen >= g.trip_end:
+        histogram_add(&h.timings.round_trip, h.now - g.trip_begun)
+        g.trip_end = 0
+    if g.trip_end == 0 and r.next_instance > before:
+        g.trip_end = r.next_instance
+        g.trip_begun = h.now
+
+
 cdef void pump(Host *h) noexcept nogil:
     cdef uint32_t i
+    cdef uint64_t before
     cdef Group *g
     cdef int64_t wait = min(h.crowd * <int64_t>NOTICE_SHARE, 4 * h.options.heartbeat)
     for i in range(h.busy_count):
@@ -286,7 +302,9 @@ cdef void pump(Host *h) noexcept nogil:
             g.replica.throttled = ((h.making and prune_full(h)) or proposer_crowded(g.replica)
                                    or not log_takes_queue(h, g.replica) or not group_stamp(h, g))
             g.replica.notice_wait = wait if g.id != 0 else 0
+            before = g.replica.next_instance
             replica_pump(g.replica, h.now)
+            time_trip(h, g, before)
             execute_effects(h, &g.replica.out, g)
 
 
@@ -296,6 +314,7 @@ cdef void flush(Host *h) noexcept nogil:
     cdef Group *g
     cdef uint64_t oldest
     cdef int error
+    cdef int64_t spent = h.store.time
     copies_log(h)
     groups_log(h)
     oldest = prune_next(h)
@@ -312,6 +331,8 @@ cdef void flush(Host *h) noexcept nogil:
         error = store_flush(h.store)
     if error:
         log_failed(h, error)
+    if h.store.time != spent:
+        histogram_add(&h.timings.log_write, h.store.time - spent)
     if h.formation.starts.own_count:
         h.formation.starts.own[h.formation.starts.own_count - 1].position = h.store.told
     h.now = clock_now(&h.queues.clock)
@@ -501,6 +522,8 @@ cdef void round_end(Host *h) noexcept nogil:
         if g.replica.members.lease:
             tell_lease(h, g)        # the lease may be longer now
     publish(h, blocked)
+    shared_set(&h.timings.round_at, h.now)
+    shared_set(&h.timings.stuck_since, h.stuck_since)
     rest(h)
 
 
@@ -613,6 +636,7 @@ cdef void round_start(Host *h, int64_t now) noexcept nogil:
     cdef uint32_t k
     h.now = now
     h.awake = now
+    shared_set(&h.timings.round_at, now)
     h.formation_due = now + FORMATION_TICK * <int64_t>MILLISECOND
     h.queues.seen_drain = now
     h.seal_due = now + SEAL_AFTER * <int64_t>MILLISECOND       # the records written during the start need a seal

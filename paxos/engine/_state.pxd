@@ -4,9 +4,10 @@
 The interfaces are a clock, a disk, links to peers, and a way to end the process. The engine and the simulator each have
 their own versions of these interfaces.
 
-Only one thread at a time may use a Host. The exception is Host.queues; see _queues for its rules.
+Only one thread at a time may use a Host. The exceptions are Host.timings and Host.queues; see _queues for its rules.
 """
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
+from paxos.engine._histogram cimport Histogram
 from paxos.engine._ids cimport Ids, ids_get
 from paxos.engine._queues cimport Queues, Status, Submission
 from paxos.protocol._formation cimport Formation
@@ -90,6 +91,8 @@ cdef struct Group:
     uint64_t reported               # number of records that were reported to the replica as durable
     bint unsealed                   # true if records were logged after the last seal
     uint64_t seq                    # last sequence number given to a chunk
+    uint64_t trip_end               # the round trip that is being timed ends at this chosen watermark; 0: there is none
+    int64_t trip_begun
     uint64_t cursor                 # the next instance that will be queued for Python
     Value **tail                    # the newest chosen values: instances tail_first, tail_first + 1, …; may be NULL
     uint64_t tail_first
@@ -119,6 +122,12 @@ cdef struct LogBacklog:
     size_t first                    # index of the first item that still waits; earlier items are in the log
     size_t count
     size_t capacity
+
+cdef struct Timings:                # for metrics and health checks. Any thread may read the fields with shared_get
+    Histogram log_write
+    Histogram round_trip
+    int64_t round_at                # time when the last round ended
+    int64_t stuck_since             # Host.stuck_since at that time
 
 cdef struct Host
 
@@ -211,6 +220,7 @@ cdef struct Host:
     size_t waiting_size
     uint8_t *scratch
     size_t scratch_size
+    Timings timings
 
 
 cdef inline Group *group_of(const Host *h, uint32_t id) noexcept nogil:

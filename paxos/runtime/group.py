@@ -447,7 +447,7 @@ class Group(Proposing):
         try:
             if instance != self.applied + 1:
                 raise RuntimeError(f"instance {instance} was delivered after instance {self.applied}")
-            results = self._applier.apply(instance, runs)
+            results = self.timed(self._applier.apply, instance, runs)
         except BaseException as error:
             # Ctrl-C counts as a failure, too, because only a part of the instance may have been applied.
             self._fail(instance, error, self._applier.failed)

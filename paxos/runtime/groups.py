@@ -325,7 +325,12 @@ class Groups:
         self.versions.add(group)
         self._saves.add(row.id, group)
         with self._lock:
-            self._groups[row.id] = group
+            self._groups[row.id], group.meter = group, self.first.meter
+
+    def running(self) -> dict[int, Group]:
+        """Returns the groups that run on this node by id, with the first one. May be called on any thread."""
+        with self._lock:
+            return {0: self.first, **self._groups}
 
     def _stopped(self, row: GroupRow, error: BaseException) -> Group | None:
         """Makes a group that applies nothing, after its kind has raised ``error``.

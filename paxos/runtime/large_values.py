@@ -69,6 +69,7 @@ class _Group(Protocol):
     node_id: int
     large: LargeValues
 
+    def counted(self, error: PaxosError) -> PaxosError: ...
     def hand_over(self, entry: Completion | Part, values: Sequence[bytes], deadline: int, into: int) -> None: ...
 
 
@@ -190,7 +191,11 @@ class LargeValues:
         the error that has ended the value before that. Raises an error if the node takes no proposals now.
         """
         self._engine.admit()
-        self.budget.take(len(value))
+        try:
+            self.budget.take(len(value))
+        except Overloaded as error:
+            self._group.counted(error)
+            raise
         parts = -(-len(value) // self.part_size) - 1
         with self._lock:
             self._number = (self._number + 1) % (1 << 64)

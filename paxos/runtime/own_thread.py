@@ -228,7 +228,7 @@ class OwnThreadGroup(Group):
             if ends_process(error):
                 raise error
 
-        self.apart(partial(self._applier.apply, instance, runs), done)
+        self.apart(partial(self.timed, self._applier.apply, instance, runs), done)
 
     def leave_behind(self, seconds: float) -> None:
         logger.error(

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import itertools
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import TYPE_CHECKING, Protocol
 
 from paxos.engine._receiver import Receiver
 from paxos.errors import ConfigError, Diverged, NotAvailable, PaxosError, ValueTooLarge, VersionRefused
@@ -25,7 +25,6 @@ if TYPE_CHECKING:
 __all__ = ["LATE", "Proposing"]
 
 LATE = 10**9  # if the engine has not ended a proposal this many ns after its time limit, the group does it
-NOBODY: Final = (None, 0)  # a proposal for which no caller waits
 
 
 class Retried(Protocol):
@@ -100,14 +99,18 @@ class Proposing(Receiver):
         ``timeout`` is in seconds. Raises an error if the proposal is refused at once.
         """
         engine = self._engine
-        if engine.submit_one(self, completion, value, timeout, machine):
-            return
+        try:
+            if engine.submit_one(self, completion, value, timeout, machine):
+                return
+        except PaxosError as error:
+            self.counted(error)
+            raise
         if len(value) > self.max_value:
             raise self._too_large(value)
         if machine in self._validating:
             self.validate((value,), machine)
         if (refusal := self.refusal(machine)) is not None:
-            raise refusal
+            raise self.counted(refusal)
         if len(value) > self.large.limit:
             self.large.add(completion, bytes(value), engine.now() + nanoseconds(timeout), machine)
         else:
@@ -119,9 +122,13 @@ class Proposing(Receiver):
         ``completion`` gets its result when the outcome of every value is known. ``timeout`` is in seconds.
         """
         if (refusal := self.refusal(machine)) is not None:
-            raise refusal
+            raise self.counted(refusal)
         if values:
-            self._engine.admit()  # raises an error at once if the engine takes no proposals now
+            try:
+                self._engine.admit()  # raises an error at once if the engine takes no proposals now
+            except PaxosError as error:
+                self.counted(error)
+                raise
         # Check all values before the first one is submitted. Otherwise an invalid value could end this call after other
         # values were submitted.
         values = [value if type(value) is bytes else memoryview(value).tobytes() for value in values]
@@ -140,9 +147,14 @@ class Proposing(Receiver):
         """Hands values to the engine. ``deadline`` is a time of the engine in ns. ``entry`` receives the results."""
         with self.lock:
             if (refusal := self.refusal(into if into < RESERVED else None)) is not None:
-                raise refusal
-            seq = self._engine.submit(into, values, deadline)
-            self.waiting[seq] = entry, deadline
+                raise self.counted(refusal)
+            begun = None if self.meter is None else self._engine.now()
+            try:
+                seq = self._engine.submit(into, values, deadline)
+            except PaxosError as error:
+                self.counted(error)
+                raise
+            self.waiting[seq] = entry, deadline, begun
 
     def validate(self, values: Sequence[bytes], machine: int) -> None:
         """Raises InvalidValue if the state machine refuses one of the values before they are proposed."""
@@ -157,7 +169,7 @@ class Proposing(Receiver):
         If the record contains a value, ``machine`` is the state machine for this value. ``timeout`` is in seconds.
         """
         if (refusal := self.refusal(machine)) is not None:
-            raise refusal
+            raise self.counted(refusal)
         deadline = self._engine.now() + nanoseconds(timeout)
         if into in (SESSIONS, AGREED) and len(record) > self.large.limit:
             self.large.add(completion, record, deadline, into)
@@ -197,23 +209,24 @@ class Proposing(Receiver):
         """Proposes a record that decides to skip a value. A node with a failed state machine may do this, too."""
         with self.lock:
             seq = self._engine.submit(SKIPS, (record,), deadline)
-            self.waiting[seq] = completion, deadline
+            self.waiting[seq] = completion, deadline, None
 
     def _end_late(self, now: int) -> None:
         """Ends proposals whose time limit has passed long ago. The engine does this in time, unless its disk hangs."""
         with self.lock:
-            late = [seq for seq, (_, deadline) in self.waiting.items() if deadline + LATE <= now]
+            late = [seq for seq, (_, deadline, _) in self.waiting.items() if deadline + LATE <= now]
         for seq in late:
             self._settle(seq, UNKNOWN)
 
     def _settle(self, seq: int, code: int) -> None:
         kind, text = SETTLED[code]
         with self.lock:
-            entry, _ = self.waiting.pop(seq, NOBODY)
-        fail(entry, in_group(self, kind(text)))
+            entry = self.waiting.pop(seq, None)
+        if entry is not None:
+            fail(entry[0], self.counted(in_group(self, kind(text))))
 
     def _settle_all(self, make: Callable[[], PaxosError]) -> None:
         with self.lock:
             waiting, self.waiting = self.waiting, {}
-        for entry, _ in waiting.values():
-            fail(entry, make())
+        for entry, _, _ in waiting.values():
+            fail(entry, self.counted(make()))

@@ -104,7 +104,7 @@ def _options(options: NodeOptions) -> Options:
             f"option require_mount={options['require_mount']!r}: simulated disks are no volumes that can be mounted, so "
             "omit this option in a simulation"
         )
-    for name in ("serve", "tls", "secret", "insecure"):
+    for name in ("serve", "metrics", "tls", "secret", "insecure"):
         if options.get(name):
             raise ConfigError(
                 f"option {name}=: other processes cannot reach a simulated node, so omit this option in a simulation"

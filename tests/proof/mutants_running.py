@@ -128,8 +128,8 @@ RUNNING: Final[tuple[Mutant, ...]] = (
         "result-before-its-caller",
         "liveness: the result of a session record is lost if it arrives before the call has returned",
         "runtime/proposing.py:hand_over",
-        "            self.waiting[seq] = entry, deadline\n",
-        "        self.waiting[seq] = entry, deadline\n",
+        "            self.waiting[seq] = entry, deadline, begun\n",
+        "        self.waiting[seq] = entry, deadline, begun\n",
         hunt="test runtime/test_group.py::test_a_result_that_arrives_during_the_call_is_not_lost",
     ),
     Mutant(

@@ -1,0 +1,61 @@
+"""The name, type and meaning of each metric. ``make docs`` makes docs/reference/metrics.md from these tables."""
+
+from __future__ import annotations
+
+from typing import Final
+
+__all__ = ["OF_GROUP", "OF_NODE", "type_of"]
+
+#: The metrics of a whole node, without the prefix ``paxos_``.
+OF_NODE: Final = {
+    "healthy": "1 if the threads of the node work, as /healthz says.",
+    "ready": "1 if the node can serve, as /readyz says.",
+    "start_time_seconds": "Time at which the metrics of this node began, in seconds since the epoch.",
+    "alarms_total": "Alarms, by `kind`.",
+    "proposals_total": "Proposals at this node that have ended, by `outcome`: applied, overloaded, unavailable, disk_full, "
+    "unknown, failed or refused.",
+    "applied_values_total": "Values that this node has applied, wherever they were proposed.",
+    "pending_proposals": "Proposals at this node that are under way.",
+    "pending_bytes": "Size of the proposals at this node that are under way.",
+    "proposal_duration_seconds": "Time from a proposal at this node to its result. Proposals with errors are left out.",
+    "round_trip_duration_seconds": "Time from an ACCEPT of this master until a majority has the instance on disk. Each "
+    "group times one instance at a time.",
+    "log_write_duration_seconds": "Time to make the log records of one round durable.",
+    "apply_duration_seconds": "Time in which the state machines apply all values of one instance.",
+    "log_written_bytes_total": "Bytes written to the log.",
+    "log_size_bytes": "Size of the log, without its spare segments.",
+    "disk_full": "1 if the disk has no room for another segment of the log.",
+    "scrubbed_bytes_total": "Bytes that the scrub has read again and found undamaged.",
+    "peer_connected": "1 if the connection to the node `peer` is up.",
+    "network_sent_bytes_total": "Bytes sent to other nodes.",
+    "network_received_bytes_total": "Bytes received from other nodes.",
+    "refused_frames_total": "Refused frames and connections, by `reason`.",
+    "groups": "Groups on this node, with the first one, by `state`: failed, no_master, behind, checkpoint_failed or ok. "
+    "Each group counts for the first state that applies.",
+    "led_groups": "Groups whose master is this node.",
+    "omitted_groups": "Groups that have no series of their own, because the node has too many.",
+    "max_lag_instances": "The largest lag of any group on this node.",
+}
+
+#: The metrics with the label ``group``.
+OF_GROUP: Final = {
+    "role": "1 for the present `role` of this node: follower, asking, preparing or master.",
+    "master_id": "Id of the master. 0: this node knows none.",
+    "ballot_round": "Round of the ballot of the master.",
+    "mastership": "Version of the mastership. It rises each time a master takes over.",
+    "votes": "1 if this node has a vote.",
+    "chosen_instances": "Instances that this node knows to be chosen.",
+    "applied_instances": "Instances that this node has applied.",
+    "lag_instances": "Instances that any node has reported as chosen, and that this node has not applied.",
+    "failed": "1 if this node has stopped applying values.",
+    "reads_total": "Reads that this node has answered.",
+    "checkpoint_instances": "Instances in the newest checkpoint on this node.",
+    "checkpoint_size_bytes": "Size of the newest checkpoint on this node.",
+    "checkpoint_failed": "1 if the last checkpoint could not be made.",
+    "installed_checkpoints_total": "Checkpoints that this node has fetched from other nodes.",
+}
+
+
+def type_of(name: str) -> str:
+    """Returns the type of a metric, which follows from its name."""
+    return "counter" if name.endswith("_total") else "histogram" if name.endswith("_duration_seconds") else "gauge"

@@ -1,0 +1,200 @@
+"""Hands the figures of nodes to ``prometheus_client``. The nodes count natively, so this code runs only for a scrape."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator
+from typing import TYPE_CHECKING, Final, get_args
+
+from prometheus_client import Metric
+from prometheus_client.utils import floatToGoString
+
+from paxos.alarm import Kind
+from paxos.engine import _readings
+from paxos.engine._meter import Meter
+from paxos.errors import ConfigError, DiskFull, NodeClosed, NotAvailable, OutcomeUnknown, Overloaded, StateMachineFailed
+from paxos.metrics.catalog import OF_GROUP, OF_NODE, type_of
+from paxos.metrics.health import MAX_LAG, Health
+from paxos.network._engine import Engine
+from paxos.runtime.group import Group
+
+if TYPE_CHECKING:
+    from paxos.common import AnyNode
+    from paxos.engine._meter import _Histogram
+
+__all__ = ["Collector"]
+
+#: The first class that fits an error decides, so subclasses come first.
+_OUTCOMES: Final = {
+    DiskFull: "disk_full", Overloaded: "overloaded", NotAvailable: "unavailable", StateMachineFailed: "failed",
+    OutcomeUnknown: "unknown", BaseException: "refused",
+}  # fmt: skip
+_STATES: Final = ("failed", "no_master", "behind", "checkpoint_failed", "ok")
+_ROLES: Final = ("follower", "asking", "preparing", "master")
+
+
+class Collector:
+    """The metrics of nodes, for a registry of ``prometheus_client``: ``REGISTRY.register(Collector(node))``.
+
+    A registry takes only one such collector, so name all nodes of the process at once. A node counts proposals and applied
+    values from its first collector on. A closed node reports only that it is neither healthy nor ready. In a forked child
+    process, the collector reports nothing.
+
+    :param nodes: objects of the classes ``Node`` and ``SyncNode``, with different node ids.
+    :param max_groups: the number of named groups that have series of their own. These are the oldest groups. As many
+        further groups have series while they are in trouble. The metrics of the whole node cover all groups.
+    :raises ConfigError: an argument is not valid.
+    """
+
+    def __init__(self, *nodes: AnyNode, max_groups: int = 64) -> None:
+        if not nodes or not all(isinstance(getattr(node, "_engine", None), Engine) for node in nodes):
+            raise ConfigError(
+                f"Collector{nodes!r}: give a Node or a SyncNode that this process has opened. Groups, clients and "
+                "simulated nodes have no metrics of their own"
+            )
+        if len(set(ids := [node._group.node_id for node in nodes])) != len(nodes):
+            raise ConfigError(f"Collector(): the node ids {ids} must differ. Use one registry for each cluster")
+        if not isinstance(max_groups, int) or max_groups < 0:
+            raise ConfigError(f"Collector(max_groups={max_groups!r}): give a whole number from 0 on")
+        self._nodes = nodes
+        self._max_groups = max_groups
+        self._begun = time.time()
+        for node in nodes:
+            # The first group gets the meter first, because new groups take it from there.
+            meter = node._group.meter = node._group.meter or Meter()
+            for group in node._groups.running().values():
+                group.meter = meter
+
+    def collect(self) -> Iterator[Metric]:
+        """Yields the present metrics. The registry calls this method on any thread. It does not wait for the nodes."""
+        families = {
+            name: Metric(f"paxos_{name.removesuffix('_total')}", text, type_of(name))
+            for name, text in (OF_NODE | OF_GROUP).items()
+        }
+        for node in self._nodes:
+            if node._forked:
+                continue
+            samples = _Samples(families, node_id=str(node._group.node_id))
+            health = Health.of(node)
+            samples.add(healthy=health.healthy, ready=health.ready)
+            if not node._group.closed:
+                samples.add(start_time_seconds=self._begun)
+                _add_node(samples, node._group)
+                _add_groups(samples, node._groups.running(), self._max_groups)
+        yield from (family for family in families.values() if family.samples)
+
+
+class _Samples:
+    """Adds samples with the same labels to the metrics of one scrape."""
+
+    def __init__(self, families: dict[str, Metric], **labels: str) -> None:
+        self._families = families
+        self._labels = labels
+
+    def where(self, **labels: str) -> _Samples:
+        return _Samples(self._families, **self._labels, **labels)
+
+    def add(self, **values: float) -> None:
+        for name, value in values.items():
+            self._families[name].add_sample(f"paxos_{name}", self._labels, float(value))
+
+    def histogram(self, name: str, histogram: _Histogram) -> None:
+        buckets, seconds = histogram
+        add = self._families[name].add_sample
+        for bound, count in buckets:
+            add(f"paxos_{name}_bucket", {**self._labels, "le": floatToGoString(bound)}, count)  # type: ignore[no-untyped-call]
+        add(f"paxos_{name}_count", self._labels, buckets[-1][1])
+        add(f"paxos_{name}_sum", self._labels, seconds)
+
+
+def _add_node(samples: _Samples, first: Group) -> None:
+    status, meter = first.status(), first.meter
+    assert meter is not None
+    samples.add(
+        applied_values_total=meter.values,
+        log_written_bytes_total=status.log_bytes,
+        log_size_bytes=first._engine.log_used(),
+        disk_full=status.disk_full,
+        scrubbed_bytes_total=status.scrubbed_bytes,
+        network_sent_bytes_total=status.bytes_sent,
+        network_received_bytes_total=status.bytes_received,
+    )
+    # Each counter exists from the start. Otherwise Prometheus would not see its first increase.
+    for kind in get_args(Kind):
+        samples.where(kind=kind).add(alarms_total=status.alarms.get(kind, 0))
+    outcomes = {"applied": meter.answered, **dict.fromkeys(_OUTCOMES.values(), 0)}
+    for error, count in meter.errors.copy().items():
+        outcomes[next(name for base, name in _OUTCOMES.items() if issubclass(error, base))] += count
+    for outcome, count in outcomes.items():
+        samples.where(outcome=outcome).add(proposals_total=count)
+    for reason, count in status.frames_refused.items():
+        samples.where(reason=reason).add(refused_frames_total=count)
+    for peer, up in status.peers.items():
+        samples.where(peer=str(peer)).add(peer_connected=up)
+    histograms = (*_readings.histograms(first._engine), *meter.histograms())
+    for name, histogram in zip(("log_write", "round_trip", "apply", "proposal"), histograms, strict=True):
+        samples.histogram(f"{name}_duration_seconds", histogram)
+
+
+def _add_groups(samples: _Samples, groups: dict[int, Group], most: int) -> None:
+    """Adds figures over all groups, and the series of a few. Series for thousands of groups would overload Prometheus."""
+    engine = groups[0]._engine
+    states: dict[str, list[int]] = {state: [] for state in _STATES}
+    pending = pending_bytes = led = max_lag = 0
+    for id_, group in groups.items():
+        chosen, count, size = _readings.backlog(engine, id_)
+        lag = chosen - (group.applied + 1)
+        max_lag = max(max_lag, lag)
+        pending += count
+        pending_bytes += size
+        led += group.master_id == group.node_id
+        states[_state(group, lag)].append(id_)
+    oldest = set(sorted(groups)[: 1 + most])
+    troubled = [id_ for state in _STATES if state != "ok" for id_ in states[state] if id_ not in oldest]
+    shown = sorted([*oldest, *troubled[:most]])
+    samples.add(
+        pending_proposals=pending,
+        pending_bytes=pending_bytes,
+        led_groups=led,
+        omitted_groups=len(groups) - len(shown),
+        max_lag_instances=max_lag,
+    )
+    for state, ids in states.items():
+        samples.where(state=state).add(groups=len(ids))
+    for id_ in shown:
+        _add_group(samples.where(group=groups[id_].name), groups[id_])
+
+
+def _state(group: Group, lag: int) -> str:
+    if group.error is not None:
+        return "failed"
+    if not group.settled and group.changes.outside is None:  # a group that has moved away needs no master here
+        return "no_master"
+    if lag > MAX_LAG or group.hollow:
+        return "behind"
+    return "ok" if group.manager.failures.last is None else "checkpoint_failed"
+
+
+def _add_group(samples: _Samples, group: Group) -> None:
+    applied = group.applied + 1
+    try:
+        status = group._engine.status()
+    except NodeClosed:
+        return  # another thread has just dropped the group
+    for role in _ROLES:
+        samples.where(role=role).add(role=status["role"] == role)
+    samples.add(
+        master_id=status["master_id"],
+        ballot_round=status["master_round"],
+        mastership=status["mastership"][1],
+        votes=status["votes"],
+        chosen_instances=status["chosen"],
+        applied_instances=applied,
+        lag_instances=max(status["heard_chosen"] - applied, 0),
+        failed=group.error is not None,
+        reads_total=group.reads.answered,
+        checkpoint_instances=group.manager.newest,
+        checkpoint_size_bytes=group.manager.size,
+        checkpoint_failed=group.manager.failures.last is not None,
+        installed_checkpoints_total=group.manager.installed,
+    )

@@ -1,0 +1,169 @@
+"""Answers ``/metrics``, ``/healthz`` and ``/readyz`` on a thread of its own, so also while the event loop is blocked.
+
+The server of ``prometheus_client`` starts a thread for each connection, without a limit of number or time. With it, anybody
+who reaches the port could use up the descriptors and the memory of the node.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import os
+import socket
+import time
+from http import HTTPStatus
+from typing import TYPE_CHECKING, Any, Final
+
+from prometheus_client import CollectorRegistry, ProcessCollector, generate_latest
+
+from paxos.config import parse_address
+from paxos.errors import ConfigError
+from paxos.logs import logger
+from paxos.metrics.collector import Collector
+from paxos.metrics.health import Health
+from paxos.remote.addresses import give_up
+from paxos.remote.listener import Listener
+from paxos.remote.loop_thread import LoopThread
+
+if TYPE_CHECKING:
+    from paxos.common import AnyNode
+
+__all__ = ["MetricsServer"]
+
+#: A further connection ends the oldest one. So silent connections cannot lock out a health check.
+MAX_CONNECTIONS: Final = 16
+#: Largest size of a request in bytes.
+MAX_REQUEST: Final = 16384
+#: A page of metrics is used again for this multiple of the processor time that it took. So collecting takes at most 2 % of
+#: the GIL, however often clients ask.
+REUSE: Final = 50
+
+_STARTING: Final = Health(True, False, "the node is starting")
+_STOPPING: Final = Health(True, False, "the node is stopping")
+_open: set[MetricsServer] = set()
+_inherited: list[MetricsServer] = []  # a forked child must not clean up the event loops of its parent
+
+
+class MetricsServer:
+    """Listens at once, so that a node counts as healthy during a long recovery. Raises ConfigError if it cannot listen."""
+
+    def __init__(self, address: str, node_id: int) -> None:
+        self._socket = _listen(address)
+        self._node: AnyNode | None = None
+        self._registry = CollectorRegistry()
+        ProcessCollector(registry=self._registry)
+        self._page = b""
+        self._page_until = 0.0
+        self.connections: dict[asyncio.Transport, None] = {}  # the oldest comes first
+        try:
+            self._thread = LoopThread(f"paxos-metrics-{node_id}")
+        except BaseException:
+            self._socket.close()
+            raise
+        self._listener = self._thread.run(self._start())
+        _open.add(self)
+
+    async def _start(self) -> Listener:
+        return Listener(
+            self._socket, lambda: _Connection(self), lambda _: False, lambda text: logger.warning("metrics: %s", text)
+        )
+
+    def watch(self, node: AnyNode) -> None:
+        """Call this when the node is open."""
+        self._registry.register(Collector(node))
+        self._node = node
+
+    def answer(self, path: bytes) -> tuple[HTTPStatus, bytes]:
+        """Returns the status and the body of a page."""
+        node = self._node
+        if path == b"/metrics" and node is not None:
+            if time.monotonic() >= self._page_until:
+                begun = time.thread_time()
+                self._page = generate_latest(self._registry)
+                self._page_until = time.monotonic() + REUSE * (time.thread_time() - begun)
+            return HTTPStatus.OK, self._page
+        if path not in (b"/metrics", b"/healthz", b"/readyz"):
+            return HTTPStatus.NOT_FOUND, b"the pages are /metrics, /healthz and /readyz\n"
+        health = _STARTING if node is None else _STOPPING if node._group.closed else Health.of(node)
+        if health.healthy if path == b"/healthz" else health.ready:
+            return HTTPStatus.OK, b"ok\n"
+        return HTTPStatus.SERVICE_UNAVAILABLE, f"{health.reason}\n".encode()
+
+    def close(self) -> None:
+        """Frees the port, and ends all connections and the thread."""
+        self._thread.run(self._stop())
+        _open.discard(self)
+        self._thread.close()
+
+    async def _stop(self) -> None:
+        self._listener.close()
+        while self.connections or len(asyncio.all_tasks()) > 1:  # the tasks start connections
+            for transport in list(self.connections):
+                transport.abort()
+            await asyncio.sleep(0)
+
+
+class _Connection(asyncio.Protocol):
+    """Answers one request."""
+
+    def __init__(self, server: MetricsServer) -> None:
+        self._server = server
+        self._request = b""
+
+    def connection_made(self, transport: Any) -> None:
+        self._transport = transport
+        connections = self._server.connections
+        if len(connections) == MAX_CONNECTIONS:
+            oldest = next(iter(connections))
+            del connections[oldest]
+            oldest.abort()
+        connections[transport] = None
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        self._server.connections.pop(self._transport, None)
+
+    def data_received(self, data: bytes) -> None:
+        self._request += data[: MAX_REQUEST - len(self._request)]
+        words = self._request.partition(b"\n")[0].split()
+        if not self._request[:1].isalpha():
+            status, body = HTTPStatus.BAD_REQUEST, b"this port speaks HTTP without TLS\n"
+        elif b"\n\r\n" not in self._request and b"\n\n" not in self._request:
+            if len(self._request) < MAX_REQUEST:
+                return
+            status, body = HTTPStatus.REQUEST_HEADER_FIELDS_TOO_LARGE, b"the limit is %d bytes\n" % MAX_REQUEST
+        elif len(words) != 3:
+            status, body = HTTPStatus.BAD_REQUEST, b"this port speaks HTTP\n"
+        elif words[0] not in (b"GET", b"HEAD"):
+            status, body = HTTPStatus.METHOD_NOT_ALLOWED, b"use GET\n"
+        else:
+            status, body = self._server.answer(words[1].partition(b"?")[0])
+        head = (
+            f"HTTP/1.1 {status.value} {status.phrase}\r\nContent-Type: text/plain; version=0.0.4; charset=utf-8\r\n"
+            f"Content-Length: {len(body)}\r\nAllow: GET, HEAD\r\nConnection: close\r\n\r\n"
+        )
+        self._transport.write(head.encode() + (b"" if words[:1] == [b"HEAD"] else body))
+        self._transport.close()
+
+
+def _listen(address: str) -> socket.socket:
+    try:
+        family, _, _, _, where = socket.getaddrinfo(*parse_address(address), type=socket.SOCK_STREAM)[0]
+        both = family == socket.AF_INET6 and socket.has_dualstack_ipv6()
+        return socket.create_server(where, family=family, dualstack_ipv6=both)
+    except (OSError, UnicodeError) as error:
+        why = {
+            errno.EADDRINUSE: "the port is in use. Give each node a port of its own",
+            errno.EADDRNOTAVAIL: "this machine has no such address. Use one of its own, or 0.0.0.0 for all",
+            errno.EACCES: "this user has no permission for the port. Use one above 1023",
+        }.get(getattr(error, "errno", 0), f"{error}. Correct the address")
+        raise ConfigError(f"the node cannot serve metrics at {address}: {why}") from error
+
+
+def _after_fork() -> None:
+    """Without this, a child would keep the port after its parent has closed the node."""
+    while _open:
+        _inherited.append(server := _open.pop())
+        give_up([server._socket, *[transport.get_extra_info("socket") for transport in server.connections]])
+
+
+os.register_at_fork(after_in_child=_after_fork)

@@ -1,0 +1,188 @@
+"""The metrics count what has happened, on each way that a value can take."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from pathlib import Path
+from typing import Any
+
+import pytest
+from prometheus_client import CollectorRegistry, generate_latest
+
+import paxos
+from nodes import DEADLINE, book, cluster, master_of, until
+from paxos.metrics import Collector, Health
+from paxos.metrics.catalog import OF_GROUP, OF_NODE
+from process_cluster import wait_until
+from scraping import figure
+
+
+class Slow(paxos.StateMachine):
+    """A value is the time in seconds that it takes to apply."""
+
+    def apply(self, instance: int, value: bytes) -> None:
+        time.sleep(float(value))
+
+
+class Apart(Slow):
+    own_thread = True
+
+
+def alone(path: Path, **options: Any) -> Any:
+    kinds = {"slow": Slow, "apart": Apart}
+    return paxos.Node.open(path, node_id=1, cluster=book(1), state_machine=Slow, kinds=kinds, **options)
+
+
+@pytest.mark.parametrize("kind", [None, "slow", "apart"])
+@pytest.mark.parametrize("early", [True, False], ids=["collector first", "group first"])
+def test_proposals_are_counted_and_timed(tmp_path: Path, kind: str | None, early: bool) -> None:
+    async def main() -> None:
+        async with alone(tmp_path) as node:
+            collector = Collector(node) if early else None
+            made = await node.create_group("g", kind=kind or "slow")
+            group = node if kind is None else made
+            await group.propose(b"0", timeout=DEADLINE)
+            collector = collector or Collector(node)
+
+            def read() -> list[float]:
+                found = [
+                    figure(collector, "proposals_total", outcome="applied"),
+                    figure(collector, "applied_values_total"),
+                ]
+                for name in ("proposal_duration_seconds", "apply_duration_seconds"):
+                    slow = figure(collector, f"{name}_count") - figure(collector, f"{name}_bucket", le="0.01")
+                    found += [slow, figure(collector, f"{name}_sum")]
+                return found
+
+            begun, before = time.monotonic(), read()
+            await group.propose(b"0.011", timeout=DEADLINE)
+            await group.propose_many([b"0.011", b"0", b"0"], timeout=DEADLINE)
+            proposals, values, slow, whole, slow_applies, applying = (
+                a - b for a, b in zip(read(), before, strict=True)
+            )
+            assert (proposals, values, slow, slow_applies) == (2, 4, 2, 2)
+            assert 0.022 <= applying < whole < time.monotonic() - begun
+
+    asyncio.run(main())
+
+
+def test_proposals_without_results_are_counted_by_outcome(tmp_path: Path) -> None:
+    async def main() -> None:
+        async with alone(tmp_path / "a", max_pending=1) as node:
+            await node.create_group("g", kind="slow")
+            collector = Collector(node)
+            fails = node.propose(b"no number", timeout=DEADLINE)
+            assert (figure(collector, "pending_proposals"), figure(collector, "pending_bytes")) == (1, 4 + 9)
+            for call, value in ((node.propose, b"0"), (node.propose, bytearray(b"0")), (node.propose_many, [b"0"])):
+                with pytest.raises(paxos.Overloaded):
+                    call(value)
+            with pytest.raises(paxos.StateMachineFailed):
+                await fails
+            with pytest.raises(paxos.NotAvailable):
+                node.propose(b"0")
+            for outcome, count in {"overloaded": 3, "failed": 1, "unavailable": 1, "unknown": 0, "applied": 0}.items():
+                assert figure(collector, "proposals_total", outcome=outcome) == count, outcome
+            assert figure(collector, "alarms_total", kind="apply-failed") == 1
+            assert figure(collector, "alarms_total", kind="disk-full") == 0
+            assert figure(collector, "lag_instances", group="") == figure(collector, "max_lag_instances") >= 1
+            assert "stopped applying" in Health.of(node).reason
+            assert "no number" not in Health.of(node).reason, "the pages need no password"
+        async with paxos.Node.open(tmp_path / "b", node_id=1, cluster=book(3), state_machine=Slow) as node:
+            collector = Collector(node)
+            with pytest.raises(paxos.NotAvailable):
+                await node.propose(b"0", timeout=0.01)
+            assert figure(collector, "proposals_total", outcome="unavailable") == 1
+
+    asyncio.run(main())
+
+
+def test_three_nodes_share_a_registry(tmp_path: Path) -> None:
+    async def main() -> None:
+        async with cluster(tmp_path) as nodes:
+            master = master_of(nodes)
+            at = str(master.status().node_id)
+            registry = CollectorRegistry()
+            registry.register(collector := Collector(*nodes.values()))
+            begun, names = time.monotonic(), ("round_trip_duration_seconds", "log_write_duration_seconds")
+            before = {name: figure(collector, f"{name}_sum", node_id=at) for name in names}
+            for _ in range(10):
+                await master.propose(b"x", timeout=DEADLINE)
+            for name in names:
+                assert figure(collector, f"{name}_count", node_id=at) >= 10
+                assert 0 < figure(collector, f"{name}_sum", node_id=at) - before[name] < time.monotonic() - begun + 1
+            assert (
+                figure(collector, "role", role="master", node_id=at) == figure(collector, "led_groups", node_id=at) == 1
+            )
+            assert figure(collector, "applied_instances", node_id=at) == master.status().applied
+            page = generate_latest(registry).decode()
+            assert [name for name in OF_NODE | OF_GROUP if f"# TYPE paxos_{name} " not in page] == []
+
+            await until(lambda: all(Health.of(node).ready for node in nodes.values()), "all nodes are ready")
+            others = [id_ for id_, node in nodes.items() if node is not master]
+            for id_ in others:
+                await nodes[id_].close()
+            await until(lambda: not Health.of(master).ready, "a master without a majority is not ready")
+            assert Health.of(master) == Health(
+                True, False, f"this node knows no master, and has no connection to the nodes {others}"
+            )
+            assert figure(collector, "peer_connected", node_id=at, peer=str(others[0])) == 0
+            assert figure(collector, "healthy", node_id=str(others[0])) == 0
+
+    asyncio.run(main())
+
+
+def test_only_the_oldest_groups_and_some_in_trouble_have_series(tmp_path: Path) -> None:
+    async def main() -> None:
+        async with alone(tmp_path) as node:
+            collector = Collector(node, max_groups=2)
+
+            def shown() -> list[str]:
+                return [s.labels["group"] for f in collector.collect() if f.name == "paxos_failed" for s in f.samples]
+
+            for name in "abcdef":
+                await (await node.create_group(name, kind="slow")).wait_ready(DEADLINE)
+            assert shown() == ["", "a", "b"]
+            for name in "def":
+                with pytest.raises(paxos.StateMachineFailed):
+                    await node.group(name).propose(b"no number", timeout=DEADLINE)
+            assert shown() == ["", "a", "b", "d", "e"]
+            assert [figure(collector, "groups", state=state) for state in ("ok", "failed")] == [4, 3]
+            assert figure(collector, "omitted_groups") == 2
+            assert Health.of(node).ready, "the other groups still serve"
+            await node.drop_group("a")
+            assert shown() == ["", "b", "c", "d", "e"]
+
+            for wrong in ((), (node.group("b"),), (node, node)):
+                with pytest.raises(paxos.ConfigError, match="Collector"):
+                    Collector(*wrong)
+
+    asyncio.run(main())
+
+
+def test_a_node_is_not_ready_while_it_lags(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("paxos.metrics.health.MAX_LAG", 0)
+
+    async def main() -> None:
+        async with alone(tmp_path) as node:
+            await node.propose(b"0", timeout=DEADLINE)
+            answer = node.propose(b"0", timeout=DEADLINE)
+            wait_until(lambda: "catching up" in Health.of(node).reason, "the lag shows")  # blocks the event loop
+            await answer
+            await until(lambda: Health.of(node).ready, "the node has caught up")
+
+    asyncio.run(main())
+
+
+def test_a_learner_is_not_ready_but_a_follower_is(tmp_path: Path) -> None:
+    async def main() -> None:
+        both = book(2)
+        async with cluster(tmp_path, addresses={1: both[1]}, machine=Slow) as nodes:
+            await nodes[1].add(2, both[2], follower=True)
+            async with paxos.Node.open(tmp_path / "2", node_id=2, cluster=both, state_machine=Slow) as node:
+                await until(lambda: Health.of(node).ready, "the follower is ready")
+                with pytest.MonkeyPatch.context() as patch:  # a real learner gets its vote within milliseconds
+                    patch.setattr(type(node._group.changes), "role", "learner")
+                    assert Health.of(node).reason == "this node has no vote yet"
+
+    asyncio.run(main())

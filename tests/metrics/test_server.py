@@ -1,0 +1,153 @@
+"""The port of the option ``metrics`` answers when it is needed most: at the start, and while the node is stuck."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import socket
+import subprocess
+import sys
+import threading
+from contextlib import ExitStack
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import paxos
+import shim
+from nodes import DEADLINE, Journal, book, until
+from paxos.metrics.server import MAX_CONNECTIONS, MAX_REQUEST
+from process_cluster import wait_until
+from scraping import figure, get
+
+OK = (200, "ok\n")
+
+
+@pytest.fixture
+def at() -> str:
+    return book(1)[1]
+
+
+def arguments(at: str, **more: Any) -> dict[str, Any]:
+    return {"node_id": 1, "cluster": book(1), "state_machine": Journal, "metrics": at, **more}
+
+
+def threads() -> list[str]:
+    return [thread.name for thread in threading.enumerate() if thread.name.startswith("paxos-metrics")]
+
+
+def test_the_pages_from_open_to_close(tmp_path: Path, at: str) -> None:
+    seen = []
+
+    def machine() -> Journal:
+        seen[:] = get(at, "/healthz"), get(at, "/readyz")
+        return Journal()
+
+    with paxos.SyncNode.open(tmp_path, **arguments(at, state_machine=machine, mirror=False)) as node:
+        assert seen == [OK, (503, "the node is starting\n")]
+        node.propose(b"x", timeout=DEADLINE)
+        wait_until(lambda: get(at, "/readyz?verbose") == OK, "the node is ready")
+        assert figure(at, "proposals_total", outcome="applied") == 1
+        node.propose(b"x", timeout=DEADLINE)
+        wait_until(lambda: figure(at, "proposals_total", outcome="applied") == 2, "the page is made again")
+    assert (get(at, "/healthz")[0], threads()) == (0, [])
+
+
+def test_a_blocked_event_loop_is_reported(tmp_path: Path, at: str) -> None:
+    async def main() -> None:
+        async with paxos.Node.open(tmp_path, **arguments(at, stuck_limit=0.1)) as node:
+            await node.wait_ready(DEADLINE)
+            answer = node.propose(b"x", timeout=DEADLINE)
+            wait_until(lambda: "event loop" in get(at, "/healthz")[1], "the node is stuck")  # blocks the event loop
+            assert (get(at, "/healthz")[0], get(at, "/readyz")[0], figure(at, "healthy")) == (503, 503, 0)
+            await answer
+            await until(lambda: get(at, "/healthz") == OK, "the node works again")
+        assert (get(at, "/healthz")[0], threads()) == (0, [])
+
+    asyncio.run(main())
+
+
+def test_an_open_that_fails_leaves_nothing(tmp_path: Path, at: str) -> None:
+    with (
+        socket.create_server(paxos.parse_address(at)),
+        pytest.raises(paxos.ConfigError, match=f"{at}: the port is in use"),
+    ):
+        paxos.SyncNode.open(tmp_path / "data", **arguments(at))
+    assert not (tmp_path / "data").exists()
+    with pytest.raises(paxos.ConfigError, match="option metrics: address 9464 is not HOST:PORT"):
+        paxos.SyncNode.open(tmp_path / "data", **arguments(at, metrics=9464))
+    with pytest.raises(paxos.ConfigError, match="node_id=2"):
+        paxos.SyncNode.open(tmp_path / "data", **arguments(at, node_id=2))
+    assert (get(at, "/healthz")[0], threads()) == (0, [])
+
+
+def test_strangers_take_little_and_lock_nobody_out(tmp_path: Path, at: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("paxos.metrics.server.REUSE", 10**9)
+    with ExitStack() as stack, paxos.SyncNode.open(tmp_path, **arguments(at)) as node:
+
+        def connect() -> socket.socket:
+            return stack.enter_context(socket.create_connection(paxos.parse_address(at), DEADLINE))
+
+        silent = [connect() for _ in range(2 * MAX_CONNECTIONS)]
+        assert get(at, "/healthz") == OK
+        assert [sock.recv(1) for sock in silent[:MAX_CONNECTIONS]] == [b""] * MAX_CONNECTIONS
+        for request, status in {
+            b"G" * MAX_REQUEST: b"431", b"\x16\x03\x01": b"400", b"PING\r\n\r\n": b"400", b"GET /\xff HTTP/1.0\n\n": b"404",
+            b"POST /metrics HTTP/1.1\r\n\r\n": b"405", b"HEAD /healthz HTTP/1.1\r\n\r\n": b"200",
+        }.items():  # fmt: skip
+            (sock := connect()).sendall(request)
+            assert sock.recv(1000).split()[1] == status
+        page = get(at, "/metrics")
+        node.propose(b"x", timeout=DEADLINE)
+        assert get(at, "/metrics") == page, "frequent requests do not make the node collect again"
+
+
+FORKS = """
+import os, sys, paxos, paxos.metrics, paxos.recipes
+def start():
+    return paxos.SyncNode.open(sys.argv[1], node_id=1, cluster={1: sys.argv[2]}, metrics=sys.argv[3],
+                               state_machine=paxos.recipes.Counter)
+node = start()
+collector = paxos.metrics.Collector(node)
+(forked, tell_forked), (done, tell_done) = os.pipe(), os.pipe()
+if os.fork() == 0:
+    os.close(tell_done)
+    assert list(collector.collect()) == [] and not paxos.metrics.Health.of(node).healthy
+    node.close()
+    os.close(tell_forked)
+    os.read(done, 1)
+    sys.exit()
+os.close(tell_forked)
+os.read(forked, 1)
+node.close()
+start().close()
+os.close(tell_done)
+assert os.wait()[1] == 0
+"""
+
+
+@pytest.mark.processes
+def test_a_forked_child_does_not_keep_the_port(tmp_path: Path) -> None:
+    subprocess.run([sys.executable, "-c", FORKS, tmp_path, *book(2).values()], check=True, timeout=2 * DEADLINE)
+
+
+@pytest.mark.processes
+def test_paxos_serve_reports_a_disk_that_hangs(tmp_path: Path, at: str, shim_library: Path) -> None:
+    peer, resp = book(2).values()
+    data, hang = tmp_path / "data", tmp_path / "hang"
+    data.mkdir()
+    serve = ["serve", "--id", "1", "--cluster", f"1={peer}", "--data", str(data), "--resp", resp]
+    command = [sys.executable, "-m", "paxos", *serve, "--metrics", at, "--option", "stuck_limit=1"]
+    with subprocess.Popen(command, env={**os.environ, **shim.environment(shim_library, data, hang=hang)}) as node:
+        try:
+            wait_until(lambda: get(at, "/readyz") == OK, "the node is ready")
+            hang.touch()
+            with socket.create_connection(paxos.parse_address(resp)) as client:
+                client.sendall(b"*3\r\n$3\r\nSET\r\n$1\r\na\r\n$1\r\nb\r\n")
+                wait_until(lambda: "check the disk" in get(at, "/healthz")[1], "the node is stuck")
+            assert figure(at, "healthy") == 0
+            hang.unlink()
+            wait_until(lambda: get(at, "/healthz") == OK, "the node works again")
+        finally:
+            node.kill()
