@@ -12,6 +12,7 @@
 #   make corruption-rounds, kill-rounds, fault-rounds   damaged directories, kills, faults of real processes
 #   make mixed-releases OLD=REVISION                    an older release and this one in one cluster, forth and back
 # And:
+#   make programs     tests that need other programs, such as Prometheus
 #   make lint         ruff, mypy --strict, stubs against the compiled modules
 #   make docs         the reference pages that come from docstrings
 #   make debug-test   unit tests on a build with sanitizers and with checks of bounds, overflow and None
@@ -40,7 +41,7 @@ unexport PYTHONDONTWRITEBYTECODE
 STUBS   := $(subst /,.,$(patsubst %.pyi,%,$(wildcard paxos/_*.pyi paxos/*/_*.pyi)))
 SOURCES := $(wildcard paxos/*.pyx paxos/*.pxd paxos/*/*.pyx paxos/*/*.pxd tests/proof/*.pyx tests/proof/*.pxd) setup.py
 
-.PHONY: build demo quick test check proofs mutants explore log-lives idle-leases corruption-rounds kill-rounds fault-rounds lint docs format hints \
+.PHONY: build demo quick test check programs proofs mutants explore log-lives idle-leases corruption-rounds kill-rounds fault-rounds lint docs format hints \
         debug-test sim-coverage bench bench-once wheel failover mixed-releases clean
 
 # -- set-up: a stamp each, so that nothing is done twice
@@ -76,10 +77,14 @@ quick: build
 	$(PYTEST) tests/protocol tests/log $(ARGS)
 
 test: build
-	$(PYTEST) tests -m "not proof and not mutants" $(ARGS)
+	$(PYTEST) tests -m "not proof and not mutants and not programs" $(ARGS)
 
 check:
 	bash .ci/run
+
+programs: build $(VENV)/.dev
+	@sh .ci/programs
+	$(PYTEST) tests -m programs $(ARGS)
 
 proofs: build
 	$(PYTEST) tests -m proof $(ARGS)

@@ -1,0 +1,20 @@
+# The command `paxos` as an image. Build it at the top of the source tree:
+#   docker build --file examples/container/Dockerfile --tag paxos:0.1.0 .
+
+# This image has a C compiler and the headers of OpenSSL.
+FROM python:3.11-bookworm AS build
+WORKDIR /src
+COPY LICENSE README.md pyproject.toml setup.py ./
+COPY paxos paxos
+RUN python -m venv /opt/paxos && /opt/paxos/bin/pip install --no-cache-dir ".[cli]"
+
+FROM python:3.11-slim-bookworm
+COPY --from=build /opt/paxos /opt/paxos
+ENV PATH=/opt/paxos/bin:$PATH
+# There is no VOLUME line on purpose. With it, --require-mount would accept an anonymous volume, which is easily lost.
+RUN useradd --no-log-init --uid 10001 paxos && install --directory --owner paxos --mode 700 /var/lib/paxos
+USER 10001
+# Redis clients, other nodes, metrics
+EXPOSE 6379 7101 9464
+ENTRYPOINT ["paxos"]
+CMD ["--help"]

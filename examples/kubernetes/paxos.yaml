@@ -1,0 +1,137 @@
+# Three nodes of the key-value service, for Kubernetes 1.31 or later. docs/how-to/deploy.md shows how to make the secrets.
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: paxos
+spec:
+  serviceName: paxos-nodes
+  replicas: 3  # This number does not change the members of the cluster: see docs/how-to/deploy.md.
+  ordinals: {start: 1}  # The number of a pod is its node id.
+  podManagementPolicy: Parallel  # No node gets ready without the others.
+  minReadySeconds: 10
+  persistentVolumeClaimRetentionPolicy: {whenDeleted: Retain, whenScaled: Retain}
+  selector:
+    matchLabels: {app: paxos}
+  template:
+    metadata:
+      labels: {app: paxos}
+    spec:
+      automountServiceAccountToken: false
+      enableServiceLinks: false
+      terminationGracePeriodSeconds: 60
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 10001
+        runAsGroup: 10001
+        fsGroup: 10001
+        fsGroupChangePolicy: OnRootMismatch
+        seccompProfile: {type: RuntimeDefault}
+      affinity:
+        podAntiAffinity:  # One machine must not hold a majority.
+          requiredDuringSchedulingIgnoredDuringExecution:
+            - topologyKey: kubernetes.io/hostname
+              labelSelector:
+                matchLabels: {app: paxos}
+      topologySpreadConstraints:
+        - topologyKey: topology.kubernetes.io/zone
+          maxSkew: 1
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels: {app: paxos}
+      containers:
+        - name: paxos
+          image: paxos:0.1.0  # Name the image that you have built from examples/container/Dockerfile.
+          args:
+            - serve
+            - --id=$(NODE_ID)
+            - --cluster=1=paxos-1.$(DOMAIN):7101,2=paxos-2.$(DOMAIN):7101,3=paxos-3.$(DOMAIN):7101
+            - --bind=0.0.0.0:7101
+            - --secret=/etc/paxos/secrets/secret
+            - --data=/var/lib/paxos/data
+            - --require-mount=/var/lib/paxos
+            - --resp=0.0.0.0:6379
+            - --resp-password-file=/etc/paxos/secrets/password
+            - --resp-tls=/etc/paxos/tls
+            - --metrics=0.0.0.0:9464
+            - --when-removed=idle  # Kubernetes would restart a node that ends.
+          env:
+            - name: NODE_ID
+              valueFrom:
+                fieldRef: {fieldPath: "metadata.labels['apps.kubernetes.io/pod-index']"}
+            - name: NAMESPACE
+              valueFrom:
+                fieldRef: {fieldPath: metadata.namespace}
+            - name: DOMAIN
+              value: paxos-nodes.$(NAMESPACE).svc
+          ports:
+            - {name: redis, containerPort: 6379}
+            - {name: nodes, containerPort: 7101}
+            - {name: metrics, containerPort: 9464}
+          readinessProbe:
+            httpGet: {path: /readyz, port: metrics}
+            periodSeconds: 2
+            timeoutSeconds: 2
+          livenessProbe:  # It waits for 5 minutes, because a node that restores a large checkpoint may look stuck.
+            httpGet: {path: /healthz, port: metrics}
+            periodSeconds: 10
+            timeoutSeconds: 5
+            failureThreshold: 30
+          resources:  # The data may take a quarter of the memory. A CPU limit would pause the master.
+            requests: {cpu: "1", memory: 2Gi}
+            limits: {memory: 2Gi}
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
+          volumeMounts:
+            - {name: data, mountPath: /var/lib/paxos}
+            - {name: secrets, mountPath: /etc/paxos/secrets, readOnly: true}
+            - {name: tls, mountPath: /etc/paxos/tls, readOnly: true}
+            - {name: tmp, mountPath: /tmp}
+      volumes:
+        - name: secrets
+          secret: {secretName: paxos, defaultMode: 0440}
+        - name: tls
+          secret: {secretName: paxos-tls, defaultMode: 0440}
+        - name: tmp
+          emptyDir: {}
+  volumeClaimTemplates:
+    - metadata:
+        name: data
+      spec:
+        accessModes: [ReadWriteOnce]
+        resources:
+          requests: {storage: 10Gi}
+---
+# The names under which the nodes find each other.
+apiVersion: v1
+kind: Service
+metadata:
+  name: paxos-nodes
+spec:
+  clusterIP: None
+  publishNotReadyAddresses: true  # The nodes must find each other before they can get ready.
+  selector: {app: paxos}
+  ports:
+    - {name: nodes, port: 7101}
+    - {name: metrics, port: 9464}
+---
+# The address for clients. It leads only to nodes that are ready.
+apiVersion: v1
+kind: Service
+metadata:
+  name: paxos
+spec:
+  selector: {app: paxos}
+  ports:
+    - {name: redis, port: 6379}
+---
+# The maintenance of machines must leave a majority.
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: paxos
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels: {app: paxos}

@@ -1,0 +1,137 @@
+"""The files in examples/monitoring work with the real Prometheus."""
+
+from __future__ import annotations
+
+import json
+import re
+import shutil
+import subprocess
+from contextlib import ExitStack
+from functools import partial
+from pathlib import Path
+from typing import Any
+from urllib.parse import urlencode
+
+import pytest
+import yaml
+
+import paxos
+from nodes import DEADLINE, PATIENT, book
+from paxos.metrics.catalog import OF_GROUP, OF_NODE
+from process_cluster import wait_until
+from scraping import get
+from sources import TOP
+
+FOLDER = TOP / "examples" / "monitoring"
+RULES = {rule["alert"]: rule for rule in yaml.safe_load((FOLDER / "alerts.yml").read_text())["groups"][0]["rules"]}
+#: For each alert: series with one sample each minute, first in a good state, and then in a bad one.
+CASES = {
+    "PaxosNodeDown": {'up{job="paxos"}': ("1x20", "0x20")},
+    "PaxosClusterDown": {'up{job="paxos"}': ("1x20", "0x20"), 'paxos_ready{job="paxos"}': ("1x20", "1")},
+    "PaxosNodeStuck": {"paxos_healthy": ("1x20", "0x20")},
+    "PaxosNodeNotReady": {"paxos_ready": ("1x15 0x4", "0x20")},
+    "PaxosNoMaster": {'paxos_groups{state="no_master"}': ("0x19 1", "1x20")},
+    "PaxosPeerDisconnected": {"paxos_peer_connected": ("1x20", "0x20")},
+    "PaxosFrequentElections": {"paxos_mastership": ("1x15 2 3 4", "1+1x20")},
+    "PaxosApplyStopped": {'paxos_groups{state="failed"}': ("0x20", "1x20")},
+    "PaxosAlarm": {'paxos_alarms_total{kind="bug"}': ("1x20", "1x20"), "paxos_start_time_seconds": ("0x20", "600x20")},
+    "PaxosDiskFull": {"paxos_disk_full": ("0x20", "1x20")},
+    "PaxosCheckpointsFail": {'paxos_groups{state="checkpoint_failed"}': ("0x20", "1x20")},
+    "PaxosLagging": {"paxos_max_lag_instances": ("9x20", "5000x20")},
+    "PaxosProposalsFail": {
+        'paxos_proposals_total{outcome="applied"}': ("0+100x20", "0+100x20"),
+        'paxos_proposals_total{outcome="unknown"}': ("0+1x20", "0+10x20"),
+    },
+    "PaxosSlowDisk": {
+        'paxos_log_write_duration_seconds_bucket{le="0.1"}': ("0+100x20", "0+90x20"),
+        'paxos_log_write_duration_seconds_bucket{le="0.25"}': ("0+100x20", "0+100x20"),
+        'paxos_log_write_duration_seconds_bucket{le="+Inf"}': ("0+100x20", "0+100x20"),
+    },
+}
+
+
+class Numbers(paxos.StateMachine):
+    def apply(self, instance: int, value: bytes) -> int:
+        return int(value)
+
+
+def test_each_alert_has_instructions() -> None:
+    assert re.findall(r"^## (Paxos\w+)$", (TOP / "docs/how-to/alerts.md").read_text(), re.MULTILINE) == list(RULES)
+
+
+def test_files_and_pages_name_only_metrics_that_exist() -> None:
+    for path in [
+        *FOLDER.iterdir(),
+        *[TOP / f"docs/how-to/{name}.md" for name in ("alerts", "metrics", "sizing", "upgrade")],
+    ]:
+        named = set(re.findall(r"\bpaxos_(\w+?)(?:_bucket|_sum|_count)?\b", path.read_text()))
+        assert named <= {*OF_NODE, *OF_GROUP}, path
+
+
+@pytest.mark.programs
+def test_each_alert_fires_only_in_its_bad_state(tmp_path: Path) -> None:
+    tests = [
+        {
+            "interval": "1m",
+            "input_series": [{"series": series, "values": values[bad]} for series, values in CASES[name].items()],
+            "promql_expr_test": [
+                {
+                    "expr": f'count(ALERTS{{alertname="{name}", alertstate="firing"}})',
+                    "eval_time": "20m",
+                    "exp_samples": [{"labels": "{}", "value": 1}] * bad,
+                }
+            ],
+        }
+        for name in RULES
+        for bad in (False, True)
+    ]
+    (tmp_path / "t.yml").write_text(yaml.dump({"rule_files": [str(FOLDER / "alerts.yml")], "tests": tests}))
+    subprocess.run(["promtool", "test", "rules", tmp_path / "t.yml"], check=True)
+
+
+@pytest.mark.programs
+def test_prometheus_fills_the_dashboard_and_fires_an_alert(tmp_path: Path) -> None:
+    cluster, metrics, web = book(), book(), book(1)[1]
+    shutil.copy(FOLDER / "alerts.yml", tmp_path)
+    config = (FOLDER / "prometheus.yml").read_text().replace("15s", "500ms")
+    (tmp_path / "prometheus.yml").write_text(
+        re.sub(r"10\.0\.0\.(\d):9464", lambda found: metrics[int(found[1])], config)
+    )
+
+    def ask(query: str) -> Any:
+        status, text = get(web, f"/api/v1/query?{urlencode({'query': query})}")
+        assert status in (0, 200, 503), f"{query}: {text}"
+        return json.loads(text)["data"]["result"] if status == 200 else []
+
+    def firing() -> set[str]:
+        return {found["metric"]["alertname"] for found in ask('ALERTS{alertstate="firing"}')}
+
+    with ExitStack() as stack:
+        for id_, at in metrics.items():
+            node = paxos.SyncNode.open(
+                tmp_path / str(id_), node_id=id_, cluster=cluster, state_machine=Numbers, metrics=at, **PATIENT
+            )
+            stack.enter_context(node)
+        command = [
+            "prometheus",
+            "--config.file=prometheus.yml",
+            "--storage.tsdb.path=db",
+            f"--web.listen-address={web}",
+        ]
+        stack.callback(stack.enter_context(subprocess.Popen(command, cwd=tmp_path)).kill)
+        node.propose(b"1", timeout=DEADLINE)
+        subprocess.run(["promtool", "check", "metrics"], input=get(at, "/metrics")[1], text=True, check=True)
+        wait_until(lambda: ask("sum(paxos_ready) == 3"), "Prometheus sees three ready nodes")
+        assert firing() == set()
+        for rule in RULES.values():
+            for selector in re.findall(r"\w+\{.*?\}", rule["expr"]):
+                assert ask(selector), "a rule names a label that does not exist"
+
+        with pytest.raises(paxos.StateMachineFailed):
+            node.propose(b"no number", timeout=DEADLINE)
+        wait_until(lambda: firing() >= {"PaxosApplyStopped", "PaxosAlarm"}, "the alerts fire")
+
+        for panel in json.loads((FOLDER / "dashboard.json").read_text())["panels"]:
+            for target in panel["targets"]:
+                query = target["expr"].replace("$job", "paxos").replace("$group", "").replace("$__rate_interval", "1m")
+                wait_until(partial(ask, query), f"the panel {panel['title']!r} has data")
