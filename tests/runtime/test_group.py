@@ -406,6 +406,7 @@ def test_a_value_too_large_for_an_old_log_does_not_end_the_process(make_engines:
         c.until(lambda: c.master() in (1, 2))
     c.propose(1, os.urandom(1 << 20))
     c.until(lambda: c.running[3].status()["frames_refused"]["length"] > 0)
+    c.until(lambda: any(event[0] == 3 and event[3] for event in c.events[3]))  # the status may be newer than the events
     assert [len(v) for v in c.values(1)] == [1 << 20]
     assert c.values(3) == []
     assert [event[3] for event in c.events[3] if event[0] == 3 and event[3]] == ["value-too-large"]
