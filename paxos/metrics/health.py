@@ -2,19 +2,25 @@
 
 from __future__ import annotations
 
+import time
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
+from weakref import WeakKeyDictionary
 
 from paxos.engine import _readings
+from paxos.errors import NodeClosed
 
 if TYPE_CHECKING:
     from paxos.common import AnyNode
     from paxos.runtime.group import Group
+    from paxos.runtime.groups import Groups
 
 __all__ = ["MAX_LAG", "Health"]
 
 #: A group counts as caught up while at most this number of chosen instances is not applied.
 MAX_LAG: Final = 1000
+#: After its start, a node stops waiting for its groups if none of them gets ready for this number of seconds.
+PATIENCE: Final = 60.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -24,8 +30,8 @@ class Health:
     healthy: bool
     """Whether the threads of the node work. This does not depend on other nodes."""
     ready: bool
-    """Whether the node can serve proposals and reads in its first group. Other groups do not count, because one broken
-    group must not keep clients away from all others."""
+    """Whether the node can serve proposals and reads. Named groups count only until the node is ready for the first time,
+    because one broken group must not keep clients away from all others."""
     reason: str
     """Why the node is not ready, or "". The text contains none of your data."""
 
@@ -43,7 +49,50 @@ class Health:
         if python:
             return cls(False, False, "the event loop or apply() has been blocked for longer than stuck_limit")
         reason = _why_not_ready(group)
+        if not reason and node._groups._kinds:
+            reason = _starts.setdefault(node, _Start(group)).why_not_over(node._groups)
         return cls(True, not reason, reason)
+
+
+class _Start:
+    """Waits once for the groups of a node. They get their masters and votes seconds after the first group."""
+
+    def __init__(self, first: Group) -> None:
+        self._chosen, _, _ = _readings.backlog(first._engine, 0)  # these instances may make groups
+        self._done: set[int] = set()
+        self._progress_at = time.monotonic()
+        self._over = False
+
+    def why_not_over(self, groups: Groups) -> str:
+        if self._over:
+            return ""
+        if groups.first.applied + 1 < self._chosen or groups._unmade:
+            return "this node is catching up with the list of groups"
+        waiting = 0
+        for id_, group in groups.running().items():
+            if id_ in self._done:
+                continue
+            if _is_awaited(group):
+                waiting += 1
+            else:
+                self._done.add(id_)
+                self._progress_at = time.monotonic()
+        if waiting and time.monotonic() - self._progress_at < PATIENCE:
+            return f"this node has started, and is not ready in {waiting} of its groups yet"
+        self._over = True
+        return ""
+
+
+_starts: WeakKeyDictionary[AnyNode, _Start] = WeakKeyDictionary()
+
+
+def _is_awaited(group: Group) -> bool:
+    if group.error is not None or group.changes.outside is not None:
+        return False
+    try:
+        return not group.settled or bool(_why_not_ready(group))
+    except NodeClosed:
+        return False  # another thread has just dropped the group
 
 
 def _why_not_ready(group: Group) -> str:

@@ -122,7 +122,7 @@ def test_three_nodes_share_a_registry(tmp_path: Path) -> None:
             others = [id_ for id_, node in nodes.items() if node is not master]
             for id_ in others:
                 await nodes[id_].close()
-            await until(lambda: not Health.of(master).ready, "a master without a majority is not ready")
+            await until(lambda: str(others) in Health.of(master).reason, "a master without a majority is not ready")
             assert Health.of(master) == Health(
                 True, False, f"this node knows no master, and has no connection to the nodes {others}"
             )
@@ -149,7 +149,7 @@ def test_only_the_oldest_groups_and_some_in_trouble_have_series(tmp_path: Path) 
             assert shown() == ["", "a", "b", "d", "e"]
             assert [figure(collector, "groups", state=state) for state in ("ok", "failed")] == [4, 3]
             assert figure(collector, "omitted_groups") == 2
-            assert Health.of(node).ready, "the other groups still serve"
+            await until(lambda: Health.of(node).ready, "the other groups still serve")
             await node.drop_group("a")
             assert shown() == ["", "b", "c", "d", "e"]
 
@@ -165,7 +165,7 @@ def test_a_node_is_not_ready_while_it_lags(tmp_path: Path, monkeypatch: pytest.M
 
     async def main() -> None:
         async with alone(tmp_path) as node:
-            await node.propose(b"0", timeout=DEADLINE)
+            await until(lambda: Health.of(node).ready, "the node is ready")
             answer = node.propose(b"0", timeout=DEADLINE)
             wait_until(lambda: "catching up" in Health.of(node).reason, "the lag shows")  # blocks the event loop
             await answer
@@ -184,5 +184,30 @@ def test_a_learner_is_not_ready_but_a_follower_is(tmp_path: Path) -> None:
                 with pytest.MonkeyPatch.context() as patch:  # a real learner gets its vote within milliseconds
                     patch.setattr(type(node._group.changes), "role", "learner")
                     assert Health.of(node).reason == "this node has no vote yet"
+
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize("recovers", [True, False])
+def test_a_node_waits_once_for_its_groups(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, recovers: bool) -> None:
+    async def main() -> None:
+        async with alone(tmp_path) as node:
+            group = await node.create_group("g", kind="slow")
+
+            async def lead(allowed: bool) -> None:
+                group._group._engine.resign(allowed)
+                await until(lambda: group.is_master() == allowed, "the master has changed")
+
+            await lead(True)
+            await lead(False)
+            await until(lambda: "in 1 of its groups" in Health.of(node).reason, "the node waits for the group")
+            if recovers:
+                await lead(True)
+            else:
+                monkeypatch.setattr("paxos.metrics.health.PATIENCE", 0)
+            await until(lambda: Health.of(node).ready, "the node is ready")
+            await lead(False)
+            assert Health.of(node).ready
+            assert figure(Collector(node), "groups", state="no_master") == 1
 
     asyncio.run(main())
