@@ -101,3 +101,10 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Node {{ $labels.node_id }} needs {{ $value | humanizeDuration }} for its slowest log writes."
+
+      # If your certificates live for less than six weeks, use a third of their lifetime.
+      - alert: PaxosCertificateExpires
+        expr: (paxos_certificate_expiry_time_seconds > 0) - time() < 14 * 86400
+        labels: {severity: warning}
+        annotations:
+          summary: "The certificate of node {{ $labels.node_id }} expires in {{ $value | humanizeDuration }}."

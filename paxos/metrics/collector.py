@@ -118,6 +118,7 @@ def _add_node(samples: _Samples, first: Group) -> None:
         scrubbed_bytes_total=status.scrubbed_bytes,
         network_sent_bytes_total=status.bytes_sent,
         network_received_bytes_total=status.bytes_received,
+        certificate_expiry_time_seconds=status.certificate_expires,
     )
     # Each counter exists from the start. Otherwise Prometheus would not see its first increase.
     for kind in get_args(Kind):
