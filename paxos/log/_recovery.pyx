@@ -43,7 +43,8 @@ for each case. The table uses these names:
      4   a gap in the segment numbers                                       damage: a segment is missing
      5   the number of the first segment is above the highest `oldest`      damage: the oldest segment is missing
      6   a header contradicts another header, the name or length of the
-         file, or the crc of the previous record                            damage
+         file, or the crc of the previous record; or the segment
+         number is too high for positions of 64 bits                        damage
      7   the last segment ends with LOG_END                                 damage: the newest segment is missing
      8   H > P                                                              damage: acknowledged data is bad
      9   a record has the right crc and chain, but impossible contents      damage
@@ -63,7 +64,7 @@ The bytes between H and the end of the log were readable, but perhaps they are o
 disk. So recovery lists them in `rewrite`, and the node writes them again before it relies on them (rule 12).
 """
 from cpython.buffer cimport Py_buffer, PyBUF_SIMPLE, PyBuffer_Release, PyObject_GetBuffer
-from libc.stdint cimport uint8_t, uint32_t, uint64_t
+from libc.stdint cimport UINT64_MAX, uint8_t, uint32_t, uint64_t
 from libc.stdlib cimport free
 from libc.string cimport memcmp, memcpy, memset
 
@@ -360,6 +361,8 @@ cdef class Recovered:
                 return self._bad(6, self.numbers[i], 0, "the segment belongs to another log than the first segment")
             if h.number != self.numbers[i]:
                 return self._bad(6, self.numbers[i], 0, f"the segment's header says that it is number {h.number}")
+            if h.number >= UINT64_MAX // h.size:
+                return self._bad(6, self.numbers[i], 0, "the segment's number is too high for positions of 64 bits")
             if <uint64_t>views[i].len != log_length(&h):
                 return self._bad(6, self.numbers[i], 0, f"the segment has {views[i].len} bytes, but its header says "
                                  f"{log_length(&h)}")

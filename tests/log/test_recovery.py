@@ -589,3 +589,14 @@ def test_no_damage_ever_yields_a_changed_record(
     else:
         assert (found.outcome, got) == ("damaged", [])
         assert found.why
+
+
+def test_a_segment_whose_positions_do_not_fit_into_64_bits_is_damage() -> None:
+    """The fuzz target `segments` has found this. Recovery looked for the last write before the first segment."""
+    number = (1 << 64) // SIZE + 1
+    log = Layout(SIZE, oldest=number)  # its positions are those of segment 1, as after an overflow
+    write = struct.pack("<IIBBH8xQQIIII", 0, 24, 1, 1, 0, log.durable, log.durable, 1, BLOCK, 0, 1)
+    crc = google_crc32c.value(struct.pack("<QQQ", *log.incarnation, number) + write)
+    found = recover({number: (log.header(number) + struct.pack("<I", crc) + write).ljust(SIZE, b"\0")})
+    assert (found.outcome, found.row, found.where) == ("damaged", 6, (number, 0))
+    assert "too high" in found.why
