@@ -7,6 +7,7 @@
 #   make proofs       long explorations and many simulated lives
 #   make mutants      bugs put in on purpose: is each of them caught?                 ARGS="-k name" picks some
 #   make explore      scopes of the explorer                                          ARGS="--list", ARGS="return three"
+#   make fuzz         decoders and replicas under libFuzzer; needs clang              ARGS="frames --seconds 600", ARGS=--help
 #   make log-lives    lives of a log on a simulated disk                              ARGS="0 10000"
 #   make idle-leases  leases of an idle cluster, for many simulated seconds           ARGS=1000000
 #   make corruption-rounds, kill-rounds, fault-rounds   damaged directories, kills, faults of real processes
@@ -41,7 +42,7 @@ STUBS   := $(subst /,.,$(patsubst %.pyi,%,$(wildcard paxos/_*.pyi paxos/*/_*.pyi
 SOURCES := $(wildcard paxos/*.pyx paxos/*.pxd paxos/*/*.pyx paxos/*/*.pxd tests/proof/*.pyx tests/proof/*.pxd) setup.py
 
 .PHONY: build demo quick test check proofs mutants explore log-lives idle-leases corruption-rounds kill-rounds fault-rounds lint docs format hints \
-        debug-test sim-coverage bench bench-once wheel failover mixed-releases clean
+        debug-test sim-coverage bench bench-once wheel failover mixed-releases fuzz clean
 
 # -- set-up: a stamp each, so that nothing is done twice
 
@@ -57,6 +58,11 @@ $(VENV)/.test: $(VENV)/.made pyproject.toml | build/.directives
 
 $(VENV)/.dev: $(VENV)/.test
 	$(PY) -m pip install --quiet --disable-pip-version-check --no-build-isolation --editable ".[dev]"
+	@touch $@
+
+# No extra has atheris, because it has wheels for few platforms.
+$(VENV)/.fuzz: $(VENV)/.made
+	$(PY) -m pip install --quiet --disable-pip-version-check --only-binary atheris "atheris>=3.0"
 	@touch $@
 
 # setup.py holds the compiler directives, which Cython does not look at when it decides what is up to date.
@@ -89,6 +95,9 @@ mutants: build
 
 explore: build
 	$(PROOF) proof.explore $(ARGS)
+
+fuzz: build $(VENV)/.fuzz
+	$(PROOF) fuzz $(ARGS)
 
 log-lives: build
 	$(PROOF) proof.hunt log $(or $(ARGS),0 1000)

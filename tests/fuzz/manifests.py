@@ -1,0 +1,35 @@
+"""The target ``manifests``. The decoder is Python code, so atheris counts its branches."""
+
+from __future__ import annotations
+
+import posixpath
+import struct
+
+import atheris
+
+from paxos.errors import DamagedCheckpoint, StorageError
+from paxos.protocol._codec import checksum
+
+with atheris.instrument_imports(include=["paxos.checkpoints.manifest"]):
+    from paxos.checkpoints.manifest import Manifest
+
+
+def manifests(data: bytes) -> None:
+    """The input is a manifest. If its crc is even, length and crc are repaired."""
+    if len(data) >= 12 and data[4] % 2 == 0:
+        covered = struct.pack("<I", len(data)) + data[12:]
+        data = data[:4] + struct.pack("<I", checksum(covered)) + covered
+    try:
+        manifest = Manifest.decode(data)
+    except (DamagedCheckpoint, StorageError):
+        return
+    assert manifest.encode() == data, "a manifest is written as it was read"
+    manifest.inflated()
+    for entry in manifest.entries:
+        path = posixpath.join("/machine", entry.path or "stream")
+        assert posixpath.normpath(path) == path, f"{entry.path!r} is the only name of its file"
+        assert path.startswith("/machine/"), f"{entry.path!r} stays in the directory of its state machine"
+        assert sum(map(entry.piece_size, range(len(entry.pieces)))) == entry.stored, "the pieces fill their file"
+
+
+TARGETS = {"manifests": manifests}
