@@ -220,6 +220,7 @@ cdef void _run(Input *i, Replica *r, uint32_t variant) noexcept nogil:
 cdef int replica(const uint8_t *data, size_t size) noexcept nogil:
     cdef Input i = Input(data, size)
     cdef uint32_t variant = take(&i, 1)
+    first.alpha = variant >> 5      # with a small alpha, one input has time for several changes of the voters
     _run(&i, _new(1, variant, &first), variant)
     return 0
 
