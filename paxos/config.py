@@ -207,7 +207,7 @@ class Options:
         if self.secret is not None and not _is_secret(self.secret):  # this message must not show the value
             raise ConfigError(
                 f"option secret= must be {SECRET_BYTES} random bytes, or the path of a file that `paxos certs --secret "
-                "FILE` has made. For the text in such a file, write bytes.fromhex(text)"
+                "FILE` has made. Do not give the text that is in this file"
             )
         if self.require_mount is not None and (not isinstance(self.require_mount, str) or not self.require_mount):
             raise ConfigError(f"option require_mount={self.require_mount!r} must be the path of a mount point")

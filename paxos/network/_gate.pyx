@@ -14,6 +14,7 @@ from libc.errno cimport errno
 from libc.stdint cimport int64_t, uint8_t, uint16_t, uint32_t
 from libc.string cimport memcmp, memcpy, memset
 from posix.time cimport CLOCK_THREAD_CPUTIME_ID, clock_gettime, timespec
+from paxos.engine._queues cimport queues_log
 from paxos.network._conn cimport PEER_PLACES, Conn, Net, Peer, complain
 from paxos.network._sockets cimport (
     EPOLLIN, EPOLL_CTL_MOD, SOL_SOCKET, Address, address_words, epoll_ctl, epoll_event, setsockopt,
@@ -37,6 +38,7 @@ cdef enum:
     SAVED = 50000000                # an unused budget grows up to this many ns: enough for the handshakes of all members
     WAKING = 20000                  # ns for the work that is not measured: the rest of the round, and closing
     FILTER_FOR = 100000000          # minimum ns for which the filter stays
+    DEBT = 2000000000               # maximum ns for which past work keeps new connections out
     HOSTS = 64                      # maximum number of addresses that count as those of members
 
 cdef struct Hosts:                  # IP addresses, as address_words returns them
@@ -134,10 +136,13 @@ cdef bint gate_admits(const Net *net, Conn *conn) noexcept nogil:
 
 cdef void gate_charge(Net *net, const Conn *conn, int64_t begun) noexcept nogil:
     cdef int64_t paid = max(net.paid_at[conn.familiar], net.now - <int64_t>SAVED * SHARE)
-    paid += (gate_clock() - begun + WAKING) * SHARE
+    paid = min(paid + (gate_clock() - begun + WAKING) * SHARE, net.now + DEBT)
     net.paid_at[conn.familiar] = paid
     if paid <= net.now:
         return
+    if net.limited_at == 0 or net.now - net.limited_at >= 60 * <int64_t>1000000000:
+        net.limited_at = net.now
+        queues_log(net.queues, 30, "too many connections arrive that prove nothing, so this node takes new ones more slowly")
     if not conn.familiar and (net.filter_until or _only_members(net)):
         net.filter_until = paid + FILTER_FOR
     else:

@@ -183,6 +183,20 @@ cdef void dial_back(Native *n, uint32_t index) noexcept nogil:
     net_send(&n.net, bit(index), hello, HELLO_FRAME, NULL)
 
 
+cdef bint may_introduce(const Native *n, const Conn *conn) noexcept nogil:
+    """Returns whether an unknown node may report newer members.
+
+    A certificate alone must not make a member (rule 40), so cluster= must name the node, too. An only voter believes no
+    such report anyway, but raises an alarm.
+    """
+    cdef uint32_t i
+    for i in range(n.net.configured_count):
+        if n.net.configured[i].node == conn.node:
+            return True
+    return (conn.tls == NULL or conn.tls.node == 0
+            or (n.host.groups[0].replica != NULL and membership_alone(n.host.groups[0].replica)))
+
+
 cdef void receive(Native *n, Conn *conn, const Frame *frame) noexcept nogil:
     cdef Host *h = &n.host
     cdef Net *net = &n.net
@@ -227,7 +241,7 @@ cdef void receive(Native *n, Conn *conn, const Frame *frame) noexcept nogil:
     if conn.peer == NO_PEER:
         # The sender is not a known member. From such a sender, this node accepts only a newer list of members, and this
         # list must contain the sender.
-        if frame.type == FRAME_MEMBERS:
+        if frame.type == FRAME_MEMBERS and may_introduce(n, conn):
             round_frame(h, frame)
         index = member_of(n, frame.sender)
         if index < 0 or frame.type == FRAME_PIECE:
@@ -431,7 +445,9 @@ cdef void native_ask(Native *n) noexcept nogil:
     cdef Net *net = &n.net
     cdef Conn *conn
     cdef const Frame *frame
-    cdef int64_t until = clock_now(&h.queues.clock) + h.options.election_min
+    # With TLS, a HELLO needs up to twice as many round trips.
+    cdef int64_t until = clock_now(&h.queues.clock) + h.options.election_min * (1 if net.tls == NULL else 2)
+    cdef int64_t begun
     cdef uint32_t i, strangers
     if h.restart_count == 1:
         return                          # a new log: no copy of it has made promises
@@ -453,7 +469,12 @@ cdef void native_ask(Native *n) noexcept nogil:
             if i >= net.accepted_count or net.accepted[i].state != CONN_HANDSHAKE:
                 continue                # the frames after the HELLO wait in the connection
             conn = net.accepted[i]
+            if not conn.more:
+                continue
+            begun = gate_clock()
             net_read(net, conn)
+            if net.tls != NULL:
+                gate_charge(net, conn, begun)
             frame = net_frame(net, conn)
             if frame != NULL:
                 receive(n, conn, frame)

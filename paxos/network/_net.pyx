@@ -368,6 +368,7 @@ cdef void net_members(void *context, const Membership *m) noexcept nogil:
         p.accepted = accepted
         dial_to(net, i, m.address[i], _in_cluster(net, p.node))
         if accepted != NULL:
+            p.source = accepted.address
             dial_named(net, i, named)
     net.peer_count = m.count
 

@@ -71,6 +71,9 @@ cdef extern from "<openssl/ssl.h>" nogil:
     #if OPENSSL_VERSION_NUMBER < 0x30000000L
     #error "paxos needs OpenSSL 3.0 or later"
     #endif
+    #ifndef SSL_OP_NO_RX_CERTIFICATE_COMPRESSION    /* before 3.2, certificates are never compressed */
+    #define SSL_OP_NO_RX_CERTIFICATE_COMPRESSION 0
+    #endif
     """
     ctypedef struct SSL
     ctypedef struct SSL_CTX
@@ -81,7 +84,8 @@ cdef extern from "<openssl/ssl.h>" nogil:
     enum:
         OPENSSL_INIT_NO_ATEXIT, OPENSSL_INIT_NO_LOAD_CONFIG, OPENSSL_VERSION, TLS1_3_VERSION, SSL_VERIFY_PEER
         SSL_VERIFY_FAIL_IF_NO_PEER_CERT, SSL_SESS_CACHE_OFF, SSL_OP_NO_TICKET, SSL_MODE_NO_AUTO_CHAIN
-        SSL_ERROR_WANT_READ, SSL_KEY_UPDATE_NOT_REQUESTED
+        SSL_ERROR_WANT_READ, SSL_KEY_UPDATE_NOT_REQUESTED, SSL3_RT_HANDSHAKE, SSL3_MT_CERTIFICATE
+    uint64_t SSL_OP_NO_RX_CERTIFICATE_COMPRESSION
     int OPENSSL_init_ssl(uint64_t options, const void *settings)
     const char *OpenSSL_version(int what)
     void OPENSSL_cleanse(void *data, size_t size)
@@ -102,6 +106,8 @@ cdef extern from "<openssl/ssl.h>" nogil:
     long SSL_CTX_set_max_cert_list(SSL_CTX *context, long size)
     long SSL_CTX_set_read_ahead(SSL_CTX *context, int yes)
     void SSL_CTX_set_default_read_buffer_len(SSL_CTX *context, size_t size)
+    void SSL_CTX_set_msg_callback(
+        SSL_CTX *context, void (*call)(int, int, int, const void *, size_t, SSL *, void *) noexcept nogil)
     void SSL_CTX_set_verify(SSL_CTX *context, int mode, void *callback)
     void SSL_CTX_set_cert_verify_callback(SSL_CTX *context, int (*call)(X509_STORE_CTX *, void *) noexcept nogil, void *)
     void SSL_CTX_set_psk_use_session_callback(

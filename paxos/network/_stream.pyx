@@ -1,7 +1,7 @@
 # cython: language_level=3
 """The bytes of a connection, with or without TLS. All frames pass through this module (rule 40)."""
 from libc.errno cimport EAGAIN, EINTR, errno
-from libc.stdint cimport int64_t, uint8_t, uint32_t
+from libc.stdint cimport SIZE_MAX, int64_t, uint8_t, uint32_t
 from libc.string cimport memset
 from paxos.network._conn cimport (
     CONN_DIALLED, CONN_HANDSHAKE, NO_PEER, REASON_NO_HELLO, REASON_TLS, Conn, Net, Peer, complain, drop, note, note_as, watch,
@@ -22,7 +22,12 @@ cdef enum:
     FLUSH_BYTES = 16777216          # maximum bytes that one call of stream_flush sends
     IOVECS = 128
     TLS_BEGINS = 22                 # the first byte of a TLS connection. No frame begins with it
-    UNPROVED_READS = 32             # a handshake that needs more reads only wants to keep this node busy
+    UNPROVED_READS = 48             # a handshake that needs more reads only wants to keep this node busy
+    UNPROVED_BYTES = 1024           # maximum bytes for each of these reads
+
+
+cdef bint _unproved(const Conn *conn) noexcept nogil:
+    return conn.peer == NO_PEER or not conn.tls.ready
 
 
 cdef size_t _read_plain(Net *net, Conn *conn, uint8_t *out, size_t room, int flags) noexcept nogil:
@@ -38,7 +43,7 @@ cdef size_t _read_plain(Net *net, Conn *conn, uint8_t *out, size_t room, int fla
 cdef size_t _read_tls(Net *net, Conn *conn, uint8_t *out, size_t room) noexcept nogil:
     cdef Tls *t = conn.tls
     cdef bint was_ready = t.ready
-    cdef ssize_t n = tls_read(t, out, room)
+    cdef ssize_t n = tls_read(t, out, room, <size_t>UNPROVED_BYTES if _unproved(conn) else SIZE_MAX)
     conn.more = t.more
     if n >= 0:
         if t.ready and not was_ready and conn.kind == CONN_DIALLED:
@@ -71,7 +76,7 @@ cdef size_t stream_read(Net *net, Conn *conn, uint8_t *out, size_t room) noexcep
             return 0
     if conn.tls == NULL:
         return _read_plain(net, conn, out, room, 0)
-    if conn.more and (conn.peer == NO_PEER or not conn.tls.ready):
+    if conn.more and _unproved(conn):
         conn.reads += 1
         if conn.reads > UNPROVED_READS:
             note(net, REASON_NO_HELLO, conn)

@@ -24,7 +24,7 @@ cdef struct Tls:                    # the session of one connection
     uint32_t dialled                # id of the node that this node has dialled; 0: it has accepted the connection
     uint32_t node                   # id in the certificate of the other side; 0: that side has used `secret`
     const Secret *secret
-    bint may_receive                # each tls_read makes one system call, so no sender can keep this thread busy
+    size_t may_receive              # maximum bytes for the next system call; 0 after the only one of a tls_read
     bint more                       # true if another tls_read may return more
     bint heard                      # true after the first bytes have arrived
     bint closed                     # true after the socket has ended
@@ -42,7 +42,8 @@ cdef void context_free(TlsContext *c) noexcept nogil            # `c` may be NUL
 cdef Tls *tls_new(TlsContext *c, int fd, uint32_t dialled) noexcept nogil
 cdef void tls_free(Tls *t) noexcept nogil                       # `t` may be NULL
 # Continues the handshake, or decrypts bytes. Returns their number, which may be 0. Returns -1 after the session's end.
-cdef ssize_t tls_read(Tls *t, uint8_t *out, size_t room) noexcept nogil
+# Takes at most `most` bytes from the socket.
+cdef ssize_t tls_read(Tls *t, uint8_t *out, size_t room, size_t most) noexcept nogil
 # Encrypts the first bytes of `parts`, and returns their number. tls_flush sends them.
 cdef size_t tls_write(Tls *t, const iovec *parts, size_t count) noexcept nogil
 # Sends all encrypted bytes. Returns 0, EAGAIN if some are left, or another errno.

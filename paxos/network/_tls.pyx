@@ -15,7 +15,7 @@ from libc.errno cimport EAGAIN, EINTR, EPROTO, errno
 from libc.stdint cimport UINT32_MAX, int64_t, uint8_t, uint32_t, uint64_t
 from libc.stdio cimport snprintf
 from libc.stdlib cimport free
-from libc.string cimport memcmp, memcpy, strcmp
+from libc.string cimport memcmp, memcpy, memset, strcmp
 from libc.time cimport time_t, tm
 from paxos.network cimport _openssl as o
 from paxos.network._sockets cimport MSG_NOSIGNAL, iovec, recv, send
@@ -25,6 +25,9 @@ from paxos.errors import ConfigError
 
 cdef extern from "<time.h>" nogil:
     time_t timegm(tm *time)
+
+cdef extern from "<string.h>" nogil:
+    void *memmem(const void *data, size_t size, const void *wanted, size_t length)
 
 cdef extern from * nogil:
     """
@@ -66,6 +69,7 @@ cdef enum:
     AT_ONCE = 65536                 # about this many bytes are encrypted for one system call, or read with one
     KEY_RECORDS = 4096              # a key is replaced after this many records, far below the limit in section 5.5
     CHAIN_BYTES = 16384             # maximum size of the certificates that a node presents
+    CHAIN_LENGTH = 4                # maximum number of these certificates
 
 cdef o.BIO_METHOD *SOCKET = NULL
 
@@ -115,6 +119,38 @@ cdef uint32_t _named(const o.X509 *certificate, char *cluster) noexcept nogil:
             node = _parse_name(<const char *>o.ASN1_STRING_get0_data(name), <size_t>o.ASN1_STRING_length(name), cluster)
     o.GENERAL_NAMES_free(names)
     return node if count == 1 else 0
+
+
+cdef bint _cheap(const uint8_t *message, size_t size) noexcept nogil:
+    """Returns whether a Certificate message (section 4.4.2) has only a few certificates, and only named curves."""
+    cdef size_t at = 8, count = 0
+    while at + 3 <= size:
+        count += 1
+        at += 3 + (<size_t>message[at] << 16 | <size_t>message[at + 1] << 8 | message[at + 2])
+        if at + 2 <= size:
+            at += 2 + (<size_t>message[at] << 8 | message[at + 1])
+    # The description of a curve names its field, with an identifier that begins with 1.2.840.10045.1.
+    return message[4] == 0 and count <= CHAIN_LENGTH and memmem(message, size, b"\x2a\x86\x48\xce\x3d\x01", 6) == NULL
+
+
+cdef void _screen(int sent, int version, int type, const void *data, size_t size, o.SSL *ssl, void *unused) noexcept nogil:
+    """Sees each message before OpenSSL parses it, and refuses certificates that may take long to decode.
+
+    OpenSSL decodes all keys before it checks any signature. A key with a curve of its own can take 0.2 s.
+    """
+    cdef uint8_t *message = <uint8_t *>data
+    cdef Tls *t
+    if sent or type != o.SSL3_RT_HANDSHAKE or size < 8 or message[0] != o.SSL3_MT_CERTIFICATE:
+        return
+    t = <Tls *>o.SSL_get_app_data(ssl)
+    if not t.context.cluster[0]:
+        snprintf(t.why, sizeof(t.why), "it uses certificates, but this node has only a secret; compare tls= and secret=")
+    elif not _cheap(message, size):
+        snprintf(t.why, sizeof(t.why), "it presents more than %d certificates, or a curve without a name", <int>CHAIN_LENGTH)
+    else:
+        return
+    t.failed = True
+    memset(message + 4, 0xFF, size - 4)     # this callback cannot return an error, so it makes the message malformed
 
 
 cdef int _check_peer(o.X509_STORE_CTX *check, void *unused) noexcept nogil:
@@ -209,6 +245,8 @@ cdef int _load_certificates(o.SSL_CTX *ssl, object file, bint authorities) excep
     cdef bint taken
     try:
         for i in range(max(file.data.count(b"-----BEGIN CERTIFICATE"), 1)):
+            if i == CHAIN_LENGTH and not authorities:
+                raise ConfigError(f"{file.path} has more than {i} certificates: move those of authorities to ca.crt")
             certificate = o.PEM_read_bio_X509(bio, NULL, NULL, b"")
             if certificate == NULL:
                 taken = False
@@ -316,7 +354,8 @@ cdef int _configure(o.SSL_CTX *ssl) except -1:
         raise ConfigError(f"{openssl_version()} does not offer TLS 1.3 as nodes need it: {_reason().decode()}")
     o.SSL_CTX_set_security_level(ssl, 2)
     o.SSL_CTX_set_num_tickets(ssl, 0)
-    o.SSL_CTX_set_options(ssl, o.SSL_OP_NO_TICKET)
+    o.SSL_CTX_set_options(ssl, o.SSL_OP_NO_TICKET | o.SSL_OP_NO_RX_CERTIFICATE_COMPRESSION)
+    o.SSL_CTX_set_msg_callback(ssl, _screen)
     o.SSL_CTX_set_session_cache_mode(ssl, o.SSL_SESS_CACHE_OFF)
     o.SSL_CTX_set_mode(ssl, o.SSL_MODE_NO_AUTO_CHAIN)
     o.SSL_CTX_set_max_cert_list(ssl, CHAIN_BYTES)
@@ -372,7 +411,8 @@ cdef int _receive(o.BIO *bio, char *out, int room) noexcept nogil:
     cdef ssize_t n
     o.BIO_clear_retry_flags(bio)
     if t.may_receive:
-        t.may_receive = False
+        room = <int>min(<size_t>room, t.may_receive)
+        t.may_receive = 0
         n = recv(t.fd, out, <size_t>room, 0)
         if n > 0:
             t.heard = True
@@ -468,9 +508,9 @@ cdef void _shake_hands(Tls *t) noexcept nogil:
         t.failed = True
 
 
-cdef ssize_t tls_read(Tls *t, uint8_t *out, size_t room) noexcept nogil:
+cdef ssize_t tls_read(Tls *t, uint8_t *out, size_t room, size_t most) noexcept nogil:
     cdef size_t done = 0, size = 0
-    t.may_receive = True
+    t.may_receive = most
     t.more = False
     enter()
     if not t.ready and not t.failed:

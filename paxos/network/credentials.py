@@ -34,6 +34,11 @@ class Credentials:
     certificate: File | None = None
     key: File | None = None
 
+    def trusted(self) -> set[bytes]:
+        """Returns the secrets and the certificates of the authorities."""
+        text = b"" if self.authorities is None else b"".join(self.authorities.data.split())
+        return {*self.secrets, *re.findall(b"BEGINCERTIFICATE-+([^-]+)", text)}
+
 
 class Sources:
     """The places of the credentials. They stay the same if the program changes its working directory."""
@@ -51,7 +56,7 @@ class Sources:
             secrets = () if self._secret is None else (self._secret,)
         if self._folder is None:
             return Credentials(secrets) if secrets else None
-        hint = f"tls= names a folder with {AUTHORITIES}, {CERTIFICATE} and {KEY}. `paxos certs` makes one for each node"
+        hint = f"tls= names a folder with {AUTHORITIES}, {CERTIFICATE} and {KEY}. `paxos certs` makes FOLDER/node-ID"
         return Credentials(secrets, *(_read(self._folder / name, hint) for name in (AUTHORITIES, CERTIFICATE, KEY)))
 
 

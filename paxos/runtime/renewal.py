@@ -32,6 +32,7 @@ class Renewal:
         self._used = used
         self._background = background
         self._alarms = alarms
+        self._problem = ""
         self._failures = 0
         self._warned = 0.0
 
@@ -43,17 +44,23 @@ class Renewal:
         self._background.later(PERIOD, self.look)
         if found is not None and found != self._used:
             try:
+                if not found.trusted() & self._used.trusted():
+                    raise ConfigError(
+                        "the new files of tls= or secret= have none of the present authorities and secrets, so they may cut "
+                        "this node off. Keep the old one beside the new one until all nodes have both"
+                    )
                 self._engine.renew(found)
             except ConfigError as refusal:
                 error = refusal
             else:
                 self._used, self._warned = found, 0.0
                 logger.info("this node now uses its new certificates or secrets")
-        self._failures = 0 if error is None else self._failures + 1
+        self._failures = 0 if error is None else self._failures + 1 if str(error) == self._problem else 1
+        self._problem = str(error)
         if self._failures == 2:  # a single look may fall between the changes of two files
             self._alarms.sound(
-                "certificate", "%s. This node goes on with what it has read before, but it could not start again", error,
-                level=logging.ERROR,
+                "certificate", "%s. This node goes on with what it has read before. Correct the files before you restart it",
+                error, level=logging.ERROR,
             )  # fmt: skip
         self._warn_of_expiry()
 

@@ -112,11 +112,13 @@ def test_a_running_node_warns_of_its_certificate_and_takes_a_new_one() -> None:
             await until(lambda: len(heard) == 2, "the wrong key is noticed")
             assert "valid only until" in heard[0].text
             assert "goes on with what it has read before" in heard[1].text
+            shutil.copytree(Authority(Path("typo")).issue(1, 1), "certs/node-1", dirs_exist_ok=True)
+            await until(lambda: "may cut this node off" in heard[-1].text, "the other authority is refused")
             assert certs("certs --nodes 1") == 0
             await until(lambda: node.status().certificate_expires > time.time() + 700 * 86_400, "the new certificate")
             await node.propose(b"b", timeout=DEADLINE)
             assert node.master() == master
-            assert (node.status().alarms, other.status().alarms) == ({"certificate": 2}, {})
+            assert (set(node.status().alarms), other.status().alarms) == ({"certificate"}, {})
 
     asyncio.run(story())
 

@@ -7,6 +7,7 @@ import random
 import select
 import socket
 import ssl
+import struct
 import threading
 from collections.abc import Iterator
 from pathlib import Path
@@ -18,7 +19,8 @@ from engines import HOUR, PATIENCE, Engines
 from paxos import Options
 from paxos.cli.certs import Authority
 from paxos.network.credentials import Credentials, Sources
-from raw_peer import HELLO, REFUSE, connect, hello, refused, signature, still_works, until_closed
+from paxos.runtime.membership import HEAD, ROW, VOTER
+from raw_peer import HELLO, REFUSE, connect, frame, hello, incarnation, refused, signature, still_works, until_closed
 from stranger import client_context, client_hello
 
 OLD, NEW = b"o" * 32, b"n" * 32
@@ -242,3 +244,38 @@ def test_strangers_use_up_only_their_own_budget(c: Engines, authority: Authority
         assert served("127.0.0.1", PATIENCE)
     c.until(lambda: bool(served("127.0.0.2", 0.5)))
     still_works(c)
+
+
+@pytest.mark.parametrize("kind", ["many", "curve"])
+def test_costly_certificates_are_not_decoded(c: Engines, authority: Authority, tmp_path: Path, kind: str) -> None:
+    """If OpenSSL decoded them, the log would say that they are not trusted."""
+    field = x509.RegisteredID(x509.ObjectIdentifier("1.2.840.10045.1.1"))
+    folder = Authority(tmp_path / "other").issue(2, 1, [field] if kind == "curve" else [])
+    (folder / "tls.crt").write_bytes((folder / "tls.crt").read_bytes() * (5 if kind == "many" else 1))
+    c.start(1, credentials=certified(authority.issue(1, 1)))
+    assert answer(c, client_context(folder), b"x") == b""
+    c.until(lambda: "closed the connection" in c.logs(1))
+    assert "more than 4 certificates, or a curve without a name" in c.logs(1)
+
+
+def test_a_lonely_node_believes_only_certificates_that_its_configuration_names(
+    c: Engines, authority: Authority
+) -> None:
+    """Node 9 stands for a node that was removed, and knows the signature. After ten seconds, node 1 believes node 8."""
+    form(c, authority)
+    c.stop()
+    c.addresses[8] = ("127.0.0.8", c.addresses[2][1])
+    c.start(1, credentials=certified(authority.issue(1, 1)))
+    high, low = divmod(signature(c), 1 << 64)
+
+    def believed() -> bool:
+        for node in (9, 8):
+            rows = ROW.pack(1, VOTER, *incarnation(c, 1), 0, 0, 0) + ROW.pack(node, VOTER, 9, 9, 0, 0, 0)
+            table = struct.pack("<QQII", high, low, 64, 0) + HEAD.pack(50, 2, 0, 0, 0, 0, 0, 0, 0, 3) + rows
+            members = frame(9, table, sender=node, signature=low, incarnation=(9, 9))
+            answer(c, client_context(authority.issue(node, 1)), hello(c, sender=node, inc=(9, 9), config=50) + members)
+        c.pump(1)
+        return bool({8, 9} & set(c.running[1].status()["peers"]))
+
+    c.until(believed)
+    assert set(c.running[1].status()["peers"]) == {8}
