@@ -177,6 +177,7 @@ class KvServer:
             self._renewing.cancel()
         for connection in list(self.connections):
             connection.finish()
+        self.handshakes.close()
         under_way: list[asyncio.Future[Any]] = [*self.working]
         for lane in self.lanes:
             under_way += [*lane.proposer.under_way, *lane.reader.under_way]
@@ -454,11 +455,11 @@ class _Connection(asyncio.Protocol):
         self._go_on()
 
     def data_received(self, data: bytes) -> None:
-        if self._tunnel is None or self._tunnel.open:
+        if (tunnel := self._tunnel) is None or tunnel.open:
             self._receive(data)
-        else:
+        elif not self._closing:
             self._pause(True)
-            self._server.handshakes.add(self, lambda: self._receive(data))
+            self._server.handshakes.add(self, lambda: tunnel.shake(data), lambda: self._receive(data))
             self._server.hold(self, len(data))
 
     def _receive(self, data: bytes) -> None:
@@ -613,7 +614,7 @@ class _Connection(asyncio.Protocol):
             if not self._taking:
                 self._taking = True
                 asyncio.get_running_loop().call_soon(self._take)
-        elif not self._reading:
+        elif not self._reading and self not in self._server.handshakes:
             self._pause(False)
 
     def _start(self) -> None:

@@ -10,8 +10,9 @@ from __future__ import annotations
 import asyncio
 import logging
 import ssl
-import time
+import threading
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -24,8 +25,8 @@ logger = logging.getLogger("paxos")
 _WATCH_PERIOD: Final = 1.0
 #: The most bytes in a TLS record. The buffers of ``ssl`` never shrink, so they get only this many bytes at a time.
 _RECORD: Final = 16384
-#: Time for handshakes in an iteration of the event loop, as a share of the time for all other work.
-_SHARE: Final = 0.5
+#: The most bytes that a client may send in a handshake. OpenSSL decodes all certificates before it checks any of them.
+_HANDSHAKE_BYTES: Final = 8 * 1024
 #: The first byte that a TLS client sends.
 _HANDSHAKE: Final = 0x16
 
@@ -109,66 +110,119 @@ class Certificates:
 
 
 class Handshakes:
-    """Lets the steps of handshakes take turns with the other work of the event loop.
+    """Runs the steps of handshakes in one worker thread, oldest first. Call the methods in the event loop.
 
-    Hundreds of handshakes in a row would stop the loop for so long that the node refuses writes as overloaded.
+    A stranger can send certificates that take seconds to decode. ``ssl`` releases the GIL meanwhile, so the loop goes on.
     """
 
     def __init__(self) -> None:
-        self._waiting: dict[object, Callable[[], None]] = {}
-        self._planned = False
+        self._worker: ThreadPoolExecutor | None = None
+        self._then: dict[object, Callable[[], None]] = {}
+        self._lock = threading.Lock()  # for the next two attributes
+        # The queue of the executor would keep the bytes of connections that have ended.
+        self._steps: dict[object, Callable[[], None]] = {}
+        self._working = False
 
-    def add(self, connection: object, step: Callable[[], None]) -> None:
-        """Calls ``step`` when its turn has come. A connection has at most one waiting step."""
-        self._waiting[connection] = step
-        self._plan()
+    def __contains__(self, connection: object) -> bool:
+        return connection in self._then
+
+    def add(self, connection: object, step: Callable[[], None], then: Callable[[], None]) -> None:
+        """Calls ``step`` in the worker, and after that ``then`` in the loop. A connection has one step at a time."""
+        assert connection not in self, "a connection reads nothing during a step"
+        self._then[connection] = then
+        self._worker = self._worker or ThreadPoolExecutor(1, "paxos-handshakes")
+        with self._lock:
+            self._steps[connection] = step
+            if not self._working:
+                self._worker.submit(self._work, asyncio.get_running_loop())
+                self._working = True
 
     def discard(self, connection: object) -> None:
-        """Frees the step of a connection that has ended."""
-        self._waiting.pop(connection, None)
+        """Forgets a connection that has ended. A step that has begun runs to its end, but ``then`` is not called."""
+        self._then.pop(connection, None)
+        with self._lock:
+            self._steps.pop(connection, None)
 
-    def _plan(self) -> None:
-        if self._waiting and not self._planned:
-            self._planned = True
-            asyncio.get_running_loop().call_soon(self._run, time.monotonic())
+    def close(self) -> None:
+        """Forgets all connections. Does not wait for the worker, which ends after its current step."""
+        for connection in list(self._then):
+            self.discard(connection)
+        if self._worker is not None:
+            self._worker.shutdown(wait=False)
+            self._worker = None
 
-    def _run(self, since: float) -> None:
-        now = time.monotonic()
-        try:
-            while self._waiting:
-                self._waiting.pop(next(iter(self._waiting)))()
-                if time.monotonic() >= now + (now - since) * _SHARE:
-                    break
-        finally:
-            self._planned = False
-            self._plan()
+    def _work(self, loop: asyncio.AbstractEventLoop) -> None:
+        while True:
+            with self._lock:
+                if not self._steps:
+                    self._working = False
+                    return
+                connection, step = next(iter(self._steps.items()))
+            try:
+                step()
+                with self._lock:
+                    if self._steps.pop(connection, None):  # otherwise the loop may be closed
+                        loop.call_soon_threadsafe(self._done, connection)
+            except Exception:  # the time limit for strangers ends this connection
+                logger.exception("a TLS handshake failed in an unexpected way")
+                with self._lock:
+                    self._steps.pop(connection, None)
+
+    def _done(self, connection: object) -> None:
+        if then := self._then.pop(connection, None):
+            then()
 
 
 class Tunnel:
-    """The server's side of one TLS connection."""
+    """The server's side of one TLS connection.
+
+    Until the tunnel is open, bytes go first to :meth:`shake` in the worker, and then to :meth:`receive` in the loop. Only
+    ``receive`` opens the tunnel. So the loop may call :meth:`write` and :meth:`close` during a step: they do nothing.
+    """
 
     def __init__(self, context: ssl.SSLContext, transport: asyncio.Transport) -> None:
         self._transport = transport
         self._in, self._out = ssl.MemoryBIO(), ssl.MemoryBIO()
         self._ssl = context.wrap_bio(self._in, self._out, server_side=True)
-        self._begun = False
+        self._shaken = 0  # bytes of the handshake so far
+        self._step: tuple[int, bool] | str = 0, False  # bytes that `shake` used and whether it finished, or its error
         self.open = False  # the handshake has succeeded, and the server may write
         self.ended = False  # the client has said that it sends no more
 
+    def shake(self, data: bytes) -> None:
+        """Does a step of the handshake, which may take seconds. Uses neither the transport nor the loop."""
+        if not self._shaken and data[0] != _HANDSHAKE:
+            self._out.write(b"-ERR this port needs TLS\r\n")
+            self._step = "the client does not use TLS"
+            return
+        used = self._in.write(data[: _HANDSHAKE_BYTES - self._shaken])
+        self._shaken += used
+        try:
+            self._ssl.do_handshake()
+        except ssl.SSLWantReadError:
+            if self._shaken < _HANDSHAKE_BYTES:
+                self._step = used, False
+            else:
+                self._step = (
+                    f"the handshake exceeds {_HANDSHAKE_BYTES} bytes: give the client a shorter certificate chain"
+                )
+        except OSError as error:
+            self._step = reason_of(error)
+        else:
+            self._step = used - len(self._in.read()), True  # commands may follow the handshake
+
     def receive(self, data: bytes) -> bytes:
         """Takes bytes from the network, and returns the decrypted ones. Raises ``OSError`` if the connection must end."""
-        if not self._begun and data[0] != _HANDSHAKE:
-            self._transport.write(b"-ERR this port needs TLS\r\n")
-            raise ConnectionError("the client does not use TLS")
-        self._begun = True
         plain = []
+        used = 0
         try:
-            for at in range(0, len(data), _RECORD):
+            if not self.open:
+                if isinstance(self._step, str):
+                    raise ConnectionError(self._step)
+                used, self.open = self._step
+            for at in range(used, len(data), _RECORD):
                 self._in.write(data[at : at + _RECORD])
                 with suppress(ssl.SSLWantReadError):  # the rest of a record has not arrived
-                    if not self.open:
-                        self._ssl.do_handshake()
-                        self.open = True
                     while self._in.pending and not self.ended:
                         plain.append(self._ssl.read(_RECORD))
                         self.ended = not plain[-1]

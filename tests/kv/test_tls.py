@@ -7,7 +7,9 @@ import os
 import shutil
 import socket
 import ssl
+import threading
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -106,23 +108,85 @@ def test_a_key_with_a_passphrase_is_refused(tmp_path: Path) -> None:
         Access(tls=tmp_path)
 
 
-def test_other_work_runs_between_handshakes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    certificate(tmp_path)
-    monkeypatch.setattr(tls, "_SHARE", 0)
-    events: list[str] = []
+@pytest.mark.parametrize("end", ["go on", "drop", "close"])
+def test_other_work_runs_during_a_handshake(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, end: str
+) -> None:
+    authority, _ = certificate(tmp_path)
+    release, real = threading.Event(), ssl.SSLObject.do_handshake
+    threads: list[threading.Thread] = []
 
-    def receive(tunnel: tls.Tunnel, data: bytes) -> bytes:
-        events.append("handshake")
-        asyncio.get_running_loop().call_soon(events.append, "other")
-        return b""
+    def held(self: ssl.SSLObject) -> None:
+        threads.append(threading.current_thread())
+        assert threads[-1] is not threading.main_thread()
+        assert release.wait(DEADLINE)
+        real(self)
 
     async def body(node: FakeNode, kv: KvServer, connect: Connect) -> None:
-        wires = [await connect() for _ in range(5)]
-        await until(lambda: len(kv.connections) == 5)
+        with client(kv, authority) as established:
+            assert await asyncio.to_thread(established.ping)
+            monkeypatch.setattr(ssl.SSLObject, "do_handshake", held)
+            wires = [await connect() for _ in range(3)]
+            for wire in wires:
+                wire.writer.write(b"\x16\x03\x01\x00\x04\xff\x00\x00\x00")
+            await until(lambda: bool(threads))
+            assert threads[0] is not threading.current_thread()
+            await until(lambda: sum(one in kv.handshakes for one in kv.connections) == 3)
+            assert await asyncio.to_thread(established.set, "k", "v")
+        for one in [one for one in kv.connections if one in kv.handshakes]:
+            one.resume_writing()
+            assert not one._reading
+            if end == "drop":
+                one.drop("enough")
+        if end == "close":  # the step outlasts the loop
+            return
+        release.set()
         for wire in wires:
-            wire.writer.write(b"\x16")
-        await until(lambda: len(events) == 10)
-        assert events == ["handshake", "other"] * 5
+            assert (await wire.reader.read())[:1] == (b"" if end == "drop" else b"\x15")
+        late = await connect()
+        late.send("PING")
+        assert await late.reply() == ("error", "ERR this port needs TLS")
 
-    monkeypatch.setattr(tls.Tunnel, "receive", receive)
+    try:
+        with_server(body, access=Access(tls=tmp_path))
+    finally:
+        release.set()
+    threads[0].join(DEADLINE)
+    assert not threads[0].is_alive()
+    assert threads == threads[:1] * (3 if end == "go on" else 1)
+    assert not [record for record in caplog.records if record.levelname == "ERROR"]
+
+
+def test_a_long_handshake_is_refused(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    certificate(tmp_path)
+
+    async def body(node: FakeNode, kv: KvServer, connect: Connect) -> None:
+        wire = await connect()
+        wire.writer.write(b"\x16\x03\x01\x20\x00" + bytes(8192))
+        await until(lambda: "was disconnected" in caplog.text)
+        assert "exceeds 8192 bytes" in caplog.text
+
+    with_server(body, access=Access(tls=tmp_path))
+
+
+@pytest.mark.parametrize("size", [1, 50_000])
+def test_a_command_may_arrive_with_the_end_of_the_handshake(tmp_path: Path, size: int) -> None:
+    incoming, outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+    context = ssl.create_default_context(cafile=certificate(tmp_path)[0])
+    secure = context.wrap_bio(incoming, outgoing, server_hostname="127.0.0.1")
+
+    async def body(node: FakeNode, kv: KvServer, connect: Connect) -> None:
+        wire = await connect()
+
+        async def do(action: Callable[[], object]) -> object:
+            while True:
+                with suppress(ssl.SSLWantReadError):
+                    return action()
+                wire.writer.write(outgoing.read())
+                assert incoming.write(await wire.reader.read(65536))
+
+        await do(secure.do_handshake)
+        secure.write(b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$%d\r\n%b\r\n" % (size, bytes(size)))
+        assert await do(secure.read) == b"+OK\r\n"
+
     with_server(body, access=Access(tls=tmp_path))
