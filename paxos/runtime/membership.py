@@ -83,8 +83,8 @@ class Members:
     members: tuple[Member, ...]
     """The members, ordered by id. Empty: this node knows of no cluster yet."""
     pending: bool
-    """Whether a change of the voters is chosen, but not in force yet. Such a change is in force 64 instances after it
-    was chosen. Until then, other changes wait."""
+    """Whether a change of the voters is chosen, but not in force yet. Such a change is in force alpha instances after
+    it was chosen. Alpha is 64, unless ``create_group`` has set another one. Until then, other changes wait."""
 
     def get(self, node_id: int) -> Member | None:
         """Returns the member with this id, or None."""
