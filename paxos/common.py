@@ -34,12 +34,12 @@ from paxos.mounts import check_mount, warn_of_volume
 from paxos.network._engine import Engine
 from paxos.network.credentials import Sources
 from paxos.remote.server import Server
-from paxos.runtime.background import Background, Threads
+from paxos.runtime.background import Background, Shared, Threads
 from paxos.runtime.completion import Completion
 from paxos.runtime.executing import Executing, checked_key
 from paxos.runtime.group import Group
 from paxos.runtime.group_table import GroupRow, GroupTable, checked_name
-from paxos.runtime.groups import Groups, Shared
+from paxos.runtime.groups import Groups
 from paxos.runtime.large_values import Budget
 from paxos.runtime.mastership import Master
 from paxos.runtime.membership import ChangeKind, Members, MembershipChange

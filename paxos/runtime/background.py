@@ -14,7 +14,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextvars import copy_context
 from typing import Protocol, TypeVar
 
-__all__ = ["Background", "Serial", "Threads"]
+__all__ = ["Background", "Serial", "Shared", "Threads"]
 
 T = TypeVar("T")
 
@@ -147,3 +147,33 @@ class Serial:
         if self._waiting and not self._busy:
             self._busy = True
             self._waiting.popleft()()
+
+
+class Shared:
+    """The background work of a group that shares the threads of its node. All callbacks pass through ``turn``."""
+
+    def __init__(self, background: Background) -> None:
+        self.of_node = background
+        self.turn: Callable[[Callable[[], object]], object] = lambda call: call()
+        self._closed = False
+
+    def run(self, work: Callable[[], T], done: Callable[[T | None, BaseException | None], object]) -> None:
+        """Like ``Background.run``. After ``close``, nothing runs and nobody gets a result."""
+        if not self._closed:
+            self.of_node.run(
+                work, lambda result, error: None if self._closed else self.turn(lambda: done(result, error))
+            )
+
+    def later(self, seconds: float, call: Callable[[], object]) -> None:
+        self.of_node.later(seconds, lambda: None if self._closed else self.turn(call))
+
+    def watch(self, seconds: float, call: Callable[[], object]) -> Callable[[], object]:
+        return self.of_node.watch(seconds, call)
+
+    def deliver(self) -> None:
+        """Does nothing. The first group delivers for all."""
+
+    def close(self) -> None:
+        """Drops all callbacks. The threads belong to the node."""
+        self._closed = True
+        self.turn = lambda call: None  # without this, the background and its group would keep each other alive

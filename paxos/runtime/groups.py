@@ -14,7 +14,7 @@ from collections import Counter, deque
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 
 from paxos.alarm import ends_process
 from paxos.engine._node_base import NodeBase
@@ -51,11 +51,9 @@ if TYPE_CHECKING:
     from paxos.engine._node_base import _Event
     from paxos.runtime.own_thread import Workers
 
-__all__ = ["Groups", "Shared"]
+__all__ = ["Groups"]
 
 logger = logging.getLogger("paxos")
-
-T = TypeVar("T")
 
 #: Seconds between two attempts to report the own kinds.
 AGAIN: Final = 0.25
@@ -74,36 +72,6 @@ PIECE: Final = 64
 MOST: Final = 50
 #: The largest number of groups whose members a node looks at in one second.
 LOOKS: Final = 500
-
-
-class Shared:
-    """The background work of a group that shares the threads of its node. All callbacks pass through ``turn``."""
-
-    def __init__(self, background: Background) -> None:
-        self.of_node = background
-        self.turn: Callable[[Callable[[], object]], object] = lambda call: call()
-        self._closed = False
-
-    def run(self, work: Callable[[], T], done: Callable[[T | None, BaseException | None], object]) -> None:
-        """Like ``Background.run``. After ``close``, nothing runs and nobody gets a result."""
-        if not self._closed:
-            self.of_node.run(
-                work, lambda result, error: None if self._closed else self.turn(lambda: done(result, error))
-            )
-
-    def later(self, seconds: float, call: Callable[[], object]) -> None:
-        self.of_node.later(seconds, lambda: None if self._closed else self.turn(call))
-
-    def watch(self, seconds: float, call: Callable[[], object]) -> Callable[[], object]:
-        return self.of_node.watch(seconds, call)
-
-    def deliver(self) -> None:
-        """Does nothing. The first group delivers for all."""
-
-    def close(self) -> None:
-        """Drops all callbacks. The threads belong to the node."""
-        self._closed = True
-        self.turn = lambda call: None  # without this, the background and its group would keep each other alive
 
 
 class Groups:

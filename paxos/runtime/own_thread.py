@@ -21,9 +21,9 @@ from queue import SimpleQueue
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from paxos.alarm import ends_process
+from paxos.runtime.background import Shared
 from paxos.runtime.events import Event, Settled
 from paxos.runtime.group import Group
-from paxos.runtime.groups import Shared
 from paxos.runtime.proposing import LATE
 from paxos.runtime.skips import Runs
 

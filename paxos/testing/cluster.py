@@ -26,10 +26,11 @@ from paxos.config import MAX_MEMBERS
 from paxos.engine._node_base import NodeBase
 from paxos.errors import DamagedLog, PaxosError, StorageError
 from paxos.inspection import known_versions
+from paxos.runtime.background import Shared
 from paxos.runtime.completion import Completion
 from paxos.runtime.group import Group
 from paxos.runtime.group_table import GroupRow, GroupTable
-from paxos.runtime.groups import Groups, Shared
+from paxos.runtime.groups import Groups
 from paxos.runtime.mastership import Master
 from paxos.runtime.reads import Consistency
 from paxos.runtime.reconcile import Reconcile
