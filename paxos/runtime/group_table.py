@@ -68,6 +68,10 @@ class GroupRow:
     alpha: int = ALPHA
     """The number of instances after which a change of the voters is in force (rule 7)."""
 
+    def awaits(self, node: int) -> bool:
+        """Whether this voter of the cluster should vote in the group, but is not among its reported voters."""
+        return (self.everywhere or node in self.hosts) and node not in self.voters
+
     def first_members(self) -> bytes:
         """Returns the first table of members of the group, as the engine encodes it."""
         rows = [Row(node, VOTER, int(inc[:16], 16), int(inc[16:], 16)) for node, inc in self.members]

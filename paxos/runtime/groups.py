@@ -495,8 +495,20 @@ class Groups:
         """Notes that ``instead`` takes the place of ``node`` in all groups. Returns whether this is chosen."""
         if self.table.leaving.get(node) == instead:
             return True
-        self._once(pack_leaving(node, instead))
+        if not self.joining(node):
+            self._once(pack_leaving(node, instead))
         return False
+
+    def joining(self, node: int) -> list[str]:
+        """Returns the names of the groups that are giving a running node a vote, and have not announced it.
+
+        The node may have this vote already: a learner that was added in format 1 is never announced.
+        """
+        runs = node == self.first.node_id or self._engine.status()["peers"].get(node)
+        if not runs or node in self.table.leaving or node not in self.first.changes.present().voters:
+            return []
+        rows, announced = self.table.rows.values(), self.table.joining
+        return [row.name for row in rows if row.awaits(node) and node not in announced.get(row.id, ())]
 
     def forgotten(self, node: int) -> bool:
         """Whether the groups have forgotten an earlier member with this id. If not, asks them to forget it."""

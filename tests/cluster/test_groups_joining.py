@@ -1,0 +1,62 @@
+"""Changes of the members of a simulated cluster, while a node still joins a group."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterator
+
+import pytest
+
+from calls import master_of
+from paxos.runtime.membership import ChangeKind, Members, MembershipChange
+from paxos.testing.cluster import Callback, Cluster
+from paxos.testing.workload import Registers
+
+GROUP = 1
+
+
+@pytest.fixture
+def cluster() -> Iterator[Cluster]:
+    """Three members with a group, and two spare nodes."""
+    kinds = {"registers": lambda node, before: Registers()}
+    with contextlib.closing(Cluster(kinds["registers"], kinds=kinds, nodes=5, first=3)) as cluster:
+        master_of(cluster).groups.create(Callback(), "one", "registers", None, 10)
+        assert cluster.run_until(lambda: GROUP in cluster.rows() and cluster.master(GROUP) is not None, 10)
+        yield cluster
+
+
+def ask(cluster: Cluster, kind: ChangeKind, node: int, other: int = 0, timeout: float = 30) -> list[object]:
+    """Asks for a change of the members. The returned list gets the result or the error."""
+    outcome: list[object] = []
+    change = MembershipChange.checked(kind, node, other, "" if kind is ChangeKind.REMOVE else f"node{node}:7101")
+    master_of(cluster).groups.first.changes.wish(Callback(outcome.append, outcome.append), change, timeout)
+    return outcome
+
+
+def finish(cluster: Cluster, outcome: list[object]) -> None:
+    assert cluster.run_until(lambda: bool(outcome), 40)
+    assert isinstance(outcome[0], Members), outcome[0]
+
+
+def inside(cluster: Cluster) -> Members:
+    """Returns the members of the group."""
+    return max((r.sides[GROUP].changes.present() for r in cluster.replicas[:3] if r.up), key=lambda m: m.version)
+
+
+def set_format(cluster: Cluster, number: int) -> None:
+    for replica in cluster.replicas:
+        if replica.up:
+            replica.groups.versions.format = number
+
+
+@pytest.mark.parametrize("then", [1, 2], ids=["format 1", "upgraded"])
+def test_a_removal_waits_for_a_group_that_has_not_announced_the_node(cluster: Cluster, then: int) -> None:
+    set_format(cluster, 1)
+    finish(cluster, ask(cluster, ChangeKind.ADD, 4))
+    assert cluster.run_until(lambda: 4 in inside(cluster).voters, 10)
+    assert not master_of(cluster).groups.held(4)
+    set_format(cluster, then)
+    hasty = ask(cluster, ChangeKind.REMOVE, 4, timeout=0.01)
+    finish(cluster, ask(cluster, ChangeKind.REMOVE, 4))
+    assert inside(cluster).voters == (1, 2, 3)
+    assert "node 4 must first join group 'one'" in str(hasty[0])
