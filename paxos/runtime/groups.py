@@ -420,6 +420,8 @@ class Groups:
                 with contextlib.suppress(PaxosError):  # the next call tries again
                     group.change_members(after.change())
             elif frozenset(row.voters) != members.voters or joining.keys() - members.learners:
+                if not self.versions.format:
+                    continue  # the format is not known yet, and a report without learners would erase their announcements
                 learners = members.learners if self.versions.format > 1 else ()
                 self._once(pack_voters(id_, members.version, members.voters, learners))
             elif members.voters == wanted:

@@ -60,3 +60,17 @@ def test_a_removal_waits_for_a_group_that_has_not_announced_the_node(cluster: Cl
     finish(cluster, ask(cluster, ChangeKind.REMOVE, 4))
     assert inside(cluster).voters == (1, 2, 3)
     assert "node 4 must first join group 'one'" in str(hasty[0])
+
+
+def test_a_master_that_does_not_know_the_format_erases_no_announcement(cluster: Cluster) -> None:
+    groups = master_of(cluster).groups
+    finish(cluster, ask(cluster, ChangeKind.ADD, 4))
+    assert cluster.run_until(lambda: bool(groups.held(4)), 10)
+    cluster.crash(cluster.replicas[3])
+    finish(cluster, ask(cluster, ChangeKind.ADD, 5))
+    assert cluster.run_until(lambda: 5 in inside(cluster).voters, 10)
+    set_format(cluster, 0)
+    cluster.run(3)
+    set_format(cluster, 2)
+    assert cluster.run_until(lambda: 5 in groups.table.rows[GROUP].voters, 10)
+    assert groups.held(4) == ["one"]
