@@ -129,7 +129,7 @@ class Groups:
         self._unfit: dict[int, None] = {}  # groups whose members may not be those that the cluster wants
         self._fitted: object = None  # the state of the cluster that all other groups fit
         self.spreading = Spreading(engine, first, self.table, self._groups)
-        self._asked: dict[bytes, int] = {}
+        self._asked: dict[tuple[bytes, ...], int] = {}
         self._turns = 0  # counts the questions for the members of groups
         self.versions = Versions(engine, first, background, lambda: (first, *self._groups.values()), kinds, wall)
         first.changes.groups = self
@@ -463,14 +463,15 @@ class Groups:
             change = MembershipChange.checked(ChangeKind.REMOVE, node, 0, "")
             self.first.changes.wish(NOBODY, change, 10)
 
-    def _once(self, record: bytes) -> None:
-        """Proposes a record, but not again within some seconds."""
+    def _once(self, *records: bytes) -> None:
+        """Proposes records in this order, but not again within some seconds."""
         now = self.now()
         self._asked = {asked: at for asked, at in self._asked.items() if now - at < ASK_AGAIN * 10**9}
-        if record not in self._asked:
-            self._asked[record] = now
+        if records not in self._asked:
+            self._asked[records] = now
             with contextlib.suppress(PaxosError):  # the next call tries again
-                self.propose(NOBODY, record, 5.0)
+                for record in records:
+                    self.propose(NOBODY, record, 5.0)
 
     def any(self) -> bool:
         """Whether the cluster has other groups, or a program has asked for one.
@@ -491,7 +492,19 @@ class Groups:
         if node in self.table.leaving.values() and node not in self.first.changes.present().voters:
             # Nodes leave one at a time, but this node is to replace the one that is leaving. Each would wait for the other.
             return bool(self.held(node))
+        if (other := self._waiting_for(node)) and not self.joining(node):
+            # The records go together, so that a request to remove the other node cannot take the turn between them.
+            self._once(pack_leaving(other, None), pack_leaving(node, 0))
+            return True
         return not self.leave(node, 0) or bool(self.held(node))
+
+    def _waiting_for(self, node: int) -> int:
+        """Returns the leaving node that a group keeps until ``node`` votes there, or 0."""
+        if node in self.first.changes.present().voters:
+            for other in self.table.leaving.keys() - {node}:
+                if any(other in row.voters and row.awaits(node) for row in self.table.rows.values()):
+                    return other
+        return 0
 
     def leave(self, node: int, instead: int) -> bool:
         """Notes that ``instead`` takes the place of ``node`` in all groups. Returns whether this is chosen."""

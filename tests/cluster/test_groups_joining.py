@@ -74,3 +74,26 @@ def test_a_master_that_does_not_know_the_format_erases_no_announcement(cluster: 
     set_format(cluster, 2)
     assert cluster.run_until(lambda: 5 in groups.table.rows[GROUP].voters, 10)
     assert groups.held(4) == ["one"]
+
+
+@pytest.mark.parametrize("number", [1, 2], ids=["format 1", "format 2"])
+@pytest.mark.parametrize("kind", [ChangeKind.REPLACE, ChangeKind.ADD], ids=["replace", "add and remove"])
+def test_a_stopped_learner_leaves_before_the_node_that_waits_for_it(
+    cluster: Cluster, kind: ChangeKind, number: int
+) -> None:
+    """Nodes leave one at a time, so each of the two waited for the other."""
+    set_format(cluster, number)
+    groups = master_of(cluster).groups
+    old = groups.first.node_id % 3 + 1
+    ask(cluster, kind, 4, old if kind is ChangeKind.REPLACE else 0)
+    assert cluster.run_until(lambda: 4 in groups.first.changes.members.voters, 10)
+    cluster.crash(cluster.replicas[3])
+    removal = ask(cluster, ChangeKind.REMOVE, old) if kind is ChangeKind.ADD else None
+    assert cluster.run_until(lambda: old in groups.table.leaving and 4 in inside(cluster).ids, 10)
+    finish(cluster, ask(cluster, ChangeKind.REMOVE, 4))
+    assert number == 1 or 4 not in inside(cluster).ids  # in format 1, the table does not know the learner
+    if removal is not None:
+        finish(cluster, removal)
+    assert cluster.run_until(lambda: not groups.table.leaving and 4 not in inside(cluster).ids, 10)
+    stay = tuple(node for node in (1, 2, 3) if removal is None or node != old)
+    assert groups.first.changes.members.ids == inside(cluster).ids == stay
