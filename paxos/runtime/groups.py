@@ -41,7 +41,7 @@ from paxos.runtime.group_table import (
     pack_leaving,
     pack_voters,
 )
-from paxos.runtime.membership import ALPHA, VOTER, ChangeKind, MembershipChange, Table
+from paxos.runtime.membership import ALPHA, VOTER, Table
 from paxos.runtime.spreading import Spreading
 from paxos.runtime.versions import Versions
 from paxos.status import GroupInfo
@@ -460,8 +460,7 @@ class Groups:
         elif instead and not self.held(node) and successor is not None and successor.role == VOTER:
             self._once(pack_leaving(node, 0))  # from now on the other groups are not asked again
         elif not instead and not self.held(node):
-            change = MembershipChange.checked(ChangeKind.REMOVE, node, 0, "")
-            self.first.changes.wish(NOBODY, change, 10)
+            self.first.changes.remove_as_master(node)
 
     def _once(self, *records: bytes) -> None:
         """Proposes records in this order, but not again within some seconds."""

@@ -166,7 +166,7 @@ class MembershipChanges:
         self._subscriptions: Subscriptions[Members] = Subscriptions("members", alarms)
         self._closed = False
         self._changed = False  # whether the engine has reported a new table that `turn` has not read yet
-        self._come = False  # whether a new request from another node has arrived
+        self._come = False  # whether the master has got a new request to keep
         self._ticking = False
         self._wishes: dict[int, _Wish] = {}
         self._kept: dict[tuple[int, int], _Kept] = {}
@@ -432,6 +432,16 @@ class MembershipChanges:
         )
 
     # -- the work of the master
+
+    def remove_as_master(self, node: int) -> None:
+        """Tries for a second to remove a node, as long as this node is the master.
+
+        Unlike a wish, this never goes to the next master. There it could remove a new member with the same id.
+        """
+        change = MembershipChange.checked(ChangeKind.REMOVE, node, 0, "")
+        self._keep(self.node_id, 0, change, self._engine.now() + SECOND, True)  # no wish has the number 0
+        self._come = True
+        self._engine.poke()
 
     def _keep(self, node: int, number: int, change: MembershipChange, deadline: int, seen: bool) -> None:
         there = self._kept.get((node, number))

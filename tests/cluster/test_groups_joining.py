@@ -97,3 +97,23 @@ def test_a_stopped_learner_leaves_before_the_node_that_waits_for_it(
     assert cluster.run_until(lambda: not groups.table.leaving and 4 not in inside(cluster).ids, 10)
     stay = tuple(node for node in (1, 2, 3) if removal is None or node != old)
     assert groups.first.changes.members.ids == inside(cluster).ids == stay
+
+
+def test_a_former_master_does_not_remove_a_node_that_was_added_again(cluster: Cluster) -> None:
+    """It sent its own request for the last step of a replacement to the next master. Seed 2004852 found this."""
+    former = master_of(cluster)
+    old = cluster.replicas[former.id % 3]
+    finish(cluster, ask(cluster, ChangeKind.REPLACE, 4, old.id))
+    assert cluster.run_until(lambda: old.id in former.groups.first.changes.present().leaving, 20)
+    cluster.world.pause_python(former.index, True)
+    changes = cluster.replicas[3].groups.first.changes
+    assert cluster.run_until(lambda: old.id not in changes.members.ids, 10)
+    cluster.crash(old)
+    assert former.handle is not None
+    former.handle.transfer(4)
+    assert cluster.run_until(cluster.replicas[3].groups.first.leads, 10)
+    changes.wish(Callback(), MembershipChange.checked(ChangeKind.ADD, old.id, 0, f"node{old.id}:7101"), 10)
+    assert cluster.run_until(lambda: old.id in changes.members.ids, 10)
+    cluster.run(0.1)  # the former master learns of it, too
+    cluster.world.pause_python(former.index, False)
+    assert not cluster.run_until(lambda: old.id not in changes.members.ids, 12)
