@@ -14,7 +14,7 @@ from collections import Counter, deque
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 
 from paxos.alarm import ends_process
 from paxos.engine._node_base import NodeBase
@@ -41,7 +41,7 @@ from paxos.runtime.group_table import (
     pack_leaving,
     pack_voters,
 )
-from paxos.runtime.membership import ALPHA, VOTER, ChangeKind, MembershipChange, Table
+from paxos.runtime.membership import ALPHA, VOTER, Table
 from paxos.runtime.spreading import Spreading
 from paxos.runtime.versions import Versions
 from paxos.status import GroupInfo
@@ -51,11 +51,9 @@ if TYPE_CHECKING:
     from paxos.engine._node_base import _Event
     from paxos.runtime.own_thread import Workers
 
-__all__ = ["Groups", "Shared"]
+__all__ = ["Groups"]
 
 logger = logging.getLogger("paxos")
-
-T = TypeVar("T")
 
 #: Seconds between two attempts to report the own kinds.
 AGAIN: Final = 0.25
@@ -74,36 +72,6 @@ PIECE: Final = 64
 MOST: Final = 50
 #: The largest number of groups whose members a node looks at in one second.
 LOOKS: Final = 500
-
-
-class Shared:
-    """The background work of a group that shares the threads of its node. All callbacks pass through ``turn``."""
-
-    def __init__(self, background: Background) -> None:
-        self.of_node = background
-        self.turn: Callable[[Callable[[], object]], object] = lambda call: call()
-        self._closed = False
-
-    def run(self, work: Callable[[], T], done: Callable[[T | None, BaseException | None], object]) -> None:
-        """Like ``Background.run``. After ``close``, nothing runs and nobody gets a result."""
-        if not self._closed:
-            self.of_node.run(
-                work, lambda result, error: None if self._closed else self.turn(lambda: done(result, error))
-            )
-
-    def later(self, seconds: float, call: Callable[[], object]) -> None:
-        self.of_node.later(seconds, lambda: None if self._closed else self.turn(call))
-
-    def watch(self, seconds: float, call: Callable[[], object]) -> Callable[[], object]:
-        return self.of_node.watch(seconds, call)
-
-    def deliver(self) -> None:
-        """Does nothing. The first group delivers for all."""
-
-    def close(self) -> None:
-        """Drops all callbacks. The threads belong to the node."""
-        self._closed = True
-        self.turn = lambda call: None  # without this, the background and its group would keep each other alive
 
 
 class Groups:
@@ -161,7 +129,7 @@ class Groups:
         self._unfit: dict[int, None] = {}  # groups whose members may not be those that the cluster wants
         self._fitted: object = None  # the state of the cluster that all other groups fit
         self.spreading = Spreading(engine, first, self.table, self._groups)
-        self._asked: dict[bytes, int] = {}
+        self._asked: dict[tuple[bytes, ...], int] = {}
         self._turns = 0  # counts the questions for the members of groups
         self.versions = Versions(engine, first, background, lambda: (first, *self._groups.values()), kinds, wall)
         first.changes.groups = self
@@ -457,6 +425,8 @@ class Groups:
                 with contextlib.suppress(PaxosError):  # the next call tries again
                     group.change_members(after.change())
             elif frozenset(row.voters) != members.voters or joining.keys() - members.learners:
+                if not self.versions.format:
+                    continue  # the format is not known yet, and a report without learners would erase their announcements
                 learners = members.learners if self.versions.format > 1 else ()
                 self._once(pack_voters(id_, members.version, members.voters, learners))
             elif members.voters == wanted:
@@ -495,17 +465,17 @@ class Groups:
         elif instead and not self.held(node) and successor is not None and successor.role == VOTER:
             self._once(pack_leaving(node, 0))  # from now on the other groups are not asked again
         elif not instead and not self.held(node):
-            change = MembershipChange.checked(ChangeKind.REMOVE, node, 0, "")
-            self.first.changes.wish(NOBODY, change, 10)
+            self.first.changes.remove_as_master(node)
 
-    def _once(self, record: bytes) -> None:
-        """Proposes a record, but not again within some seconds."""
+    def _once(self, *records: bytes) -> None:
+        """Proposes records in this order, but not again within some seconds."""
         now = self.now()
         self._asked = {asked: at for asked, at in self._asked.items() if now - at < ASK_AGAIN * 10**9}
-        if record not in self._asked:
-            self._asked[record] = now
+        if records not in self._asked:
+            self._asked[records] = now
             with contextlib.suppress(PaxosError):  # the next call tries again
-                self.propose(NOBODY, record, 5.0)
+                for record in records:
+                    self.propose(NOBODY, record, 5.0)
 
     def any(self) -> bool:
         """Whether the cluster has other groups, or a program has asked for one.
@@ -526,14 +496,38 @@ class Groups:
         if node in self.table.leaving.values() and node not in self.first.changes.present().voters:
             # Nodes leave one at a time, but this node is to replace the one that is leaving. Each would wait for the other.
             return bool(self.held(node))
+        if (other := self._waiting_for(node)) and not self.joining(node):
+            # The records go together, so that a request to remove the other node cannot take the turn between them.
+            self._once(pack_leaving(other, None), pack_leaving(node, 0))
+            return True
         return not self.leave(node, 0) or bool(self.held(node))
+
+    def _waiting_for(self, node: int) -> int:
+        """Returns the leaving node that a group keeps until ``node`` votes there, or 0."""
+        if node in self.first.changes.present().voters:
+            for other in self.table.leaving.keys() - {node}:
+                if any(other in row.voters and row.awaits(node) for row in self.table.rows.values()):
+                    return other
+        return 0
 
     def leave(self, node: int, instead: int) -> bool:
         """Notes that ``instead`` takes the place of ``node`` in all groups. Returns whether this is chosen."""
         if self.table.leaving.get(node) == instead:
             return True
-        self._once(pack_leaving(node, instead))
+        if not self.joining(node):
+            self._once(pack_leaving(node, instead))
         return False
+
+    def joining(self, node: int) -> list[str]:
+        """Returns the names of the groups that are giving a running node a vote, and have not announced it.
+
+        The node may have this vote already: a learner that was added in format 1 is never announced.
+        """
+        runs = node == self.first.node_id or self._engine.status()["peers"].get(node)
+        if not runs or node in self.table.leaving or node not in self.first.changes.present().voters:
+            return []
+        rows, announced = self.table.rows.values(), self.table.joining
+        return [row.name for row in rows if row.awaits(node) and node not in announced.get(row.id, ())]
 
     def forgotten(self, node: int) -> bool:
         """Whether the groups have forgotten an earlier member with this id. If not, asks them to forget it."""

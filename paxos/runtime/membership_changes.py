@@ -123,6 +123,9 @@ class OtherGroups(Protocol):
     def held(self, node: int) -> list[str]:
         """Returns the names of the groups in which a node votes, or may have got a vote."""
 
+    def joining(self, node: int) -> list[str]:
+        """Returns the names of the groups that are giving a running node a vote, and have not announced it."""
+
     def hold(self, node: int) -> bool:
         """Whether a node votes in other groups. If so, asks these groups to do without it."""
 
@@ -163,7 +166,7 @@ class MembershipChanges:
         self._subscriptions: Subscriptions[Members] = Subscriptions("members", alarms)
         self._closed = False
         self._changed = False  # whether the engine has reported a new table that `turn` has not read yet
-        self._come = False  # whether a new request from another node has arrived
+        self._come = False  # whether the master has got a new request to keep
         self._ticking = False
         self._wishes: dict[int, _Wish] = {}
         self._kept: dict[tuple[int, int], _Kept] = {}
@@ -421,12 +424,24 @@ class MembershipChanges:
             where += ", and a change is chosen but not in force yet"
         if wish.change.removes and self.groups is not None and (names := self.groups.held(wish.change.node_id)):
             where += f", and the node still votes in {len(names)} groups, such as {', '.join(map(repr, names[:10]))}"
+        if self.groups is not None and (names := self.groups.joining(wish.change.goes)):
+            where += f", and node {wish.change.goes} must first join group {names[0]!r}, or be stopped"
         return OutcomeUnknown(
             f"{wish.change} was not finished within {wish.timeout:g} s, but may still happen ({where}). Check that a "
             "majority of the voters is up, and look at the members before you ask again"
         )
 
     # -- the work of the master
+
+    def remove_as_master(self, node: int) -> None:
+        """Tries for a second to remove a node, as long as this node is the master.
+
+        Unlike a wish, this never goes to the next master. There it could remove a new member with the same id.
+        """
+        change = MembershipChange.checked(ChangeKind.REMOVE, node, 0, "")
+        self._keep(self.node_id, 0, change, self._engine.now() + SECOND, True)  # no wish has the number 0
+        self._come = True
+        self._engine.poke()
 
     def _keep(self, node: int, number: int, change: MembershipChange, deadline: int, seen: bool) -> None:
         there = self._kept.get((node, number))

@@ -1,0 +1,119 @@
+"""Changes of the members of a simulated cluster, while a node still joins a group."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterator
+
+import pytest
+
+from calls import master_of
+from paxos.runtime.membership import ChangeKind, Members, MembershipChange
+from paxos.testing.cluster import Callback, Cluster
+from paxos.testing.workload import Registers
+
+GROUP = 1
+
+
+@pytest.fixture
+def cluster() -> Iterator[Cluster]:
+    """Three members with a group, and two spare nodes."""
+    kinds = {"registers": lambda node, before: Registers()}
+    with contextlib.closing(Cluster(kinds["registers"], kinds=kinds, nodes=5, first=3)) as cluster:
+        master_of(cluster).groups.create(Callback(), "one", "registers", None, 10)
+        assert cluster.run_until(lambda: GROUP in cluster.rows() and cluster.master(GROUP) is not None, 10)
+        yield cluster
+
+
+def ask(cluster: Cluster, kind: ChangeKind, node: int, other: int = 0, timeout: float = 30) -> list[object]:
+    """Asks for a change of the members. The returned list gets the result or the error."""
+    outcome: list[object] = []
+    change = MembershipChange.checked(kind, node, other, "" if kind is ChangeKind.REMOVE else f"node{node}:7101")
+    master_of(cluster).groups.first.changes.wish(Callback(outcome.append, outcome.append), change, timeout)
+    return outcome
+
+
+def finish(cluster: Cluster, outcome: list[object]) -> None:
+    assert cluster.run_until(lambda: bool(outcome), 40)
+    assert isinstance(outcome[0], Members), outcome[0]
+
+
+def inside(cluster: Cluster) -> Members:
+    """Returns the members of the group."""
+    return max((r.sides[GROUP].changes.present() for r in cluster.replicas[:3] if r.up), key=lambda m: m.version)
+
+
+def set_format(cluster: Cluster, number: int) -> None:
+    for replica in cluster.replicas:
+        if replica.up:
+            replica.groups.versions.format = number
+
+
+@pytest.mark.parametrize("then", [1, 2], ids=["format 1", "upgraded"])
+def test_a_removal_waits_for_a_group_that_has_not_announced_the_node(cluster: Cluster, then: int) -> None:
+    set_format(cluster, 1)
+    finish(cluster, ask(cluster, ChangeKind.ADD, 4))
+    assert cluster.run_until(lambda: 4 in inside(cluster).voters, 10)
+    assert not master_of(cluster).groups.held(4)
+    set_format(cluster, then)
+    hasty = ask(cluster, ChangeKind.REMOVE, 4, timeout=0.01)
+    finish(cluster, ask(cluster, ChangeKind.REMOVE, 4))
+    assert inside(cluster).voters == (1, 2, 3)
+    assert "node 4 must first join group 'one'" in str(hasty[0])
+
+
+def test_a_master_that_does_not_know_the_format_erases_no_announcement(cluster: Cluster) -> None:
+    groups = master_of(cluster).groups
+    finish(cluster, ask(cluster, ChangeKind.ADD, 4))
+    assert cluster.run_until(lambda: bool(groups.held(4)), 10)
+    cluster.crash(cluster.replicas[3])
+    finish(cluster, ask(cluster, ChangeKind.ADD, 5))
+    assert cluster.run_until(lambda: 5 in inside(cluster).voters, 10)
+    set_format(cluster, 0)
+    cluster.run(3)
+    set_format(cluster, 2)
+    assert cluster.run_until(lambda: 5 in groups.table.rows[GROUP].voters, 10)
+    assert groups.held(4) == ["one"]
+
+
+@pytest.mark.parametrize("number", [1, 2], ids=["format 1", "format 2"])
+@pytest.mark.parametrize("kind", [ChangeKind.REPLACE, ChangeKind.ADD], ids=["replace", "add and remove"])
+def test_a_stopped_learner_leaves_before_the_node_that_waits_for_it(
+    cluster: Cluster, kind: ChangeKind, number: int
+) -> None:
+    """Nodes leave one at a time, so each of the two waited for the other."""
+    set_format(cluster, number)
+    groups = master_of(cluster).groups
+    old = groups.first.node_id % 3 + 1
+    ask(cluster, kind, 4, old if kind is ChangeKind.REPLACE else 0)
+    assert cluster.run_until(lambda: 4 in groups.first.changes.members.voters, 10)
+    cluster.crash(cluster.replicas[3])
+    removal = ask(cluster, ChangeKind.REMOVE, old) if kind is ChangeKind.ADD else None
+    assert cluster.run_until(lambda: old in groups.table.leaving and 4 in inside(cluster).ids, 10)
+    finish(cluster, ask(cluster, ChangeKind.REMOVE, 4))
+    assert number == 1 or 4 not in inside(cluster).ids  # in format 1, the table does not know the learner
+    if removal is not None:
+        finish(cluster, removal)
+    assert cluster.run_until(lambda: not groups.table.leaving and 4 not in inside(cluster).ids, 10)
+    stay = tuple(node for node in (1, 2, 3) if removal is None or node != old)
+    assert groups.first.changes.members.ids == inside(cluster).ids == stay
+
+
+def test_a_former_master_does_not_remove_a_node_that_was_added_again(cluster: Cluster) -> None:
+    """It sent its own request for the last step of a replacement to the next master. Seed 2004852 found this."""
+    former = master_of(cluster)
+    old = cluster.replicas[former.id % 3]
+    finish(cluster, ask(cluster, ChangeKind.REPLACE, 4, old.id))
+    assert cluster.run_until(lambda: old.id in former.groups.first.changes.present().leaving, 20)
+    cluster.world.pause_python(former.index, True)
+    changes = cluster.replicas[3].groups.first.changes
+    assert cluster.run_until(lambda: old.id not in changes.members.ids, 10)
+    cluster.crash(old)
+    assert former.handle is not None
+    former.handle.transfer(4)
+    assert cluster.run_until(cluster.replicas[3].groups.first.leads, 10)
+    changes.wish(Callback(), MembershipChange.checked(ChangeKind.ADD, old.id, 0, f"node{old.id}:7101"), 10)
+    assert cluster.run_until(lambda: old.id in changes.members.ids, 10)
+    cluster.run(0.1)  # the former master learns of it, too
+    cluster.world.pause_python(former.index, False)
+    assert not cluster.run_until(lambda: old.id not in changes.members.ids, 12)
