@@ -9,7 +9,7 @@ import os
 import threading
 import tracemalloc
 from collections.abc import Iterator
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Any
@@ -23,6 +23,7 @@ from mirror_machines import Bare, Counted, Filed
 from nodes import DEADLINE, PATIENT, book, cluster, until
 from paxos.checkpoints.checkpoint import CheckpointStore
 from paxos.offline import restore, verify_backup
+from paxos.offline.log import StoppedNode
 
 
 class Listed(Counted):
@@ -253,3 +254,30 @@ def test_a_waiting_backup_ends_with_its_task_or_its_node(tmp_path: Path, end: ty
             assert os.listdir(tmp_path) == ["1"]
 
     asyncio.run(main())
+
+
+@pytest.mark.parametrize("alpha", [1, 2])
+def test_a_small_alpha_and_a_large_value_under_way_are_restored(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, alpha: int
+) -> None:
+    options: dict[str, Any] = {"max_value": 2 << 20, "segment_bytes": 4 << 20}
+    whole, half, later = (os.urandom(1_200_000) for _ in range(3))
+    with running(tmp_path / "old", **options) as (node,):
+        group = node.create_group("a", kind="listed", alpha=alpha, timeout=DEADLINE)
+        group.execute(whole, key="whole", timeout=DEADLINE)
+        propose, parts_chosen = group._group.large._propose, threading.Event()
+
+        def never_join(large: Any, index: int | None) -> None:
+            parts_chosen.set() if index is None else propose(large, index)
+
+        monkeypatch.setattr(group._group.large, "_propose", never_join)
+        group._group.large.add(Future(), half, node._groups.now() + 10**12, 0)
+        assert parts_chosen.wait(DEADLINE)
+        assert node.backup(tmp_path / "backup").bytes > len(whole) + 1_000_000
+    restore(tmp_path / "backup", to=tmp_path / "new", nodes=[1, 2])
+    with running(tmp_path / "new", 2, **options) as nodes:
+        assert state(nodes[1])["a"] == [whole]
+        nodes[0].group("a").execute(later, timeout=DEADLINE)
+        assert state(nodes[0])["a"] == state(nodes[1])["a"] == [whole, later]
+    with StoppedNode(tmp_path / "new/2") as stopped:
+        assert stopped.system(group=2).alpha == alpha
