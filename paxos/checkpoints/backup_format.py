@@ -136,10 +136,10 @@ class BackupReader:
         if self._read(1):
             raise self.damaged("there are bytes after the last record")
 
-    def verify(self) -> BackupInfo:
-        """Reads all groups, and describes the backup."""
-        for _ in self.sections():
-            continue
+    def verify(self, check: Callable[[Section], object] = lambda section: None) -> BackupInfo:
+        """Reads all groups, passes each to ``check``, and describes the backup."""
+        for section in self.sections():
+            check(section)
         head = self.head
         return BackupInfo(head.signature, head.node, head.time, self._at, self._instances, self._missing)
 

@@ -6,21 +6,24 @@ A stream can be read only once. So the checkpoints are first unpacked into the u
 
 from __future__ import annotations
 
+import io
 import os
 import shutil
 import struct
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager
 from dataclasses import asdict, replace
+from functools import partial
 from pathlib import Path
 from typing import BinaryIO, Final
 
 import msgspec
 
 from paxos.checkpoints.backup import table_in
-from paxos.checkpoints.backup_format import BackupReader
+from paxos.checkpoints.backup_format import BackupReader, Section
 from paxos.checkpoints.checkpoint import CheckpointStore
-from paxos.checkpoints.manifest import Manifest
+from paxos.checkpoints.files import PieceFile, StreamReader
+from paxos.checkpoints.manifest import Entry, Manifest
 from paxos.errors import ConfigError, DamagedBackup, RecoveryRefused, StorageError
 from paxos.log._data_dir import DataDir, segment_number
 from paxos.log._files import Files
@@ -51,7 +54,7 @@ def verify_backup(backup: Backup, progress: Progress = silent) -> BackupInfo:
     :raises ConfigError: the file cannot be opened.
     """
     with _opened(backup, progress) as reader:
-        return reader.verify()
+        return reader.verify(partial(_check, reader))
 
 
 def restore(
@@ -164,7 +167,8 @@ class _Unpacked:
                 carried_on(numbers["mastership"]), numbers["lease_ns"],
             )  # fmt: skip
             if id_ == 0:
-                self._table, self._membership = _table(reader, store, manifest), numbers["version"] + 1
+                self._table = _table(reader, manifest, partial(table_in, store, manifest))
+                self._membership = numbers["version"] + 1
 
     def lost(self) -> list[GroupRow]:
         return [row for id_, row in self._table.rows.items() if id_ not in self._kept and id_ not in self._dropped]
@@ -172,6 +176,39 @@ class _Unpacked:
     def origin(self) -> Origin:
         groups = {id_: kept for id_, kept in self._kept.items() if id_ and id_ not in self._dropped}
         return Origin(self._kept[0], groups, self._table, self._membership)
+
+
+def _check(reader: BackupReader, section: Section) -> None:
+    """Does the checks of a restore for one group, but needs no disk."""
+    if (manifest := section.manifest) is not None:
+        _numbers(reader, manifest)
+        if section.head.id == 0:
+            _table(reader, manifest, partial(_passing_table, section, manifest))
+
+
+def _passing_table(section: Section, manifest: Manifest) -> GroupTable:
+    """Like ``table_in``, for a checkpoint that is not unpacked."""
+    table = GroupTable()
+    if found := {entry.path: index for index, entry in enumerate(manifest.entries) if entry.machine == GROUPS}:
+        if "" not in found:
+            raise ValueError("the checkpoint has no stream for it")
+        pieces = [data for index, _, data in section.pieces if index == found[""]]
+        with io.BufferedReader(StreamReader(_InMemory(manifest.entries[found[""]], pieces))) as stream:
+            table.restore(stream)
+    return table
+
+
+class _InMemory(PieceFile):
+    """The verified pieces of the table of groups."""
+
+    def __init__(self, entry: Entry, pieces: list[bytes]) -> None:
+        self.name, self.entry, self._pieces = "the table", entry, pieces
+
+    def piece(self, index: int) -> bytes:
+        return self._pieces[index]
+
+    def close(self) -> None:
+        """Does nothing, because no file is open."""
 
 
 def _numbers(reader: BackupReader, manifest: Manifest) -> dict[str, int]:
@@ -186,13 +223,14 @@ def _numbers(reader: BackupReader, manifest: Manifest) -> dict[str, int]:
     return {name: fields[name] for name in _LIMITS}
 
 
-def _table(reader: BackupReader, store: CheckpointStore, manifest: Manifest) -> GroupTable:
+def _table(reader: BackupReader, manifest: Manifest, read: Callable[[], GroupTable]) -> GroupTable:
     """Returns the checked table of groups in the checkpoint of the first group."""
     count = reader.head.groups
     try:
-        if (size := sum(entry.plain for entry in manifest.entries if entry.machine == GROUPS)) > _TABLE + _ROW * count:
+        size = sum(max(entry.plain, entry.stored) for entry in manifest.entries if entry.machine == GROUPS)
+        if size > _TABLE + _ROW * count:
             raise ValueError(f"it has {size} bytes for {count} groups")
-        table = table_in(store, manifest)
+        table = read()
         msgspec.convert(
             (table.next_id, table.leaving, table.versions, table.kinds, table.joining),
             tuple[int, dict[int, int], dict[int, int], dict[int, list[str]], dict[int, dict[int, int]]],
@@ -206,6 +244,8 @@ def _table(reader: BackupReader, store: CheckpointStore, manifest: Manifest) -> 
             checked_alpha(row.name, row.alpha)
             if not row.hosts or not 0 < row.id <= table.newest:
                 raise ValueError(f"group {row.name!r} has no nodes, or a wrong id")
+    except DamagedBackup:
+        raise  # it names its place already
     except (
         ValueError,
         LookupError,

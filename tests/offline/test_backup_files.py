@@ -59,6 +59,7 @@ HOSTILE = {
     "members are not valid": framed(bodies(members=b"short")),
     "table of groups is not valid: Rec": framed(bodies(b"\1" + b"[" * 500_000, machine=GROUPS)),
     "table of groups is not valid: Validation": framed(bodies(TABLE.replace(b":1", b":1.5"), machine=GROUPS)),
+    "has no stream": framed(bodies(TABLE, machine=GROUPS, path="a")),
     "number of groups is wrong": framed(bodies(TABLE.replace(b":1", b":9999999999"), machine=GROUPS)),
 }
 
@@ -68,6 +69,12 @@ def test_a_hostile_backup_is_refused_and_leaves_nothing(tmp_path: Path, why: str
     with pytest.raises(paxos.StorageError, match=why):
         restore(io.BytesIO(HOSTILE[why]), to=tmp_path / "new", nodes=[1])
     assert not list(tmp_path.iterdir())
+
+
+@pytest.mark.parametrize("why", HOSTILE)
+def test_verify_refuses_what_a_restore_refuses(why: str) -> None:
+    with pytest.raises(paxos.StorageError, match=why):
+        verify_backup(io.BytesIO(HOSTILE[why]))
 
 
 def test_a_restore_touches_no_data_and_mixes_no_clusters(tmp_path: Path) -> None:
