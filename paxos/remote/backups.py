@@ -3,7 +3,8 @@
     BACKUP BEGIN [PARTIAL]      begins a backup, and returns its first bytes
     BACKUP NEXT                 returns the next bytes, and none at the end
 
-The client asks for each part. So a slow client takes no memory of the node. A backup ends with its connection.
+The client asks for each part. So a slow client takes no memory of the node. A backup ends with its connection, or
+when the client has stalled.
 """
 
 from __future__ import annotations
@@ -20,6 +21,8 @@ __all__ = ["BackupSender"]
 
 #: Bytes in one reply. Other clients wait while the event loop copies them.
 PART: Final = 1 << 18
+#: Seconds after a reply within which the client must ask again. A backup keeps an old checkpoint on the disk.
+IDLE: Final = 600.0
 
 
 class BackupSender:
@@ -30,6 +33,8 @@ class BackupSender:
         # A read may wait minutes for a checkpoint, so it does not take one of the shared threads of the event loop.
         self._under_way: tuple[io.RawIOBase, ThreadPoolExecutor] | None = None
         self._part: asyncio.Future[bytes] | None = None
+        self._idle: asyncio.TimerHandle | None = None
+        self._stalled = False
         self._closed = False
 
     def run(self, words: Sequence[bytes]) -> asyncio.Future[bytes]:
@@ -42,18 +47,35 @@ class BackupSender:
         if words in ([b"BEGIN"], [b"BEGIN", b"PARTIAL"]):
             self._end()
             self._under_way = self._begin(len(words) == 2), ThreadPoolExecutor(1, "paxos-backup")
+        elif self._stalled:
+            raise BackupFailed(
+                f"the node has ended the backup, because the client asked for no data for {IDLE:g} s. Check the disk or "
+                "the program that takes the backup, and begin another one"
+            )
         elif words != [b"NEXT"] or self._under_way is None:
             raise ConfigError("send BACKUP BEGIN [PARTIAL], and then BACKUP NEXT. The command `paxos backup` does this")
         stream, thread = self._under_way
         self._part = asyncio.wrap_future(thread.submit(stream.read, PART))
+        self._stop_timer()
+        self._part.add_done_callback(self._replied)
         return self._part
+
+    def _replied(self, part: asyncio.Future[bytes]) -> None:
+        if part is self._part and self._under_way is not None:
+            self._idle = part.get_loop().call_later(IDLE, lambda: self._end(stalled=True))
+
+    def _stop_timer(self) -> None:
+        if self._idle is not None:
+            self._idle.cancel()
 
     def close(self) -> None:
         """Gives up the backup, because the connection has ended."""
         self._closed = True
         self._end()
 
-    def _end(self) -> None:
+    def _end(self, stalled: bool = False) -> None:
+        self._stalled = stalled
+        self._stop_timer()
         if self._under_way is not None:
             (stream, thread), self._under_way = self._under_way, None
             stream.close()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import io
 import json
 import os
 import signal
@@ -26,6 +27,7 @@ from paxos.cli import main
 from paxos.cli.resp_client import ReplyError, RespClient
 from paxos.kv import Access, KvServer, KvStateMachine
 from paxos.kv.groups import KIND, key_groups
+from paxos.remote.backups import BackupSender
 
 PAXOS = [sys.executable, "-m", "paxos"]
 DATA = {f"key {number}": os.urandom(50_000) for number in range(30)}
@@ -151,3 +153,32 @@ def test_an_interrupted_backup_leaves_no_file(tmp_path: Path, number: signal.Sig
         process.send_signal(number)
         assert b"Traceback" not in process.communicate(timeout=DEADLINE)[1]
     assert (process.returncode, os.listdir(tmp_path)) == (128 + number, ["1"])
+
+
+def test_a_stalled_client_loses_its_backup(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("paxos.remote.backups.IDLE", 0.0)
+
+    async def body() -> None:
+        async with service(tmp_path, 1) as (server, client):
+            for key, value in DATA.items():
+                await client.call("SET", key, value)
+            for _ in range(2):
+                # The time that the node needs for a reply does not count.
+                assert (await client.call("BACKUP", "BEGIN", timeout=DEADLINE)).startswith(b"PXBACKUP")
+                await until(lambda: not server.node._group.manager.store._pins, "the node may remove the checkpoint")
+                with pytest.raises(ReplyError, match="asked for no data for 0 s"):
+                    await client.call("BACKUP", "NEXT")
+
+    asyncio.run(body())
+
+
+def test_each_request_ends_the_idle_time_of_a_backup() -> None:
+    async def body() -> None:
+        with closing(BackupSender(lambda partial: io.BytesIO())) as sender:
+            await sender.run([b"BEGIN"])
+            first = sender._idle
+            await sender.run([b"NEXT"])
+            assert first.cancelled()
+        assert sender._idle.cancelled()
+
+    asyncio.run(body())
