@@ -81,14 +81,16 @@ def check(file: Path, as_json: bool) -> None:
 def _tell(name: str, info: BackupInfo, as_json: bool, err: bool = False) -> None:
     if as_json:
         click.echo(json.dumps(asdict(info)), err=err)
-        return
-    groups = f", {len(info.instances)} groups" if len(info.instances) > 1 else ""
-    click.echo(
-        f"{name}: a verified{', PARTIAL' if info.missing else ''} backup of {info.bytes:,} bytes{groups}\n"
-        f"begun {datetime.fromtimestamp(info.time, UTC):%Y-%m-%d %H:%M:%S} UTC at node {info.node_id} of the cluster "
-        f"{info.signature}",
-        err=err,
-    )
+        if err:  # the JSON names the missing groups there, and more lines would spoil it
+            return
+    else:
+        groups = f", {len(info.instances)} groups" if len(info.instances) > 1 else ""
+        click.echo(
+            f"{name}: a verified{', PARTIAL' if info.missing else ''} backup of {info.bytes:,} bytes{groups}\n"
+            f"begun {datetime.fromtimestamp(info.time, UTC):%Y-%m-%d %H:%M:%S} UTC at node {info.node_id} of the cluster "
+            f"{info.signature}",
+            err=err,
+        )
     for group, why in list(info.missing.items())[:SHOWN]:
         click.echo(f"MISSING {group!r}: {why}", err=True)
     if len(info.missing) > SHOWN:

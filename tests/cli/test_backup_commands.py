@@ -93,6 +93,10 @@ def test_a_node_with_serve_is_saved_to_a_file(tmp_path: Path, capsys: pytest.Cap
         assert "use --partial" in capsys.readouterr().err
         assert main(["backup", "--at", at, file, "--partial"]) == 0
         assert "MISSING 'a'" in capsys.readouterr().err
+        assert main(["backup", "--at", at, f"{file}2", "--partial", "--json"]) == 0
+        out, err = capsys.readouterr()
+        assert list(json.loads(out)["missing"]) == ["a"]
+        assert "MISSING 'a'" in err
     assert main(["verify", file, "--json"]) == 0
     assert list(json.loads(capsys.readouterr().out)["missing"]) == ["a"]
 
