@@ -113,5 +113,6 @@ def bring_back(files: tuple[str, ...], cluster: dict[int, str], to: Path, accept
     addresses = ",".join(f"{node}={address}" for node, address in cluster.items())
     click.echo(
         "Move each directory to its machine. Never copy one twice. Then start your program on it, or:\n"
-        f"  paxos serve --id ID --cluster {addresses} --data DIRECTORY --resp HOST:PORT"
+        f"  paxos serve --id ID --cluster {addresses} --data DIRECTORY --resp HOST:PORT\n"
+        "Add --secret FILE or --tls DIR. A backup has no secret and no certificates: `paxos certs` makes new ones."
     )

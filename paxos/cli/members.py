@@ -114,5 +114,6 @@ def _advice(told: dict[str, Any], words: tuple[str, ...]) -> list[str]:
     there = ",".join(named if known else ["LIST", *named])
     where = "" if known else ". For LIST, give the --cluster of the other nodes"
     return [
-        f"now start node {new}, with an empty directory: paxos serve --id {new} --cluster {there} --data … --resp …{where}"
+        f"now start node {new}, with an empty directory: paxos serve --id {new} --cluster {there} --data … --resp …{where}",
+        f"if the other nodes have --secret or --tls, add the same --secret FILE, or --tls DIR for node {new}",
     ]
