@@ -123,6 +123,8 @@ class Origin:
     table: GroupTable
     membership: int
     """The version of the new membership."""
+    table_in_log: bool = False
+    """Whether ``first.values`` has records for the table. They must never be applied to the new table."""
 
 
 def check_place(recovery: Recovery, to: str | os.PathLike[str], nodes: Sequence[int]) -> Path:
@@ -192,7 +194,7 @@ def make_cluster(
         )
     report = recovery.report
     groups = {id_: Kept.of(judgement) for id_, judgement in recovery.groups.items()}
-    origin = Origin(Kept.of(recovery.first), groups, recovery.table, report.membership)
+    origin = Origin(Kept.of(recovery.first), groups, recovery.table, report.membership, recovery.table_in_log)
     with building(place, f"Each node needs about {report.bytes} bytes and one more segment of the log") as folder:
         made = write_nodes(origin, folder, place, nodes, progress)
         _report(recovery, made, folder, place)
@@ -374,7 +376,7 @@ class _Maker:
             before = self.origin.table.newest
             records, table, groups = renewed_groups(self.origin, self.incarnations)
             kept = self.origin.first
-            if records and kept.source is not None and kept.source.manifest.instance == kept.end:
+            if records and not self.origin.table_in_log:
                 # With the old table in the checkpoint, a node would hand out the old groups until it applies the records.
                 self._group(0, kept, logs, self._membership(), [], table)
             else:

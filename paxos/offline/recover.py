@@ -61,6 +61,8 @@ class Recovery:
         self.groups: dict[int, Judgement] = {}
         #: The groups of the old cluster.
         self.table = GroupTable()
+        #: Whether the kept log has records for the table, so that the table in the checkpoint is not the last one.
+        self.table_in_log = False
         self.report: RecoveryReport
 
     def __enter__(self) -> Self:
@@ -211,6 +213,7 @@ class Recovery:
                 for _, machine, record in value.values():
                     if machine == GROUPS:
                         self.table.apply(instance, record)
+                        self.table_in_log = True
 
     def _dropped(self, group: int) -> bool:
         """Returns whether a node has dropped the group. Its last records may be missing in the table."""

@@ -3,16 +3,18 @@
 from __future__ import annotations
 
 import asyncio
+import threading
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 import paxos
+from backups import SMALL
 from embedded_cluster import Cluster, run
 from leftovers import BASE, LEARN, Leftovers, digest, refused
 from mirror_machines import Journal
-from nodes import DEADLINE, until
+from nodes import DEADLINE, book, until
 from paxos.cli import main
 from paxos.offline import Recovery, make_cluster
 from paxos.offline.log import StoppedNode
@@ -172,3 +174,36 @@ def test_a_node_that_joined_later_knows_the_members_of_its_groups(tmp_path: Path
     with StoppedNode(tmp_path / "2") as founder, StoppedNode(tmp_path / "4") as late:
         assert len(founder.system(group=1).members) == 2
         assert late.system(group=1).members == founder.system(group=1).members
+
+
+@pytest.mark.parametrize("changed", [False, True])
+def test_a_program_gets_the_new_groups_although_log_follows_the_checkpoint(tmp_path: Path, changed: bool) -> None:
+    (go_on := threading.Event()).set()
+
+    class Held(Journal):
+        def apply_batch(self, instance: int, values: Any) -> Any:
+            assert go_on.wait(DEADLINE)
+            return values
+
+    options = OPTIONS | SMALL | {"node_id": 1, "cluster": book(1), "state_machine": Held}
+    with paxos.SyncNode.open(tmp_path / "old", **options) as old:
+        old.create_group("a", kind="journal", timeout=DEADLINE)
+        old.checkpoint()
+        old.execute(b"after the checkpoint")
+        if changed:  # a replay of these records must not drop the new group
+            old.drop_group("a", timeout=DEADLINE)
+            old.create_group("a", kind="journal", timeout=DEADLINE)
+        old.group("a").execute(b"old")
+    with Recovery([tmp_path / "old"], copies=True) as recovery:
+        make_cluster(recovery, tmp_path / "new", [1])
+    go_on.clear()  # the new node stands still in its old log
+    with paxos.SyncNode.open(tmp_path / "new/1", **options) as node:
+        try:
+            group = node.group("a")
+        finally:
+            go_on.set()
+        node.read_many([], timeout=DEADLINE)
+        if changed:
+            group = node.group("a")
+        group.execute(b"new", timeout=DEADLINE)
+        assert group._group.machines[0].values == [b"old", b"new"]
