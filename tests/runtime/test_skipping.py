@@ -261,6 +261,7 @@ def test_a_node_that_has_applied_the_value_builds_its_state_again(tmp_path: Path
         assert nodes.alarms[3][0].kind == "diverged"
         await nodes.restart(machine=Cured)
         await nodes.ready()
+        await nodes.agree(b"a")  # if the next value reached node 3 inside a checkpoint, its result would be unknown
         await nodes.nodes[3].propose(b"b", timeout=DEADLINE)
         await nodes.agree(b"a", b"b")
 
