@@ -20,13 +20,17 @@ def cancel_on_sigterm() -> None:
 
 
 def free_ports(count: int) -> list[int]:
-    """Returns different free ports of 127.0.0.1. No port is released before the last one is found, so all ports are
-    different."""
+    """Returns different free ports of 127.0.0.1, and reserves them for a minute.
+
+    A closed connection stays on each port (TIME_WAIT), so the kernel gives the port to nobody else. A node can listen there,
+    because it sets SO_REUSEADDR.
+    """
     with contextlib.ExitStack() as stack:
         ports = []
         for _ in range(count):
-            sock = stack.enter_context(socket.socket())
-            sock.bind(("127.0.0.1", 0))
+            sock = stack.enter_context(socket.create_server(("127.0.0.1", 0)))
+            with socket.create_connection(sock.getsockname()):
+                sock.accept()[0].close()
             ports.append(int(sock.getsockname()[1]))
         return ports
 

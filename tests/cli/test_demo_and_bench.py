@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import socket
 import time
 from collections.abc import Sequence
 from unittest.mock import AsyncMock
@@ -16,6 +17,7 @@ from paxos.cli.bench import BenchFailed, summarise
 from paxos.cli.bench_load import LoadOptions, percentile, run_load
 from paxos.cli.demo import nodes_table
 from paxos.cli.demo_load import Load
+from paxos.cli.processes import free_ports
 from paxos.cli.resp_client import ReplyError, RespClient
 from paxos.kv import KvServer
 
@@ -193,3 +195,10 @@ def test_the_table_of_the_demo_shows_which_nodes_are_up() -> None:
         console.print(nodes_table({2: fields}))
     rows = [line.replace("│", " ").split() for line in capture.get().splitlines()]
     assert rows[3:6] == [["1", "down"], ["2", "master", "2", "1,234", "1,233", "9,876", "987"], ["3", "down"]]
+
+
+def test_a_free_port_stays_reserved_for_its_node() -> None:
+    (port,) = free_ports(1)
+    with socket.socket() as other, pytest.raises(OSError, match="in use"):
+        other.bind(("127.0.0.1", port))
+    socket.create_server(("127.0.0.1", port)).close()
