@@ -1,4 +1,4 @@
-"""What a password and TLS cost on the Redis port: ``python benchmarks/bench_redis_access.py``.
+"""Measures what a password and TLS cost on the Redis port: ``python benchmarks/bench_redis_access.py``.
 
 The server has a node in memory, so no disk hides the cost. The figures are processor time of the server's thread.
 """

@@ -1,4 +1,4 @@
-"""What metrics cost: for each value, and for each scrape.
+"""Measures what metrics cost: for each value, and for each scrape.
 
 The same node takes rounds of 1,000 proposals with and without its meter, in turns. So other work on the machine affects both
 alike. The node is alone, because the node that takes the proposals counts the most. The native thread always fills its two

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Callable
 from typing import Final
 
-#: What a stranger may use. The bytes suffice for a handshake with a chain of certificates, and one full TLS record.
+#: The limits for a stranger. The bytes suffice for a handshake with a chain of certificates, and one full TLS record.
 SECONDS: Final = 10.0
 BYTES: Final = 32 * 1024
 COMMANDS: Final = 32
@@ -15,7 +15,7 @@ MOST: Final = 1000
 
 
 class Stranger:
-    """What one stranger may still use. ``drop`` disconnects the client with a reason, and must call :meth:`leave`.
+    """The remaining limits of a stranger. ``drop`` disconnects the client with a reason, and must call :meth:`leave`.
 
     ``crowd`` has all strangers of the server, oldest first. If there are too many, or if the server is ``full``, the oldest
     one must go. So silent connections cannot lock out a client that has a password.

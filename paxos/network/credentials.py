@@ -27,7 +27,7 @@ class File:
 
 @dataclass(frozen=True)
 class Credentials:
-    """What a node needs for TLS. A node without certificates has none of the three files."""
+    """The secrets and certificates of a node. A node without certificates has none of the three files."""
 
     secrets: tuple[bytes, ...] = field(repr=False)
     authorities: File | None = None

@@ -96,7 +96,7 @@ class NewCluster:
 
 @dataclass(frozen=True, slots=True)
 class Kept:
-    """What a new cluster gets of one group."""
+    """The data of one group for a new cluster."""
 
     source: Checkpoint | None
     values: Iterable[tuple[int, Value]]

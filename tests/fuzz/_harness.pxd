@@ -1,5 +1,5 @@
 # cython: language_level=3
-"""What all native targets share: they read an input, repair frames, and report failures."""
+"""The native targets share these functions. They read an input, repair frames, and report failures."""
 from libc.stdint cimport uint8_t, uint32_t, uint64_t
 from libc.stdio cimport fprintf, stderr
 from libc.stdlib cimport abort
