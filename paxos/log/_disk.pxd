@@ -21,6 +21,9 @@ cdef struct Disk:
     # Writes all bytes. `direct` is true if the file was opened with DISK_DIRECT. Then the address of the data, the size
     # and the offset must be multiples of BLOCK. On a real disk, `write` returns ENOENT if the file was deleted.
     int (*write)(Disk *d, int fd, const uint8_t *data, size_t size, uint64_t offset, bint direct) noexcept nogil
+    # Makes the file `size` bytes long, and reserves room for them. The new bytes are zeros, but they are not written.
+    # Returns EOPNOTSUPP if the file system cannot do this.
+    int (*allocate)(Disk *d, int fd, uint64_t size) noexcept nogil
     # Reads all bytes. Returns EBADMSG if the file ends before offset + size.
     int (*read)(Disk *d, int fd, uint8_t *out, size_t size, uint64_t offset) noexcept nogil
     int (*size)(Disk *d, int fd, uint64_t *out) noexcept nogil

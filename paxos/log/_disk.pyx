@@ -1,7 +1,7 @@
 # cython: language_level=3
 """The functions of the real disk. They repeat interrupted system calls, and continue after short reads and writes."""
-from libc.errno cimport EBADMSG, EINTR, EIO, ENOENT, errno
-from libc.stdint cimport int64_t, uint8_t, uint64_t
+from libc.errno cimport EBADMSG, EINTR, EINVAL, EIO, ENOENT, ENOSYS, EOPNOTSUPP, EPERM, errno
+from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 from posix.stat cimport fstat, struct_stat
 from posix.time cimport CLOCK_MONOTONIC, clock_gettime, timespec
 from posix.types cimport mode_t, off_t
@@ -11,8 +11,9 @@ from paxos.protocol._types cimport BLOCK
 
 cdef extern from "<fcntl.h>" nogil:
     int O_RDONLY, O_RDWR, O_CREAT, O_EXCL, O_CLOEXEC, O_DIRECT, O_DSYNC, O_NOFOLLOW
-    int POSIX_FADV_DONTNEED
+    int AT_EMPTY_PATH, POSIX_FADV_DONTNEED
     int openat(int directory, const char *name, int flags, ...)
+    int fallocate(int fd, int mode, off_t offset, off_t length)
     int posix_fadvise(int fd, off_t offset, off_t length, int advice)
 
 cdef extern from "<unistd.h>" nogil:
@@ -21,7 +22,20 @@ cdef extern from "<unistd.h>" nogil:
     int fdatasync(int fd)
     int fsync(int fd)
     int close(int fd)
+    long syscall(long number, ...)
     int unlinkat(int directory, const char *name, int flags)
+
+cdef extern from "<sys/syscall.h>" nogil:
+    long SYS_statx
+
+cdef enum:
+    STATX_NLINK = 4
+
+cdef struct Statx:                  # the kernel's struct statx, which older C libraries do not declare
+    uint32_t stx_mask
+    uint32_t unused[3]
+    uint32_t stx_nlink
+    uint64_t rest[29]
 
 cdef extern from "<stdio.h>" nogil:
     int renameat(int old_directory, const char *old, int new_directory, const char *new)
@@ -61,7 +75,12 @@ cdef int _close(Disk *d, int fd) noexcept nogil:
 cdef int _still_there(int fd) noexcept nogil:
     """Returns ENOENT if the file was deleted. What is written to such a file is lost when the process ends."""
     cdef struct_stat st
-    if fstat(fd, &st) != 0:
+    cdef Statx links
+    # fstat also reads the times of the file. Since Linux 6.13, the next write must then give the file a new time, and this
+    # can cost a second write to the disk.
+    if syscall(SYS_statx, fd, <const char *>"", AT_EMPTY_PATH, STATX_NLINK, &links) == 0 and links.stx_mask & STATX_NLINK:
+        return ENOENT if links.stx_nlink == 0 else 0
+    if fstat(fd, &st) != 0:         # old kernels and some sandboxes have no statx
         return errno
     return ENOENT if st.st_nlink == 0 else 0
 
@@ -84,6 +103,15 @@ cdef int _write(Disk *d, int fd, const uint8_t *data, size_t size, uint64_t offs
             return EIO
         done += n
     return _still_there(fd)
+
+
+cdef int _allocate(Disk *d, int fd, uint64_t size) noexcept nogil:
+    while fallocate(fd, 0, 0, <off_t>size) != 0:
+        if errno == ENOSYS or errno == EINVAL or errno == EPERM:    # some sandboxes and file systems refuse it like this
+            return EOPNOTSUPP
+        if errno != EINTR:
+            return errno
+    return 0
 
 
 cdef int _read(Disk *d, int fd, uint8_t *out, size_t size, uint64_t offset) noexcept nogil:
@@ -147,6 +175,7 @@ cdef void disk_real(Disk *d, int directory) noexcept nogil:
     d.open = _open
     d.close = _close
     d.write = _write
+    d.allocate = _allocate
     d.read = _read
     d.size = _size
     d.sync = _sync

@@ -22,6 +22,7 @@ cdef enum:
 cdef struct Spare:
     uint64_t number                 # number in the name of the file
     uint64_t length                 # length of the file, in bytes
+    bint bare                       # true if the room of the file is only reserved, and not written
 
 cdef struct SegmentPool:            # the spares of one log
     Disk *disk
@@ -29,6 +30,7 @@ cdef struct SegmentPool:            # the spares of one log
     void (*between)(void *context) noexcept nogil   # see Store.between; called while pool_take makes a spare itself
     void *context
     uint64_t least                  # a spare counts only if it has this length; only the engine's thread changes this
+    uint64_t mean_write             # bytes of a recent write of the log; only the engine's thread uses this
     # the mutex guards all fields below
     pthread_mutex_t mutex
     pthread_cond_t wake
@@ -38,6 +40,7 @@ cdef struct SegmentPool:            # the spares of one log
     int ready                       # number of spares that are ready
     uint64_t next_spare             # number for the file name of the next new spare
     bint stopping
+    bint long_writes                # true while new spares stay bare; only the engine's thread changes this
     int preparer_error              # errno if the preparer thread failed to make a spare, else 0
     int full                        # errno if the last attempt found no room, else 0; see pool_no_room()
 
@@ -52,6 +55,8 @@ cdef void pool_free(SegmentPool *f) noexcept nogil         # call this only afte
 cdef void pool_prepare(SegmentPool *f) noexcept nogil
 # Chooses the length of new spares for a log of `size` bytes: the larger the log, the longer its segments.
 cdef void pool_grow(SegmentPool *f, uint64_t size) noexcept nogil
+# Call this after each write of the log. The size of the writes decides whether new spares are filled with zeros.
+cdef void pool_written(SegmentPool *f, uint64_t size) noexcept nogil
 # Makes one spare if the pool has too few. Returns whether it made a spare. With `paced`, the function pauses after each
 # write, so that the engine can use the disk. Simulations call this function themselves, because they have no preparer
 # thread.

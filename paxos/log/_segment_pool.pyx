@@ -1,8 +1,11 @@
 # cython: language_level=3
 """The pool of spare segment files.
 
-All bytes of a spare are already on the disk. So the log only overwrites existing bytes. A spare contains zeros, or the
-old bytes of a recycled segment.
+A spare has its full length and its room on the disk. It contains zeros, or the old bytes of a recycled segment.
+
+A short write is fastest if it overwrites bytes, because the file system then has nothing to record. So the pool usually
+writes the zeros. But for long writes, the zeros would take half of the disk's bandwidth. Then the pool only reserves the
+room, and the spare is "bare". When the writes become short again, the preparer thread replaces the bare spares.
 
 Segments begin short, so that an idle node takes little room. The larger the log is, the longer are its new segments, so
 that a busy node seldom changes from one segment to the next. Each spare has room for the largest record.
@@ -18,7 +21,7 @@ data is lost. The pool removes the unfinished file, so that the file
 does not use up the remaining space. The next attempt follows after one second. Until an attempt succeeds, the log uses
 the spares that are ready. A master steps down before the last spare is used. Without a spare, the node stops logging.
 """
-from libc.errno cimport EDQUOT, ENOSPC, ETIMEDOUT
+from libc.errno cimport EDQUOT, ENOSPC, EOPNOTSUPP, ETIMEDOUT
 from libc.stdint cimport uint8_t, uint64_t
 from libc.stdio cimport snprintf
 from libc.string cimport memset
@@ -45,6 +48,8 @@ cdef extern from "<pthread.h>" nogil:
 cdef enum:
     PACE = 2000000                  # ns that the preparer thread waits after each write, so that the engine can write
     FIRST = 1048576                 # length of the first segment of a new log, unless `least` is shorter
+    LONG_WRITE = 32768              # spares stay bare from this mean size of a write on, until the size falls to half
+    MEAN_OF = 64                    # about this many writes make up the mean
     SHARE = 8                       # a log consists of about this many segments, until they have their full length
 
 cdef uint8_t[CHUNK] ZEROS
@@ -115,7 +120,24 @@ cdef bint _pause(SegmentPool *f) noexcept nogil:
     return stop
 
 
-cdef int _make(SegmentPool *f, const Spare *spare, bint paced) noexcept nogil:
+cdef void pool_written(SegmentPool *f, uint64_t size) noexcept nogil:
+    # One huge write must not count as many long ones.
+    f.mean_write = (f.mean_write * (MEAN_OF - 1) + min(size, <uint64_t>8 * LONG_WRITE)) // MEAN_OF
+    if f.mean_write < LONG_WRITE // 2 if f.long_writes else f.mean_write >= LONG_WRITE:
+        pthread_mutex_lock(&f.mutex)
+        f.long_writes = not f.long_writes
+        pthread_cond_signal(&f.wake)
+        pthread_mutex_unlock(&f.mutex)
+
+
+cdef bint _long_writes(SegmentPool *f) noexcept nogil:
+    pthread_mutex_lock(&f.mutex)
+    cdef bint long_writes = f.long_writes
+    pthread_mutex_unlock(&f.mutex)
+    return long_writes
+
+
+cdef int _make(SegmentPool *f, Spare *spare, bint paced) noexcept nogil:
     """Makes a spare. The file gets the name of a spare only after all its syncs have succeeded (rule 11).
 
     Returns 0, an errno, or -1 if the pool must stop.
@@ -131,7 +153,14 @@ cdef int _make(SegmentPool *f, const Spare *spare, bint paced) noexcept nogil:
     error = d.open(d, name, DISK_WRITE | DISK_CREATE | DISK_NEW, &fd)
     if error:
         return error
+    spare.bare = False
     while error == 0 and done < spare.length:
+        if _long_writes(f):
+            error = d.allocate(d, fd, spare.length)
+            if error != EOPNOTSUPP:
+                error = error or d.sync(d, fd)
+                spare.bare = True
+                break
         size = <size_t>min(<uint64_t>CHUNK, spare.length - done)
         error = d.write(d, fd, ZEROS, size, done, False)
         if error == 0:
@@ -178,7 +207,7 @@ cdef bint _enough(const SegmentPool *f) noexcept nogil:
     return count >= SPARES_WANTED
 
 
-cdef bint _joined(SegmentPool *f, uint64_t number, uint64_t length) noexcept nogil:
+cdef bint _joined(SegmentPool *f, uint64_t number, uint64_t length, bint bare) noexcept nogil:
     """Adds a spare to the pool. Returns False if the pool is full. The caller holds the mutex.
 
     When the pool has enough spares, it no longer reports a full disk.
@@ -191,6 +220,7 @@ cdef bint _joined(SegmentPool *f, uint64_t number, uint64_t length) noexcept nog
         f.ready -= 1
     f.spares[at].number = number
     f.spares[at].length = length
+    f.spares[at].bare = bare
     f.ready += 1
     if _enough(f):
         f.full = 0
@@ -200,7 +230,7 @@ cdef bint _joined(SegmentPool *f, uint64_t number, uint64_t length) noexcept nog
 cdef bint pool_adopt(SegmentPool *f, uint64_t number, uint64_t length) noexcept nogil:
     cdef bint room
     pthread_mutex_lock(&f.mutex)
-    room = _joined(f, number, length)
+    room = _joined(f, number, length, False)
     f.next_spare = max(f.next_spare, number + 1)
     pthread_mutex_unlock(&f.mutex)
     return room
@@ -268,7 +298,7 @@ cdef bint pool_make(SegmentPool *f, bint paced) noexcept nogil:
     pthread_mutex_lock(&f.mutex)
     if error == 0:
         f.full = 0
-        _joined(f, spare.number, spare.length)
+        _joined(f, spare.number, spare.length, spare.bare)
     elif pool_no_room(error):
         _no_room(f, &spare, f.least, error)
         if _enough(f):
@@ -280,12 +310,28 @@ cdef bint pool_make(SegmentPool *f, bint paced) noexcept nogil:
     return error == 0
 
 
+cdef bint _drop_bare(SegmentPool *f) noexcept nogil:
+    """Deletes a bare spare if the writes are short, so that a filled one takes its place. The caller holds the mutex."""
+    cdef char name[NAME]
+    cdef int i
+    for i in range(f.ready):
+        if f.spares[i].bare and not f.long_writes and not f.preparer_error and _enough(f):
+            spare_name(name, _removed(f, i).number)
+            pthread_mutex_unlock(&f.mutex)
+            f.disk.unlink(f.disk, name)         # if this fails, the next start finds the file
+            pthread_mutex_lock(&f.mutex)
+            return True
+    return False
+
+
 cdef void pool_prepare(SegmentPool *f) noexcept nogil:
     cdef timespec until
     cdef bint failed = False
     _from_now(&until, POOL_RETRY)
     pthread_mutex_lock(&f.mutex)
     while not f.stopping:
+        if _drop_bare(f):
+            continue
         if _enough(f) or f.preparer_error:
             pthread_cond_wait(&f.wake, &f.mutex)
             continue
@@ -345,7 +391,9 @@ cdef bint pool_supply(SegmentPool *f, uint64_t need, uint64_t *made_here) noexce
         return True
     error = pool_take(f, need, &spare, made_here)
     if error == 0:
-        pool_adopt(f, spare.number, spare.length)
+        pthread_mutex_lock(&f.mutex)
+        _joined(f, spare.number, spare.length, spare.bare)
+        pthread_mutex_unlock(&f.mutex)
     return not pool_no_room(error)              # the next change of the segment reports any other error
 
 
@@ -381,6 +429,6 @@ cdef int pool_give(SegmentPool *f, uint64_t segment, uint64_t length) noexcept n
     if error or not keep:
         return error
     pthread_mutex_lock(&f.mutex)
-    _joined(f, number, length)
+    _joined(f, number, length, False)
     pthread_mutex_unlock(&f.mutex)
     return 0

@@ -16,7 +16,7 @@ from paxos.log._log cimport (
 )
 from paxos.log._segment_pool cimport (
     NAME, Spare, segment_name, spare_name, pool_full, pool_give, pool_grow, pool_lost, pool_no_room, pool_supply,
-    pool_take,
+    pool_take, pool_written,
 )
 from paxos.protocol._types cimport BLOCK, Record, xalloc, xrealloc
 
@@ -148,6 +148,7 @@ cdef int _become_segment(Store *s, const Spare *spare, uint64_t number, int *fd)
 cdef void _written(Store *s) noexcept nogil:
     """Call this when the pending write has become durable."""
     s.records += s.writer.records
+    pool_written(&s.spares, s.writer.used)
     log_written(&s.writer)
     if s.counts:
         s.told = s.writer.durable

@@ -297,6 +297,17 @@ cdef int _unlink(Disk *disk, const char *name) noexcept nogil:
     return 0
 
 
+cdef int _allocate(Disk *disk, int fd, uint64_t size) noexcept nogil:
+    """Reserved room behaves like zeros that were written: it may be missing, and a loss of power can take it."""
+    cdef const SimFile *f = opened(<SimDisk *>disk.context, fd)
+    if f == NULL:
+        return EBADF
+    cdef uint8_t *zeros = <uint8_t *>xzalloc(size - f.size)
+    cdef int error = _write(disk, fd, zeros, size - f.size, f.size, False)
+    free(zeros)
+    return error
+
+
 cdef void _uncache(Disk *disk, int fd) noexcept nogil:
     pass
 
@@ -322,6 +333,7 @@ cdef void simdisk_init(SimDisk *d, uint64_t seed, const int64_t *now) noexcept n
     d.disk.sync_directory = _sync_directory
     d.disk.rename = _rename
     d.disk.unlink = _unlink
+    d.disk.allocate = _allocate
     d.disk.uncache = _uncache
     d.disk.now = _now
 

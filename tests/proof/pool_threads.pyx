@@ -17,7 +17,7 @@ from paxos.log._log cimport SEGMENT_MIN
 from paxos.log._reserve cimport RESERVE, reserve_close, reserve_open
 from paxos.log._segment_pool cimport (
     NAME, SegmentPool, Spare, pool_free, pool_full, pool_give, pool_grow, pool_init, pool_prepare, pool_stop, pool_supply,
-    pool_take, pool_wanted, segment_name, spare_name,
+    pool_take, pool_wanted, pool_written, segment_name, spare_name,
 )
 
 cdef extern from "<pthread.h>" nogil:
@@ -67,10 +67,12 @@ cdef void *engine(void *context) noexcept nogil:
     cdef char old[NAME]
     cdef char new[NAME]
     cdef uint64_t lengths[KEPT]
-    cdef uint64_t segment, made_here = 0
+    cdef uint64_t segment, i, made_here = 0
     cdef Spare spare
     for segment in range(1, SEGMENTS + 1):
         pool_grow(&pool, segment * SEGMENT_MIN)
+        for i in range(50):         # long and short writes take turns, so that bare spares come and go
+            pool_written(&pool, 4096 if segment % 10 else 1 << 20)
         while pool_full(&pool) or not pool_supply(&pool, SEGMENT_MIN, &made_here):
             pass                    # until the preparer finds out that the disk has room again
         right(pool_take(&pool, SEGMENT_MIN, &spare, &made_here), "taking a spare")

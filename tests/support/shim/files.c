@@ -190,7 +190,12 @@ int truncate64(const char *path, off64_t size) { return truncate(path, size); }
 
 int fallocate(int fd, int mode, off_t offset, off_t length) {
     struct stat st;
-    if (!shim_undoing || shim_classify(fd, &st) != FD_FILE) return (int)syscall(SYS_fallocate, fd, mode, offset, length);
+    bool watched = shim_classify(fd, &st) == FD_FILE;
+    if (watched && offset + length > st.st_size && shim_is_full()) {
+        errno = ENOSPC;
+        return -1;
+    }
+    if (!shim_undoing || !watched) return (int)syscall(SYS_fallocate, fd, mode, offset, length);
     if (mode & ~(FALLOC_FL_KEEP_SIZE | FALLOC_FL_PUNCH_HOLE | FALLOC_FL_ZERO_RANGE)) shim_die("this fallocate mode is not modelled");
     shim_lock(st.st_ino);
     if (fstat(fd, &st) != 0) shim_die("fstat");

@@ -1,0 +1,49 @@
+"""Under long writes, spare segments are only reserved. Under short writes, they are filled with zeros."""
+
+from __future__ import annotations
+
+import time
+from pathlib import Path
+
+from paxos.log._segments import LogStore
+from spares import DEADLINE, wait_for_spares
+
+SIZE = 2 << 20
+ACCEPT = 6
+LONG = b"v" * 200_000
+
+
+def written() -> int:
+    """The bytes that this process has passed to write calls."""
+    return int(Path("/proc/self/io").read_text().split("wchar:")[1].split()[0])
+
+
+def write(store: LogStore, body: bytes, count: int) -> None:
+    for _ in range(count):
+        store.append(ACCEPT, 1, 0, body)
+        store.flush()
+    wait_for_spares(store)
+
+
+def test_long_writes_are_not_written_twice(tmp_path: Path) -> None:
+    with LogStore(tmp_path, 1, segment_size=SIZE) as store:
+        write(store, LONG, 20)
+        before = written()
+        write(store, LONG, 50)
+        assert written() - before < 1.1 * 50 * len(LONG)
+        for spare in tmp_path.glob("log/spare-*"):
+            assert spare.stat().st_blocks * 512 >= SIZE, "a full disk must not take the room of a spare"
+    with LogStore(tmp_path, 1, segment_size=SIZE) as store:
+        assert [record[4] for record in store.replay if record[1] == ACCEPT] == [LONG] * 70
+
+
+def test_short_writes_get_filled_spares_again(tmp_path: Path) -> None:
+    with LogStore(tmp_path, 1, segment_size=SIZE) as store:
+        write(store, LONG, 41)
+        spares, before = list(tmp_path.glob("log/spare-*")), written()
+        write(store, b"v", 200)
+        deadline = time.monotonic() + DEADLINE
+        # One spare may be from the time before the long writes.
+        while all(spare.exists() for spare in spares) or written() - before < SIZE:
+            assert time.monotonic() < deadline, "the bare spares were not replaced"
+            time.sleep(0.005)
