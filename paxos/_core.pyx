@@ -65,7 +65,7 @@ from libc.string cimport memset
 
 from paxos.protocol._acceptor cimport acceptor_accept, acceptor_prepare
 from paxos.protocol._membership_changes cimport changes_ask, changes_join
-from paxos.protocol._codec cimport out_clear, out_free, value_check, value_copy
+from paxos.protocol._codec cimport out_clear, out_free, value_check, value_copy, value_of_frame
 from paxos.protocol._election cimport (
     election_collects, election_extend, election_give_up, election_has_quorum, election_leaps, election_master_heard,
     election_master_lost, election_prevote, election_prevote_reply, election_promise, election_promise_value,
@@ -300,7 +300,7 @@ cdef void _receive_accept(Replica *r, uint32_t index, const Frame *frame, const 
     cdef const Accept *body = <const Accept *>data
     cdef Value *value
     cdef uint64_t knew
-    value = value_copy(&body.value, data + sizeof(Accept))
+    value = value_of_frame(frame, &body.value)
     if acceptor_accept(r, index, body, value):
         _follow(r, &body.ballot, False)
         knew = r.chosen

@@ -80,6 +80,8 @@ cdef void log_begin(LogWriter *w) noexcept nogil
 # by `rest`. The caller must call log_fits() first.
 cdef uint64_t log_append(LogWriter *w, uint8_t type, uint32_t group, uint64_t instance, const void *head,
                          size_t head_size, const void *rest, size_t rest_size) noexcept nogil
+# Tells the crc32c of the body of a record in the pending write, so that log_close_write() need not read the body.
+cdef void log_body_crc(LogWriter *w, uint64_t position, uint32_t crc) noexcept nogil
 # Completes the pending write: fills in its RECORD_WRITE, computes the crcs and adds zeros. Returns the length of the
 # write, or 0 if no write is pending. Call this only once for each write, because it changes w.previous.
 cdef size_t log_close_write(LogWriter *w) noexcept nogil

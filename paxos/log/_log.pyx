@@ -7,13 +7,20 @@ from libc.stdint cimport uint8_t, uint32_t, uint64_t
 from libc.stdlib cimport free
 from libc.string cimport memcpy, memset
 
-from paxos.protocol._codec cimport crc32c
+from paxos.protocol._codec cimport crc32c, crc_joined
 from paxos.protocol._types cimport (
     BLOCK, RECORD_VERSION, Record, RECORD_WRITE, RecordWrite, SEGMENT_MAGIC, SEGMENT_VERSION, xrealloc,
 )
 
 cdef extern from "<stdlib.h>" nogil:
     int posix_memalign(void **out, size_t alignment, size_t size)
+
+cdef extern from "<sys/mman.h>" nogil:
+    int MADV_HUGEPAGE
+    int madvise(void *memory, size_t size, int advice)
+
+cdef enum:
+    HUGE_PAGE = 2097152
 
 if sizeof(Segment) != 72:
     raise ImportError(f"paxos: the segment header has {sizeof(Segment)} bytes on this platform, the format says 72")
@@ -29,8 +36,12 @@ cdef uint32_t log_seed(uint64_t inc_hi, uint64_t inc_lo, uint64_t segment) noexc
 
 cdef uint8_t *log_memory(size_t size) noexcept nogil:
     cdef void *memory = NULL
-    if posix_memalign(&memory, BLOCK, size) != 0:
+    cdef bint huge = size != 0 and size % HUGE_PAGE == 0
+    if posix_memalign(&memory, <size_t>HUGE_PAGE if huge else <size_t>BLOCK, size) != 0:
         xrealloc(NULL, <size_t>-1 >> 1)     # prints "out of memory" and ends the process
+    if huge:
+        # A direct write has a cost for each separate page, above all on a virtual disk. The kernel may ignore this advice.
+        madvise(memory, size, MADV_HUGEPAGE)
     return <uint8_t *>memory
 
 
@@ -39,7 +50,7 @@ cdef void _reserve(LogWriter *w, size_t need) noexcept nogil:
     cdef uint8_t *bigger
     if need <= w.capacity:
         return
-    w.capacity = max(2 * w.capacity, need)
+    w.capacity = (max(2 * w.capacity, need) + HUGE_PAGE - 1) // HUGE_PAGE * HUGE_PAGE
     bigger = log_memory(w.capacity)
     memcpy(bigger, w.buffer, w.used)
     free(w.buffer)
@@ -55,7 +66,7 @@ cdef void log_writer_init(LogWriter *w, uint64_t segment_size, uint64_t inc_hi, 
     w.restart_count = restart_count
     w.oldest = 1
     log_writer_at(w, 1, segment_size, BLOCK, 0, segment_size + BLOCK)
-    w.capacity = 16 * BLOCK
+    w.capacity = 2 * BLOCK
     w.buffer = log_memory(w.capacity)
 
 
@@ -115,8 +126,16 @@ cdef uint64_t log_append(LogWriter *w, uint8_t type, uint32_t group, uint64_t in
     return w.segment * w.segment_size + w.offset + at
 
 
+cdef void log_body_crc(LogWriter *w, uint64_t position, uint32_t crc) noexcept nogil:
+    # Both fields are free until the write is closed.
+    cdef Record *r = <Record *>(w.buffer + (position - w.segment * w.segment_size - w.offset))
+    r.previous = 1
+    r.crc = crc
+
+
 cdef size_t log_close_write(LogWriter *w) noexcept nogil:
     cdef size_t length, at = 0
+    cdef bint known
     cdef uint32_t chain = w.previous
     cdef Record *r = <Record *>w.buffer
     cdef RecordWrite *write = <RecordWrite *>(w.buffer + RECORD_HEAD)
@@ -136,8 +155,12 @@ cdef size_t log_close_write(LogWriter *w) noexcept nogil:
     write.oldest = <uint32_t>w.oldest
     while at < w.used:
         r = <Record *>(w.buffer + at)
+        known = r.previous != 0     # see log_body_crc
         r.previous = chain
-        r.crc = crc32c(w.seed, w.buffer + at + 4, RECORD_HEAD - 4 + <size_t>r.size)
+        if known:
+            r.crc = crc_joined(crc32c(w.seed, w.buffer + at + 4, RECORD_HEAD - 4), r.crc, r.size)
+        else:
+            r.crc = crc32c(w.seed, w.buffer + at + 4, RECORD_HEAD - 4 + <size_t>r.size)
         chain = r.crc
         at += RECORD_HEAD + log_aligned(r.size)
     w.previous = chain

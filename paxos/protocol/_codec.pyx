@@ -96,6 +96,50 @@ cdef uint32_t crc32c(uint32_t crc, const void *data, size_t size) noexcept nogil
     return _extend(crc, <const uint8_t *>data, size)
 
 
+cdef uint32_t _product(uint32_t a, uint32_t b) noexcept nogil:
+    """Multiplies two polynomials over GF(2), modulo that of crc32c. The highest bit is the coefficient of x**0."""
+    cdef uint32_t product = 0
+    cdef int i
+    for i in range(31, -1, -1):
+        product ^= b * (a >> i & 1u)
+        b = b >> 1 ^ 0x82F63B78u * (b & 1u)
+    return product
+
+
+cdef uint32_t _powers[4][256]       # _powers[k][n] is x ** (8 * n * 256**k)
+
+
+cdef void _make_powers() noexcept nogil:
+    cdef uint32_t step = 1u << 23   # x**8
+    cdef int k, n
+    for k in range(4):
+        _powers[k][0] = 1u << 31
+        for n in range(1, 256):
+            _powers[k][n] = _product(_powers[k][n - 1], step)
+        step = _product(_powers[k][255], step)
+
+
+_make_powers()
+
+
+cdef uint32_t crc_joined(uint32_t first, uint32_t second, uint32_t size) noexcept nogil:
+    # A crc is linear: each further byte multiplies the share of the first text by x**8.
+    cdef int k = 0
+    while size:
+        first = _product(first, _powers[k][size & 255])
+        size >>= 8
+        k += 1
+    return first ^ second
+
+
+cdef uint32_t crc_with_value(uint32_t crc, const Value *value) noexcept nogil:
+    if value.size < CRC_KEPT:
+        return _extend(crc, value.data, value.size)
+    if not value.known:
+        (<Value *>value).known = 1ULL << 32 | _extend(0, value.data, value.size)
+    return crc_joined(crc, <uint32_t>value.known, value.size)
+
+
 def checksum(const uint8_t[::1] data not None, uint32_t crc=0):
     """Returns the crc32c of ``data``, continued from ``crc``."""
     if data.shape[0] == 0:
@@ -393,7 +437,7 @@ cdef uint32_t chain_next(uint32_t chain, uint64_t instance, const Value *value) 
     head[0] = instance
     head[1] = (<uint64_t>value.kind << 32) | value.size
     chain = _extend(chain, <const uint8_t *>head, 16)
-    return _extend(chain, value.data, value.size)
+    return crc_with_value(chain, value)
 
 
 cdef void value_head(ValueHead *head, const Value *value) noexcept nogil:
@@ -406,6 +450,15 @@ cdef void value_head(ValueHead *head, const Value *value) noexcept nogil:
 cdef Value *value_copy(const ValueHead *head, const uint8_t *data) noexcept nogil:
     cdef Value *value = value_new(head.kind, head.count, head.size)
     memcpy(value.data, data, head.size)
+    return value
+
+
+cdef Value *value_of_frame(const Frame *frame, const ValueHead *head) noexcept nogil:
+    cdef const uint8_t *data = <const uint8_t *>frame
+    cdef size_t before = frame.length - head.size
+    cdef Value *value = value_copy(head, data + before)
+    if value.size >= CRC_KEPT:      # to add the share of the first bytes again removes it
+        value.known = 1ULL << 32 | crc_joined(_extend(0, data + 12, before - 12), frame.crc, value.size)
     return value
 
 

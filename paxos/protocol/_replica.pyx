@@ -6,7 +6,7 @@ from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 from libc.stdlib cimport free
 from libc.string cimport memset
 
-from paxos.protocol._codec cimport crc32c, out_effect, out_head, value_head
+from paxos.protocol._codec cimport crc32c, crc_with_value, out_effect, out_head, value_head
 from paxos.protocol._membership cimport membership_place
 from paxos.protocol._types cimport (
     Ballot, CHUNK_WINDOW, EFFECT_LOG, EFFECT_MASTER, EFFECT_SEND, Effect, FRAME_LEARN, FRAME_LEARNED,
@@ -108,7 +108,7 @@ cdef void frame_end(Replica *r, Value *value) noexcept nogil:
     frame.crc = crc32c(0, <uint8_t *>frame + 12, e.head_size - 12)
     if value != NULL:
         e.value = value_ref(value)
-        frame.crc = crc32c(frame.crc, value.data, value.size)
+        frame.crc = crc_with_value(frame.crc, value)
 
 
 cdef void *record_add(Replica *r, uint8_t type, uint64_t instance, size_t body, Value *value) noexcept nogil:

@@ -31,6 +31,7 @@ cdef struct Value:                  # the value of an instance; the contents of 
     uint32_t kind                   # see ValueKind
     uint32_t count                  # number of user values; 0 unless `kind` is VALUE_BATCH
     uint32_t size                   # number of bytes in `data`
+    uint64_t known                  # 0, or 2**32 + the crc32c of `data`; see crc_with_value
     uint8_t data[0]
 
 # ---- frames: each frame is a header of type Frame, followed by a body ----
@@ -338,6 +339,7 @@ cdef inline Value *value_new(uint32_t kind, uint32_t count, uint32_t size) noexc
     value.kind = kind
     value.count = count
     value.size = size
+    value.known = 0
     return value
 
 cdef inline Value *value_ref(Value *value) noexcept nogil:
