@@ -288,25 +288,25 @@ class QueryMethod(_Descriptor[S, P, R]):
 class _Typed:
     """The completion of a command. It decodes the result for the caller."""
 
-    __slots__ = ("_completion", "_method")
+    __slots__ = ("_method", "passes_to")
 
     def __init__(self, completion: _Completion, method: Method) -> None:
-        self._completion = completion
+        self.passes_to = completion  # engine/_wakeups.pyx reads this
         self._method = method
 
     def done(self) -> bool:
-        return self._completion.done()
+        return self.passes_to.done()
 
     def set_result(self, data: object, /) -> None:
         try:
             result = self._method.result(data)
         except Exception as error:
-            self._completion.set_exception(error)
+            self.passes_to.set_exception(error)
         else:
-            self._completion.set_result(result)
+            self.passes_to.set_result(result)
 
     def set_exception(self, error: BaseException, /) -> None:
-        self._completion.set_exception(error)
+        self.passes_to.set_exception(error)
 
 
 class _TypedMany:

@@ -138,7 +138,8 @@ def open_group(
     credentials = sources.read()
     engine = Engine(
         os.fspath(path), node_id, book, bind=parse_address(bind) if bind is not None else None,
-        credentials=credentials, insecure=options.insecure, refuse_new=danger, **engine_options(options),
+        credentials=credentials, insecure=options.insecure, refuse_new=danger, spin_ns=int(options.spin * 1e9),
+        **engine_options(options),
     )  # fmt: skip
     background = Threads(engine.poke)
     workers = Workers(background.bring)

@@ -80,6 +80,9 @@ class Options:
     A larger value gets a longer segment."""
     direct_io: bool = True
     """Write the log with ``O_DIRECT|O_DSYNC`` if the file system allows it. Otherwise ``fdatasync`` is used."""
+    spin: float = 0.0
+    """After a write of the log, the native thread polls for this many seconds before it sleeps, at most 0.01. This saves the
+    time to wake it, but keeps a core busy while values arrive. Try 0.001 if the machine has a core to spare."""
     max_wait: float = 1.0
     """Limit for the expected waiting time of a new proposal. If the node expects a longer wait, it refuses the proposal
     at once with ``Overloaded``. The error contains the expected time. 0: no limit."""
@@ -187,6 +190,7 @@ class Options:
         check("stuck_limit", 0.1, 3600, " of seconds")
         check("max_value", 1, 64 << 20)
         check("segment_bytes", 64 << 10, 1 << 30)
+        check("spin", 0, 0.01, " of seconds")
         check("max_wait", 0, 60, " of seconds")
         check("max_pending", 1, 65534)
         check("max_pending_bytes", 1, 1 << 40)
@@ -263,6 +267,7 @@ class NodeOptions(TypedDict, total=False):
     max_value: int
     segment_bytes: int
     direct_io: bool
+    spin: float
     max_wait: float
     max_pending: int
     max_pending_bytes: int

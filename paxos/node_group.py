@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Sequence
+from functools import partial
 from typing import Any, TypeVar, overload
 
 from paxos.commands import Command, Query
@@ -34,6 +35,9 @@ class NodeGroup(AnyGroup):
     def __init__(self, group: Group, loop: asyncio.AbstractEventLoop, iterating: set[asyncio.Event]) -> None:
         self._group = group
         self._loop = loop
+        self._new_future: Callable[[], asyncio.Future[Any]] = loop.create_future
+        if type(loop).create_future is asyncio.BaseEventLoop.create_future:
+            self._new_future = partial(asyncio.Future, loop=loop)  # the same, without a call of a Python function
         self._iterating = iterating
 
     @overload
@@ -77,7 +81,7 @@ class NodeGroup(AnyGroup):
         :raises DiskFull: the disk of this node is full.
         :raises NodeClosed: the node was closed.
         """
-        future: asyncio.Future[Any] = self._loop.create_future()
+        future: asyncio.Future[Any] = self._new_future()
         if token is not None or not self._group.submit_plain(future, value, timeout, machine):
             self._submit(future, value, timeout, machine, token)
         return future

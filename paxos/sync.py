@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import concurrent.futures
 import os
+import queue
 import select
 import threading
 import time
@@ -11,7 +12,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextvars import copy_context
 from functools import partial
 from types import TracebackType
-from typing import Any, BinaryIO, Final, Self, TypeVar, Unpack, overload
+from typing import Any, BinaryIO, Final, Generic, Self, TypeVar, Unpack, overload
 
 from paxos.alarm import Alarms
 from paxos.checkpoints.backup import CATCH_UP
@@ -47,20 +48,60 @@ R = TypeVar("R")
 
 #: A call waits this number of seconds longer than its time limit, because the node knows best how the call has ended.
 GRACE: Final = 0.5
+STUCK: Final = (
+    "the thread that applies values did not answer in time. "
+    "Perhaps a method of the state machine or a callback is blocked"
+)
+
+
+class _Answer(Generic[T]):
+    """The completion of a call whose thread waits. It needs no condition variable, so it is much cheaper than a future."""
+
+    __slots__ = ("_done", "_outcomes")
+
+    def __init__(self) -> None:
+        self._done = False
+        self._outcomes: queue.SimpleQueue[tuple[Any, BaseException | None]] = (
+            queue.SimpleQueue()
+        )  # the first one counts
+
+    def done(self) -> bool:
+        return self._done
+
+    def set_result(self, result: object, /) -> None:
+        self._done = True
+        self._outcomes.put((result, None))
+
+    def set_exception(self, error: BaseException, /) -> None:
+        self._done = True
+        self._outcomes.put((None, error))
+
+    def wait(self, timeout: float, late: type[PaxosError] = OutcomeUnknown) -> T:
+        """Returns the result, or raises the error. Raises ``late`` if there is neither soon after ``timeout`` seconds."""
+        result: T
+        try:
+            result, error = self._outcomes.get(True, min(max(timeout + GRACE, 0), threading.TIMEOUT_MAX / 2))
+        except queue.Empty:
+            raise late(STUCK) from None
+        if error is None:
+            return result
+        try:
+            raise error
+        finally:
+            del error  # otherwise the error and this frame would keep each other alive
 
 
 class _Reply(concurrent.futures.Future[T]):
     """The future of a call with a time limit.
 
     Normally the node ends the future in time. If the thread that applies values is stuck, for example in ``apply``,
-    ``result()`` raises the error ``late`` a little after the time limit.
+    ``result()`` raises OutcomeUnknown a little after the time limit.
     """
 
-    def __init__(self, alarms: Alarms, timeout: float, late: type[PaxosError] = OutcomeUnknown) -> None:
+    def __init__(self, alarms: Alarms, timeout: float) -> None:
         super().__init__()
         self._alarms = alarms
         self._until = time.monotonic() + timeout + GRACE
-        self._late = late
 
     def exception(self, timeout: float | None = None) -> BaseException | None:
         left = min(max(self._until - time.monotonic(), 0), threading.TIMEOUT_MAX)
@@ -69,10 +110,7 @@ class _Reply(concurrent.futures.Future[T]):
         except TimeoutError:
             if timeout is not None and timeout < left:
                 raise
-        return self._late(
-            "the thread that applies values did not answer in time. Perhaps a method of the state machine or a callback "
-            "is blocked"
-        )
+        return OutcomeUnknown(STUCK)
 
     def result(self, timeout: float | None = None) -> T:
         error = self.exception(timeout)
@@ -113,7 +151,8 @@ class SyncGroup(AnyGroup):
         Parameters and errors are those of :meth:`paxos.Node.propose`.
         """
         future: _Reply[Any] = _Reply(self._alarms, timeout)
-        self._submit(future, value, timeout, machine, token)
+        if token is not None or not self._group.submit_plain(future, value, timeout, machine):
+            self._submit(future, value, timeout, machine, token)
         return future
 
     @overload
@@ -126,7 +165,11 @@ class SyncGroup(AnyGroup):
         self, value: bytes | Command[Any], *, timeout: float = 5.0, machine: int = 0, token: Token | None = None
     ) -> Any:
         """Proposes a value, and returns the result of ``apply`` on this node; see :meth:`paxos.Node.propose`."""
-        return self._ask(lambda future: self._submit(future, value, timeout, machine, token), timeout)
+        self._not_here()
+        answer: _Answer[Any] = _Answer()
+        if token is not None or not self._group.submit_plain(answer, value, timeout, machine):
+            self._submit(answer, value, timeout, machine, token)
+        return answer.wait(timeout)
 
     @overload
     def propose_many(self, values: Sequence[Command[R]], *, timeout: float = 5.0, machine: int = 0) -> list[R]: ...
@@ -230,12 +273,12 @@ class SyncGroup(AnyGroup):
         """Waits until this node knows a master that has taken over; see :meth:`paxos.Node.wait_ready`."""
         self._wait(self._group.ready, timeout, no_master(timeout))
 
-    def _ask(self, begin: Callable[[_Reply[T]], object], timeout: float, late: type[PaxosError] = OutcomeUnknown) -> T:
-        """Calls ``begin`` with a new future, and waits for the future. For the other parameters, see ``_Reply``."""
+    def _ask(self, begin: Callable[[_Answer[T]], object], timeout: float, late: type[PaxosError] = OutcomeUnknown) -> T:
+        """Calls ``begin`` with a new completion, and waits for it. For the other parameters, see ``_Answer.wait``."""
         self._not_here()
-        future: _Reply[T] = _Reply(self._alarms, timeout, late)
-        begin(future)
-        return future.result()
+        answer: _Answer[T] = _Answer()
+        begin(answer)
+        return answer.wait(timeout, late)
 
     def _wait(
         self,

@@ -111,7 +111,7 @@ class CheckpointManager:
         self._put_off: bool | None = None
         self._made_at = engine.now()
         self._made_at_bytes = 0  # total bytes written to the log when the last checkpoint began
-        self._look_at = 0
+        self.look_at = 0
         self._make_again_at = 0  # earliest time of the next automatic checkpoint after a failure
         self._in_vain = 0  # number of consecutive fetches that found no useful checkpoint
         self._behind = False  # True while a timer delays the next fetch
@@ -249,9 +249,9 @@ class CheckpointManager:
         """Makes a checkpoint if one is due, and returns whether it began one. Call this method often; it takes little
         time."""
         now = self._engine.now()
-        if now < self._look_at or self._closed:
+        if now < self.look_at or self._closed:
             return False
-        self._look_at = now + int(LOOK_EVERY * 1e9)
+        self.look_at = now + int(LOOK_EVERY * 1e9)
         if self._making and self._progress.due(now / 1e9):
             self._progress.look(now / 1e9, self._maker.progress())
             self._watch()

@@ -89,6 +89,14 @@ cdef bint handed_in_here(const Host *h, const Value *value) noexcept nogil:
     return False
 
 
+cdef bint awaited(const Group *g, uint64_t instance) noexcept nogil:
+    """Returns whether a proposal or a read at this node may wait for an instance that was chosen just now.
+
+    Reads under a lease do not pass through the engine.
+    """
+    return g.replica.pending_first < g.replica.pending_end or instance < g.read_index or g.leased
+
+
 cdef void cache_chosen(Host *h, Group *g, uint64_t instance, Value *value) noexcept nogil:
     if not g.delivers:
         return                      # Python gets this instance from the log later
@@ -100,6 +108,7 @@ cdef void cache_chosen(Host *h, Group *g, uint64_t instance, Value *value) noexc
         return
     if instance == g.cursor and queues_room(&h.queues):
         queues_chosen(&h.queues, g.id, instance, index_chain(&g.index, instance), value)
+        h.queues.unawaited += not awaited(g, instance)
         g.cursor += 1
         return
     if g.tail == NULL:

@@ -183,6 +183,7 @@ cdef void execute_effects(Host *h, Outbox *out, Group *g) noexcept nogil:
             event.instance = e.end
         elif e.type == EFFECT_READ_INDEX:
             event = queues_event(&h.queues, EVENT_READ_INDEX, group)
+            g.read_index = max(g.read_index, e.instance)
             event.instance = e.instance
             event.a = e.after
         elif e.type == EFFECT_FORMED:

@@ -15,7 +15,7 @@ from paxos.engine._queues cimport (
     ORDER_ADMIT, ORDER_STAMPS, ORDER_GROUP_DROP, ORDER_GROUP_MAKE, ORDER_INSTALL, ORDER_LEASE, ORDER_LEAVE, ORDER_MAKING,
     ORDER_MEMBERS, ORDER_READ, ORDER_STAND, ORDER_TRANSFER, REASONS, Status, clock_now, queues_add, queues_alive,
     queues_disk_full, queues_forget, queues_group, queues_leased, queues_members, queues_membership, queues_order,
-    queues_poke, queues_remove, queues_status,
+    queues_gather, queues_poke, queues_remove, queues_status,
 )
 from paxos.protocol._formation cimport STATE_EMPTY, STATE_FORMED, formation_init
 from paxos.log._log cimport SEGMENT_FOR_ANY, SEGMENT_MAX, SEGMENT_MIN, RecordRef
@@ -28,7 +28,7 @@ from paxos.engine._state cimport STAMPS_TIME, STAMPS_WAIT, Group, Host
 from paxos.log._store cimport index_chain
 from paxos.protocol._starts cimport starts_own
 from paxos.engine._pending_proposals cimport (
-    proposals_admit, proposals_drain, proposals_queue, proposals_submit,
+    proposals_admit, proposals_drain, proposals_queue, proposals_submit, proposals_submit_one,
 )
 from paxos.protocol._types cimport (
     ALPHA, CHUNK_WINDOW, GROUP_MAX, MAX_MEMBERS, NOWHERE, ROUND_MAX, ChunkHead, Membership, MembershipHead, Value, popcount,
@@ -451,7 +451,7 @@ cdef class NodeBase:
         entry = (completion, deadline, None if receiver.meter is None else <object>now)
         # From the submission on, this thread keeps the GIL until the caller is in `waiting`. So the applying thread finds it
         # there. For this, nothing that the garbage collector counts may be made in between.
-        receiver.waiting[proposals_submit(&self.host.queues, self.id, receiver.machine, (value,), deadline)] = entry
+        receiver.waiting[proposals_submit_one(&self.host.queues, self.id, receiver.machine, value, now, deadline)] = entry
         return True
 
     def admit(self):
@@ -470,6 +470,9 @@ cdef class NodeBase:
     def drain_groups(self, Py_ssize_t max_values, dict parts not None, dict receivers not None, dict applied not None):
         if self.drains():
             receive_events(&self.host.queues, max_values, parts, receivers, applied)
+
+    def gather(self, bint begin):
+        queues_gather(&self.host.queues, begin)
 
     def alive(self):
         queues_alive(&self.host.queues)
@@ -645,8 +648,7 @@ cdef class NodeBase:
 
     def poke(self):
         """Makes fileno() readable, so that drain() is called soon. May be called on any thread."""
-        if self.owner is not None:
-            self.owner.poked.add(self.id)
+        self.node().poked.add(self.id)
         queues_poke(&self.host.queues)
 
     def resign(self, bint may_lead):

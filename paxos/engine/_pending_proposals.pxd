@@ -9,6 +9,8 @@ cdef GroupQueue *proposals_queue(Queues *d, uint32_t group) except NULL
 # Raises Overloaded if this node would refuse every proposal in this group now, even the smallest one.
 cdef int proposals_admit(Queues *d, uint32_t group, int64_t now) except -1
 cdef object proposals_submit(Queues *d, uint32_t group, uint32_t machine, object values, int64_t deadline)
+# The caller has checked that the value is not longer than `max_value`.
+cdef object proposals_submit_one(Queues *d, uint32_t group, uint32_t machine, bytes value, int64_t now, int64_t deadline)
 cdef list proposals_drain(Queues *d, Py_ssize_t max_values)
 # Converts an event into a tuple, see _node_base.pyi. Returns None if Python already knows the outcome that it reports.
 cdef object to_python(Queues *d, const Event *e)

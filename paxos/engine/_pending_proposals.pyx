@@ -114,14 +114,49 @@ cdef int proposals_admit(Queues *d, uint32_t group, int64_t now) except -1:
     return 0
 
 
+cdef Value *_new_chunk(Queues *d, uint32_t group, uint32_t machine, int64_t now, uint32_t count, uint64_t size) except NULL:
+    """Returns a pending chunk with room for `size` bytes after its head. The caller must fill it, and put it in the queue."""
+    cdef GroupQueue *q = proposals_queue(d, group)
+    if not _room(d, q, size):
+        d.crowded = True
+        raise Overloaded(f"proposals of {d.pending_bytes} bytes are waiting already: try again later")
+    cdef Value *chunk = value_new(VALUE_BATCH, count, <uint32_t>(sizeof(ChunkHead) + size))
+    cdef ChunkHead *head = <ChunkHead *>chunk.data
+    head.size = <uint32_t>size
+    head.count = count
+    head.origin = d.node
+    head.restart_count = d.restart_count
+    head.seq = pend(d, q, now, count, size)
+    head.machine = machine
+    head.incarnation_tag = incarnation_tag_of(d.inc_lo)
+    return chunk
+
+
+cdef inline uint8_t *_fill(uint8_t *p, object value) noexcept:
+    cdef uint32_t length = <uint32_t>PyBytes_GET_SIZE(value)
+    memcpy(p, &length, 4)
+    memcpy(p + 4, PyBytes_AS_STRING(value), length)
+    return p + 4 + length
+
+
+cdef uint64_t _hand_in(Queues *d, uint32_t group, int64_t deadline, Value *chunk) noexcept:
+    cdef uint64_t seq = (<ChunkHead *>chunk.data).seq       # the engine may free the chunk as soon as it is in the queue
+    queues_put(d, group, deadline, chunk)
+    return seq
+
+
+cdef object proposals_submit_one(Queues *d, uint32_t group, uint32_t machine, bytes value, int64_t now, int64_t deadline):
+    proposals_admit(d, group, now)
+    cdef Value *chunk = _new_chunk(d, group, machine, now, 1, 4 + <uint64_t>len(value))
+    _fill(chunk.data + sizeof(ChunkHead), value)
+    return _hand_in(d, group, deadline, chunk)
+
+
 cdef object proposals_submit(Queues *d, uint32_t group, uint32_t machine, object values, int64_t deadline):
     cdef uint64_t size = 0
     cdef uint64_t n
-    cdef uint32_t length
     cdef uint8_t *p
     cdef Value *chunk
-    cdef ChunkHead *head
-    cdef GroupQueue *q
     cdef int64_t now
     # This copy is needed because another thread may change the caller's list while this function reads it.
     cdef list items = list(values)
@@ -140,28 +175,11 @@ cdef object proposals_submit(Queues *d, uint32_t group, uint32_t machine, object
     if size > d.max_chunk:
         raise ValueTooLarge(f"values of {size} bytes together are above the limit of {d.max_chunk} bytes for one "
                             "submission: split them into several")
-    q = proposals_queue(d, group)
-    if not _room(d, q, size):
-        d.crowded = True
-        raise Overloaded(f"proposals of {d.pending_bytes} bytes are waiting already: try again later")
-    chunk = value_new(VALUE_BATCH, <uint32_t>len(items), <uint32_t>(sizeof(ChunkHead) + size))
-    head = <ChunkHead *>chunk.data
+    chunk = _new_chunk(d, group, machine, now, <uint32_t>len(items), size)
     p = chunk.data + sizeof(ChunkHead)
     for value in items:
-        length = <uint32_t>PyBytes_GET_SIZE(value)
-        memcpy(p, &length, 4)
-        memcpy(p + 4, PyBytes_AS_STRING(value), length)
-        p += 4 + length
-    head.size = <uint32_t>size
-    head.count = <uint32_t>len(items)
-    head.origin = d.node
-    head.restart_count = d.restart_count
-    head.seq = pend(d, q, now, <uint64_t>len(items), size)
-    head.machine = machine
-    head.incarnation_tag = incarnation_tag_of(d.inc_lo)
-    number = head.seq
-    queues_put(d, group, deadline, chunk)
-    return number
+        p = _fill(p, value)
+    return _hand_in(d, group, deadline, chunk)
 
 
 # ---- events from the engine ----

@@ -195,10 +195,14 @@ cdef struct Queues:
     bint sleeping                   # true while the engine sleeps; writing wake_engine wakes it
     bint blocked                    # true while the engine has more values for Python, but the queue is full
     bint stop
+    bint gathering                  # true during a burst of submissions; see queues_gather
+    int64_t gather_for              # longest wait of a submission for the end of its burst, in ns
+    int64_t inbox_due               # during a burst: time at which the engine takes the inbox; 0: at once
     int64_t last_drain              # time of the last drain()
     int64_t signalled_at            # time at which `signalled` became true
     Submission *inbox
     size_t inbox_count
+    uint64_t inbox_bytes
     size_t inbox_size
     Order *orders
     size_t order_count
@@ -218,6 +222,10 @@ cdef struct Queues:
     size_t fresh_count
     size_t fresh_size
     uint64_t fresh_bytes
+    int64_t seen_due                # `inbox_due` if queues_take() has left submissions in the inbox, else 0
+    size_t unawaited                # number of fresh events that no call at this node waits for
+    int64_t wake_every              # such events wake Python at most once in this many ns
+    int64_t wake_due                # time at which the engine must wake Python for such events; 0: there are none
     uint64_t seen_bytes             # copy of `bytes` for use without the mutex; `bytes` itself may be lower by now
     bint seen_orders                # true if orders were waiting. The engine must then call queues_orders()
     bint seen_signalled             # copy of `signalled` for use without the mutex
@@ -303,6 +311,8 @@ cdef bint queues_order(Queues *d, uint32_t group, int type, uint32_t node, uint6
                        Value *value) noexcept nogil
 # Returns the chosen watermark if this node holds the lease of the group now, else -1.
 cdef int64_t queues_leased(Queues *d, uint32_t group) noexcept nogil
+# Begins or ends a burst of submissions. The engine takes them together at its end, or after `gather_for` ns.
+cdef void queues_gather(Queues *d, bint begin) noexcept nogil
 cdef void queues_poke(Queues *d) noexcept nogil             # makes Python call drain()
 cdef void queues_stop(Queues *d) noexcept nogil             # tells the engine to stop
 # Returns the state of the node and of one of its groups.

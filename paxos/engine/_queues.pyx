@@ -8,6 +8,9 @@ system call, and submissions to a busy engine need none.
 The other queue brings events from the engine to Python. The engine adds events at the end of a round, or just before a
 log write. The engine writes Python's eventfd only if the eventfd is not readable yet. drain() reads the eventfd only
 after the queue has become empty.
+
+To wake Python costs more than to apply a hundred small values. So values that no call at this node waits for wake Python
+at most once in `wake_every` ns. The first value after a pause is not delayed.
 """
 from libc.errno cimport EAGAIN, EINTR, errno
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
@@ -46,6 +49,7 @@ cdef enum:
     EVENT_WEIGHT = 64               # the event of a queued value counts as this many bytes, in addition to the value
     MAX_CONTROL = 65536             # if more events than this are queued, new log lines are dropped and counted
     ORDER_BYTES = 16777216          # maximum bytes of queued orders. A full queue drops messages to other nodes
+    GATHER_BYTES = 131072           # this many bytes are worth a log write of their own
     COALESCE = 4096                 # if more events than this are queued, a new EVENT_MASTER replaces the previous one
 
 
@@ -317,7 +321,11 @@ cdef void queues_publish(Queues *d, const Status *status, bint blocked) noexcept
     lock(d)
     for i in range(d.fresh_count):
         push(d, &d.fresh[i])
-    wake = d.fresh_count > 0 and not d.signalled
+    wake = d.head != d.tail and not d.signalled
+    d.wake_due = 0
+    if wake and d.unawaited == d.fresh_count and clock_now(&d.clock) < d.signalled_at + d.wake_every:
+        d.wake_due = d.signalled_at + d.wake_every
+        wake = False
     if wake:
         d.signalled = True
         d.signalled_at = clock_now(&d.clock)
@@ -328,6 +336,7 @@ cdef void queues_publish(Queues *d, const Status *status, bint blocked) noexcept
     unlock(d)
     d.fresh_count = 0
     d.fresh_bytes = 0
+    d.unawaited = 0
     if wake:
         signal(d.wake_python)
 
@@ -352,24 +361,23 @@ cdef void queues_oldest(Queues *d, uint64_t segment) noexcept nogil:
 
 
 cdef size_t queues_take(Queues *d, Submission **taken, bint *stop) noexcept nogil:
-    cdef Submission *inbox
-    cdef size_t count
-    cdef size_t size
+    cdef size_t count = 0
     lock(d)
     d.sleeping = False
-    inbox = d.inbox
-    count = d.inbox_count
-    size = d.inbox_size
-    d.inbox = d.taken
-    d.inbox_size = d.taken_size
-    d.inbox_count = 0
+    # An order must not overtake the submissions before it.
+    if d.inbox_due == 0 or d.order_count or d.stop or clock_now(&d.clock) >= d.inbox_due:
+        count = d.inbox_count
+        d.inbox, d.taken = d.taken, d.inbox
+        d.inbox_size, d.taken_size = d.taken_size, d.inbox_size
+        d.inbox_count = 0
+        d.inbox_bytes = 0
+        d.inbox_due = 0
+    d.seen_due = d.inbox_due
     stop[0] = d.stop
     d.stop = False
     look(d)
     unlock(d)
-    d.taken = inbox
-    d.taken_size = size
-    taken[0] = inbox
+    taken[0] = d.taken
     return count
 
 
@@ -396,7 +404,7 @@ cdef bint queues_sleep(Queues *d) noexcept nogil:
     lock(d)
     # Python may have made room in its queue after the engine last called look(). Then Python will not wake the engine
     # for the values that are still in the log. So the engine must stay awake to deliver them.
-    idle = (d.inbox_count == 0 and d.order_count == 0 and not d.stop
+    idle = ((d.inbox_count == 0 or d.inbox_due == d.seen_due != 0) and d.order_count == 0 and not d.stop
             and (d.seen_bytes < QUEUE_BYTES or d.bytes >= QUEUE_BYTES / 2))
     d.sleeping = idle
     unlock(d)
@@ -420,6 +428,24 @@ cdef void queues_put(Queues *d, uint32_t group, int64_t deadline, Value *chunk) 
     s.group = group
     s.deadline = deadline
     s.chunk = chunk
+    d.inbox_bytes += chunk.size
+    if d.inbox_bytes >= GATHER_BYTES:
+        d.inbox_due = 0
+    elif d.inbox_due:
+        unlock(d)                   # the first submission of this burst has woken the engine, so that it sets its timer
+        return
+    elif d.gathering and d.inbox_count == 1:
+        d.inbox_due = clock_now(&d.clock) + d.gather_for
+    handed_over(d)
+
+
+cdef void queues_gather(Queues *d, bint begin) noexcept nogil:
+    lock(d)
+    d.gathering = begin
+    if begin or d.inbox_due == 0:
+        unlock(d)
+        return
+    d.inbox_due = 0
     handed_over(d)
 
 
@@ -571,7 +597,8 @@ cdef size_t queues_pop(Queues *d, int64_t now, size_t most, Event **events) noex
             values += 1
         else:
             values += 1
-    if d.head == d.tail and d.signalled:
+    # A signal is written without the mutex, so it may arrive after an earlier call has taken its events.
+    if d.head == d.tail and (d.signalled or count == 0):
         d.signalled = False
         silence(d.wake_python)      # hold the mutex here, so that this does not remove the signal of a newer event
     if d.blocked and d.bytes < QUEUE_BYTES / 2:

@@ -2,6 +2,7 @@
 from libc.stdint cimport int64_t, uint32_t, uint64_t
 from paxos.engine._meter cimport Meter
 from paxos.engine._queues cimport Event, Queues
+from paxos.engine._wakeups cimport Wakeups
 
 cdef class Receiver:
     cdef public bint short_way      # whether the next chosen instance may take the short way
@@ -14,13 +15,14 @@ cdef class Receiver:
     cdef public uint32_t machine    # id of the first state machine
     cdef public object apply_batch  # its method, if there is only one
     cdef public object submit_one   # the method of the engine, if this state machine takes any bytes
+    cdef public object gather       # the method of the engine
     cdef public dict waiting        # the callers that wait for their proposals, with the time limits in ns
     cdef public object lock         # see Group
     cdef public Meter meter         # None: the node has no metrics
 
     cdef bint takes(self, const Event *e) noexcept
     cdef int take(self, Queues *d, const Event *e) except -1
-    cdef int answer(self, object seq, object results, Py_ssize_t start, Py_ssize_t count) except -1
+    cdef Wakeups answer(self, Wakeups wakeups, object seq, object results, Py_ssize_t start, Py_ssize_t count)
 
 # Takes events from the queue. Gives chosen values to the receivers that can take the short way. Appends all other events
 # to `parts`, which has a list for each group.

@@ -46,6 +46,8 @@ class Receiver:
     apply_batch: Callable[[int, Sequence[bytes]], Sequence[object]] | None
     #: ``NodeBase.submit_one``. None: the first state machine takes only commands, so its values need a check.
     submit_one: Callable[[Receiver, Any, bytes, float, int], bool] | None
+    #: ``NodeBase.gather``.
+    gather: Callable[[bool], None]
     #: The callers that wait for their proposals, with the time limits in ns. With a meter, also the times of the calls.
     waiting: dict[int, tuple[Any, int, int | None]]
     #: A thread holds this lock while it adds a caller to ``waiting``.

@@ -6,8 +6,6 @@ Most instances have only values for the only state machine of their group, and n
 Receiver applies such an instance at once: without an event object, and without a call of Python code of this library.
 All other events take the long way, through Group.handle.
 """
-from concurrent.futures import InvalidStateError
-
 from cpython.dict cimport PyDict_GetItem
 from cpython.object cimport PyObject
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
@@ -21,6 +19,7 @@ from paxos.engine._queues cimport (
     EVENT_CHOSEN, EVENT_FORMED, EVENT_LOG, Event, GroupQueue, PendingProposal, Queues, boottime, clock_now, queues_group,
     queues_pop,
 )
+from paxos.engine._wakeups cimport Wakeups, complete, complete_in_row
 from paxos.log._values cimport chunk_head, chunk_values
 from paxos.protocol._types cimport VALUE_BATCH, ChunkHead, value_unref
 
@@ -58,6 +57,15 @@ cdef bint _only_for(const Event *e, uint32_t machine) noexcept nogil:
         if head.machine != machine or head.size > e.value.size - at:
             return False
         at += head.size
+    return True
+
+
+cdef bint _all_for(const Event *events, size_t count, uint32_t machine) noexcept nogil:
+    """Returns whether _only_for holds for all chosen instances among the events."""
+    cdef size_t i
+    for i in range(count):
+        if events[i].type == EVENT_CHOSEN and not _only_for(&events[i], machine):
+            return False
     return True
 
 
@@ -108,6 +116,7 @@ cdef class Receiver:
         cdef PendingProposal *pending
         cdef Py_ssize_t start = 0
         cdef bint own = False
+        cdef Wakeups wakeups = None
         while p < end:
             p = chunk_head(&head, p, end, e.instance)
             p = chunk_values(&head, p, e.instance, values)
@@ -147,35 +156,36 @@ cdef class Receiver:
             memcpy(&head, p, sizeof(ChunkHead))
             p += sizeof(ChunkHead) + head.size
             if own_chunk(d, &head):
-                self.answer(head.seq, results, start, head.count)
+                wakeups = self.answer(wakeups, head.seq, results, start, head.count)
             start += head.count
         return 0
 
     def answer_all(self, results, settled):
+        cdef Wakeups wakeups = None
         if self.meter is not None:
             self.meter.now = boottime()
         for seq, run, start, count in settled:
-            self.answer(seq, results[run], start, count)
+            wakeups = self.answer(wakeups, seq, results[run], start, count)
 
-    cdef int answer(self, object seq, object results, Py_ssize_t start, Py_ssize_t count) except -1:
+    cdef Wakeups answer(self, Wakeups wakeups, object seq, object results, Py_ssize_t start, Py_ssize_t count):
+        """Gives a caller its results. For `wakeups` and the returned object, see complete_in_row."""
         entry = self.waiting.pop(seq, None)
         if entry is None:
             with self.lock:                 # another thread may be submitting this proposal
                 entry = self.waiting.pop(seq, None)
             if entry is None:
-                return 0                    # the caller already got an error
+                return wakeups              # the caller already got an error
         caller = (<tuple>entry)[0]
         if self.meter is not None and (<tuple>entry)[2] is not None:
             self.meter.answered += 1
             histogram_add(&self.meter.whole, self.meter.now - <int64_t>(<tuple>entry)[2])
         if count != 1:
             caller.set_results(results[start:start + count])
-        elif not caller.done():
-            try:
-                caller.set_result(results[start])
-            except InvalidStateError:
-                return 0                    # another thread has just cancelled the call, so nobody needs the result
-        return 0
+        elif len(results) == 1:
+            complete(caller, results[0])
+        else:
+            return complete_in_row(wakeups, caller, results[start], self.gather)
+        return None
 
 
 cdef int _events_ahead(Queues *d, const Event *e, dict receivers) except -1:
@@ -201,6 +211,8 @@ cdef int receive_events(Queues *d, Py_ssize_t max_values, dict parts, dict recei
         raise ValueError("max_values must be at least 1")
     count = queues_pop(d, clock_now(&d.clock), <size_t>max_values, &events)
     try:
+        if 0 in receivers and not _all_for(events, count, (<Receiver?>receivers[0]).machine):
+            receivers = {}          # a later instance may decide to skip a value of an earlier one
         for i in range(count):
             e = &events[i]
             if i + 4 < count:

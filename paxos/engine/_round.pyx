@@ -543,6 +543,10 @@ cdef int64_t round_deadline(Host *h) noexcept nogil:
         when = min(when, h.seal_due)
     if h.formation.starts.untold and not h.left:
         when = min(when, h.tell_due)
+    if h.queues.seen_due:
+        when = min(when, h.queues.seen_due)
+    if h.queues.wake_due:
+        when = min(when, h.queues.wake_due)
     if h.stop_at:
         when = min(when, h.stop_at)
     for n in range(h.waiting_count):

@@ -94,6 +94,7 @@ cdef struct Group:
     uint64_t trip_end               # the round trip that is being timed ends at this chosen watermark; 0: there is none
     int64_t trip_begun
     uint64_t cursor                 # the next instance that will be queued for Python
+    uint64_t read_index             # the highest read index that Python has got; reads wait for the instances below it
     Value **tail                    # the newest chosen values: instances tail_first, tail_first + 1, …; may be NULL
     uint64_t tail_first
     uint64_t tail_count

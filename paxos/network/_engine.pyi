@@ -40,6 +40,9 @@ class Engine(NodeBase):
         credentials: Credentials | None = None,
         insecure: bool = False,
         refuse_new: str | None = None,
+        spin_ns: int = 0,
+        wake_every_ns: int = ...,
+        gather_ns: int = ...,
         **options: int | tuple[int, ...],
     ) -> None: ...
     @property

@@ -102,10 +102,14 @@ cdef class Engine(NodeBase):
             raise OSError("no eventfd or mutex can be made")
 
     def __init__(self, directory, node_id, addresses, *, bind=None, segment_size=64 << 20, direct=True, quarantine=True,
-                 credentials=None, insecure=False, refuse_new=None, **options):
+                 credentials=None, insecure=False, refuse_new=None, spin_ns=0, wake_every_ns=2_000_000,
+                 gather_ns=1_000_000, **options):
         if self.log is not None or self.stopped:
             raise RuntimeError("an Engine can be opened only once")
         self._configure(node_id, addresses, segment_size=segment_size, **options)
+        self.native.spin = spin_ns
+        self.host.queues.wake_every = wake_every_ns
+        self.host.queues.gather_for = gather_ns
         book = {node: address_text(*addresses[node]) for node in sorted(addresses)}
         listens_only = reachable_from(addresses[node_id][0]) == "nowhere"
         where = own("bind=", bind) if bind is not None else own(f"node {node_id} in cluster=", addresses[node_id])

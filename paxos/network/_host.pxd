@@ -1,11 +1,13 @@
 # cython: language_level=3
 """A node on a real network: its Host, its connections, and the loop of its thread."""
+from libc.stdint cimport int64_t
 from paxos.network._conn cimport Net
 from paxos.engine._state cimport Host
 
 cdef struct Native:
     Host host                       # must be the first field: a pointer to the Host is also a pointer to the Native
     Net net
+    int64_t spin                    # after a log write, the thread polls for this many ns
 
 # Sets the hooks of the Host, so that it sends its frames through `net`. The caller must initialize `net` and the
 # queues.

@@ -46,6 +46,9 @@ cdef extern from "<unistd.h>" nogil:
     int usleep(unsigned int microseconds)
     unsigned int alarm(unsigned int seconds)
 
+cdef extern from "<sched.h>" nogil:
+    int sched_yield()
+
 cdef enum:
     MILLISECOND = 1000000
     SECOND = 1000000000
@@ -502,8 +505,19 @@ cdef int wait_time(Native *n) noexcept nogil:
     return <int>((when - n.host.now + MILLISECOND - 1) // MILLISECOND)
 
 
+cdef void wait(Native *n, int timeout, int64_t spin_until) noexcept nogil:
+    """Waits for work, for at most `timeout` ms. Until the time `spin_until`, it polls and does not sleep."""
+    if timeout == 0 or n.net.now >= spin_until:
+        net_poll(&n.net, timeout)
+        return
+    spin_until = min(spin_until, n.net.now + timeout * <int64_t>MILLISECOND)
+    while not net_poll(&n.net, 0) and n.net.now < spin_until:
+        sched_yield()               # the thread that brings the work may need this core
+
+
 cdef void native_run(Native *n) noexcept nogil:
     cdef int timeout = 0
+    cdef int64_t spin_until = 0
     cdef uint32_t i
     n.host.store.between = long_write_pause
     n.host.store.context = &n.host
@@ -511,7 +525,7 @@ cdef void native_run(Native *n) noexcept nogil:
     n.host.store.spares.context = &n.host
     round_start(&n.host, clock_now(&n.host.queues.clock))
     while True:
-        net_poll(&n.net, timeout)
+        wait(n, timeout, spin_until)
         round_begin(&n.host, n.net.now)
         for i in range(n.net.peer_count):
             if n.net.peers[i].dialled != NULL and n.net.peers[i].dialled.more:
@@ -529,6 +543,7 @@ cdef void native_run(Native *n) noexcept nogil:
             return
         if round_writes(&n.host):
             round_write(&n.host)
+            spin_until = n.host.now + n.spin
         round_end(&n.host)
         net_sweep(&n.net)
         timeout = wait_time(n)

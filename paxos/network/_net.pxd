@@ -21,7 +21,8 @@ cdef void net_free(Net *net) noexcept nogil                     # does nothing w
 cdef void net_abandon(const Net *net) noexcept nogil
 # Waits for events. Handles new, open, closed and writable connections, and empties the eventfd of the engine. Sets
 # `more` on the connections with bytes to read.
-cdef void net_poll(Net *net, int timeout_ms) noexcept nogil
+# Returns whether anything has happened.
+cdef bint net_poll(Net *net, int timeout_ms) noexcept nogil
 cdef void net_read(Net *net, Conn *conn) noexcept nogil
 # Returns the next complete and verified frame of a connection, or NULL. The frame is valid until the next call of
 # net_frame or net_read.

@@ -32,8 +32,8 @@ from paxos.network._outqueue cimport out_drop, out_holds, out_push
 from paxos.network._pieces cimport TRANSFER_MORE, TRANSFER_WHOLE, transfer_done, transfer_take
 from paxos.network._resolver cimport lookup_drop
 from paxos.network._sockets cimport (
-    EPOLLERR, EPOLLHUP, EPOLLIN, EPOLLOUT, EPOLL_CLOEXEC, EPOLL_CTL_ADD, EPOLL_CTL_MOD, SHUT_WR, SOCK_CLOEXEC,
-    SOCK_NONBLOCK, accept4, address_pointer, address_room, close, epoll_create1, epoll_ctl, epoll_event, epoll_wait, read,
+    EPOLLERR, EPOLLET, EPOLLHUP, EPOLLIN, EPOLLOUT, EPOLL_CLOEXEC, EPOLL_CTL_ADD, EPOLL_CTL_MOD, SHUT_WR, SOCK_CLOEXEC,
+    SOCK_NONBLOCK, accept4, address_pointer, address_room, close, epoll_create1, epoll_ctl, epoll_event, epoll_wait,
     shutdown,
 )
 from paxos.network._stream cimport stream_flush, stream_read, stream_send, stream_take_renewed, stream_waits
@@ -324,6 +324,7 @@ cdef int net_init(Net *net, Queues *queues, uint32_t node, uint32_t max_frame, u
     e.data.ptr = &net.listening     # net_poll recognizes events of the listening socket by this address
     if epoll_ctl(net.epoll, EPOLL_CTL_ADD, listening, &e) != 0:
         return errno
+    e.events = EPOLLIN | EPOLLET    # each write makes an event, so the engine need not read the eventfd
     e.data.ptr = &net.queues
     if epoll_ctl(net.epoll, EPOLL_CTL_ADD, queues.wake_engine, &e) != 0:
         return errno
@@ -411,11 +412,10 @@ cdef void net_abandon(const Net *net) noexcept nogil:
     close(net.epoll)
 
 
-cdef void net_poll(Net *net, int timeout_ms) noexcept nogil:
+cdef bint net_poll(Net *net, int timeout_ms) noexcept nogil:
     cdef epoll_event events[EVENTS]
     cdef int n
     cdef int i
-    cdef uint64_t wakes
     cdef Conn *conn
     n = epoll_wait(net.epoll, events, EVENTS, timeout_ms)
     if n < 0:
@@ -428,8 +428,6 @@ cdef void net_poll(Net *net, int timeout_ms) noexcept nogil:
             take_connection(net)
             continue
         if events[i].data.ptr == &net.queues:
-            if read(net.queues.wake_engine, &wakes, 8) != 8 and errno != EAGAIN and errno != EINTR:
-                complain(net, "reading the eventfd failed", errno)
             continue
         conn = <Conn *>events[i].data.ptr
         if conn.state == CONN_CLOSED:
@@ -448,6 +446,7 @@ cdef void net_poll(Net *net, int timeout_ms) noexcept nogil:
             if watch(net, conn, EPOLL_CTL_MOD, EPOLLIN) != 0:
                 complain(net, "epoll_ctl failed", errno)
                 drop(net, conn)
+    return n > 0
 
 
 cdef void net_send(void *context, uint32_t peers, const uint8_t *head, size_t size, Value *value) noexcept nogil:

@@ -139,6 +139,7 @@ cdef extern from "<sys/epoll.h>" nogil:
     unsigned int EPOLLIN
     unsigned int EPOLLOUT
     unsigned int EPOLLERR
+    unsigned int EPOLLET
     unsigned int EPOLLHUP
 
 cdef extern from "<unistd.h>" nogil:

@@ -99,6 +99,7 @@ class Group(Proposing):
         self.machine = next(iter(self._machines))
         if self._machines[self.machine].commands_of is None:
             self.submit_one = engine.submit_one
+        self.gather = engine.gather
         self._validating = {id_ for id_, machine in self._machines.items() if validates(machine)}
         # The highest instance that a state machine claims to have applied before this process started.
         self._claimed = max(self._last.values())
@@ -179,7 +180,7 @@ class Group(Proposing):
         self.manager, self._scrub, self._reconcile, self._background = manager, scrub, reconcile, background
         reconcile.stop = self.diverged
         self._applier.results = reconcile.results
-        if len(self._machines) == 1 and self.table is None and reconcile.results is None:
+        if len(self._machines) == 1 and reconcile.results is None:
             self.apply_batch = self._machines[self.machine].apply_batch
         self.later = background.later
         self.reads.later = self.changes.later = self.skipping.later = self.large.later = background.later
@@ -267,6 +268,30 @@ class Group(Proposing):
         except MemoryError as error:
             self.out_of_memory(error)
 
+    def drain_short(self) -> None:
+        """Does the same as ``drain`` while the short way is open. Usually no other Python code of this class runs."""
+        engine, before = self._engine, self.applied
+        parts: dict[int, list[_Event]] = {}
+        try:
+            engine.drain_groups(DRAIN_VALUES, parts, {0: self}, {})
+        except MemoryError as error:
+            self.out_of_memory(error)
+            return
+        except BaseException:
+            self.short_way = False
+            self._events += parts.get(0, ())
+            engine.poke()  # so that a later call handles these events
+            raise
+        if (
+            parts
+            or engine.poked
+            or self.applied == before
+            or not self.short_way
+            or engine.now() >= self.manager.look_at
+        ):
+            engine.poked.discard(0)
+            self.handle(parts.get(0, ()))
+
     def out_of_memory(self, error: MemoryError) -> None:
         """Call this after events may have been lost. The group must not apply later ones."""
         if self.error is None:
@@ -307,6 +332,8 @@ class Group(Proposing):
         if usual and self.apply_batch is not None and self.agreed.plain:
             self.since = max(self._last.values())
             self.short_way = not (self._events or self._applier.skips.instances or self.reads.ready())
+            if self.table is not None and (self.versions.starting or self.changes.members.pending):
+                self.short_way = False  # `_go_on` waits for a certain instance
 
     def raised(self, instance: int, values: list[bytes], place: int | None, error: BaseException) -> None:
         if place is not None:

@@ -142,10 +142,12 @@ class Groups:
     def drain(self) -> None:
         """Takes events from the engine, and hands them to their groups."""
         self._thread = threading.get_ident()
-        if not self._many:
-            self.first.drain()
-        else:
+        if self._many:
             self._drain_all()
+        elif self.first.short_way:
+            self.first.drain_short()
+        else:
+            self.first.drain()
         if self._saves.waiting:
             self._saves.go_on()
         if self._groups and (now := self._engine.now()) >= self._look_at:

@@ -22,6 +22,7 @@ from paxos.engine._queues cimport (
     EVENT_CHOSEN, EVENT_MASTER, EVENT_SETTLED, Event, GroupQueue, GroupStatus, ORDER_CARRY, ORDER_READ, ORDER_STAND,
     Order, Queues, Status, Submission, clock_now, pthread_mutex_t, queues_add, queues_carry, queues_chosen,
     queues_disk_full, queues_event, queues_free, queues_group, queues_init, queues_lease, queues_leased, queues_log,
+    queues_gather,
     queues_members, queues_membership, queues_oldest, queues_order, queues_orders, queues_ping, queues_poke, queues_pop,
     queues_publish, queues_put, queues_remove, queues_room, queues_sleep, queues_status, queues_stop, queues_take,
     queues_tell,
@@ -144,7 +145,9 @@ cdef bint submit(uint32_t group, uint64_t *calls) noexcept nogil:
     chunk = value_new(VALUE_BATCH, 1, sizeof(ChunkHead))
     chunk.size = CHUNK_BYTES        # the chunk has no values, because this program never reads them
     (<ChunkHead *>chunk.data).seq = pend(&queues, g, now, 1, CHUNK_BYTES)
+    queues_gather(q(calls), True)
     queues_put(q(calls), group, 0, chunk)
+    queues_gather(q(calls), False)
     return True
 
 

@@ -56,6 +56,9 @@ class Script:
     def set_lease(self, lease_ns: int) -> None:
         """The test decides whether the length is chosen."""
 
+    def gather(self, begin: bool) -> None:
+        """Takes each proposal at once."""
+
     def poke(self) -> None:
         """The test calls drain() itself."""
 

@@ -1,0 +1,15 @@
+# cython: language_level=3
+
+cdef class Wakeups:
+    cdef object loop
+    cdef object gather              # NodeBase.gather, or None
+    cdef list calls                 # three items for each future: its callback, the context of the callback, the future
+    cdef Py_ssize_t next            # index of the first call that has not begun
+
+    cdef int run(self) except -1
+
+# Gives a caller its result, unless the call was cancelled.
+cdef int complete(object caller, object result) except -1
+# Does the same as complete(), for one of several callers in a row. Pass None for the first caller. For each other caller,
+# pass what the last call has returned. Nothing else may be scheduled on the event loop between these calls.
+cdef Wakeups complete_in_row(Wakeups wakeups, object caller, object result, object gather)

@@ -1,0 +1,88 @@
+# cython: language_level=3
+"""Completes many asyncio futures with one callback of the event loop.
+
+``set_result`` schedules the callback that wakes the waiting task. In asyncio, this takes six calls of Python functions,
+and costs more than the replication of a small value. So this module takes the callbacks from the futures of an instance,
+and schedules a single callback that runs them all.
+
+A task sees no difference: it awaits an ordinary future, and it wakes in the same turn of the loop, in the same order, and
+in its own context. In debug mode, each future schedules its own callback, so that the loop can name a slow task.
+"""
+import asyncio
+from concurrent.futures import InvalidStateError
+
+cdef object Future = asyncio.Future
+
+
+cdef class Wakeups:
+    """The callbacks of futures that have got their results one after the other."""
+
+    def __call__(self):
+        if self.gather is None:
+            self.run()
+            return
+        # Many of the tasks propose again. The first of their values would get a log write alone, and all others would wait
+        # for that write.
+        self.gather(True)
+        try:
+            self.run()
+        finally:
+            self.gather(False)
+
+    cdef int run(self) except -1:
+        cdef Py_ssize_t i
+        while self.next < len(self.calls):
+            i = self.next
+            self.next += 3
+            callback, context, future = self.calls[i], self.calls[i + 1], self.calls[i + 2]
+            # The task makes new objects. If the old ones stayed alive meanwhile, the garbage collector would run often.
+            self.calls[i] = self.calls[i + 2] = None
+            try:
+                context.run(callback, future)
+            except (SystemExit, KeyboardInterrupt):
+                self.loop.call_soon(self)       # the other tasks wake when the loop runs again, for example to shut down
+                raise
+            except BaseException as error:
+                self.loop.call_exception_handler({"message": f"Exception in callback {callback!r}", "exception": error})
+        return 0
+
+
+cdef int complete(object caller, object result) except -1:
+    if not caller.done():
+        try:
+            caller.set_result(result)
+        except InvalidStateError:
+            return 0                # another thread has just cancelled the call, so nobody needs the result
+    return 0
+
+
+cdef Wakeups complete_in_row(Wakeups wakeups, object caller, object result, object gather):
+    # The completion of a typed command decodes the result, and passes it on to a future.
+    future = caller if type(caller) is Future else getattr(caller, "passes_to", None)
+    # asyncio has no public way to read the callbacks. Without this attribute, futures are completed in the usual way. A
+    # future that is done has no callbacks.
+    callbacks = getattr(future, "_callbacks", None) if type(future) is Future else None
+    if type(callbacks) is not list or len(<list>callbacks) != 1:
+        complete(caller, result)
+        return None                 # this may have scheduled callbacks, and later tasks must wake after them
+    loop = future.get_loop()
+    if wakeups is None or wakeups.loop is not loop:
+        if loop.get_debug():
+            complete(caller, result)
+            return None
+        wakeups = Wakeups.__new__(Wakeups)
+        wakeups.loop = loop
+        wakeups.gather = gather
+        wakeups.calls = []
+        loop.call_soon(wakeups)
+    callback, context = (<list>callbacks)[0]
+    future.remove_done_callback(callback)
+    try:
+        caller.set_result(result)
+    except BaseException:
+        future.add_done_callback(callback, context=context)
+        raise
+    wakeups.calls.append(callback)
+    wakeups.calls.append(context)
+    wakeups.calls.append(future)
+    return wakeups

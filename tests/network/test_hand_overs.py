@@ -1,0 +1,120 @@
+"""When the engine and Python wake each other. Where a test sets a delay to an hour, a wrong delay ends at the deadline."""
+
+from __future__ import annotations
+
+import random
+import select
+import struct
+import time
+
+import pytest
+
+from engines import HOUR, Engines, MakeEngines
+from paxos.protocol._codec import checksum
+
+
+def started(make: MakeEngines, count: int, **options: int) -> tuple[Engines, int]:
+    c = make(count, election_min_ns=1_500_000_000, election_max_ns=2_000_000_000, **options)
+    c.start()
+    master = c.wait_master()
+    c.propose(master, b"first")
+    c.wait_level()
+    return c, master
+
+
+def wakes_for_a_value(c: Engines, at: int, node: int) -> bool:
+    """Proposes at one node. Returns whether the event of the value wakes Python at another node, or at the same one."""
+    engine = c.running[node]
+    engine.drain(1000)
+    before = engine.status()["delivered"]
+    c.running[at].submit(0, [b"v"], engine.now() + HOUR)
+    c.until(lambda: engine.status()["delivered"] > before, silent=[node])
+    return bool(select.select([engine], [], [], 0.1)[0])
+
+
+def test_only_awaited_values_wake_python_at_once(make_engines: MakeEngines) -> None:
+    c, master = started(make_engines, 3, wake_every_ns=HOUR)
+    other = master % 3 + 1
+    # The engine also wakes Python after a second without a drain(), so a single attempt could go either way.
+    c.until(lambda: not wakes_for_a_value(c, master, other))
+    c.until(lambda: wakes_for_a_value(c, other, other))
+    c.until(lambda: wakes_for_a_value(c, master, master))
+
+
+def test_other_values_wake_python_a_little_later(make_engines: MakeEngines) -> None:
+    c, master = started(make_engines, 3, wake_every_ns=60_000_000, heartbeat_ns=700_000_000)
+    c.until(lambda: all(wakes_for_a_value(c, master, master % 3 + 1) for _ in range(4)))
+
+
+def test_the_proposals_of_a_burst_share_an_instance(make_engines: MakeEngines) -> None:
+    c, _ = started(make_engines, 1, gather_ns=HOUR)
+    engine = c.running[1]
+    engine.gather(True)
+    for value in (b"a", b"b", b"c"):
+        engine.submit(0, [value], engine.now() + HOUR)
+        c.pump()  # the engine has time to take the value
+    engine.gather(False)
+    c.until(lambda: b"c" in c.values(1))
+    assert c.chosen(1)[-1][1] == [(0, [b"a", b"b", b"c"])]
+
+
+@pytest.mark.parametrize(("gather_ns", "size"), [(1_000_000, 1), (HOUR, 70_000)], ids=["time", "bytes"])
+def test_a_task_that_blocks_does_not_hold_back_proposals(make_engines: MakeEngines, gather_ns: int, size: int) -> None:
+    c, _ = started(make_engines, 1, gather_ns=gather_ns)
+    engine = c.running[1]
+    engine.gather(True)
+    engine.submit(0, [bytes(size)], engine.now() + HOUR)
+    c.propose(1, bytes(size))
+
+
+def test_an_order_does_not_overtake_a_burst(make_engines: MakeEngines) -> None:
+    c, _ = started(make_engines, 1, gather_ns=HOUR)
+    engine = c.running[1]
+    engine.gather(True)
+    engine.submit(0, [b"a"], engine.now() + HOUR)
+    engine.ask_chain(0)
+    c.until(lambda: b"a" in c.values(1))
+
+
+def test_a_spinning_engine_polls_and_keeps_its_timers(make_engines: MakeEngines) -> None:
+    c, _ = started(make_engines, 1, spin_ns=HOUR)
+    c.running[1].gather(True)  # only a timer ends this burst
+    c.propose(1, b"a")
+    before = time.process_time() - time.thread_time()
+    c.until(lambda: time.process_time() - time.thread_time() > before + 0.2)
+
+
+def test_the_kept_crc_of_a_value_gives_the_checksums_of_the_format(make_engines: MakeEngines) -> None:
+    """The receiver checks a frame, and recovery checks a record, by reading all bytes. This test does so for the chain."""
+    c, master = started(make_engines, 3, max_value=1 << 20)
+    engine = c.running[master]
+    for seq, size in enumerate([8155, 8156, 8157, 65_500, 65_501, 131_072, 777_777], 2):
+        status, value = engine.status(), random.Random(size).randbytes(size)
+        tag = int(status["incarnation"][-8:], 16)
+        chunk = struct.pack("<IIIIQIII", size + 4, 1, master, status["restart_count"], seq, 0, tag, size) + value
+        c.propose(master, value)
+        c.wait_level()
+        assert engine.status()["chain"] == checksum(
+            struct.pack("<QII", status["chosen"], len(chunk), 1) + chunk, status["chain"]
+        )
+    assert not any(sum(each.status()["frames_refused"].values()) for each in c.running.values())
+    values = c.values(master)
+    c.stop()
+    c.start(quarantine=False)
+    c.until(lambda: all(c.values(node) == values for node in c.running))
+
+
+@pytest.mark.parametrize(("window", "instances"), [(8, [1, 1, 1]), (2, [1, 2]), (1, [3])])
+def test_large_values_are_not_copied_into_a_batch_while_the_window_has_room(
+    make_engines: MakeEngines, window: int, instances: list[int]
+) -> None:
+    c = make_engines(1, window=window, max_value=1 << 18, batch_bytes=1 << 20)
+    engine = c.open(1)
+    engine.start(-1)
+    c.wait_master()
+    engine.stamps(False, 0, True)  # the master proposes nothing until the next call
+    for _ in range(3):
+        engine.submit(0, [bytes(1 << 17)], engine.now() + HOUR)
+    engine.stamps(False, 0, False)
+    c.until(lambda: len(c.values(1)) == 3)
+    assert [len(runs[0][1]) for _, runs in c.chosen(1) if runs] == instances
