@@ -51,7 +51,10 @@ cdef void starts_learn(Starts *s, const Membership *members, const Start *next) 
     cdef uint32_t at
     cdef Start *row
     cdef const Start *met
-    if members != NULL and not membership_has(members, next.node, next.inc_hi, next.inc_lo):
+    # A removed incarnation keeps its row, and may be added again. If the row missed its newer starts, starts_newest
+    # would refuse its frames for ever. It could then neither join nor learn of its removal.
+    cdef bint known = starts_find(s, next.node, next.inc_hi, next.inc_lo) != NULL
+    if not known and members != NULL and not membership_has(members, next.node, next.inc_hi, next.inc_lo):
         return
     at = _row(s, members, next.node)
     row = &s.rows[at]

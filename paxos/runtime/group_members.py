@@ -12,23 +12,27 @@ table before it adds the learner. The removal of a node waits for all groups tha
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
+from typing import Final
 
 from paxos.runtime.membership import FOLLOWER, LEARNER, VOTER, Row, Table
 
-__all__ = ["followers", "next_members", "wanted_hosts", "wanted_voters"]
+__all__ = ["dispensable", "followers", "next_members", "wanted_hosts", "wanted_voters"]
+
+#: The smallest number of voters with which a group survives the loss of one of them.
+ENOUGH: Final = 3
 
 
 def wanted_hosts(
-    cluster: Table, leaving: Collection[int], hosts: Collection[int], load: dict[int, int]
+    cluster: Table, leaving: Collection[int], hosts: Collection[int], load: dict[int, int], down: Collection[int] = ()
 ) -> frozenset[int]:
     """Returns the nodes that should hold a group that is not on all nodes.
 
     The group keeps the number of its ``hosts``. If a host leaves the cluster, the node with the lowest ``load`` takes its
-    place.
+    place. Nodes that are ``down`` come last, because the group would wait for them.
     """
     there = cluster.voters - frozenset(leaving)
     stay = there & frozenset(hosts)
-    free = sorted(there - stay, key=lambda node: (load.get(node, 0), node))
+    free = sorted(there - stay, key=lambda node: (node in down, load.get(node, 0), node))
     return stay | frozenset(free[: max(len(hosts) - len(stay), 0)])
 
 
@@ -39,6 +43,17 @@ def wanted_voters(group: Table, cluster: Table, leaving: Mapping[int, int]) -> f
     """
     gone = {node for node, instead in leaving.items() if instead == 0 or instead in group.voters}
     return cluster.voters - gone
+
+
+def dispensable(voters: Collection[int], leaving: Mapping[int, int], down: Collection[int]) -> int:
+    """Returns the voter of a group that need not wait for a successor that is down, or 0.
+
+    This voter is being removed and is down itself, so its vote does not help the group. If it waited, two dead nodes could
+    each be the successor of the other, and neither could leave.
+    """
+    if len(voters) <= ENOUGH:
+        return 0
+    return next((node for node in voters if leaving.get(node) == 0 and node in down), 0)
 
 
 def followers(table: Table) -> frozenset[int]:
@@ -62,12 +77,13 @@ def _keeps_majority(group: Table, cluster: Table, gone: int) -> bool:
 
 
 def next_members(
-    group: Table, cluster: Table, wanted: Collection[int], following: Collection[int] = ()
+    group: Table, cluster: Table, wanted: Collection[int], following: Collection[int] = (), spare: int = 0
 ) -> Table | None:
     """Returns the next table of members of a group, or None if the group has the ``wanted`` voters and the followers
     ``following``.
 
     New voters come first, each in place of a voter that must go. So the group never has fewer voters than before.
+    Only the voter ``spare`` does not wait for the learners: see :func:`dispensable`.
     """
     # Nodes without a vote that have left the cluster go before all others come, because the table may be full. A follower
     # that is being promoted has another role in the cluster for a while. It stays until the group promotes it.
@@ -84,6 +100,8 @@ def next_members(
     if needless := group.learners.difference(wanted):  # their removal must not wait for a learner that is down
         return group.without(min(needless))
     if group.learners:
+        if spare and _keeps_majority(group, cluster, spare):
+            return group.without(spare)
         return None  # the next step comes after the learner has caught up, and has become a voter
     for row in unwanted:
         if _keeps_majority(group, cluster, row.node):

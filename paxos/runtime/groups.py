@@ -25,7 +25,7 @@ from paxos.runtime.completion import NOBODY, Completion, nanoseconds
 from paxos.runtime.group import Group
 from paxos.runtime.group_calls import Answered, Away, Creating
 from paxos.runtime.group_files import DroppedFiles
-from paxos.runtime.group_members import followers, next_members, wanted_hosts, wanted_voters
+from paxos.runtime.group_members import dispensable, followers, next_members, wanted_hosts, wanted_voters
 from paxos.runtime.group_saves import Saves
 from paxos.runtime.group_status import group_infos
 from paxos.runtime.group_table import (
@@ -397,7 +397,7 @@ class Groups:
         self._unfit |= stirred if wish == self._fitted else dict.fromkeys(self._groups)
         self._unfit |= dict.fromkeys(self.table.joining)
         self._fitted = wish
-        changes = 0
+        changes, down = 0, self._down()
         rows, groups = self.table.rows, self._groups
         # When this node becomes the master of another group, an event will say so. While a group applies, events wait.
         there = [id_ for id_ in self._unfit if id_ in rows and id_ in groups]
@@ -413,7 +413,8 @@ class Groups:
             if wanted is None:
                 changes += 1
                 continue
-            after = next_members(members, cluster, wanted, followers(cluster) if row.everywhere else ())
+            spare = dispensable(members.voters, self.table.leaving, down) if members.learners <= down else 0
+            after = next_members(members, cluster, wanted, followers(cluster) if row.everywhere else (), spare)
             if members.pending(chosen):
                 continue
             joining = self.table.joining.get(id_, {})
@@ -437,6 +438,10 @@ class Groups:
             for node, instead in list(self.table.leaving.items()):
                 self._let_go(cluster, node, instead)
 
+    def _down(self) -> set[int]:
+        """Returns the members to which this node has no connection."""
+        return {node for node, up in self._engine.status()["peers"].items() if not up}
+
     def _announced(self, group: int, members: Table, after: Table) -> bool:
         """Whether the table of groups knows the learner that a change adds. If not, tells the table."""
         for node in after.learners - members.learners:
@@ -453,7 +458,7 @@ class Groups:
         if cluster.voters - self.table.leaving.keys() >= (hosts := frozenset(row.hosts)):
             return hosts
         load = Counter(node for each in self.table.rows.values() for node in each.hosts)
-        wanted = wanted_hosts(cluster, self.table.leaving, row.hosts, load)
+        wanted = wanted_hosts(cluster, self.table.leaving, row.hosts, load, self._down())
         if wanted == hosts:
             return hosts
         self._once(pack_hosts(row.id, wanted))  # the new host makes the group before it becomes a member
@@ -507,8 +512,10 @@ class Groups:
     def _waiting_for(self, node: int) -> int:
         """Returns the leaving node that a group keeps until ``node`` votes there, or 0."""
         if node in self.first.changes.present().voters:
-            for other in self.table.leaving.keys() - {node}:
-                if any(other in row.voters and row.awaits(node) for row in self.table.rows.values()):
+            leaving, down = self.table.leaving, self._down()
+            for other in leaving.keys() - {node}:
+                rows = (row for row in self.table.rows.values() if other in row.voters and row.awaits(node))
+                if any(node not in down or not dispensable(row.voters, leaving, down) for row in rows):
                     return other
         return 0
 

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from calls import master_of
+from calls import ask, finish, master_of
 from paxos.runtime.membership import ChangeKind, Members, MembershipChange
 from paxos.testing.cluster import Callback, Cluster
 from paxos.testing.workload import Registers
@@ -23,19 +23,6 @@ def cluster() -> Iterator[Cluster]:
         master_of(cluster).groups.create(Callback(), "one", "registers", None, 10)
         assert cluster.run_until(lambda: GROUP in cluster.rows() and cluster.master(GROUP) is not None, 10)
         yield cluster
-
-
-def ask(cluster: Cluster, kind: ChangeKind, node: int, other: int = 0, timeout: float = 30) -> list[object]:
-    """Asks for a change of the members. The returned list gets the result or the error."""
-    outcome: list[object] = []
-    change = MembershipChange.checked(kind, node, other, "" if kind is ChangeKind.REMOVE else f"node{node}:7101")
-    master_of(cluster).groups.first.changes.wish(Callback(outcome.append, outcome.append), change, timeout)
-    return outcome
-
-
-def finish(cluster: Cluster, outcome: list[object]) -> None:
-    assert cluster.run_until(lambda: bool(outcome), 40)
-    assert isinstance(outcome[0], Members), outcome[0]
 
 
 def inside(cluster: Cluster) -> Members:

@@ -11,7 +11,7 @@ import pytest
 from proof._known_starts import KnownStarts
 
 import frames
-from calls import change, master_of
+from calls import ask, change, finish, master_of
 from engines import Engines
 from paxos.alarm import Alarm
 from paxos.log._segments import LogStore
@@ -248,6 +248,41 @@ def test_a_new_member_is_heard_although_others_know_only_its_first_start() -> No
     known.joined(2)
     known.told(2, 10)
     assert known.takes(2)
+
+
+def test_a_removed_incarnation_is_heard_after_a_restart_but_its_copies_are_not() -> None:
+    known = KnownStarts(1)
+    known.answered(1, 10)
+    known.joined(0)  # the node was removed and added again, so its row has no incarnation
+    known.greeted(1, 11)
+    assert not known.takes(1), "this start may run elsewhere"
+    known.answered(1, 11)
+    assert known.takes(1)
+    known.answered(1, 10)
+    known.greeted(1, 10)
+    assert not known.takes(1), "this start is older than the known one"
+
+
+@pytest.mark.parametrize("seed", [7, 11])  # with these seeds, the learner crashes before it knows that it has joined
+def test_a_learner_that_is_removed_restarted_and_added_again_is_not_ignored(seed: int) -> None:
+    """It learns of its removal, so its alarm asks for a new directory (rule 30). Seed 2004852 found this."""
+    cluster = Cluster(lambda node, before: Registers(), nodes=4, first=3, seed=seed)
+    learner = cluster.replicas[3]
+    try:
+        master = master_of(cluster)
+        ask(cluster, ChangeKind.ADD, 4)
+        assert cluster.run_until(lambda: cluster.world.heard(learner.index, [master.id]) > 0, 10)
+        cluster.crash(learner, power=True)
+        change(cluster, ChangeKind.REMOVE, 4)
+        assert learner.start()
+        finish(cluster, ask(cluster, ChangeKind.ADD, 4))
+        assert cluster.run_until(lambda: learner.groups.first.changes.removed, 15)
+        cluster.crash(learner)
+        cluster.world.wipe(learner.index)
+        assert learner.start()
+        assert cluster.run_until(lambda: cluster.world.votes(learner.index), 15)
+    finally:
+        cluster.close()
 
 
 def test_a_copy_without_a_cluster_takes_no_connections_of_its_node(cluster: Cluster) -> None:

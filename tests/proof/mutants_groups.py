@@ -166,4 +166,20 @@ GROUPS: Final[tuple[Mutant, ...]] = (
         "        pass\n",
         hunt="explore groups-prune",
     ),
+    Mutant(
+        "dead-node-becomes-a-host",
+        "liveness: a group moves to a dead node although another one runs",
+        "runtime/group_members.py:wanted_hosts",
+        "node in down, ",
+        "",
+        hunt="test cluster/test_groups_dead_nodes.py::test_two_dead_nodes_are_removed",
+    ),
+    Mutant(
+        "dead-nodes-wait-for-each-other",
+        "liveness: each of two dead nodes stays in a group until the other one votes there",
+        "runtime/group_members.py:next_members",
+        "if spare and ",
+        "if False and ",
+        hunt="test cluster/test_groups_dead_nodes.py::test_two_dead_nodes_are_removed",
+    ),
 )

@@ -565,4 +565,12 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
             ),
         ),
     ),
+    Mutant(
+        "removed-learner-is-not-heard",
+        "31: a learner is removed, restarted and added again, and its frames are ignored for ever",
+        "protocol/_starts.pyx:starts_learn",
+        "if not known and members",
+        "if members",
+        hunt="test cluster/test_old_copies.py::test_a_learner_that_is_removed_restarted_and_added_again_is_not_ignored",
+    ),
 )

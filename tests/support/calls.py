@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from paxos.runtime.membership import ChangeKind, MembershipChange
+from paxos.runtime.membership import ChangeKind, Members, MembershipChange
 from paxos.testing.cluster import Callback, Cluster, Replica
 
 
@@ -47,3 +47,16 @@ def change(cluster: Cluster, kind: ChangeKind, *nodes: int) -> None:
         assert cluster.run_until(lambda done=done: bool(done), 20)  # type: ignore[misc]
         if kind is ChangeKind.ADD and cluster.replicas[node - 1].up:
             assert cluster.run_until(lambda node=node: cluster.world.votes(node - 1), 20)  # type: ignore[misc]
+
+
+def ask(cluster: Cluster, kind: ChangeKind, node: int, other: int = 0, timeout: float = 30) -> list[object]:
+    """Asks for a change of the members. The returned list gets the result or the error."""
+    outcome: list[object] = []
+    change = MembershipChange.checked(kind, node, other, "" if kind is ChangeKind.REMOVE else f"node{node}:7101")
+    master_of(cluster).groups.first.changes.wish(Callback(outcome.append, outcome.append), change, timeout)
+    return outcome
+
+
+def finish(cluster: Cluster, outcome: list[object]) -> None:
+    assert cluster.run_until(lambda: bool(outcome), 40)
+    assert isinstance(outcome[0], Members), outcome[0]
