@@ -42,13 +42,15 @@ def test_proposals_are_counted_and_timed(tmp_path: Path, kind: str | None, early
             collector = Collector(node) if early else None
             made = await node.create_group("g", kind=kind or "slow")
             group = node if kind is None else made
-            await group.propose(b"0", timeout=DEADLINE)
+            for each in (made, node):  # otherwise the instances of an election could be timed, too
+                await each.propose(b"0", timeout=DEADLINE)
             collector = collector or Collector(node)
 
             def read() -> list[float]:
                 found = [
                     figure(collector, "proposals_total", outcome="applied"),
                     figure(collector, "applied_values_total"),
+                    figure(collector, "apply_duration_seconds_count"),
                 ]
                 for name in ("proposal_duration_seconds", "apply_duration_seconds"):
                     slow = figure(collector, f"{name}_count") - figure(collector, f"{name}_bucket", le="0.01")
@@ -58,10 +60,10 @@ def test_proposals_are_counted_and_timed(tmp_path: Path, kind: str | None, early
             begun, before = time.monotonic(), read()
             await group.propose(b"0.011", timeout=DEADLINE)
             await group.propose_many([b"0.011", b"0", b"0"], timeout=DEADLINE)
-            proposals, values, slow, whole, slow_applies, applying = (
+            proposals, values, applies, slow, whole, slow_applies, applying = (
                 a - b for a, b in zip(read(), before, strict=True)
             )
-            assert (proposals, values, slow, slow_applies) == (2, 4, 2, 2)
+            assert (proposals, values, applies, slow, slow_applies) == (2, 4, 2, 2, 2)
             assert 0.022 <= applying < whole < time.monotonic() - begun
 
     asyncio.run(main())
