@@ -29,6 +29,7 @@ from paxos.children import open_standard_streams
 from paxos.commands import Command, Query, typed, typed_many
 from paxos.config import Options, address_text, parse_address, parse_cluster, unprotected
 from paxos.engine._node_base import NodeBase
+from paxos.engine._readings import dropped_up_to
 from paxos.errors import ConfigError, NodeClosed
 from paxos.inspection import known_versions
 from paxos.mounts import check_mount, warn_of_volume
@@ -210,7 +211,10 @@ def open_group(
     mirrored: set[int] = set()
     try:
         first = NoMachine if state_machine is None else state_machine
+        dropped, chosen = dropped_up_to(engine), engine.found()[3]
         make(engine, first, alarms, background, engine.start, None)
+        if groups[0].table.outdated(dropped):
+            groups[0].old_below = chosen
         if credentials is not None:
             Renewal(engine, sources, credentials, background, alarms).look()
             if options.insecure:
@@ -380,6 +384,15 @@ class AnyNode(AnyGroup):
         self._handles: weakref.WeakSet[AnyGroup] = weakref.WeakSet()
         if isinstance(engine, Engine):  # a simulated node has no threads and no descriptors, so it survives a fork
             _nodes.add(self)
+
+    def _has_old_groups(self) -> bool:
+        """Whether ``open`` must wait, because ``group`` could still return a group from before ``paxos recover``.
+
+        The records that replace these groups are in this node's own log. So the wait needs no other node.
+        """
+        first = self._group
+        stopped = first.error is not None or first.hollow or first.closed or first.changes.outside is not None
+        return first.applied + 1 < self._groups.old_below and not stopped
 
     def _watched_by(self, metrics: MetricsServer | None) -> Self:
         if metrics is not None:

@@ -79,6 +79,7 @@ class Node(NodeGroup, AnyNode):
         Await the call to get the node, or write ``async with Node.open(...) as node:`` to close the node at the end. This
         method returns as soon as the node runs, even if no other node can be reached. Use :meth:`wait_ready` to
         wait for a master. If the name of this machine does not resolve yet, the method waits for it, and logs this.
+        If all groups in the node's checkpoint were dropped, as after ``paxos recover``, it first applies the node's log.
 
         :param path: the data directory. No other node may use this directory. It is created if it does not exist.
         :param node_id: the id of this node, which must be in ``cluster``.
@@ -139,10 +140,17 @@ class Node(NodeGroup, AnyNode):
             raise
         engine, groups = opened.result()
         try:
-            return cls(engine, groups, loop)
+            node = cls(engine, groups, loop)
         except BaseException:
             engine.stop()  # for example if the event loop cannot watch file descriptors
             raise
+        try:
+            while node._has_old_groups():
+                await asyncio.sleep(0.01)
+        except BaseException:
+            await node.close()
+            raise
+        return node
 
     def memberships(self) -> AsyncIterator[Members]:
         """Yields the present members, and then the new members after each change that this node learns of. Works like

@@ -397,6 +397,7 @@ class SyncNode(SyncGroup, AnyNode):
                     time.sleep(1)
                     waited += 1
                 node = cls(*open_group(path, node_id, cluster, bind, state_machine, checked, kinds=kinds))
+                node._wait_for_new_groups()
             except BaseException:
                 if endpoint is not None:
                     endpoint.close()
@@ -406,6 +407,14 @@ class SyncNode(SyncGroup, AnyNode):
                 node._serving = LoopThread(f"paxos-serve-{node_id}")
                 node._serving.run(node._server.start())
             return node._watched_by(metrics)
+
+    def _wait_for_new_groups(self) -> None:
+        try:
+            while self._has_old_groups() and self._thread.is_alive():
+                time.sleep(0.01)
+        except BaseException:
+            self.close()
+            raise
 
     def _run(self) -> None:
         poll = select.poll()

@@ -1,4 +1,4 @@
-"""Reads figures of the native thread for the metrics and health checks. Any thread may call these functions."""
+"""Reads figures of the engine, mostly for the metrics and health checks. Any thread may call these functions."""
 
 from paxos.engine._meter import _Histogram
 from paxos.engine._node_base import NodeBase
@@ -19,3 +19,6 @@ def backlog(node: NodeBase, group: int) -> tuple[int, int, int]:
 
     All are 0 if the group was dropped. This function is cheap enough to call it for each of many thousand groups.
     """
+
+def dropped_up_to(node: NodeBase) -> int:
+    """Returns the id up to which the log says that all groups were dropped, or 0. Call it only before ``start``."""

@@ -1,5 +1,5 @@
 # cython: language_level=3
-"""Reads figures of the native thread for the metrics and health checks. See the stub _readings.pyi."""
+"""Reads figures of the engine, mostly for the metrics and health checks. See the stub _readings.pyi."""
 from libc.stdint cimport uint32_t
 from paxos.engine._histogram cimport shared_get
 from paxos.engine._meter cimport histogram_read
@@ -26,3 +26,7 @@ def backlog(NodeBase node not None, uint32_t group):
     chunks = q.pending_chunks
     size = q.pending_bytes
     return s.group.heard_chosen, chunks, size
+
+
+def dropped_up_to(NodeBase node not None):
+    return node.host.dropped[0].last if node.host.dropped_count and node.host.dropped[0].first == 1 else 0

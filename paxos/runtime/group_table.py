@@ -216,6 +216,10 @@ class GroupTable(StateMachine):
         """
         return 0 < group <= self.newest and group not in self.rows
 
+    def outdated(self, dropped: int) -> bool:
+        """Returns whether the table has, or will first get, only dropped groups: those with ids up to ``dropped``."""
+        return self.newest < dropped or (self.newest == dropped and bool(self.rows))
+
     def apply(self, instance: int, value: bytes) -> GroupAnswer:
         try:
             if value[:1] != bytes([FORMAT]):

@@ -117,6 +117,7 @@ class Groups:
         self._many = bool(self._logged)
         self._moved: dict[int, None] = {}  # groups that have moved away, or never were here
         self._early = False  # whether the table has groups that could not be made yet
+        self.old_below = 0  # until it has applied the instances below this one, the table may name dropped groups
         self._telling = False
         self._wanted_here = False  # whether the program has asked this node for a group
         self._look_at = 0

@@ -197,13 +197,52 @@ def test_a_program_gets_the_new_groups_although_log_follows_the_checkpoint(tmp_p
     with Recovery([tmp_path / "old"], copies=True) as recovery:
         make_cluster(recovery, tmp_path / "new", [1])
     go_on.clear()  # the new node stands still in its old log
+    if changed:  # `open` must wait. If it does not, this is enough time to get the old group
+        threading.Timer(0.3, go_on.set).start()
     with paxos.SyncNode.open(tmp_path / "new/1", **options) as node:
         try:
             group = node.group("a")
         finally:
             go_on.set()
-        node.read_many([], timeout=DEADLINE)
-        if changed:
-            group = node.group("a")
         group.execute(b"new", timeout=DEADLINE)
         assert group._group.machines[0].values == [b"old", b"new"]
+
+
+@pytest.mark.parametrize("saved", [False, True], ids=["no checkpoint", "checkpoint"])
+def test_open_applies_the_log_with_the_old_groups_and_needs_no_other_node(tmp_path: Path, saved: bool) -> None:
+    class Failing(Journal):
+        def apply_batch(self, instance: int, values: Any) -> Any:
+            raise ValueError("a bug")
+
+    def cancel(node: paxos.Node) -> bool:
+        task = asyncio.current_task()
+        return task is not None and task.cancel()
+
+    async def start(name: str, nodes: int, machine: type[Journal] = Journal) -> paxos.Node:
+        async with asyncio.timeout(DEADLINE):
+            return await paxos.Node.open(
+                tmp_path / name, node_id=1, cluster=book(nodes), state_machine=machine, **OPTIONS | SMALL
+            )
+
+    async def story() -> None:
+        async with await start("old", 1) as node:
+            await node.create_group("a", kind="journal", timeout=DEADLINE)
+            if saved:
+                await node.checkpoint()
+            for _ in range(5):  # more than a node applies at once
+                await node.propose_many([b"value"] * 500, timeout=DEADLINE)
+            await node.create_group("b", kind="journal", timeout=DEADLINE)
+            for name in "ab":
+                await node.group(name).execute(b"value", timeout=DEADLINE)
+        with Recovery([tmp_path / "old"], copies=True) as recovery:
+            make_cluster(recovery, tmp_path / "new", [1, 2])
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(paxos.Node, "_has_old_groups", cancel)
+            with pytest.raises(asyncio.CancelledError):
+                await asyncio.create_task(start("new/1", 2))
+        async with await start("new/1", 2, Failing) as node:  # the cancelled call has freed the directory
+            assert node._group.error is not None
+        async with await start("new/1", 2) as node:
+            assert [node.group(name)._group for name in "ab"] == [node._groups.running()[id_] for id_ in (3, 4)]
+
+    asyncio.run(story())
