@@ -7,6 +7,7 @@ import inspect
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Protocol
+from weakref import WeakSet
 
 from paxos.errors import ConfigError, InvalidValue
 from paxos.inspection import known_versions, of_library, set_by_node, uses_of, uses_time
@@ -59,6 +60,8 @@ _CALLS: Final[dict[str, tuple[object, ...]]] = {
     "read_batch": ((),), "snapshot": (None,), "restore": (None,), "snapshot_files": (None,), "restore_files": (None,),
     "wake_at": (), "wake": (),
 }  # fmt: skip
+#: For each of these methods: the functions that have passed the check.
+_CHECKED: Final[dict[str, WeakSet[object]]] = {method: WeakSet() for method in _CALLS}
 
 
 class _Default:
@@ -148,6 +151,10 @@ class StateMachine:
             own = getattr(kind, method)
             if own is getattr(StateMachine, method) or (method == "wake" and not wakes):
                 continue
+            # Reading a signature is slow, and a node checks the state machines of thousands of groups when it starts.
+            plain = inspect.isfunction(own) and getattr(getattr(self, method), "__func__", None) is own
+            if plain and own in _CHECKED[method]:
+                continue
             if inspect.iscoroutinefunction(own) or inspect.isasyncgenfunction(own):
                 raise ConfigError(
                     f"{name}.{method} must not be `async def`, because the node does not await its result"
@@ -159,6 +166,8 @@ class StateMachine:
                 raise ConfigError(f"{name}.{method} must take ({expected}): {error}") from None
             except ValueError:
                 continue  # a compiled method may have no signature
+            if plain:
+                _CHECKED[method].add(own)
         if wakes and kind.wake is StateMachine.wake:
             raise ConfigError(
                 f"{name} has wake_at() but no wake(): define both, because one says when to call the other"

@@ -74,3 +74,18 @@ def test_text_is_refused_with_the_way_out(tmp_path: Path) -> None:
                 nodes[1].propose("text")  # type: ignore[call-overload]
 
     asyncio.run(main())
+
+
+def test_a_check_that_has_passed_hides_no_later_mistake() -> None:
+    class Good(paxos.StateMachine):
+        def apply(self, instance: int, value: bytes) -> None: ...
+
+    class Alias(Good):
+        read = Good.apply
+
+    Good().check()
+    changed = Good()
+    changed.apply = lambda value: None
+    for machine in (Alias(), changed, Short(), Short()):
+        with pytest.raises(paxos.ConfigError, match="must take"):
+            machine.check()

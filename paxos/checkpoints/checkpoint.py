@@ -121,6 +121,10 @@ class CheckpointStore:
             raise DamagedCheckpoint(f"{name}, offset 0: the file is missing") from error
         if not same:
             raise DamagedCheckpoint(f"{name}, offset 0: the manifest differs from the expected one")
+        self.verify_data(manifest, progress)
+
+    def verify_data(self, manifest: Manifest, progress: Callable[[int, int], object] | None = None) -> None:
+        """Like :meth:`verify`, for a manifest that :meth:`list` has just read."""
         done, total = 0, manifest.stored
         for index in range(len(manifest.entries)):
             with closing(self._piece_file(manifest, index)) as file:
@@ -136,7 +140,7 @@ class CheckpointStore:
         The caller must close the returned reader."""
         for index, entry in enumerate(manifest.entries):
             if (entry.machine, entry.path) == (machine, path):
-                return io.BufferedReader(StreamReader(self._piece_file(manifest, index)), PIECE)
+                return io.BufferedReader(StreamReader(self._piece_file(manifest, index)), min(entry.plain + 1, PIECE))
         raise StorageError(f"checkpoint {manifest.instance} has no {path or 'stream'} of state machine {machine}")
 
     def extract(self, manifest: Manifest, machine: int, directory: str | os.PathLike[str]) -> None:

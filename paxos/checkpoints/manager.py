@@ -192,7 +192,7 @@ class CheckpointManager:
                     "directory"
                 )
             try:
-                self.store.verify(manifest)
+                self.store.verify_data(manifest)
             except DamagedCheckpoint as error:
                 damaged.append((manifest.instance, str(error)))
                 continue
