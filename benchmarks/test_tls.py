@@ -77,8 +77,12 @@ def test_stranger(benchmark: BenchmarkFixture, tmp_path: Path, tiny: bool, sourc
         async with cluster(tmp_path, authority) as (workers, master, port):
             before = await workers[master].status()
             command = ["chrt", "--idle", "0", sys.executable, stranger.__file__, str(port), source]
-            with subprocess.Popen([*command, authority.issue(9, 1)], stdout=subprocess.PIPE, env=environment()) as him:
+            command.append(str(authority.issue(9, 1)))
+            with subprocess.Popen(command, stdout=subprocess.PIPE, env=environment(), start_new_session=True) as him:
                 try:
+                    # Most kernels first share the processor between sessions, and each node has a session of its own.
+                    if (share := Path(f"/proc/{him.pid}/autogroup")).exists():
+                        share.write_text("19")
                     assert him.stdout is not None
                     assert him.stdout.readline() == b"ready\n"
                     for attacks in (True, True, False) * (1 if tiny else 30):
