@@ -20,6 +20,7 @@ a wheel built from an sdist, and a variant that differs in few modules build not
 
 from __future__ import annotations
 
+import gc
 import hashlib
 import os
 import shutil
@@ -29,6 +30,7 @@ import sysconfig
 import tempfile
 from pathlib import Path
 
+import Cython
 from Cython.Build import cythonize
 from setuptools import Extension, setup
 from setuptools.command.build_ext import build_ext
@@ -90,7 +92,8 @@ def flags() -> tuple[list[str], list[str]]:
             "-pthread",
             "-Wl,-z,relro,-z,now",
         ]
-    compile_args = ["-O1", "-g", "-fno-omit-frame-pointer", "-fvisibility=hidden", "-pthread", *GENERATED]
+    # The reports of sanitizers need only functions and lines. Describing the variables takes a third of the time.
+    compile_args = ["-O1", "-g1", "-fno-omit-frame-pointer", "-fvisibility=hidden", "-pthread", *GENERATED]
     link_args = ["-pthread"]
     if checks := sanitizers():
         # No recovery: a report that only scrolls by in a successful run would go unseen.
@@ -166,6 +169,20 @@ def link_openssl(module: Extension) -> None:
     module.extra_link_args.append("-Wl,--exclude-libs,ALL")
 
 
+def cython_declarations() -> str:
+    """Copies Cython's own .pxd files into this tree, and returns their relative path.
+
+    Their paths are a part of the key of Cython's cache. Without the copy, each new environment translates all again.
+    """
+    origin, folder = Path(Cython.__file__).with_name("Includes"), "build/cython-includes"
+    for source in origin.rglob("*.pxd"):
+        target = folder / source.relative_to(origin)
+        if not target.exists() or target.read_bytes() != source.read_bytes():
+            target.parent.mkdir(parents=True, exist_ok=True)
+            replace(source, target)
+    return folder
+
+
 def extensions() -> list[Extension]:
     sources = sorted(Path("paxos").rglob("_*.pyx"))
     if os.environ.get("PAXOS_PROOF"):
@@ -186,7 +203,7 @@ def extensions() -> list[Extension]:
     ]
     built: list[Extension] = cythonize(
         modules,
-        include_path=[".", "tests"],  # for the packages "paxos" and "proof"
+        include_path=[".", "tests", cython_declarations()],  # the first two hold the packages "paxos" and "proof"
         nthreads=JOBS,
         build_dir=f"build/cython-{VARIANT}",
         compiler_directives=DIRECTIVES,
@@ -200,6 +217,7 @@ def extensions() -> list[Extension]:
 
 # cythonize starts processes. Where they are spawned, not forked, they import this file again.
 if __name__ == "__main__":
+    gc.set_threshold(200_000)  # with the default, Cython spends a sixth of its time in the garbage collector
     setup(
         ext_modules=extensions(),
         cmdclass={"build_ext": BuildExt},
