@@ -5,12 +5,13 @@
     python -m proof.hunt test FILE::NAME 0 0     # runs one test of the project
 
 KIND is cluster, groups, leases, moves, idle or log; see ``Mutant.hunt``. One line on stdout has the result. The exit status is
-CAUGHT if something was found.
+CAUGHT if something was found. The variable PAXOS_LIKELY_SEED names a seed of the range that is played first.
 """
 
 from __future__ import annotations
 
 import faulthandler
+import os
 import subprocess
 import sys
 from collections.abc import Sequence
@@ -91,7 +92,9 @@ def main(arguments: Sequence[str]) -> int:
         "cluster": _cluster, "groups": _groups, "idle": _idle, "leases": _leases, "log": _log, "moves": _moves,
     }  # fmt: skip
     play = plays[kind]
-    for number, seed in enumerate(range(int(first), int(end)), 1):
+    likely = int(os.environ.get("PAXOS_LIKELY_SEED", first))
+    seeds = sorted(range(int(first), int(end)), key=lambda seed: seed != likely)
+    for number, seed in enumerate(seeds, 1):
         violation = play(seed)
         if violation is not None:
             print(f"{number} seeds: {violation.splitlines()[0]} (seed {seed})", flush=True)

@@ -5,6 +5,8 @@ A built mutant is a copy of the package with some changed files. Changed Cython 
 
 from __future__ import annotations
 
+import fcntl
+import json
 import os
 import re
 import shutil
@@ -18,11 +20,13 @@ import paxos
 from paxos.errors import ConfigError
 from proof.mutants import MUTANTS, Mutant
 
-__all__ = ["build", "find", "hunt"]
+__all__ = ["build", "find", "hunt", "record_seed"]
 
 PACKAGE: Final = Path(paxos.__file__).resolve().parent
 TESTS: Final = Path(__file__).resolve().parent.parent
 DIRECTIVES: Final = {"boundscheck": False, "wraparound": False, "cdivision": True, "initializedcheck": False}
+#: For each mutant, the seed that has caught it before. An outdated seed costs only time, because all others follow.
+LIKELY_SEEDS: Final = TESTS / "proof/likely_seeds.json"
 
 SUFFIX: Final[str] = sysconfig.get_config_var("EXT_SUFFIX")
 COMPILER: Final[list[str]] = (sysconfig.get_config_var("CC") or "cc").split()
@@ -66,6 +70,8 @@ def build(mutant: Mutant, folder: Path) -> Path:
         source = package / file
         source.unlink()
         source.write_text(text)
+        for bytecode in source.parent.glob(f"__pycache__/{source.stem}.*"):
+            bytecode.unlink()
         if source.suffix == ".pyx":
             _compile(source)
     return folder
@@ -100,9 +106,12 @@ def extent(text: str, function: str) -> tuple[int, int]:
 
 
 def _link(origin: Path, package: Path) -> None:
-    """Makes links to all files of the package. A changed file replaces its link."""
+    """Makes links to all files of the package. A changed file replaces its link.
+
+    Without the bytecode files, each hunt would compile the whole package again.
+    """
     for path in sorted(origin.rglob("*")):
-        if path.is_file() and path.suffix in (".py", ".pyx", ".pxd", ".pyi", ".so", ".typed"):
+        if path.is_file() and path.suffix in (".py", ".pyc", ".pyx", ".pxd", ".pyi", ".so", ".typed"):
             target = package / path.relative_to(origin)
             target.parent.mkdir(parents=True, exist_ok=True)
             target.symlink_to(path)
@@ -141,7 +150,20 @@ def hunt(mutant: Mutant, folder: Path) -> tuple[int, str]:
     of output."""
     words = [sys.executable, "-m", "proof.hunt", *mutant.hunt.split(), "0", str(mutant.seeds)]
     path = os.pathsep.join(map(str, (folder, TESTS, TESTS / "support")))
-    run = subprocess.run(
-        words, env={**os.environ, "PYTHONPATH": path}, cwd=folder, capture_output=True, text=True, check=False
-    )
+    with LIKELY_SEEDS.open() as file:
+        fcntl.flock(file, fcntl.LOCK_SH)
+        likely = json.load(file).get(mutant.name, 0)
+    environment = {**os.environ, "PYTHONPATH": path, "PAXOS_LIKELY_SEED": str(likely)}
+    run = subprocess.run(words, env=environment, cwd=folder, capture_output=True, text=True, check=False)
     return run.returncode, run.stdout.strip() or run.stderr
+
+
+def record_seed(mutant: Mutant, outcome: str) -> None:
+    """Stores the seed in the output of a hunt, if it has one. Several processes may call this at the same time."""
+    if found := re.search(r"\(seed (\d+)\)$", outcome):
+        with LIKELY_SEEDS.open("r+") as file:
+            fcntl.flock(file, fcntl.LOCK_EX)
+            seeds = json.load(file) | {mutant.name: int(found[1])}
+            file.seek(0)
+            file.write(json.dumps({name: seed for name, seed in sorted(seeds.items()) if seed}, indent=1) + "\n")
+            file.truncate()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 from collections.abc import Callable
 from dataclasses import replace
@@ -10,9 +11,9 @@ from pathlib import Path
 import pytest
 
 from paxos.errors import ConfigError
-from proof.hunt import CAUGHT
+from proof.hunt import CAUGHT, main
 from proof.mutants import MUTANTS, Mutant
-from proof.mutating import build, extent, find, hunt, without_comments
+from proof.mutating import build, extent, find, hunt, record_seed, without_comments
 
 TOP = Path(__file__).resolve().parent.parent.parent
 
@@ -69,6 +70,8 @@ def test_mutant_is_caught(name: str, tmp_path: Path, record_property: Callable[[
         assert status == CAUGHT, f"{name} ({mutant.rule}): {words}"
         assert "nothing found" not in words
         record_property("caught", words)
+        if os.environ.get("PAXOS_RECORD_SEEDS"):
+            record_seed(mutant, words)
         if scope and how.startswith("explore"):
             assert int(words.partition(" ")[0].replace(",", "")) <= most
             assert violation in words
@@ -121,6 +124,16 @@ def test_a_mutant_whose_place_is_gone_says_so(tmp_path: Path) -> None:
         build(gone, tmp_path)
     with pytest.raises(ConfigError, match="there is no mutant 'no-such'"):
         find("no-such")
+
+
+@pytest.mark.parametrize(("likely", "order"), [("2", [2, 0, 1, 3]), ("4", [0, 1, 2, 3])])
+def test_a_likely_seed_changes_only_the_order(likely: str, order: list[int], monkeypatch: pytest.MonkeyPatch) -> None:
+    played: list[int] = []
+    monkeypatch.setenv("PAXOS_LIKELY_SEED", likely)
+    monkeypatch.setattr("proof.hunt._log", played.append)
+    monkeypatch.setattr("faulthandler.enable", lambda: None)
+    assert main(["log", "0", "4"]) == 0
+    assert played == order
 
 
 def test_without_the_bug_the_hunters_find_nothing(tmp_path: Path) -> None:
