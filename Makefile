@@ -19,6 +19,7 @@
 #   make debug-test   unit tests on a build with sanitizers and with checks of bounds, overflow and None
 #   make sim-coverage what simulations alone reach of protocol and log                ARGS="--seeds 300"
 #   make bench        the benchmarks
+#   make instructions instructions per value against the baseline; needs valgrind     ARGS=--record
 #   make wheel        a wheel, repaired, in wheelhouse/
 # PYTHON names the interpreter to build the virtual environment with (3.11 or later).
 
@@ -43,7 +44,7 @@ STUBS   := $(subst /,.,$(patsubst %.pyi,%,$(wildcard paxos/_*.pyi paxos/*/_*.pyi
 SOURCES := $(wildcard paxos/*.pyx paxos/*.pxd paxos/*/*.pyx paxos/*/*.pxd tests/proof/*.pyx tests/proof/*.pxd) setup.py
 
 .PHONY: build demo quick test check programs proofs mutants explore log-lives idle-leases corruption-rounds kill-rounds fault-rounds lint docs format hints \
-        debug-test sim-coverage bench bench-once wheel failover mixed-releases fuzz clean
+        debug-test sim-coverage bench bench-once wheel failover mixed-releases fuzz instructions clean
 
 # -- set-up: a stamp each, so that nothing is done twice
 
@@ -103,6 +104,9 @@ explore: build
 
 fuzz: build $(VENV)/.fuzz
 	$(PROOF) fuzz $(ARGS)
+
+instructions: build
+	$(PROOF) instructions $(ARGS)
 
 log-lives: build
 	$(PROOF) proof.hunt log $(or $(ARGS),0 1000)
