@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Builds the checked variant (PAXOS_DEBUG=1, see setup.py) and runs the unit tests of compiled code on it. The variant
 # is built in build/debug, a copy of the sources, so that two builds never mix.
-# Usage: .ci/debug_test.sh PYTHON [pytest options]
+# Usage: .ci/debug_test.sh PYTHON [--build-only | pytest options]
 set -euo pipefail
 python=$1
 shift
@@ -17,6 +17,7 @@ if [ ! -e .directives ] || [ setup.py -nt .directives ]; then
 fi
 export PAXOS_DEBUG=1 PAXOS_BUILD_KEPT=${PAXOS_BUILD_KEPT:-$top/build/kept}
 "$python" setup.py --quiet build_ext --inplace
+[ "${1:-}" != --build-only ] || exit 0
 
 # An interpreter loads the modules only after the runtime of AddressSanitizer. It is empty where the build has none.
 runtime=$(ldd paxos/protocol/_codec.*.so | awk '/libasan/ { print $3 }')
