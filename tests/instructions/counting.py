@@ -77,7 +77,7 @@ def tools() -> dict[str, str]:
 def name_of(library: str, symbol: str) -> str | None:
     """Returns the name that a compiled function has in the sources. Returns None if it is not of this package."""
     module = re.search(r".*/(paxos/(?:\w+/)?_\w+)\.[\w-]+\.so$", library)
-    if module is None:
+    if module is None or symbol.startswith("__Pyx_"):  # a helper of Cython counts for its caller
         return None
     symbol = re.split(r"[.']", symbol)[0]  # the compiler and callgrind number the copies of a function
     symbol = re.sub(r"^__pyx_[a-z]+_(?=5paxos_)", "", symbol)
@@ -100,7 +100,7 @@ def costs(profile: str) -> Iterator[tuple[str, int]]:
         if line[:1].isdigit():
             callee = now.pop("cob", now["ob"])
             is_call = now.pop("calls", None) is not None
-            if function and not (is_call and name_of(callee, "")):
+            if function and not (is_call and name_of(callee, now["cfn"])):
                 yield function, sum(map(int, line.split()[1:]))
         else:
             key, _, value = line.partition("=")
