@@ -20,7 +20,9 @@ def copy_tree(tree: Path) -> None:
     for folder in FOLDERS:
         wanted = set()
         for source in Path(folder).rglob("*"):
-            if source.is_file() and (source.suffix not in (".so", ".pyc", ".c") or source.parent.name == "shim"):
+            if source.parent.name == "__pycache__":  # running tests create and rename files there
+                continue
+            if source.is_file() and (source.suffix not in (".so", ".c") or source.parent.name == "shim"):
                 target = tree / source
                 wanted.add(target)
                 target.parent.mkdir(parents=True, exist_ok=True)
