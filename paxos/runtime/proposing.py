@@ -213,8 +213,8 @@ class Proposing(Receiver):
 
     def _end_late(self, now: int) -> None:
         """Ends proposals whose time limit has passed long ago. The engine does this in time, unless its disk hangs."""
-        with self.lock:
-            late = [seq for seq, (_, deadline, _) in self.waiting.items() if deadline + LATE <= now]
+        # The copy is needed because `submit_one` adds callers without the lock.
+        late = [seq for seq, (_, deadline, _) in self.waiting.copy().items() if deadline + LATE <= now]
         for seq in late:
             self._settle(seq, UNKNOWN)
 

@@ -14,6 +14,7 @@ from nodes import Journal
 from paxos.alarm import Alarms
 from paxos.protocol._codec import checksum
 from paxos.runtime.group import Group
+from paxos.runtime.skips import SKIPS
 from scripted_engine import group
 
 FAILURES = {b"error": ValueError, b"interrupt": KeyboardInterrupt}
@@ -124,3 +125,35 @@ def test_an_interrupt_in_one_group_loses_no_event_of_others(make_engines: MakeEn
         s.take()
     s.groups[2].handle(s.left[2])
     assert behind.result(0) == [1]
+
+
+def test_another_thread_may_propose_during_the_search_for_late_proposals(make_engines: MakeEngines) -> None:
+    side = Sides(make_engines).groups[1]
+
+    class Now(int):
+        """Proposes in the middle of the search, as a thread does that gets the GIL there."""
+
+        def __ge__(self, other: int) -> bool:
+            assert side.submit_plain(concurrent.futures.Future(), b"b", 3600, 0)
+            return False
+
+    side.submit(concurrent.futures.Future(), b"a", 3600, 0)
+    side._end_late(Now())
+    assert len(side.waiting) == 2
+
+
+@pytest.mark.parametrize(("machine", "left"), [(0, 0), (SKIPS, 2)])
+def test_the_first_group_applies_nothing_ahead_of_a_skip(make_engines: MakeEngines, machine: int, left: int) -> None:
+    c = make_engines(1)
+    c.start()
+    c.propose(c.wait_master(), b"first")
+    engine = c.running[1]
+    side = group(engine)  # type: ignore[arg-type]
+    side.applied, side.apply_batch, side.short_way = c.last(1), side._machines[0].apply_batch, True
+    engine.submit(0, [b"a"], engine.now() + HOUR)
+    c.until(lambda: engine.status()["delivered"] == side.applied + 2, [1])
+    engine.submit(machine, [b"b"], engine.now() + HOUR)
+    c.until(lambda: engine.status()["delivered"] == side.applied + 3, [1])
+    parts: dict[int, list[Any]] = {}
+    engine.drain_groups(1000, parts, {0: side}, {})
+    assert len(parts.get(0, ())) == left
