@@ -60,9 +60,9 @@ cdef Wakeups complete_in_row(Wakeups wakeups, object caller, object result, obje
     # The completion of a typed command decodes the result, and passes it on to a future.
     future = caller if type(caller) is Future else getattr(caller, "passes_to", None)
     # asyncio has no public way to read the callbacks. Without this attribute, futures are completed in the usual way. A
-    # future that is done has no callbacks.
+    # future that is done has no callbacks. If a callback has None as its context, the loop must choose one.
     callbacks = getattr(future, "_callbacks", None) if type(future) is Future else None
-    if type(callbacks) is not list or len(<list>callbacks) != 1:
+    if type(callbacks) is not list or len(<list>callbacks) != 1 or (<list>callbacks)[0][1] is None:
         complete(caller, result)
         return None                 # this may have scheduled callbacks, and later tasks must wake after them
     loop = future.get_loop()

@@ -133,3 +133,12 @@ def test_the_tasks_are_one_burst_except_in_debug_mode(
     together([*t.futures[:2], _Typed(t.futures[2], Mock())], lambda begin: t.seen.append(str(begin)))
     turn(loop)
     assert t.seen == seen
+
+
+@both_ways
+def test_a_callback_without_a_context_runs(loop: asyncio.AbstractEventLoop, answer: Answer) -> None:
+    t, future = Tasks(loop, 2), loop.create_future()
+    future.add_done_callback(lambda _: t.seen.append("callback"), context=None)
+    answer([t.futures[0], future, t.futures[1]])
+    turn(loop)
+    assert t.seen == [0, "callback", 1]
