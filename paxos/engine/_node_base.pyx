@@ -472,7 +472,8 @@ cdef class NodeBase:
             receive_events(&self.host.queues, max_values, parts, receivers, applied)
 
     def gather(self, bint begin):
-        queues_gather(&self.host.queues, begin)
+        if not self.node().stopped:     # a task may fork during a burst, and the child may inherit a locked mutex
+            queues_gather(&self.host.queues, begin)
 
     def alive(self):
         queues_alive(&self.host.queues)

@@ -2,15 +2,21 @@
 
 from __future__ import annotations
 
+import os
 import random
 import select
 import struct
 import time
+from functools import partial
+from pathlib import Path
 
 import pytest
 
+import frames
 from engines import HOUR, Engines, MakeEngines
 from paxos.protocol._codec import checksum
+from paxos.runtime.events import Event
+from raw_peer import connect, hello, incarnation, signature
 
 
 def started(make: MakeEngines, count: int, **options: int) -> tuple[Engines, int]:
@@ -39,6 +45,38 @@ def test_only_awaited_values_wake_python_at_once(make_engines: MakeEngines) -> N
     c.until(lambda: not wakes_for_a_value(c, master, other))
     c.until(lambda: wakes_for_a_value(c, other, other))
     c.until(lambda: wakes_for_a_value(c, master, master))
+
+
+def test_values_below_a_read_index_wake_python_at_once(make_engines: MakeEngines) -> None:
+    """The test plays node 2, so that the read index arrives before its values."""
+    c, _ = started(make_engines, 2, wake_every_ns=HOUR)
+    engine, greeting = c.running[1], hello(c)
+    frame = partial(frames.frame, sender=2, signature=signature(c) % 2**64, inc=incarnation(c, 2))
+    engine.resign(False)
+    c.until(lambda: c.master() == 2)
+    c.stop(2)
+
+    def wakes(instance: int) -> bool:
+        engine.drain(1000)
+        noop = frames.VALUE.pack(0, 0, frames.NOOP, 0)
+        peer.sendall(frame(frames.LEARNED, chosen=1 << 20, first=instance, count=1, data=noop))
+        c.until(lambda: engine.status()["delivered"] > instance, silent=[1])
+        return bool(select.select([engine], [], [], 0.1)[0])
+
+    def wakes_only_below_the_index() -> bool:
+        index, tag = engine.status()["chosen"] + 3, incarnation(c, 1)[1] % 2**32
+        engine.ask_read(index)
+
+        def answered() -> bool:
+            peer.sendall(frame(frames.READ_INDEX_REPLY, token=index, restart_count=1, incarnation_tag=tag, index=index))
+            return (Event.READ_INDEX, 0, index, index) in c.events[1]
+
+        c.until(answered)
+        return [wakes(instance) for instance in range(index - 3, index + 1)] == [True, True, True, False]
+
+    with connect(c) as peer:
+        peer.sendall(greeting)
+        c.until(wakes_only_below_the_index)  # other events also wake Python, so a single attempt may fail
 
 
 def test_other_values_wake_python_a_little_later(make_engines: MakeEngines) -> None:
@@ -118,3 +156,25 @@ def test_large_values_are_not_copied_into_a_batch_while_the_window_has_room(
     engine.stamps(False, 0, False)
     c.until(lambda: len(c.values(1)) == 3)
     assert [len(runs[0][1]) for _, runs in c.chosen(1) if runs] == instances
+
+
+@pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
+def test_a_child_that_was_forked_in_a_burst_leaves_the_queues_alone(make_engines: MakeEngines) -> None:
+    """The engine may have held their mutex at the fork. A test cannot arrange that, but it can see the child's signal."""
+
+    def signals() -> int:
+        with os.scandir("/proc/self/fd") as entries:
+            own = [e.name for e in entries if "eventfd" in str(Path(e).resolve()) and int(e.name) != engine.fileno()]
+        return sum(int(Path("/proc/self/fdinfo", fd).read_text().split("count:")[1].split()[0], 16) for fd in own)
+
+    c, _ = started(make_engines, 1, gather_ns=HOUR)
+    engine = c.running[1]
+    engine.gather(True)
+    engine.submit(0, [b"a"], engine.now() + HOUR)
+    c.pump()  # the engine has time to fall asleep
+    before = signals()
+    if (child := os.fork()) == 0:
+        engine.gather(False)
+        os._exit(0)
+    os.waitpid(child, 0)
+    assert signals() == before
