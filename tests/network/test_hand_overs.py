@@ -28,14 +28,14 @@ def started(make: MakeEngines, count: int, **options: int) -> tuple[Engines, int
     return c, master
 
 
-def wakes_for_a_value(c: Engines, at: int, node: int) -> bool:
+def wakes_for_a_value(c: Engines, at: int, node: int, within: float = 0.1) -> bool:
     """Proposes at one node. Returns whether the event of the value wakes Python at another node, or at the same one."""
     engine = c.running[node]
     engine.drain(1000)
     before = engine.status()["delivered"]
     c.running[at].submit(0, [b"v"], engine.now() + HOUR)
     c.until(lambda: engine.status()["delivered"] > before, silent=[node])
-    return bool(select.select([engine], [], [], 0.1)[0])
+    return bool(select.select([engine], [], [], within)[0])
 
 
 def test_only_awaited_values_wake_python_at_once(make_engines: MakeEngines) -> None:
@@ -45,6 +45,12 @@ def test_only_awaited_values_wake_python_at_once(make_engines: MakeEngines) -> N
     c.until(lambda: not wakes_for_a_value(c, master, other))
     c.until(lambda: wakes_for_a_value(c, other, other))
     c.until(lambda: wakes_for_a_value(c, master, master))
+
+
+def test_all_values_wake_python_at_once_under_a_lease(make_engines: MakeEngines) -> None:
+    c, master = started(make_engines, 3, wake_every_ns=HOUR)
+    c.running[master].set_lease(10**9)
+    c.until(lambda: all(wakes_for_a_value(c, master % 3 + 1, master) for _ in range(4)))
 
 
 def test_values_below_a_read_index_wake_python_at_once(make_engines: MakeEngines) -> None:
@@ -80,8 +86,9 @@ def test_values_below_a_read_index_wake_python_at_once(make_engines: MakeEngines
 
 
 def test_other_values_wake_python_a_little_later(make_engines: MakeEngines) -> None:
-    c, master = started(make_engines, 3, wake_every_ns=60_000_000, heartbeat_ns=700_000_000)
-    c.until(lambda: all(wakes_for_a_value(c, master, master % 3 + 1) for _ in range(4)))
+    """The delay ends after the seal of the log, whose timer would also wake the engine."""
+    c, master = started(make_engines, 3, wake_every_ns=200_000_000, heartbeat_ns=700_000_000)
+    c.until(lambda: all(wakes_for_a_value(c, master, master % 3 + 1, 0.22) for _ in range(4)))
 
 
 def test_the_proposals_of_a_burst_share_an_instance(make_engines: MakeEngines) -> None:
@@ -103,6 +110,24 @@ def test_a_task_that_blocks_does_not_hold_back_proposals(make_engines: MakeEngin
     engine.gather(True)
     engine.submit(0, [bytes(size)], engine.now() + HOUR)
     c.propose(1, bytes(size))
+
+
+@pytest.mark.parametrize("gather_ns", [20_000_000, HOUR], ids=["timer", "end"])
+def test_a_burst_waits_for_no_other_timer(make_engines: MakeEngines, gather_ns: int) -> None:
+    c, _ = started(make_engines, 1, gather_ns=gather_ns, heartbeat_ns=700_000_000)
+    engine = c.running[1]
+
+    def late() -> bool:
+        engine.gather(True)
+        seq = engine.submit(0, [b"v"], engine.now() + HOUR)
+        if gather_ns == HOUR:
+            c.pump(0.002)  # the engine has time to fall asleep
+            engine.gather(False)
+        begun = time.monotonic()
+        c.until(lambda: seq in c.settled(1))
+        return time.monotonic() - begun > 0.06  # the seal of the log wakes the engine after 0.1 s
+
+    c.until(lambda: not any(late() for _ in range(4)))  # a slow machine needs more attempts
 
 
 def test_an_order_does_not_overtake_a_burst(make_engines: MakeEngines) -> None:

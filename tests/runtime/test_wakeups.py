@@ -142,3 +142,13 @@ def test_a_callback_without_a_context_runs(loop: asyncio.AbstractEventLoop, answ
     answer([t.futures[0], future, t.futures[1]])
     turn(loop)
     assert t.seen == [0, "callback", 1]
+
+
+def test_ctrl_c_ends_the_burst(loop: asyncio.AbstractEventLoop) -> None:
+    t, failing = Tasks(loop, 1), loop.create_future()
+    failing.add_done_callback(Mock(side_effect=KeyboardInterrupt))
+    together([failing, *t.futures], lambda begin: t.seen.append(str(begin)))
+    with pytest.raises(KeyboardInterrupt):
+        turn(loop)
+    turn(loop)
+    assert t.seen == ["True", "False", "True", 0, "False"]
