@@ -282,6 +282,8 @@ class Group(Proposing):
             self._events += parts.get(0, ())
             engine.poke()  # so that a later call handles these events
             raise
+        if self.closed and not self.short_way:
+            return  # `close` may have left this thread behind in `apply`
         if (
             parts
             or engine.poked
@@ -608,6 +610,7 @@ class Group(Proposing):
     def leave_behind(self, seconds: float) -> None:
         """Call this before ``stop`` if the applying thread has not ended within ``seconds``."""
         self._events.clear()
+        self.short_way = False
         what = f"apply() of instance {self.applied + 1}" if self.applying else "a call of a function of this program"
         logger.error(
             "the node closes, but %s has not returned within %g s. It still runs in its thread: do not use this state "

@@ -109,3 +109,14 @@ def test_the_short_way_is_closed_while_the_node_waits_for_an_instance(starting: 
     f.group.changes = Mock(outside=None, members=Mock(pending=pending))
     f.group.handle(())
     assert not f.group.short_way
+
+
+@pytest.mark.parametrize("left_behind", [False, True])
+def test_a_closing_node_applies_the_taken_events_only_while_close_waits(left_behind: bool) -> None:
+    f = First()
+    f.events.append([chosen(1, b"a")])
+    f.group.closed = True
+    if left_behind:
+        f.meanwhile.side_effect = lambda: f.group.leave_behind(1)
+    f.group.drain_short()
+    assert f.group.applied == (0 if left_behind else 1)
