@@ -310,18 +310,36 @@ cdef bint pool_make(SegmentPool *f, bint paced) noexcept nogil:
     return error == 0
 
 
-cdef bint _drop_bare(SegmentPool *f) noexcept nogil:
-    """Deletes a bare spare if the writes are short, so that a filled one takes its place. The caller holds the mutex."""
+cdef bint _replace_bare(SegmentPool *f) noexcept nogil:
+    """Replaces a bare spare by a filled one if the writes are short. Returns whether it has tried to.
+
+    The bare spare stays until the other one is ready, because the disk may be full. The caller holds the mutex.
+    """
     cdef char name[NAME]
-    cdef int i
+    cdef int i = 0, error
+    while i < f.ready and not f.spares[i].bare:
+        i += 1
+    if i == f.ready or f.long_writes or f.preparer_error or not _enough(f):
+        return False
+    cdef uint64_t old = f.spares[i].number
+    cdef Spare spare = Spare(f.next_spare, f.spares[i].length, False)
+    f.spares[i].bare = False        # there is only one attempt
+    f.next_spare += 1
+    pthread_mutex_unlock(&f.mutex)
+    error = _make(f, &spare, True)
+    pthread_mutex_lock(&f.mutex)
+    if error:
+        return True                 # the bare spare still works. If the error persists, the next spare reports it
     for i in range(f.ready):
-        if f.spares[i].bare and not f.long_writes and not f.preparer_error and _enough(f):
-            spare_name(name, _removed(f, i).number)
+        if f.spares[i].number == old:
+            f.spares[i] = spare
+            spare_name(name, old)
             pthread_mutex_unlock(&f.mutex)
             f.disk.unlink(f.disk, name)         # if this fails, the next start finds the file
             pthread_mutex_lock(&f.mutex)
             return True
-    return False
+    _joined(f, spare.number, spare.length, spare.bare)          # the log has taken the bare spare meanwhile
+    return True
 
 
 cdef void pool_prepare(SegmentPool *f) noexcept nogil:
@@ -330,7 +348,7 @@ cdef void pool_prepare(SegmentPool *f) noexcept nogil:
     _from_now(&until, POOL_RETRY)
     pthread_mutex_lock(&f.mutex)
     while not f.stopping:
-        if _drop_bare(f):
+        if _replace_bare(f):
             continue
         if _enough(f) or f.preparer_error:
             pthread_cond_wait(&f.wake, &f.mutex)

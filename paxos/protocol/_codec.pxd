@@ -11,8 +11,8 @@ cdef enum:
 
 # Returns the crc32c of two texts in a row. `second` is the crc of the second text alone, which has `size` bytes.
 cdef uint32_t crc_joined(uint32_t first, uint32_t second, uint32_t size) noexcept nogil
-# Returns crc32c(crc, value.data, value.size). A long value keeps its crc. So its frame, its log record and the chain
-# checksum together read it only once. Only one thread may call this for a value.
+# Returns crc32c(crc, value.data, value.size). A long value keeps its crc. So its frame and its log record
+# together read it only once. Only one thread may call this for a value.
 cdef uint32_t crc_with_value(uint32_t crc, const Value *value) noexcept nogil
 # Copies the value at the end of a frame that has passed frame_check.
 cdef Value *value_of_frame(const Frame *frame, const ValueHead *head) noexcept nogil

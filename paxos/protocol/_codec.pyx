@@ -437,7 +437,8 @@ cdef uint32_t chain_next(uint32_t chain, uint64_t instance, const Value *value) 
     head[0] = instance
     head[1] = (<uint64_t>value.kind << 32) | value.size
     chain = _extend(chain, <const uint8_t *>head, 16)
-    return crc_with_value(chain, value)
+    # The kept crc of the value would hide damage in memory, which the chain must show (rule 19).
+    return _extend(chain, value.data, value.size)
 
 
 cdef void value_head(ValueHead *head, const Value *value) noexcept nogil:

@@ -30,7 +30,7 @@ cdef bint start_follows(const Start *known, const Start *next) noexcept nogil
 # Returns the row of a node's incarnation, or NULL.
 cdef Start *starts_find(Starts *s, uint32_t node, uint64_t inc_hi, uint64_t inc_lo) noexcept nogil
 # Adds what somebody knows about the start of another node. The knowledge about an incarnation never goes back. With
-# `members`, the incarnation must be the one of a member. During recovery, `members` is NULL.
+# `members`, the incarnation must have a row, or be that of a member. During recovery, `members` is NULL.
 cdef void starts_learn(Starts *s, const Membership *members, const Start *next) noexcept nogil
 # Notes the start that answers at the address of a node. It counts as soon as its incarnation is a member.
 cdef void starts_met(Starts *s, const Membership *members, const Start *start) noexcept nogil

@@ -11,7 +11,7 @@ sync.
 - After a failed sync, the unsynced data stays in the page cache and never reaches the disk. See "Can Applications
   Recover from fsync Failures?" (USENIX ATC 2020).
 """
-from libc.errno cimport EBADF, EBADMSG, EEXIST, EINVAL, EIO, EMFILE, ENOENT, ENOSPC
+from libc.errno cimport EBADF, EBADMSG, EEXIST, EINVAL, EIO, EMFILE, ENOENT, ENOSPC, EOPNOTSUPP
 from libc.stdint cimport int64_t, uint8_t, uint64_t
 from libc.stdio cimport snprintf
 from libc.stdlib cimport free
@@ -302,6 +302,8 @@ cdef int _allocate(Disk *disk, int fd, uint64_t size) noexcept nogil:
     cdef const SimFile *f = opened(<SimDisk *>disk.context, fd)
     if f == NULL:
         return EBADF
+    if not (<SimDisk *>disk.context).direct:
+        return EOPNOTSUPP           # this stands for a simple file system
     cdef uint8_t *zeros = <uint8_t *>xzalloc(size - f.size)
     cdef int error = _write(disk, fd, zeros, size - f.size, f.size, False)
     free(zeros)

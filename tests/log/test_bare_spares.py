@@ -2,9 +2,14 @@
 
 from __future__ import annotations
 
+import contextlib
 import time
 from pathlib import Path
 
+import pytest
+from proof._memory_disk import MemoryDisk
+
+from paxos.errors import StorageError
 from paxos.log._segments import LogStore
 from spares import DEADLINE, wait_for_spares
 
@@ -47,3 +52,21 @@ def test_short_writes_get_filled_spares_again(tmp_path: Path) -> None:
         while all(spare.exists() for spare in spares) or written() - before < SIZE:
             assert time.monotonic() < deadline, "the bare spares were not replaced"
             time.sleep(0.005)
+
+
+@pytest.mark.parametrize("direct", [True, False], ids=["with fallocate", "without"])
+def test_long_writes_survive_a_loss_of_power_at_each_step(direct: bool) -> None:
+    for step in range(40):
+        disk, count = MemoryDisk(step, direct=direct), 0
+        with LogStore(disk.folder(), 1, segment_size=SIZE // 4) as store, contextlib.suppress(StorageError):
+            while True:
+                store.make_spare()
+                store.append(ACCEPT, 1, count, LONG)
+                store.flush()
+                count += 1
+                if count == 20:
+                    disk.die(step + 1)
+        assert disk.dead
+        disk.ended(True)
+        with LogStore(disk.folder(), 1, segment_size=SIZE // 4) as store:
+            assert [record[4] for record in store.replay if record[1] == ACCEPT][:count] == [LONG] * count
