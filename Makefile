@@ -20,6 +20,7 @@
 #   make sim-coverage what simulations alone reach of protocol and log                ARGS="--seeds 300"
 #   make bench        the benchmarks
 #   make instructions instructions per value against the baseline; needs valgrind     ARGS=--record
+#   make peers        the library beside dragonboat, etcd, PySyncObj and Redis        ARGS=--help
 #   make wheel        a wheel, repaired, in wheelhouse/
 # PYTHON names the interpreter to build the virtual environment with (3.11 or later).
 
@@ -44,7 +45,7 @@ STUBS   := $(subst /,.,$(patsubst %.pyi,%,$(wildcard paxos/_*.pyi paxos/*/_*.pyi
 SOURCES := $(wildcard paxos/*.pyx paxos/*.pxd paxos/*/*.pyx paxos/*/*.pxd tests/proof/*.pyx tests/proof/*.pxd) setup.py
 
 .PHONY: build demo quick test check programs proofs mutants explore log-lives idle-leases corruption-rounds kill-rounds fault-rounds lint docs format hints \
-        debug-test sim-coverage bench bench-once wheel failover mixed-releases fuzz instructions clean
+        debug-test sim-coverage bench bench-once peers wheel failover mixed-releases fuzz instructions clean
 
 # -- set-up: a stamp each, so that nothing is done twice
 
@@ -65,6 +66,10 @@ $(VENV)/.dev: $(VENV)/.test
 # No extra has atheris, because it has wheels for few platforms.
 $(VENV)/.fuzz: $(VENV)/.made
 	$(PY) -m pip install --quiet --disable-pip-version-check --only-binary atheris "atheris>=3.0"
+	@touch $@
+
+$(VENV)/.peers: $(VENV)/.made benchmarks/peers/requirements.txt
+	$(PY) -m pip install --quiet --disable-pip-version-check --requirement benchmarks/peers/requirements.txt
 	@touch $@
 
 # setup.py holds the compiler directives, which Cython does not look at when it decides what is up to date.
@@ -89,7 +94,7 @@ test: build
 check:
 	bash .ci/run
 
-programs: build $(VENV)/.dev
+programs: build $(VENV)/.dev $(VENV)/.peers
 	@sh .ci/programs
 	$(PYTEST) tests -m programs $(ARGS)
 
@@ -119,6 +124,9 @@ demo: build
 
 bench: build
 	$(PY) -m pytest --benchmark $(ARGS)
+
+peers: build $(VENV)/.peers
+	PYTHONPATH=benchmarks $(PY) -m peers $(ARGS)
 
 # Each benchmark once and untimed, so that they cannot rot.
 bench-once: build

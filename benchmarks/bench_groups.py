@@ -45,7 +45,8 @@ async def start_other(directory: Path, checkout: Path) -> tuple[dict[int, Worker
     """Starts three nodes with the library in ``checkout``, which may be so old that it has no groups."""
     shutil.copytree(checkout / "paxos", directory / "paxos")
     worker = directory / "paxos/cli/bench_worker.py"
-    worker.write_text(worker.read_text().replace('**message["options"]', '*list(message["options"].values())[:5]'))
+    text = worker.read_text().replace('window=options["window"],', "")
+    worker.write_text(text.replace('**message["options"]', '*list(message["options"].values())[:5]'))
     with mock.patch("sys.path", [str(directory), *sys.path]):
         return await start(directory, 0)
 

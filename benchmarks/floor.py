@@ -40,7 +40,7 @@ def measure_floor(directory: Path, writers: int, seconds: float) -> dict[str, fl
         "floor_write_ms": write,
         "floor_rtt_ms": rtt,
         "floor_write_mode": "direct" if set(modes) == {"direct"} else "sync",
-        "target_p50_ms": 0.060 + 1.3 * (write + rtt),
+        "target_p50_ms": 0.060 + 1.1 * (write + rtt),
     }
 
 

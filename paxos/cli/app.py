@@ -196,7 +196,7 @@ def demo(**given: Any) -> None:
     epilog="""\b
 Examples:
   paxos bench --clients 1 --value-size 100 --seconds 5
-  paxos bench --clients 1000 --value-size 100 --seconds 5 --json
+  paxos bench --clients 1000 --value-size 100 --seconds 5 --loop uvloop --json
   paxos bench --clients 10 --batch 100 --value-size 100     # 1,000 values under way at any time
 """
 )
@@ -226,6 +226,8 @@ Examples:
               help="Number of instances that are proposed at the same time.")  # fmt: skip
 @click.option("--groups", type=click.IntRange(0, 10_000), default=0, metavar="N",
               help="Spread the clients over N groups, led by all nodes.  [default: only the first group]")  # fmt: skip
+@click.option("--loop", type=click.Choice(["asyncio", "uvloop"]), default="asyncio", show_default=True,
+              help="The event loop of the nodes and their clients.")  # fmt: skip
 @click.option("--remote", is_flag=True, help="Propose at another node instead of the master.")
 @click.option("--data", type=click.Path(file_okay=False, path_type=Path),
               help="A directory on the disk to measure.  [default: a temporary one]")  # fmt: skip
@@ -233,7 +235,7 @@ Examples:
 def bench(**given: Any) -> None:
     """Measure a cluster on this machine: values per second, latency, and the messages and disk writes for each value.
 
-    The clients run in the process of the master and use the asyncio API.
+    The clients run in the process of the master and use the asyncio API. At most 32 of them measure the latency.
     """
     from . import bench as module
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import importlib.util
 import json
 import tempfile
 from collections.abc import Mapping
@@ -36,6 +37,7 @@ class BenchOptions:
     batch: int
     window: int
     groups: int
+    loop: str
     remote: bool
     data: Path | None
     as_json: bool
@@ -54,10 +56,10 @@ class Worker:
 
     @classmethod
     async def start(
-        cls, node_id: int, cluster: dict[int, str], directory: Path, window: int = 8, **options: object
+        cls, node_id: int, cluster: dict[int, str], directory: Path, loop: str = "asyncio", **options: object
     ) -> Worker:
         """Starts a node with a data directory in ``directory``. ``options`` are further options of the node."""
-        told = {"node_id": node_id, "cluster": cluster, "data": str(directory / str(node_id)), "window": window}
+        told = {"node_id": node_id, "cluster": cluster, "data": str(directory / str(node_id)), "loop": loop}
         process = await asyncio.create_subprocess_exec(
             *(*RUN_MODULE, "paxos.cli.bench_worker", json.dumps(told | {"more": options})),
             stdin=asyncio.subprocess.PIPE,
@@ -107,6 +109,8 @@ class Worker:
 
 async def bench(options: BenchOptions) -> None:
     """Runs the benchmark and prints the results. Raises :class:`BenchFailed`."""
+    if importlib.util.find_spec(options.loop) is None:
+        raise BenchFailed(f"--loop {options.loop} needs a package that is not installed: pip install {options.loop}")
     cancel_on_sigterm()
     if options.data is not None:
         options.data.mkdir(parents=True, exist_ok=True)
@@ -128,7 +132,7 @@ async def _measure(options: BenchOptions, directory: Path) -> dict[str, Any]:
     workers: dict[int, Worker] = {}
     try:
         for number in cluster:
-            workers[number] = await Worker.start(number, cluster, directory, options.window)
+            workers[number] = await Worker.start(number, cluster, directory, options.loop, window=options.window)
         for worker in workers.values():
             await worker.hear("open")
         master = await find_master(workers)
@@ -136,7 +140,8 @@ async def _measure(options: BenchOptions, directory: Path) -> dict[str, Any]:
         if options.groups:
             await make_groups(workers, at, options.groups)
         load = LoadOptions(options.clients, options.value_size, options.batch, options.seconds, options.warmup)
-        return summarise(*await run_window(workers, at, load), master)
+        measured, before, after = await run_window(workers, at, load)
+        return summarise(measured, before, after, master) | {"loop": measured["loop"]}
     finally:
         await asyncio.gather(*(worker.stop() for worker in workers.values()))
 

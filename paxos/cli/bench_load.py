@@ -5,12 +5,18 @@ from __future__ import annotations
 
 import asyncio
 import math
+import random
 import time
 from array import array
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
+from typing import Any, Final
 
 import paxos
+
+#: Only so many clients measure the time of their calls. A sample of every call would slow down the node, and would need
+#: more memory than the node itself.
+TIMED: Final = 32
 
 
 @dataclass(frozen=True)
@@ -35,11 +41,12 @@ class LoadOptions:
 @dataclass(frozen=True)
 class LoadResult:
     """The results. ``values`` counts the calls that ended during the measurement. The latencies are those of calls that
-    also began during it."""
+    also began during it, of at most :data:`TIMED` clients."""
 
     values: int
     seconds: float
     p50_ms: float
+    p95_ms: float
     p99_ms: float
     max_ms: float
     refused: int
@@ -60,26 +67,32 @@ async def run_load(
     function raises the error.
     """
     value = b"v" * options.value_size
-    values = [value] * options.batch
+    argument = value if options.batch == 1 else [value] * options.batch
+    method = ("read" if options.read else "propose") + ("" if options.batch == 1 else "_many")
     groups = [node.group(row.name) for row in node.groups()]
     # A single client calls at the master, as it does without groups.
     groups = sorted(groups, key=lambda group: not group.is_master()) or [node]
+    calls = [getattr(group, method) for group in groups]
     clock = time.perf_counter
     samples = array("d")
     measuring = stopping = False
     refused = ended = 0
-    start = 0.0
 
-    async def client(group: paxos.NodeGroup) -> None:
+    # The choice is random, because every n-th client could be in a group with the same master.
+    timed = random.Random(0).sample(range(options.clients), min(TIMED, options.clients))
+
+    async def client(call: Callable[[Any], Awaitable[object]], is_timed: bool) -> None:
         nonlocal refused, ended
-        one, many = (group.read, group.read_many) if options.read else (group.propose, group.propose_many)
         while not stopping:
-            began = clock()
             try:
-                if options.batch == 1:
-                    await one(value)
+                if is_timed and measuring:
+                    began = clock()
+                    await call(argument)
+                    if measuring:
+                        samples.append(clock() - began)
                 else:
-                    await many(values)
+                    await call(argument)
+                ended += 1
             except (paxos.Refused, paxos.PartialOutcome) as error:
                 if isinstance(error, paxos.PartialOutcome) and any(
                     isinstance(outcome, paxos.OutcomeUnknown) for outcome in error.outcomes
@@ -87,11 +100,6 @@ async def run_load(
                     raise
                 refused += 1
                 await asyncio.sleep(0.001)
-                continue
-            if measuring:
-                ended += 1
-                if began >= start:
-                    samples.append(clock() - began)
 
     async def beside(large: bytes) -> None:
         while large and not stopping:
@@ -101,24 +109,26 @@ async def run_load(
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(beside(bytes(options.beside)))
             for i in range(options.clients):
-                tasks.create_task(client(groups[i % len(groups)]))
+                tasks.create_task(client(calls[i % len(calls)], i in timed))
             await asyncio.sleep(options.warmup)
             await opened()
-            refused = 0
+            refused = ended = 0
             measuring = True
             start = clock()
             await asyncio.sleep(options.seconds)
             measuring = False
             seconds = clock() - start
+            values = ended * options.batch
             closed()
             stopping = True
     except ExceptionGroup as errors:
         raise errors.exceptions[0] from None
     ordered = sorted(samples)
     return LoadResult(
-        values=ended * options.batch,
+        values=values,
         seconds=seconds,
         p50_ms=percentile(ordered, 0.50) * 1000,
+        p95_ms=percentile(ordered, 0.95) * 1000,
         p99_ms=percentile(ordered, 0.99) * 1000,
         max_ms=(ordered[-1] if ordered else 0.0) * 1000,
         refused=refused,

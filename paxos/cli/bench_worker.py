@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import dataclasses
+import importlib
 import json
 import logging
 import os
@@ -51,7 +52,6 @@ async def work(options: dict[str, Any]) -> None:
         node_id=options["node_id"],
         cluster={int(number): address for number, address in options["cluster"].items()},
         state_machine=Echo,
-        window=options["window"],
         kinds={"echo": Echo},
         **options["more"],
     )
@@ -113,7 +113,8 @@ async def _load(node: paxos.Node, options: LoadOptions, measure: asyncio.Event) 
     except paxos.PaxosError as error:
         say("failed", error=f"{type(error).__name__}: {error}")
     else:
-        say("result", result=dataclasses.asdict(result))
+        loop = type(asyncio.get_running_loop()).__module__.partition(".")[0]
+        say("result", result=dataclasses.asdict(result) | {"loop": loop})
 
 
 def main() -> int:
@@ -122,7 +123,8 @@ def main() -> int:
     # Log only errors. Otherwise the first nodes to start would log warnings, because the other nodes do not run yet.
     logging.basicConfig(level=logging.ERROR, format="%(message)s")
     try:
-        asyncio.run(work(options))
+        # Both modules have a function run().
+        importlib.import_module(options["loop"]).run(work(options))
     except (paxos.PaxosError, OSError) as error:
         say("failed", error=f"{type(error).__name__}: {error}")
         return 1

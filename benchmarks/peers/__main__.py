@@ -1,0 +1,133 @@
+"""The command line of ``make peers``."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import sys
+from collections.abc import Collection
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+import click
+import msgspec
+
+from paxos.config import Options
+
+from . import plots, tables
+from .loads import LOADS
+from .programs import BUILD, TOP, Missing
+from .results import Results
+from .rounds import Run
+from .systems import PEERS, System, ours
+
+OURS = ours("", TOP, {})
+#: Published figures are medians of at least so many windows.
+WINDOWS = 5
+FOLDER = click.Path(file_okay=False, path_type=Path)
+
+
+def pick(option: str, given: str | None, known: Collection[str]) -> list[str]:
+    names = known if given is None else given.split(",")
+    for name in names:
+        if name not in known:
+            raise click.BadParameter(f"{name!r} is unknown. Choose from: {', '.join(known)}", param_hint=option)
+    return [name for name in known if name in names]
+
+
+def select(systems: str | None, loads: str | None, checkout: Path | None, option: Collection[str]) -> dict[str, System]:
+    known = dict(OURS)
+    if checkout:
+        known |= ours("other", checkout.resolve(), {})
+    if option:
+        try:
+            options = {name: json.loads(value) for name, _, value in (text.partition("=") for text in option)}
+            Options(**options)
+        except (TypeError, ValueError) as error:
+            message = f"{' '.join(option)}: {error}. Name an option of Node.open and a JSON value, as in window=16."
+            raise click.BadParameter(message, param_hint="--option") from None
+        known |= ours("tuned", TOP, options)
+    known |= PEERS
+    wanted = pick("--loads", loads, LOADS)
+    selected = {
+        name: replace(known[name], loads=taken)
+        for name in pick("--systems", systems, known)
+        if (taken := tuple(load for load in wanted if load in known[name].loads))
+    }
+    if not selected:
+        raise click.UsageError(f"None of the systems {systems} takes one of the loads {loads}. Leave out --systems.")
+    return selected
+
+
+def write_documents(results: Results) -> None:
+    for name, system in (OURS | PEERS).items():
+        for load in system.loads:
+            if name not in results.systems or len(results.systems[name].all(load)) < WINDOWS:
+                raise click.ClickException(
+                    f"The documents are unchanged: {name} has fewer than {WINDOWS} windows of the load {load}. "
+                    "--publish needs a complete run."
+                )
+    folder = TOP / "docs/explanation/peers"
+    results.save(folder / "results.json")
+    plots.draw(results, folder)
+    for page in (TOP / "README.md", folder.with_suffix(".md")):
+        page.write_text(tables.fill(page.read_text(), results))
+    print(f"README.md and {folder}.md have the new figures.")
+
+
+@click.command(
+    epilog="""\b
+Examples:
+  make peers
+  make peers ARGS="--systems asyncio,uvloop,dragonboat --loads 1,1000"
+  make peers ARGS="--checkout ../before --systems asyncio,other-asyncio"
+  make peers ARGS="--option window=16 --systems uvloop,tuned-uvloop"
+  make peers ARGS="--show build/peers/results.json --publish"
+"""
+)
+@click.option("--systems", metavar="A,B", help=f"Some of: {', '.join(OURS | PEERS)}.  [default: all]")
+@click.option("--loads", metavar="A,B", help=f"Some of: {', '.join(LOADS)}.  [default: all]")
+@click.option("--checkout", type=click.Path(exists=True, file_okay=False, path_type=Path),
+              help="Add another built checkout, as the systems other-asyncio, other-serve-asyncio and so on.")  # fmt: skip
+@click.option("--option", multiple=True, metavar="NAME=VALUE",
+              help="Add the library with this option of Node.open, as tuned-asyncio and tuned-uvloop.")  # fmt: skip
+@click.option("--windows", type=click.IntRange(1), default=WINDOWS, show_default=True, help="Windows for each figure.")
+@click.option("--seconds", type=click.FloatRange(0.1), default=1.3, show_default=True, help="Length of a window.")
+@click.option("--warmup", type=click.FloatRange(0), default=0.3, show_default=True, help="Seconds before a window.")
+@click.option("--data", type=FOLDER, default=BUILD, help="A directory on the disk to measure.  [default: build/peers]")
+@click.option("--out", type=FOLDER, default=BUILD, help="Where results.json and the plots go.  [default: build/peers]")
+@click.option("--show", type=click.File("rb"), help="Measure nothing, and use this results.json.")
+@click.option("--publish", is_flag=True, help="Write the tables and plots of a complete run into README and docs.")
+def main(
+    out: Path, data: Path, show: Any, publish: bool, windows: int, seconds: float, warmup: float, **chosen: Any
+) -> None:
+    """Measure the library and other systems in turns, and compare the figures with the goals.
+
+    The exit status is 1 if a system is missing or has failed. A missed goal does not change it.
+    """
+    try:
+        out.mkdir(parents=True, exist_ok=True)
+        if show:
+            results = msgspec.json.decode(show.read(), type=Results)
+        else:
+            data.mkdir(parents=True, exist_ok=True)
+            results = Run(select(**chosen), windows, seconds, warmup, data, out / "results.json").measure()
+    except msgspec.DecodeError as error:
+        raise click.BadParameter(f"{show.name} has no results of this command: {error}", param_hint="--show") from None
+    except (Missing, OSError) as error:
+        raise click.ClickException(str(error)) from None
+    except KeyboardInterrupt:
+        sys.exit(130)
+    except asyncio.CancelledError:
+        sys.exit(143)
+    print(tables.details(results), tables.conditions(results), tables.goals(results), *results.problems, sep="\n\n")
+    plots.draw(results, out)
+    print(f"\nThe plots are in {out}.")
+    if publish:
+        write_documents(results)
+    sys.exit(1 if results.problems else 0)
+
+
+if __name__ == "__main__":
+    main(prog_name="python -m peers")

@@ -1,0 +1,177 @@
+"""Starts the processes of a system, and measures windows of load on them."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import csv
+import json
+from collections.abc import Sequence
+from dataclasses import asdict
+from pathlib import Path
+from subprocess import PIPE
+
+import psutil
+
+from paxos.cli.bench import STEP, BenchFailed, Worker, find_master
+from paxos.cli.bench_load import LoadOptions
+from paxos.cli.processes import free_ports
+from paxos.cli.resp_client import RespClient
+
+from .loads import Load
+from .programs import redis_program
+
+NODES = 3
+
+
+def addresses() -> dict[int, str]:
+    return {number: f"127.0.0.1:{port}" for number, port in enumerate(free_ports(NODES), 1)}
+
+
+class Cluster:
+    """The processes of one system. Subclasses have the methods ``start`` and ``window``."""
+
+    def __init__(self, command: Sequence[str], directory: Path, **options: object) -> None:
+        self.command = command
+        self.directory = directory
+        self.options = options
+        self._processes: list[asyncio.subprocess.Process] = []
+        self._output = directory / "output"
+        self._output.touch()
+
+    async def spawn(self, *arguments: str) -> asyncio.subprocess.Process:
+        with self._output.open("ab") as output:
+            # Ctrl-C does not reach another process group. A new session would also get its own share of the processors.
+            process = await asyncio.create_subprocess_exec(
+                *self.command, *arguments, stdin=PIPE, stdout=PIPE, stderr=output, process_group=0
+            )
+        self._processes.append(process)
+        return process
+
+    async def stop(self) -> None:
+        await asyncio.gather(*map(kill, self._processes))
+
+    def tail(self) -> str:
+        """The last lines that the nodes have printed."""
+        return "\n".join(self._output.read_text(errors="replace").splitlines()[-8:])
+
+    def usage(self) -> tuple[float, float]:
+        """The processor seconds of all nodes, and the resident MB of the largest. Child processes of a node count."""
+        seconds, largest = 0.0, 0
+        for process in self._processes:
+            try:
+                node = psutil.Process(process.pid)
+                family = [node, *node.children(recursive=True)]
+                seconds += sum(sum(member.cpu_times()[:4]) for member in family)
+                largest = max(largest, sum(member.memory_info().rss for member in family))
+            except psutil.NoSuchProcess as error:
+                raise BenchFailed(f"the process {error.pid} of a node has ended") from None
+        return seconds, largest / 1e6
+
+
+async def kill(process: asyncio.subprocess.Process) -> None:
+    with contextlib.suppress(ProcessLookupError):  # it may have ended already
+        process.kill()
+    await process.communicate()
+
+
+class Embedded(Cluster):
+    """Three nodes that understand the messages of ``paxos.cli.bench_worker``. The load runs in the master's process."""
+
+    async def start(self) -> None:
+        cluster = addresses()
+        self._workers = {}
+        for number in cluster:
+            told = {"node_id": number, "cluster": cluster, "data": str(self.directory / str(number)), **self.options}
+            self._workers[number] = Worker(number, await self.spawn(json.dumps(told)))
+        for worker in self._workers.values():
+            await worker.hear("open")
+
+    async def window(self, load: Load, seconds: float, warmup: float) -> dict[str, float]:
+        master = self._workers[await find_master(self._workers)]
+        master.tell(do="load", options=asdict(LoadOptions(load.clients, load.size, 1, seconds, warmup)))
+        await master.hear("opened", warmup + STEP)
+        before, _ = self.usage()
+        master.tell(do="measure")
+        await master.hear("closed", seconds + STEP)
+        after, memory = self.usage()
+        result = (await master.hear("result"))["result"]
+        figures = {"values_per_s": result["values"] / result["seconds"], "memory_mb": memory}
+        # A window in which the system stood still has no latency and no cost per value.
+        if result["values"]:
+            figures["cpu_s"] = (after - before) / result["values"] * 100_000
+        return figures | {name: value for name, value in result.items() if value and name != "loop"}
+
+
+class RedisPort(Cluster):
+    """Servers that get their load from redis-benchmark. Its processor time does not count."""
+
+    ports: list[int]
+
+    async def _master(self) -> int:
+        """Waits until all servers answer and agree on a master. Returns its port."""
+        for _ in range(int(STEP / 0.05)):
+            named = set()
+            with contextlib.suppress(ConnectionError):  # a server does not listen yet
+                for port in self.ports:
+                    with contextlib.closing(await RespClient.connect(port)) as client:
+                        info = await asyncio.wait_for(client.info(), STEP)
+                    named.add(int(info["paxos_master_id"]) if len(self.ports) > 1 else 1)
+                if len(named) == 1 and 0 not in named:
+                    return self.ports[named.pop() - 1]
+            await asyncio.sleep(0.05)
+        raise BenchFailed(f"no master within {STEP:.0f} s")
+
+    async def _send(self, port: int, load: Load, count: int, seconds: float) -> dict[str, float]:
+        arguments = f"-p {port} -t set -r 100000 -d {load.size} -c {load.clients} -P {load.pipeline} -n {count} --csv"
+        process = await asyncio.create_subprocess_exec(
+            redis_program("redis-benchmark"), *arguments.split(), stdout=PIPE, stderr=PIPE, process_group=0
+        )
+        limit = STEP + 10 * seconds
+        try:
+            output, errors = await asyncio.wait_for(process.communicate(), limit)
+        except TimeoutError:
+            raise BenchFailed(f"redis-benchmark {arguments} did not end within {limit:.0f} s") from None
+        finally:
+            await kill(process)
+        rows = list(csv.DictReader(output.decode().splitlines()))
+        if process.returncode or not rows:
+            raise BenchFailed(f"redis-benchmark (6.2 or later is needed) failed: {(output + errors).decode()}")
+        times = {f"{name}_ms": float(rows[0][f"{name}_latency_ms"]) for name in ("p50", "p95", "p99", "max")}
+        rate = min(float(rows[0]["rps"]), count * 1000)  # its clock counts milliseconds, so it may print "inf"
+        return {"values_per_s": rate, "values": count, "seconds": count / rate, **times}
+
+    async def window(self, load: Load, seconds: float, warmup: float) -> dict[str, float]:
+        # redis-benchmark takes a count instead of a time. So each run gives the count for the next one.
+        port = await self._master()
+        wave = load.clients * load.pipeline
+        result = await self._send(port, load, 10 * wave, 0)
+        for length in (warmup, seconds):
+            count = max(10, round(result["values_per_s"] * length / wave)) * wave
+            before, _ = self.usage()
+            result = await self._send(port, load, count, length)
+        after, memory = self.usage()
+        return result | {"cpu_s": (after - before) / count * 100_000, "memory_mb": memory}
+
+
+class Service(RedisPort):
+    """Three nodes of ``paxos serve``."""
+
+    async def start(self) -> None:
+        cluster = ",".join(f"{number}={address}" for number, address in addresses().items())
+        self.ports = free_ports(NODES)
+        for number, port in enumerate(self.ports, 1):
+            arguments = f"serve --id {number} --cluster {cluster} --resp 127.0.0.1:{port} --until-stdin-ends"
+            await self.spawn(*arguments.split(), "--data", str(self.directory / str(number)))
+
+
+class Redis(RedisPort):
+    """One redis-server that syncs before it replies. It makes no snapshots, and does not rewrite its log."""
+
+    async def start(self) -> None:
+        self.ports = free_ports(1)
+        await self.spawn(
+            *("--bind", "127.0.0.1", "--port", str(self.ports[0]), "--dir", str(self.directory)),
+            *("--appendonly", "yes", "--appendfsync", "always", "--auto-aof-rewrite-percentage", "0"),
+            *("--save", "", "--logfile", str(self._output)),
+        )

@@ -1,0 +1,53 @@
+// An embedded node of etcd, which syncs its log. The clients call the server directly, so they pay nothing for gRPC.
+package main
+
+import (
+	"context"
+	"fmt"
+	"net/url"
+	"strconv"
+	"strings"
+
+	"go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/server/v3/embed"
+
+	"peers/driver"
+)
+
+func open(options driver.Options) driver.Node {
+	var members []string
+	for id, address := range options.Cluster {
+		members = append(members, fmt.Sprintf("%d=http://%s", id, address))
+	}
+	config := embed.NewConfig()
+	config.Name = fmt.Sprint(options.NodeID)
+	config.Dir = options.Data
+	config.InitialCluster = strings.Join(members, ",")
+	config.ListenPeerUrls = []url.URL{{Scheme: "http", Host: options.Cluster[options.NodeID]}}
+	config.AdvertisePeerUrls = config.ListenPeerUrls
+	config.ListenClientUrls = nil
+	config.LogLevel = "error"
+	config.QuotaBackendBytes = 8 << 30
+	config.SnapshotCount = 1 << 40 // the other systems make no snapshots either
+	etcd, err := embed.StartEtcd(config)
+	driver.Check(err)
+	server := etcd.Server
+	<-server.ReadyNotify()
+	return driver.Node{
+		Leader: func() uint64 {
+			member := server.Cluster().Member(server.Leader())
+			if member == nil {
+				return 0
+			}
+			id, err := strconv.ParseUint(member.Name, 10, 64)
+			driver.Check(err)
+			return id
+		},
+		Propose: func(client int, value []byte) error {
+			_, err := server.Put(context.Background(), &etcdserverpb.PutRequest{Key: []byte(strconv.Itoa(client)), Value: value})
+			return err
+		},
+	}
+}
+
+func main() { driver.Run(open) }

@@ -1,0 +1,43 @@
+"""The results of a run, as the JSON file has them."""
+
+from __future__ import annotations
+
+import math
+import statistics
+from pathlib import Path
+
+import msgspec
+
+
+class Measured(msgspec.Struct):
+    """One system. ``windows`` has the figures of each window, by the name of the load."""
+
+    title: str
+    version: str
+    column: str = ""
+    windows: dict[str, list[dict[str, float]]] = msgspec.field(default_factory=dict)
+
+    def all(self, load: str, figure: str = "values_per_s") -> list[float]:
+        return [window[figure] for window in self.windows.get(load, []) if figure in window]
+
+    def median(self, load: str, figure: str = "values_per_s") -> float:
+        return median(self.all(load, figure))
+
+
+class Results(msgspec.Struct):
+    date: str
+    machine: str
+    seconds: float
+    rounds: int = 0
+    write_ms: list[float] = msgspec.field(default_factory=list)
+    round_trip_ms: list[float] = msgspec.field(default_factory=list)
+    problems: list[str] = msgspec.field(default_factory=list)
+    systems: dict[str, Measured] = msgspec.field(default_factory=dict)
+
+    def save(self, path: Path) -> None:
+        path.write_bytes(msgspec.json.encode(self) + b"\n")
+
+
+def median(values: list[float]) -> float:
+    """Returns NaN if nothing was measured. Whatever is calculated from it is then NaN, too."""
+    return statistics.median(values) if values else math.nan

@@ -1,0 +1,113 @@
+"""Lets the systems take turns. Only one cluster runs at a time, so the background work of one cannot slow down another."""
+
+from __future__ import annotations
+
+import asyncio
+import datetime
+import importlib.metadata
+import os
+import platform
+import tempfile
+from dataclasses import dataclass
+from pathlib import Path
+
+from floor import measure_floor
+from rich.console import Console
+from rich.progress import Progress
+
+from paxos.cli.bench import BenchFailed
+from paxos.cli.processes import cancel_on_sigterm
+
+from .clusters import NODES
+from .loads import LOADS
+from .programs import Missing
+from .results import Measured, Results
+from .systems import System
+
+console = Console(stderr=True, markup=False, highlight=False, soft_wrap=True)
+
+
+@dataclass
+class Run:
+    """A run of ``windows`` rounds. The results go to ``file`` after each round."""
+
+    systems: dict[str, System]
+    windows: int
+    seconds: float
+    warmup: float
+    data: Path
+    file: Path
+
+    def measure(self) -> Results:
+        machine = (
+            f"{len(os.sched_getaffinity(0))} cores ({platform.machine()}), Python {platform.python_version()} "
+            f"and uvloop {importlib.metadata.version('uvloop')}"
+        )
+        self._results = Results(str(datetime.date.today()), machine, self.seconds)
+        self._commands = {}
+        for name, system in self.systems.items():
+            try:
+                with console.status(f"Preparing {name}. The first build takes some minutes."):
+                    self._commands[name], version = system.program()
+                self._results.systems[name] = Measured(system.title, version, system.column)
+            except Missing as error:
+                self._problem(f"{name} is left out: {error}")
+        if not self._commands:
+            raise Missing("none of the systems can run")
+        asyncio.run(self._rounds())
+        return self._results
+
+    def _problem(self, text: str) -> None:
+        console.print(text)
+        self._results.problems.append(text)
+
+    async def _rounds(self) -> None:
+        cancel_on_sigterm()
+        # Systems that get the same loads run next to each other, because the speed of a machine drifts.
+        order = sorted(self._commands, key=lambda name: LOADS[self.systems[name].loads[0]].pipeline)
+        # The bar has no thread that draws during a window.
+        with Progress(console=console, auto_refresh=False, transient=True, speed_estimate_period=600) as progress:
+            bar = progress.add_task("", total=self.windows * sum(len(self.systems[name].loads) for name in order))
+            for number in range(1, self.windows + 1):
+                self._floor()
+                for name in order:
+                    progress.update(bar, description=f"round {number}: {name}", refresh=True)
+                    with tempfile.TemporaryDirectory(prefix="paxos-peers-", dir=self.data) as directory:
+                        await self._turn(name, Path(directory).resolve())
+                    self._settle()
+                    progress.advance(bar, len(self.systems[name].loads))
+                order.reverse()
+                self._results.rounds = number
+                self._results.save(self.file)
+                console.print(f"Round {number} of {self.windows} is in {self.file}.")
+
+    def _settle(self) -> None:
+        """Makes the deletion of the logs durable. Otherwise the next system would pay for it."""
+        descriptor = os.open(self.data, os.O_RDONLY)
+        try:
+            os.fsync(descriptor)
+        finally:
+            os.close(descriptor)
+
+    def _floor(self) -> None:
+        with tempfile.TemporaryDirectory(prefix="paxos-peers-", dir=self.data) as directory:
+            floor = measure_floor(Path(directory), NODES, self.seconds / 3)
+        self._results.write_ms.append(floor["floor_write_ms"])
+        self._results.round_trip_ms.append(floor["floor_rtt_ms"])
+
+    async def _turn(self, name: str, directory: Path) -> None:
+        """Starts a new cluster, and measures one window of each load."""
+        cluster = self.systems[name].cluster(self._commands[name], directory)
+        step = "its start"
+        try:
+            await cluster.start()
+            for load in self.systems[name].loads:
+                step = f"the load {load}"
+                window = await cluster.window(LOADS[load], self.seconds, self.warmup)
+                rounded = {figure: round(value, 4) for figure, value in window.items()}
+                self._results.systems[name].windows.setdefault(load, []).append(rounded)
+        except (BenchFailed, OSError) as error:
+            console.print(cluster.tail())
+            self._problem(f"{name} failed in round {self._results.rounds + 1}, at {step}: {error}")
+        finally:
+            await cluster.stop()
