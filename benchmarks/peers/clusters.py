@@ -41,9 +41,9 @@ class Cluster:
 
     async def spawn(self, *arguments: str) -> asyncio.subprocess.Process:
         with self._output.open("ab") as output:
-            # Ctrl-C does not reach another process group. A new session would also get its own share of the processors.
+            # As in `paxos bench`: Ctrl-C goes to this process only, and the scheduler treats the nodes alike.
             process = await asyncio.create_subprocess_exec(
-                *self.command, *arguments, stdin=PIPE, stdout=PIPE, stderr=output, process_group=0
+                *self.command, *arguments, stdin=PIPE, stdout=PIPE, stderr=output, start_new_session=True
             )
         self._processes.append(process)
         return process
@@ -125,7 +125,7 @@ class RedisPort(Cluster):
     async def _send(self, port: int, load: Load, count: int, seconds: float) -> dict[str, float]:
         arguments = f"-p {port} -t set -r 100000 -d {load.size} -c {load.clients} -P {load.pipeline} -n {count} --csv"
         process = await asyncio.create_subprocess_exec(
-            redis_program("redis-benchmark"), *arguments.split(), stdout=PIPE, stderr=PIPE, process_group=0
+            redis_program("redis-benchmark"), *arguments.split(), stdout=PIPE, stderr=PIPE, start_new_session=True
         )
         limit = STEP + 10 * seconds
         try:

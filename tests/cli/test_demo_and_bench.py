@@ -14,7 +14,7 @@ from rich.console import Console
 import paxos
 from kv_fakes import FakeNode
 from paxos.cli.bench import BenchFailed, summarise
-from paxos.cli.bench_load import LoadOptions, percentile, run_load
+from paxos.cli.bench_load import TIMED, LoadOptions, percentile, run_load
 from paxos.cli.demo import nodes_table
 from paxos.cli.demo_load import Load
 from paxos.cli.processes import free_ports
@@ -107,6 +107,27 @@ def test_the_load_counts_calls_that_ended_in_the_window(batch: int) -> None:
     assert abs(calls - (closed - opened)) <= 3, "a call in progress at an end of the window may or may not count"
     assert result.seconds >= 0.1
     assert 0 < result.p50_ms <= result.p99_ms <= result.max_ms
+
+
+def test_all_clients_count_but_few_read_the_clock(monkeypatch: pytest.MonkeyPatch) -> None:
+    node, readers, calls = EchoNode(), set(), []
+
+    def clock() -> float:
+        readers.add(asyncio.current_task())
+        return time.monotonic()
+
+    def note() -> None:
+        calls.append(node.calls)
+
+    async def main() -> None:
+        options = LoadOptions(clients=3 * TIMED, value_size=1, batch=1, seconds=0.01, warmup=0)
+        with monkeypatch.context() as patch:
+            patch.setattr(time, "perf_counter", clock)
+            result = await run_load(node, options, opened=AsyncMock(side_effect=note), closed=note)
+        assert result.values == calls[1] - calls[0]
+        assert len(readers - {asyncio.current_task()}) == TIMED
+
+    asyncio.run(main())
 
 
 def test_slow_status_calls_have_no_effect_on_the_figures() -> None:

@@ -1,0 +1,73 @@
+"""The harness of ``make peers``. These tests do not build the Go drivers, because that takes minutes."""
+
+from __future__ import annotations
+
+import importlib
+import json
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+TOP = Path(__file__).resolve().parent.parent
+
+
+def peers(folder: Path, *arguments: str, **environment: str) -> subprocess.CompletedProcess[str]:
+    short = ["--windows=1", "--seconds=0.1", "--warmup=0", f"--data={folder}", f"--out={folder}"]
+    return subprocess.run(
+        [sys.executable, "-m", "peers", *short, *arguments],
+        env={**os.environ, "PYTHONPATH": str(TOP / "benchmarks"), **environment},
+        capture_output=True,
+        text=True,
+        timeout=120,
+        check=False,
+    )
+
+
+def test_goals_are_judged_by_medians(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.syspath_prepend(TOP / "benchmarks")
+    tables = importlib.import_module("peers.tables")
+
+    def windows(*rates: float) -> list[dict[str, float]]:
+        return [{"values_per_s": rate, "p50_ms": 0.27, "cpu_s": 0.7, "memory_mb": 50} for rate in rates]
+
+    results = tables.Results("", "", 1, write_ms=[0.15], round_trip_ms=[0.05])
+    for name, column, loads in (
+        ("uvloop", "uvloop", {load: windows(1, 150, 9000) for load in ("1", "100", "1000", "16k")}),
+        ("serve-uvloop", "uvloop", {"set50": windows(9)}),
+        ("dragonboat", "", {load: windows(100) for load in ("100", "1000", "256k")}),
+        ("redis", "", {"set50": windows(10)}),
+    ):
+        results.systems[name] = tables.Measured(name, "", column, loads)
+    page = tables.fill("before <!-- peers: goals --> old <!-- end --> after", results)
+    assert "old" not in page
+    assert [row.split("|")[3].strip().replace(tables.TIMES, "x") for row in page.splitlines()[4:-2]] == [
+        *("1.50 x, met", "1.50 x, MISSED", "not measured", "not measured", "0.90 x, met", "not measured"),
+        *("0.270 ms, met", "0.700 s, MISSED", "50.0 MB, met"),
+    ]
+
+
+@pytest.mark.programs
+@pytest.mark.processes
+def test_a_run_measures_what_it_can_and_names_the_rest(tmp_path: Path) -> None:
+    names = ["uvloop", "serve-asyncio", "pysyncobj", "redis"]
+    # This checkout fails at its import, which shows that the nodes load it.
+    other = tmp_path / "other/paxos"
+    other.mkdir(parents=True)
+    (other / "_core.any.so").touch()
+    (other / "__init__.py").write_text("raise SystemExit('the other library')")
+    systems = ",".join([*names, "other-asyncio", "dragonboat"])
+    arguments = (f"--systems={systems}", "--loads=10,set50", f"--checkout={other.parent}")
+    done = peers(tmp_path, *arguments, GOFLAGS="-no-such-flag")
+    assert "The plots are in" in done.stdout, done.stderr
+    assert "the other library" in done.stderr
+    assert done.returncode == 1
+    results = json.loads((tmp_path / "results.json").read_text())
+    assert [problem.split()[0] for problem in results["problems"]] == ["dragonboat", "other-asyncio"]
+    for name in names:
+        ((window,),) = results["systems"][name]["windows"].values()
+        assert window["memory_mb"] > 1
+        assert window["values_per_s"] == pytest.approx(window.get("values", 0) / window["seconds"], rel=0.1)
+    assert {path.name for path in tmp_path.iterdir()} == {"other", "results.json", "throughput.png", "service.png"}
