@@ -35,8 +35,6 @@ func (echo) Close() error                                                       
 func open(options driver.Options) driver.Node {
 	expert := config.GetDefaultExpertConfig()
 	expert.LogDBFactory = tan.Factory
-	// One group uses one worker of each kind. Further workers would only wake up for their timers.
-	expert.Engine = config.EngineConfig{ExecShards: 1, CommitShards: 1, ApplyShards: 1, SnapshotShards: 1, CloseShards: 1}
 	host, err := dragonboat.NewNodeHost(config.NodeHostConfig{
 		NodeHostDir:    options.Data,
 		RaftAddress:    options.Cluster[options.NodeID],
