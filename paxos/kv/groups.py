@@ -24,7 +24,7 @@ from .transactions import Transaction
 if TYPE_CHECKING:
     from paxos import Node, NodeGroup
 
-    from .server import Lane
+    from .lanes import Lane
 
 logger = logging.getLogger("paxos")
 

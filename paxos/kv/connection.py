@@ -1,0 +1,336 @@
+"""The connection to one client.
+
+The server keeps the commands of each connection in order, and gives them to the node in batches. A connection has only
+one batch under way. Commands that arrive meanwhile form the next batch. So the pipelined commands of a connection take
+effect in the order in which they were sent, and a busy connection makes larger batches.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections import deque
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Final, cast
+
+from paxos import PaxosError
+from paxos.remote._requests import ProtocolError, RequestReader
+
+from .commands import Entry, Local, Session, Work, dispatch
+from .groups import Parts
+from .lanes import BATCH_BYTES, BATCH_VALUES, error_reply
+from .replies import ErrorReply, encode, size_of
+from .strangers import Stranger
+from .tls import Tunnel, reason_of
+from .transactions import Transaction
+from .users import NOBODY
+
+if TYPE_CHECKING:
+    from .server import KvServer
+
+logger = logging.getLogger("paxos")
+
+#: Limits for the unanswered commands of one connection: their number, and their size in bytes. Above a limit, the
+#: server stops reading from the connection. It reads again when both have fallen to half of their limits.
+_PAUSE_COMMANDS: Final = 1024
+_PAUSE_BYTES: Final = 4 * 1024 * 1024
+#: Approximate size of one write to a client, in bytes.
+_WRITE_BYTES: Final = 256 * 1024
+#: A connection that holds fewer bytes is not counted.
+_FEW_BYTES: Final = 4096
+
+
+class Connection(asyncio.Protocol):
+    """The connection to one client.
+
+    New commands wait in ``_queue``. The commands that the node is working on are in ``_batch``. Replies wait in
+    ``_ready`` until the client reads them. The next batch starts only after the client has taken these replies.
+
+    ``_queue`` and ``_batch`` contain encoded commands for the node. They also contain :class:`Local` replies, so that
+    all replies are sent in the right order. :class:`Work` and :class:`Transaction` are always alone in a batch.
+    """
+
+    def __init__(self, server: KvServer) -> None:
+        self._server = server
+        self._reader = RequestReader(server.max_value)
+        self._queue: deque[Entry] = deque()
+        self._unanswered = 0  # size of the commands in `_queue` and `_batch`
+        self._batch: list[Entry] = []
+        self._batch_size = 0
+        self._transaction: Transaction | None = None  # the one that the batch was sent as
+        self._ready: deque[object] = deque()
+        self._transport: asyncio.Transport | None = None
+        self._tunnel: Tunnel | None = None
+        self._stranger: Stranger | None = None
+        self._protocol = 2  # RESP version of the next reply to send; session.protocol is that of the newest command
+        self._reading = True
+        self._writable = True
+        self._taking = False  # whether `_take` will be called soon
+        self._closing = False  # True: take no more commands, and close after the last reply
+        self.held = 0  # what the server has counted for this connection
+
+    def connection_made(self, base: asyncio.BaseTransport) -> None:
+        # Do not use isinstance() here, because the transports of uvloop are not subclasses of asyncio.Transport.
+        transport = cast("asyncio.Transport", base)
+        server = self._server
+        peer = transport.get_extra_info("peername")
+        address = f"{peer[0]}:{peer[1]}" if isinstance(peer, tuple) else "?"
+        self.session = Session(server, next(server.client_ids), address)
+        self._transport = transport
+        server.connections.add(self)
+        if server.access.certificates is not None:
+            self._tunnel = Tunnel(server.access.certificates.context, transport)
+        self._review(0)
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        self._transport = None
+        self._closing = True
+        self._queue.clear()
+        self._ready.clear()
+        self._server.release(self)
+        self._server.handshakes.discard(self)
+        self._review(0)
+
+    def eof_received(self) -> bool:
+        # The client has closed its side of the connection. Its commands still get their replies.
+        self.finish()
+        return self._transport is not None
+
+    def pause_writing(self) -> None:
+        self._writable = False
+
+    def resume_writing(self) -> None:
+        self._writable = True
+        self._go_on()
+
+    def data_received(self, data: bytes) -> None:
+        if (tunnel := self._tunnel) is None or tunnel.open:
+            self._receive(data)
+        elif not self._closing:
+            self._pause(True)
+            self._server.handshakes.add(self, lambda: tunnel.shake(data), lambda: self._receive(data))
+            self._server.hold(self, len(data))
+
+    def _receive(self, data: bytes) -> None:
+        if self._closing:
+            return
+        if (stranger := self._stranger) is not None:
+            if len(data) > (left := stranger.bytes_left):  # the rest is taken only if the first part authenticates
+                self._receive(data[:left])
+                self._receive(data[left:])
+                return
+            stranger.bytes_left -= len(data)
+        if self._tunnel is not None:
+            try:
+                data = self._tunnel.receive(data)
+            except OSError as error:
+                self._reject(f"TLS has failed: {reason_of(error)}")
+                return
+        self._reader.feed(data)
+        self._take()
+
+    def _review(self, commands: int) -> None:
+        """Begins, enforces or ends the limits for a stranger. ``commands``: how many the client has just sent."""
+        server, stranger = self._server, self._stranger
+        known = self.session.user is not NOBODY and (self._tunnel is None or self._tunnel.open)
+        if known or self._transport is None:
+            if stranger is not None:
+                stranger.leave()
+                self._stranger = None
+        elif stranger is None:
+            self._stranger = Stranger(server.strangers, len(server.connections) >= server.max_clients, self._reject)
+        else:
+            stranger.commands_left -= commands
+            stranger.check()
+
+    def _reject(self, why: str) -> None:
+        self._server.warn(f"{self.session.address} was disconnected: {why}")
+        self.drop(why)
+
+    def _take(self) -> None:
+        """Queues commands that have arrived. If there are many, the others wait as bytes, which need less memory."""
+        self._taking = False
+        if self._closing:
+            return
+        server = self._server
+        session = self.session
+        max_value = server.max_value
+        queue = self._queue
+        try:
+            commands = self._reader.commands(self._stranger.commands_left if self._stranger else _PAUSE_COMMANDS)
+        except ProtocolError as error:
+            commands = []
+            queue.append(Local(ErrorReply(f"ERR {error}"), close=True))
+            self._closing = True
+        for words in commands:
+            server.commands += 1
+            entry = dispatch(session, words)
+            if type(entry) is bytes:
+                size = len(entry)
+                if size > max_value:
+                    entry = Local(ErrorReply(f"ERR command of {size} bytes exceeds the maximum of {max_value}"))
+                else:
+                    self._unanswered += size
+            elif type(entry) is Transaction:
+                self._unanswered += entry.size
+            elif type(entry) is Local and entry.close:
+                queue.append(entry)
+                self._closing = True
+                break
+            queue.append(entry)
+        self._go_on()
+        if self._stranger is not None or session.user is NOBODY:
+            self._review(len(commands))
+        if self._tunnel is not None and self._tunnel.ended and not self._reader.more:
+            self.finish()
+
+    def complete(self, outcomes: Sequence[object]) -> None:
+        """Receives the outcomes of the values in the batch, in order. If the batch consists of an action, ``outcomes``
+        contains only its result."""
+        batch, self._batch = self._batch, []
+        transaction, self._transaction = self._transaction, None
+        self._unanswered -= self._batch_size
+        if self._transport is None:
+            return
+        if transaction is not None:
+            outcomes = transaction.replies(outcomes[0])
+        at = 0
+        ready = self._ready
+        for entry in batch:
+            if type(entry) is Local:
+                ready.append(entry)
+            else:
+                ready.append(outcomes[at])
+                at += 1
+        self._go_on()
+
+    def finish(self) -> None:
+        """Takes no more commands, and closes the connection after the last reply."""
+        self._closing = True
+        self._pause(True)
+        self._go_on()
+
+    def end(self) -> None:
+        """Closes the connection now. Replies that the transport has accepted are still sent."""
+        if self._transport is not None:
+            if self._tunnel is not None:
+                self._tunnel.close()
+            self._transport.close()
+
+    def drop(self, why: str) -> None:
+        """Ends the connection at once, and frees its memory. The client gets an error if it takes its replies."""
+        transport = self._transport
+        assert transport is not None, "a connection that has ended holds nothing"
+        if not transport.get_write_buffer_size():
+            code = "UNKNOWN" if self._batch else "ERR"  # the node may still execute a batch that is under way
+            (self._tunnel or transport).write(f"-{code} {why}\r\n".encode())
+        transport.abort()
+        self.connection_lost(None)
+
+    def _go_on(self) -> None:
+        """Sends replies, starts the next batch, and decides whether to read from the client. Call this after each
+        event."""
+        transport = self._transport
+        if transport is None:
+            return
+        queue = self._queue
+        ready = self._ready
+        if not self._batch:
+            while queue and type(queue[0]) is Local:
+                ready.append(queue.popleft())
+        if ready:
+            self._send(transport)
+        if queue and not self._batch and self._writable:
+            self._start()
+        held = self._unanswered + self._reader.held
+        if self.session.multi is not None:
+            held += self.session.multi.size
+        if not self._writable:
+            held += transport.get_write_buffer_size() + sum(map(size_of, ready))
+        if held > _FEW_BYTES or self.held:
+            self._server.hold(self, held)
+        waiting = len(queue) + len(self._batch) + len(ready)
+        if self._closing:
+            if not waiting:
+                self.end()
+            return
+        # After a pause, go on when half of the limits is free again.
+        share = 1 if self._reading else 2
+        if waiting * share > _PAUSE_COMMANDS or self._unanswered * share > _PAUSE_BYTES or not self._writable:
+            self._pause(True)
+        elif self._reader.more:
+            self._pause(True)
+            if not self._taking:
+                self._taking = True
+                asyncio.get_running_loop().call_soon(self._take)
+        elif not self._reading and self not in self._server.handshakes:
+            self._pause(False)
+
+    def _start(self) -> None:
+        """Makes the next batch from the first commands in the queue, and gives it to the node."""
+        queue = self._queue
+        batch = self._batch
+        first = queue[0]
+        self._batch_size = 0
+        if type(first) is Work:
+            batch.append(queue.popleft())
+            self._server.work(self, first)
+            return
+        lanes = self._server.lanes
+        if type(first) is Transaction:
+            batch.append(queue.popleft())
+            self._batch_size = first.size
+            self._transaction = lanes[first.group].submit_transaction(self, first)
+            return
+        values: list[bytes] = []
+        limit = min(BATCH_BYTES, self._server.max_value)
+        size = 0
+        while queue:
+            entry = queue[0]
+            if type(entry) is bytes:
+                # A transaction needs 4 bytes for each command, and some for its header.
+                if values and (len(values) >= BATCH_VALUES or size + len(entry) + 4 * len(values) + 64 > limit):
+                    break
+                values.append(entry)
+                size += len(entry)
+            elif type(entry) is not Local:
+                break
+            batch.append(queue.popleft())
+        self._batch_size = size
+        if len(lanes) == 1:
+            self._transaction = lanes[0].submit(self, values, size)
+        else:
+            Parts(lanes, self, values)
+
+    def _send(self, transport: asyncio.Transport) -> None:
+        """Writes replies while the transport accepts them."""
+        ready = self._ready
+        while ready and self._writable:
+            out = bytearray()
+            while ready and len(out) < _WRITE_BYTES:
+                self._encode(ready.popleft(), out)
+            (self._tunnel or transport).write(out)
+
+    def _encode(self, reply: object, out: bytearray) -> None:
+        if type(reply) is Local:
+            self._protocol = reply.protocol or self._protocol
+            reply = reply.reply
+        size = len(out)
+        try:
+            encode(reply, self._protocol, out)
+        except TypeError:
+            del out[size:]
+            if isinstance(reply, PaxosError):
+                encode(error_reply(reply), self._protocol, out)
+            else:
+                logger.error("no reply for a result of type %s", type(reply).__name__)
+                encode(ErrorReply("UNKNOWN the command was executed, but its result cannot be sent"), 2, out)
+
+    def _pause(self, pause: bool) -> None:
+        transport = self._transport
+        if transport is not None and pause is self._reading and not transport.is_closing():
+            self._reading = not pause
+            if pause:
+                transport.pause_reading()
+            else:
+                transport.resume_reading()
