@@ -9,8 +9,10 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 import ssl
 import threading
+import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
@@ -23,6 +25,7 @@ logger = logging.getLogger("paxos")
 
 #: Seconds between two looks at the files.
 _WATCH_PERIOD: Final = 1.0
+_DAY: Final = 86400
 #: The most bytes in a TLS record. The buffers of ``ssl`` never shrink, so they get only this many bytes at a time.
 _RECORD: Final = 16384
 #: The most bytes that a client may send in a handshake. OpenSSL decodes all certificates before it checks any of them.
@@ -62,6 +65,19 @@ def load_authority(context: ssl.SSLContext, authority: Path) -> None:
         ) from None
 
 
+def _validity(path: Path) -> tuple[float, float] | None:
+    """Returns the start and the end of the certificate in a file that expires first, in seconds since the epoch."""
+    try:
+        # The module ssl does not tell these times. A program that embeds the server may lack this package.
+        from cryptography import x509
+
+        first = min(x509.load_pem_x509_certificates(path.read_bytes()), key=lambda one: one.not_valid_after_utc)
+    except Exception as error:  # cryptography has errors of its own, and refuses some files that OpenSSL takes
+        logger.warning("this node cannot warn before %s expires: %s", path, error)
+        return None
+    return first.not_valid_before_utc.timestamp(), first.not_valid_after_utc.timestamp()
+
+
 class Certificates:
     """The certificate of the server, and perhaps the authority for clients. Raises ConfigError if a file is unusable."""
 
@@ -69,6 +85,7 @@ class Certificates:
         self._identity = directory / "tls.crt", directory / "tls.key"
         self._client_ca = client_ca
         self._seen = self._versions()
+        self._warn_at = self._expires = math.inf
         self.context = self._load()
 
     def _versions(self) -> list[object]:
@@ -90,10 +107,28 @@ class Certificates:
             load_authority(context, self._client_ca)
         return context
 
+    async def _plan_warning(self) -> None:
+        self._warn_at = math.inf
+        if validity := await asyncio.to_thread(_validity, self._identity[0]):
+            issued, self._expires = validity
+            # Tools renew a certificate when a third of its lifetime is left. So the warning means that they have failed.
+            self._warn_at = self._expires - min(30 * _DAY, (self._expires - issued) / 5)
+
+    def _warn_of_expiry(self) -> None:
+        if (now := time.time()) >= self._warn_at:
+            self._warn_at = now + _DAY
+            logger.error(
+                "a certificate in %s is valid only until %s. After that, Redis clients cannot connect. Replace the "
+                "files; the node reads them without a restart",
+                self._identity[0], time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime(self._expires)),
+            )  # fmt: skip
+
     async def watch(self) -> None:
-        """Loads the files whenever they change, until the task is cancelled."""
+        """Loads the files whenever they change, and warns before the certificate expires, until the task is cancelled."""
         reported = ""
+        await self._plan_warning()
         while True:
+            self._warn_of_expiry()
             await asyncio.sleep(_WATCH_PERIOD)
             versions = await asyncio.to_thread(self._versions)
             if versions == self._seen:
@@ -106,6 +141,7 @@ class Certificates:
                 reported = str(error)
             else:
                 self._seen, reported = versions, ""
+                await self._plan_warning()
                 logger.info("the certificates for Redis clients were loaded again: %s", self._identity[0])
 
 

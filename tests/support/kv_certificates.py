@@ -12,8 +12,8 @@ from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.serialization import BestAvailableEncryption, Encoding, NoEncryption, PrivateFormat
 
 
-def certificate(directory: Path, host: str = "127.0.0.1", passphrase: bytes = b"") -> tuple[str, str]:
-    """Writes ``tls.crt`` and ``tls.key``, and returns their paths."""
+def certificate(directory: Path, host: str = "127.0.0.1", passphrase: bytes = b"", days: float = 1) -> tuple[str, str]:
+    """Writes ``tls.crt`` and ``tls.key``, and returns their paths. The certificate expires in ``days``."""
     key, now = ec.generate_private_key(ec.SECP256R1()), datetime.now(UTC)
     name = x509.Name.from_rfc4514_string(f"CN={directory.name}")
     made = (
@@ -23,7 +23,7 @@ def certificate(directory: Path, host: str = "127.0.0.1", passphrase: bytes = b"
         .public_key(key.public_key())
         .serial_number(x509.random_serial_number())
         .not_valid_before(now - timedelta(1))
-        .not_valid_after(now + timedelta(1))
+        .not_valid_after(now + timedelta(days))
         .add_extension(x509.SubjectAlternativeName([x509.IPAddress(ip_address(host))]), critical=False)
         .sign(key, SHA256())
     )
