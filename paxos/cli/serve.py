@@ -119,6 +119,16 @@ def client_limit(nodes: int) -> int:
     return soft - own
 
 
+def new_loop() -> asyncio.AbstractEventLoop:
+    """Returns an event loop of uvloop if that is installed, because it needs less time for each command."""
+    try:
+        import uvloop
+    except ImportError as error:
+        logger.info("this node uses the event loop of asyncio, which is slower than uvloop: %s", error)
+        return asyncio.new_event_loop()
+    return uvloop.new_event_loop()
+
+
 def run(options: ServeOptions) -> None:
     """Runs a node until it ends. Raises an error if the node cannot start."""
     open_standard_streams()
@@ -127,7 +137,8 @@ def run(options: ServeOptions) -> None:
         level=options.log_level.upper(), format="%(asctime)s %(levelname)s %(name)s: %(message)s", handlers=[output]
     )
     try:
-        asyncio.run(serve(options, output.say))
+        with asyncio.Runner(loop_factory=new_loop) as runner:
+            runner.run(serve(options, output.say))
     finally:
         output.end()
 

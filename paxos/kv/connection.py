@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Final, cast
 from paxos import PaxosError
 from paxos.remote._requests import ProtocolError, RequestReader
 
+from ._plain import plain_commands, plain_replies
 from .commands import Entry, Local, Session, Work, dispatch
 from .groups import Parts
 from .lanes import BATCH_BYTES, BATCH_VALUES, error_reply
@@ -48,6 +49,9 @@ class Connection(asyncio.Protocol):
 
     ``_queue`` and ``_batch`` contain encoded commands for the node. They also contain :class:`Local` replies, so that
     all replies are sent in the right order. :class:`Work` and :class:`Transaction` are always alone in a batch.
+
+    Most clients wait for their replies before they send more. Their plain commands and replies take a fast path, which
+    passes by ``_queue`` and ``_ready``; see :mod:`paxos.kv._plain`.
     """
 
     def __init__(self, server: KvServer) -> None:
@@ -55,7 +59,7 @@ class Connection(asyncio.Protocol):
         self._reader = RequestReader(server.max_value)
         self._queue: deque[Entry] = deque()
         self._unanswered = 0  # size of the commands in `_queue` and `_batch`
-        self._batch: list[Entry] = []
+        self._batch: Sequence[Entry] = ()
         self._batch_size = 0
         self._transaction: Transaction | None = None  # the one that the batch was sent as
         self._ready: deque[object] = deque()
@@ -67,6 +71,8 @@ class Connection(asyncio.Protocol):
         self._writable = True
         self._taking = False  # whether `_take` will be called soon
         self._closing = False  # True: take no more commands, and close after the last reply
+        self._quiet = False  # True: `_go_on` has nothing to do, also not after the batch
+        self._batch_limit = min(BATCH_BYTES, server.max_value)
         self.held = 0  # what the server has counted for this connection
 
     def connection_made(self, base: asyncio.BaseTransport) -> None:
@@ -126,8 +132,28 @@ class Connection(asyncio.Protocol):
             except OSError as error:
                 self._reject(f"TLS has failed: {reason_of(error)}")
                 return
-        self._reader.feed(data)
-        self._take()
+            if self._tunnel.ended:
+                self._quiet = False
+        if (
+            self._quiet
+            and not self._batch
+            and stranger is None
+            and (plain := plain_commands(data, self.session.user.unchecked, BATCH_VALUES, self._batch_limit))
+        ):
+            values, size, writes = plain
+            self._batch = values
+            self._batch_size = self._unanswered = size
+            self._server.commands += len(values)
+            lanes = self._server.lanes
+            if len(lanes) > 1:
+                Parts(lanes, self, values)
+            else:
+                (lanes[0].proposer if writes else lanes[0].reader).submit(self, values, size)
+            if size > _FEW_BYTES:
+                self._go_on()
+        else:
+            self._reader.feed(data)
+            self._take()
 
     def _review(self, commands: int) -> None:
         """Begins, enforces or ends the limits for a stranger. ``commands``: how many the client has just sent."""
@@ -187,13 +213,22 @@ class Connection(asyncio.Protocol):
     def complete(self, outcomes: Sequence[object]) -> None:
         """Receives the outcomes of the values in the batch, in order. If the batch consists of an action, ``outcomes``
         contains only its result."""
-        batch, self._batch = self._batch, []
+        batch, self._batch = self._batch, ()
         transaction, self._transaction = self._transaction, None
         self._unanswered -= self._batch_size
         if self._transport is None:
             return
         if transaction is not None:
             outcomes = transaction.replies(outcomes[0])
+        if (
+            len(outcomes) == len(batch)  # so the batch has no Local replies
+            and self._writable  # so no earlier replies wait
+            and (out := plain_replies(outcomes, self._protocol, _WRITE_BYTES))
+        ):
+            (self._tunnel or self._transport).write(out)
+            if not (self._quiet and self._writable):
+                self._go_on()
+            return
         at = 0
         ready = self._ready
         for entry in batch:
@@ -250,6 +285,7 @@ class Connection(asyncio.Protocol):
         if held > _FEW_BYTES or self.held:
             self._server.hold(self, held)
         waiting = len(queue) + len(self._batch) + len(ready)
+        self._quiet = not (waiting or held or self._closing) and self._writable and self.session.multi is None
         if self._closing:
             if not waiting:
                 self.end()
@@ -269,7 +305,8 @@ class Connection(asyncio.Protocol):
     def _start(self) -> None:
         """Makes the next batch from the first commands in the queue, and gives it to the node."""
         queue = self._queue
-        batch = self._batch
+        batch: list[Entry] = []
+        self._batch = batch
         first = queue[0]
         self._batch_size = 0
         if type(first) is Work:
@@ -283,7 +320,7 @@ class Connection(asyncio.Protocol):
             self._transaction = lanes[first.group].submit_transaction(self, first)
             return
         values: list[bytes] = []
-        limit = min(BATCH_BYTES, self._server.max_value)
+        limit = self._batch_limit
         size = 0
         while queue:
             entry = queue[0]

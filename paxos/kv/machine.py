@@ -21,6 +21,7 @@ from typing import Final
 from paxos import SnapshotReader, SnapshotWriter, StateMachine
 
 from . import values as v
+from ._plain import apply_sets
 from .replies import OK, ErrorReply, Map, NullArray, Part, Reply
 from .snapshot import ELEMENT, NO_LIMIT, State, Value, bytes_of, read_snapshot, write_snapshot
 from .transactions import ASKED, Transaction
@@ -152,7 +153,13 @@ class KvStateMachine(StateMachine):
         """
         writes = self._writes
         results: list[object] = []
-        for value in values:
+        rest = iter(values)  # after an error, the node asks this iterator which value has failed
+        while True:
+            limit = 0 if self._state.groups else self._limit  # no SET may pass if other groups have the keys
+            changed = self._changed if self._watched else None
+            value, self._used = apply_sets(rest, results, self._data, self._used, limit, changed)
+            if value is None:
+                break
             operation = writes.get(value[1]) if len(value) > 1 and value[0] == v.VERSION else None
             if operation is None:
                 results.append(self._unknown(instance, value))

@@ -1,5 +1,5 @@
 # cython: language_level=3
-"""The targets `segments` and `resp`. Their decoders make Python objects, so these targets hold the GIL."""
+"""The targets `segments`, `resp` and `service`. Their decoders make Python objects, so these targets hold the GIL."""
 import traceback
 
 from cpython.buffer cimport PyBUF_READ
@@ -14,6 +14,7 @@ from paxos.protocol._types cimport BLOCK, RECORD_WRITE, Record, RecordWrite, xza
 
 from paxos.log._recovery import recover
 from paxos.remote._requests import ProtocolError, RequestReader
+from support.kv_paths import compare_commands, compare_machines
 
 
 cdef uint32_t _seal_segment(uint8_t *data, size_t size, uint32_t chain, uint64_t shift) noexcept:
@@ -103,6 +104,14 @@ cdef _parse(Input *i):
             b"the commands do not depend on how their bytes arrive")
 
 
+cdef _serve(Input *i):
+    """The input is what a client sends, or values of the log with "|" between them."""
+    cdef bytes data = (<const char *>i.data)[:i.size]
+    compare_commands(data)
+    if not data.startswith(b"*"):
+        compare_machines(data.split(b"|"))
+
+
 cdef int _run(object (*target)(Input *), Input i) noexcept with gil:
     try:
         target(&i)
@@ -120,4 +129,8 @@ cdef int resp(const uint8_t *data, size_t size) noexcept nogil:
     return _run(_parse, Input(data, size))
 
 
-TARGETS = {"segments": <uintptr_t>segments, "resp": <uintptr_t>resp}
+cdef int service(const uint8_t *data, size_t size) noexcept nogil:
+    return _run(_serve, Input(data, size))
+
+
+TARGETS = {"segments": <uintptr_t>segments, "resp": <uintptr_t>resp, "service": <uintptr_t>service}

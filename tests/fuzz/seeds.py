@@ -103,5 +103,13 @@ def manifests() -> list[bytes]:
     return [data[:4] + bytes(4) + data[8:] for data in made]
 
 
+def service() -> list[bytes]:
+    return [
+        b"*2\r\n$3\r\nGET\r\n$1\r\nk\r\n" * 2,
+        b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$1\r\nv\r\n" * 2,
+        b"\1\2\0\1\0\0\0kv|\1\x11\1\0\0\0\1\0\0\0k|\1\2\0\1\0\0\0k|\1\5\1\0\0\0kv|\1\2\0\1\0\0\0k",
+    ]
+
+
 def resp() -> list[bytes]:
     return [b"\0*2\r\n$3\r\nGET\r\n$1\r\nk\r\n*0\r\n", b"\3PING\r\nSET 'a\\'' \"\\x41\\n\"\n"]

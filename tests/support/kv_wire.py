@@ -13,6 +13,8 @@ from kv_fakes import FakeNode
 from paxos.kv import KvServer
 
 DEADLINE = 20.0
+#: tests/kv/conftest.py also puts the function of uvloop here.
+run = asyncio.run
 
 
 class Wire:
@@ -60,7 +62,7 @@ def with_server(
                 wire.writer.close()
             await asyncio.gather(*(wire.writer.wait_closed() for wire in wires), return_exceptions=True)
 
-    asyncio.run(main())
+    run(main())
     gc.collect()
 
 

@@ -1,0 +1,20 @@
+"""Runs each test that calls ``with_server`` on both event loops, because their transports differ in details."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+import uvloop
+
+import kv_wire
+
+
+def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
+    if "with_server" in metafunc.function.__code__.co_names:
+        metafunc.parametrize("loop_module", [asyncio, uvloop], indirect=True)
+
+
+@pytest.fixture(autouse=True)
+def loop_module(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(kv_wire, "run", getattr(request, "param", asyncio).run)

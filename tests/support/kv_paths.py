@@ -1,0 +1,60 @@
+"""Compares the fast path of the service with the general path. Tests and the fuzzer call these functions."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from types import SimpleNamespace
+
+from paxos.kv import Access, KvStateMachine, UnsupportedValue, machine, replies
+from paxos.kv._plain import apply_sets, plain_commands, plain_replies
+from paxos.kv.commands import Session, dispatch
+from paxos.kv.values import READ_ONLY
+from paxos.remote._requests import RequestReader
+
+SESSION = Session(SimpleNamespace(access=Access()), 1, "")
+
+
+def compare_commands(data: bytes) -> bool:
+    """Returns whether the fast path takes these bytes of a client."""
+    found = plain_commands(data, SESSION.user.unchecked, 100, len(data))
+    if found is not None:
+        reader = RequestReader(len(data))
+        reader.feed(data)
+        commands = [dispatch(SESSION, words) for words in reader.commands(100)]
+        assert not reader.held
+        assert found == (commands, sum(map(len, commands)), *{one[1] not in READ_ONLY for one in commands})
+    return found is not None
+
+
+def compare_replies(outcomes: Sequence[object], protocol: int) -> bool:
+    """Returns whether the fast path takes these replies."""
+    out = bytearray()
+    for reply in outcomes:
+        replies.encode(reply, protocol, out)
+    found = plain_replies(outcomes, protocol, len(out))
+    assert found in (None, out)
+    assert not plain_replies(outcomes, protocol, len(out) - 1)
+    return found is not None
+
+
+def _apply_none(commands: Iterator[bytes], results: object, data: object, used: int, *_: object) -> object:
+    return next(commands, None), used
+
+
+def _applied(values: Sequence[bytes]) -> object:
+    one = KvStateMachine()
+    try:
+        results = one.apply_batch(0, values)
+    except UnsupportedValue as error:
+        results = str(error)
+    return results, one._state, one._used, list(one._data)
+
+
+def compare_machines(values: Sequence[bytes]) -> None:
+    """Nodes of older builds have only the general path, and must get the same state from the same log."""
+    machine.apply_sets = _apply_none
+    try:
+        general = _applied(values)
+    finally:
+        machine.apply_sets = apply_sets
+    assert _applied(values) == general
