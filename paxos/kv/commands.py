@@ -140,7 +140,10 @@ def dispatch(session: Session, words: Words) -> Entry:
 
 
 def _handle(session: Session, words: Words) -> Entry:
-    """All commands pass through this function, also those in a transaction. So it checks the rights of the user."""
+    """All commands pass through this function, also those in a transaction. So it checks the rights of the user.
+
+    The only exception is :func:`paxos.kv._plain.plain_commands`, which takes only ``unchecked`` commands of the user.
+    """
     name = words[0]
     entry = _COMMANDS.get(name)
     if entry is None:

@@ -51,7 +51,7 @@ class Connection(asyncio.Protocol):
     all replies are sent in the right order. :class:`Work` and :class:`Transaction` are always alone in a batch.
 
     Most clients wait for their replies before they send more. Their plain commands and replies take a fast path, which
-    passes by ``_queue`` and ``_ready``; see :mod:`paxos.kv._plain`.
+    skips ``_queue`` and ``_ready``; see :mod:`paxos.kv._plain`.
     """
 
     def __init__(self, server: KvServer) -> None:

@@ -53,9 +53,14 @@ class Lane:
 
     def __init__(self, group: NodeGroup, timeout: float, reads: Consistency) -> None:
         self.group = group
-        self.proposer = _Calls(lambda values: group.propose_many(values, timeout=timeout), OutcomeUnknown)
+        self.proposer = _Calls(
+            lambda value: group.propose(value, timeout=timeout),
+            lambda values: group.propose_many(values, timeout=timeout),
+            OutcomeUnknown,
+        )
         # A failed read changes nothing. So its outcome is never unknown, and the client gets a plain error.
         self.reader = _Calls(
+            lambda query: group.read(query, consistency=reads, timeout=timeout),
             lambda queries: group.read_many(queries, consistency=reads, timeout=timeout),
             lambda words: ErrorReply(f"ERR {words}"),
         )
@@ -80,15 +85,21 @@ class Lane:
 class _Calls:
     """Collects the batches of all connections, passes them to the node in one call, and distributes the outcomes.
 
-    ``start`` calls the node, which returns one outcome for each value or raises an error. ``doubt`` makes the outcome
-    of a value after an unexpected error.
+    ``start`` calls the node, which returns one outcome for each value or raises an error. ``start_one`` does this
+    faster for a single value. ``doubt`` makes the outcome of a value after an unexpected error.
     """
 
-    def __init__(self, start: Callable[[list[Any]], asyncio.Future[list[Any]]], doubt: Callable[[str], object]) -> None:
+    def __init__(
+        self,
+        start_one: Callable[[Any], asyncio.Future[Any]],
+        start: Callable[[list[Any]], asyncio.Future[list[Any]]],
+        doubt: Callable[[str], object],
+    ) -> None:
+        self._start_one = start_one
         self._start = start
         self._doubt = doubt
         self._waiting: list[tuple[Caller, list[Any], int]] = []
-        self.under_way: set[asyncio.Future[list[Any]]] = set()
+        self.under_way: set[asyncio.Future[Any]] = set()
 
     def submit(self, caller: Caller, values: list[Any], size: int) -> None:
         """Takes a batch of a connection. ``size``: the number of bytes in it."""
@@ -113,18 +124,18 @@ class _Calls:
 
     def _call(self, group: list[tuple[Caller, int]], values: list[Any]) -> None:
         try:
-            call = asyncio.ensure_future(self._start(values))
+            call = asyncio.ensure_future(self._start_one(values[0]) if len(values) == 1 else self._start(values))
         except Exception as error:  # the node may also raise an error at once
             call = asyncio.get_running_loop().create_future()
             call.set_exception(error)
         self.under_way.add(call)
         call.add_done_callback(lambda done: self._done(group, len(values), done))
 
-    def _done(self, group: list[tuple[Caller, int]], count: int, done: asyncio.Future[list[Any]]) -> None:
+    def _done(self, group: list[tuple[Caller, int]], count: int, done: asyncio.Future[Any]) -> None:
         self.under_way.discard(done)
         outcomes: Sequence[object]
         try:
-            outcomes = done.result()
+            outcomes = [done.result()] if count == 1 else done.result()
         except PartialOutcome as error:
             outcomes = error.outcomes
         except PaxosError as error:

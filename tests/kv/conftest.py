@@ -1,4 +1,4 @@
-"""Runs each test that calls ``with_server`` on both event loops, because their transports differ in details."""
+"""Runs tests that call ``with_server`` on both event loops, because their transports differ in details."""
 
 from __future__ import annotations
 
@@ -11,7 +11,8 @@ import kv_wire
 
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
-    if "with_server" in metafunc.function.__code__.co_names:
+    only_commands = metafunc.definition.path.stem in ("test_groups", "test_memory", "test_transactions")
+    if "with_server" in metafunc.function.__code__.co_names and not only_commands:
         metafunc.parametrize("loop_module", [asyncio, uvloop], indirect=True)
 
 

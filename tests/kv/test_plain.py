@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
 import random
+import sys
 from collections.abc import Awaitable, Callable
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -12,6 +15,7 @@ from hiredis import pack_command
 from kv_fakes import FakeNode
 from kv_paths import compare_commands, compare_machines, compare_replies
 from kv_wire import Wire, until, with_server
+from paxos.cli.serve import new_loop
 from paxos.kv import OK, Access, ErrorReply, KvServer, connection
 from paxos.kv import values as v
 
@@ -129,3 +133,11 @@ def test_the_fast_path_stops_if_the_client_takes_no_replies() -> None:
         await until(lambda: not kv.connections)
 
     with_server(body)
+
+
+def test_serve_takes_uvloop_only_if_it_is_installed(monkeypatch: pytest.MonkeyPatch) -> None:
+    with closing(new_loop()) as loop:
+        assert type(loop).__module__ == "uvloop"
+    monkeypatch.setitem(sys.modules, "uvloop", None)
+    with closing(new_loop()) as loop:
+        assert isinstance(loop, asyncio.SelectorEventLoop)

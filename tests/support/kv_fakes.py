@@ -79,11 +79,11 @@ class FakeNode:
         if self.error is not None:
             raise self.error
 
-    async def propose(self, value: bytes) -> object:
+    async def propose(self, value: bytes, *, timeout: float = 5.0) -> object:
         return (await self.propose_many([value]))[0]
 
-    async def read(self, query: bytes) -> object:
-        return (await self.read_many([query]))[0]
+    async def read(self, query: bytes, *, consistency: str = "linearizable", timeout: float = 5.0) -> object:
+        return (await self.read_many([query], consistency=consistency))[0]
 
     def groups(self) -> list[object]:
         return []
