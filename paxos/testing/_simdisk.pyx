@@ -302,7 +302,7 @@ cdef int _allocate(Disk *disk, int fd, uint64_t size) noexcept nogil:
     cdef const SimFile *f = opened(<SimDisk *>disk.context, fd)
     if f == NULL:
         return EBADF
-    if not (<SimDisk *>disk.context).direct:
+    if (<SimDisk *>disk.context).refuses_direct:
         return EOPNOTSUPP           # this stands for a simple file system
     cdef uint8_t *zeros = <uint8_t *>xzalloc(size - f.size)
     cdef int error = _write(disk, fd, zeros, size - f.size, f.size, False)
