@@ -66,9 +66,8 @@ class Listener:
         if self._pause is not None:
             self._pause.cancel()
         self._loop.remove_reader(self._sock)
+        # Starting connections end in `_connect`. After a cancellation, uvloop would not call connection_lost.
         self._sock.close()
-        for task in self._starting:
-            task.cancel()
 
     def _resume(self) -> None:
         self._loop.add_reader(self._sock, self._accept)
@@ -102,9 +101,17 @@ class Listener:
             client.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, _SILENT)
             client.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, _ASK_EVERY)
             client.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, _ASK_TIMES)
-        task: asyncio.Task[object] = self._loop.create_task(self._loop.connect_accepted_socket(self._make, client))
+        task: asyncio.Task[object] = self._loop.create_task(self._connect(client))
         self._starting[task] = client
         task.add_done_callback(self._started)
+
+    async def _connect(self, client: socket.socket) -> None:
+        if self._sock.fileno() < 0:
+            client.close()
+            return
+        transport, _ = await self._loop.connect_accepted_socket(self._make, client)
+        if self._sock.fileno() < 0:
+            transport.abort()
 
     def _started(self, task: asyncio.Task[object]) -> None:
         client = self._starting.pop(task)
