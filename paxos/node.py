@@ -58,8 +58,13 @@ class Node(NodeGroup, AnyNode):
             self._groups.tick()
 
     def _drain(self) -> None:
-        if not self._forked:  # a forked child may continue to run the event loop
-            self._groups.drain()
+        if self._forked:  # a forked child may continue to run the event loop
+            return
+        self._groups.drain()
+        if len(self._groups.just_applied) > 2:
+            # The tasks of all these groups wake in the next turn. Their new proposals should share one log write.
+            self._group.gather(True)
+            self._loop.call_soon(self._group.gather, False)
 
     @classmethod
     @opening

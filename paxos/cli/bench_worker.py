@@ -35,6 +35,12 @@ class Echo(paxos.StateMachine):
         """Returns the length of the query."""
         return len(query)
 
+    def snapshot(self, writer: paxos.SnapshotWriter) -> None:
+        """Writes nothing. Without this method, a long benchmark could not delete old log."""
+
+    def restore(self, reader: paxos.SnapshotReader) -> None:
+        """Reads nothing."""
+
 
 def say(event: str, **fields: object) -> None:
     """Sends an event to the parent process."""

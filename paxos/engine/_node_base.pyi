@@ -174,7 +174,10 @@ class NodeBase:
     def admit(self) -> None:
         """Raises Overloaded if every proposal would be refused now. May be called on any thread."""
     def gather(self, begin: bool) -> None:
-        """Begins or ends a burst of proposals. The engine takes them together at its end, but at least once in a ms."""
+        """Begins or ends a burst of proposals. The engine takes them together at its end, but at least once in a ms.
+
+        Bursts may overlap. Then the last end counts.
+        """
     def drain(self, max_values: int) -> list[_Event]:
         """Returns the next events in order, until they contain about ``max_values`` values. Never blocks.
 

@@ -195,7 +195,7 @@ cdef struct Queues:
     bint sleeping                   # true while the engine sleeps; writing wake_engine wakes it
     bint blocked                    # true while the engine has more values for Python, but the queue is full
     bint stop
-    bint gathering                  # true during a burst of submissions; see queues_gather
+    int gathering                   # number of bursts that have begun, but not ended; see queues_gather
     int64_t gather_for              # longest wait of a submission for the end of its burst, in ns
     int64_t inbox_due               # during a burst: time at which the engine takes the inbox; 0: at once
     int64_t last_drain              # time of the last drain()

@@ -441,8 +441,8 @@ cdef void queues_put(Queues *d, uint32_t group, int64_t deadline, Value *chunk) 
 
 cdef void queues_gather(Queues *d, bint begin) noexcept nogil:
     lock(d)
-    d.gathering = begin
-    if begin or d.inbox_due == 0:
+    d.gathering += 1 if begin else -1
+    if d.gathering or d.inbox_due == 0:
         unlock(d)
         return
     d.inbox_due = 0

@@ -329,7 +329,9 @@ cdef bint _replace_bare(SegmentPool *f) noexcept nogil:
     error = _make(f, &spare, True)
     pthread_mutex_lock(&f.mutex)
     if error:
-        return True                 # the bare spare still works. If the error persists, the next spare reports it
+        if error > 0 and not pool_no_room(error):
+            f.preparer_error = error
+        return True                 # the bare spare still works
     for i in range(f.ready):
         if f.spares[i].number == old:
             f.spares[i] = spare

@@ -6,11 +6,10 @@ groups of a node share its log, its connections, its native thread and the threa
 
 from __future__ import annotations
 
-import contextlib
 import logging
 import threading
 import time
-from collections import Counter, deque
+from collections import deque
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 from pathlib import Path
@@ -18,30 +17,25 @@ from typing import TYPE_CHECKING, Any, Final
 
 from paxos.alarm import ends_process
 from paxos.engine._node_base import NodeBase
-from paxos.errors import ConfigError, NotAvailable, PaxosError, UnknownGroup
+from paxos.errors import ConfigError, NotAvailable, UnknownGroup
 from paxos.inspection import Span
 from paxos.runtime.background import Background
-from paxos.runtime.completion import NOBODY, Completion, nanoseconds
+from paxos.runtime.completion import Completion, nanoseconds
 from paxos.runtime.group import Group
 from paxos.runtime.group_calls import Answered, Away, Creating
 from paxos.runtime.group_files import DroppedFiles
-from paxos.runtime.group_members import dispensable, followers, next_members, wanted_hosts, wanted_voters
 from paxos.runtime.group_saves import Saves
 from paxos.runtime.group_status import group_infos
 from paxos.runtime.group_table import (
-    GROUPS,
     GroupRow,
     GroupTable,
     checked_alpha,
     checked_name,
     pack_drop,
-    pack_hosts,
-    pack_joining,
     pack_kinds,
-    pack_leaving,
-    pack_voters,
 )
-from paxos.runtime.membership import ALPHA, VOTER, Table
+from paxos.runtime.member_steps import MOST, MemberSteps
+from paxos.runtime.membership import ALPHA
 from paxos.runtime.spreading import Spreading
 from paxos.runtime.versions import Versions
 from paxos.status import GroupInfo
@@ -57,8 +51,6 @@ logger = logging.getLogger("paxos")
 
 #: Seconds between two attempts to report the own kinds.
 AGAIN: Final = 0.25
-#: Seconds until a record that was not chosen is proposed again.
-ASK_AGAIN: Final = 2
 #: The largest number of values that groups apply before the event loop can run other tasks. With more values, the state of
 #: a group would have left the caches of the processor before its callers go on.
 AT_ONCE: Final = 256
@@ -68,13 +60,9 @@ LOOK_EVERY: Final = 50_000_000
 SLICE: Final = 20_000_000
 #: The largest number of events of one group that are handled at once. Each event of the first group may make groups.
 PIECE: Final = 64
-#: The largest number of groups whose values a node compares in one second, and whose members it changes.
-MOST: Final = 50
-#: The largest number of groups whose members a node looks at in one second.
-LOOKS: Final = 500
 
 
-class Groups:
+class Groups(MemberSteps):
     """All groups of a node. Use it on the applying thread only, except where a method says otherwise.
 
     ``make(row, engine, whole)`` returns the started Python side of a group. If ``whole`` is False, its state machines do
@@ -126,6 +114,7 @@ class Groups:
         # Groups with events since the last tick. Values that have taken the short way do not count.
         self._stirred: dict[int, None] = {}
         self._uncompared: dict[int, None] = {}  # groups that may have values that no other node has confirmed
+        self.just_applied: dict[int, None] = {}  # groups whose values took the short way in the last `drain`
         self._comparing: list[int] = []  # groups whose comparison has begun in the last tick
         self._unfit: dict[int, None] = {}  # groups whose members may not be those that the cluster wants
         self._fitted: object = None  # the state of the cluster that all other groups fit
@@ -172,6 +161,7 @@ class Groups:
         return None if group is None else group.manager
 
     def _drain_all(self) -> None:
+        self.just_applied = {}
         if not self._parts:
             self._drain_engine()
         until = self._engine.now() + SLICE
@@ -197,7 +187,7 @@ class Groups:
         """Takes events from the engine. Most chosen values are applied at once. All other events go to ``_parts``."""
         parts: dict[int, list[_Event]] = {0: []}  # the first group comes first, because it may make the other groups
         try:
-            self._engine.drain_groups(AT_ONCE, parts, self._groups, self._uncompared)
+            self._engine.drain_groups(AT_ONCE, parts, self._groups, self.just_applied)
         except MemoryError as error:
             for group in (self.first, *self._groups.values()):
                 group.out_of_memory(error)
@@ -206,6 +196,7 @@ class Groups:
             self._engine.poke()  # so that a later call handles the remaining events
             raise
         finally:
+            self._uncompared |= self.just_applied
             while self._engine.poked:
                 parts.setdefault(self._engine.poked.pop(), [])
             self._parts += parts.items()
@@ -375,177 +366,6 @@ class Groups:
                 group.close()
                 self._engine.group(id_).pause()
 
-    # -- members
-
-    def _find_members(self) -> None:
-        """Asks for the members of the groups whose members on this node are out of date.
-
-        The group itself cannot tell them if all members that this node knows were replaced: while this node was away, or
-        before it got the group. Then only the table of groups names nodes that know the group.
-        """
-        for id_, version in self.table.versions.items():
-            group = self._groups.get(id_)
-            if group is not None and group.changes.members.version < version:
-                others = [node for node in self.table.rows[id_].voters if node != self.first.node_id]
-                self._turns += 1
-                if others:
-                    group.changes.ask(others[self._turns % len(others)])  # another one each time: some may be down
-
-    def _follow(self, stirred: dict[int, None]) -> None:
-        """Does the next steps of the groups that this node leads, so that their members fit those of the cluster."""
-        cluster, _ = self.first.changes.read()
-        wish = (cluster.version, tuple(self.table.leaving.items()))
-        self._unfit |= stirred if wish == self._fitted else dict.fromkeys(self._groups)
-        self._unfit |= dict.fromkeys(self.table.joining)
-        self._fitted = wish
-        changes, down = 0, self._down()
-        rows, groups = self.table.rows, self._groups
-        # When this node becomes the master of another group, an event will say so. While a group applies, events wait.
-        there = [id_ for id_ in self._unfit if id_ in rows and id_ in groups]
-        self._unfit = {id_: None for id_ in there if groups[id_].leads() or groups[id_].applying}
-        for id_ in [id_ for id_ in self._unfit if groups[id_].leads()][:LOOKS]:
-            if changes == MOST:
-                break
-            row, group = rows[id_], groups[id_]
-            del self._unfit[id_]
-            self._unfit[id_] = None  # the others come first the next time
-            members, chosen = group.changes.read()
-            wanted = self._wanted(row, members, cluster)
-            if wanted is None:
-                changes += 1
-                continue
-            spare = dispensable(members.voters, self.table.leaving, down) if members.learners <= down else 0
-            after = next_members(members, cluster, wanted, followers(cluster) if row.everywhere else (), spare)
-            if members.pending(chosen):
-                continue
-            joining = self.table.joining.get(id_, {})
-            if after is None and members.version in joining.values():
-                # An announced node is not wanted any more. A new version cancels a change that may still add it.
-                after = members
-            if after is not None:
-                if not self._announced(id_, members, after):
-                    continue
-                changes += 1
-                with contextlib.suppress(PaxosError):  # the next call tries again
-                    group.change_members(after.change())
-            elif frozenset(row.voters) != members.voters or joining.keys() - members.learners:
-                if not self.versions.format:
-                    continue  # the format is not known yet, and a report without learners would erase their announcements
-                learners = members.learners if self.versions.format > 1 else ()
-                self._once(pack_voters(id_, members.version, members.voters, learners))
-            elif members.voters == wanted:
-                del self._unfit[id_]
-        if self.first.leads():
-            for node, instead in list(self.table.leaving.items()):
-                self._let_go(cluster, node, instead)
-
-    def _down(self) -> set[int]:
-        """Returns the members to which this node has no connection."""
-        return {node for node, up in self._engine.status()["peers"].items() if not up}
-
-    def _announced(self, group: int, members: Table, after: Table) -> bool:
-        """Whether the table of groups knows the learner that a change adds. If not, tells the table."""
-        for node in after.learners - members.learners:
-            if self.versions.format != 1 and self.table.joining.get(group, {}).get(node) != members.version:
-                if self.versions.format:  # 0: this node does not know the format yet
-                    self._once(pack_joining(group, members.version, node))
-                return False
-        return True
-
-    def _wanted(self, row: GroupRow, members: Table, cluster: Table) -> frozenset[int] | None:
-        """Returns the voters that a group should have. None: first, the table must name a new host."""
-        if row.everywhere:
-            return wanted_voters(members, cluster, self.table.leaving)
-        if cluster.voters - self.table.leaving.keys() >= (hosts := frozenset(row.hosts)):
-            return hosts
-        load = Counter(node for each in self.table.rows.values() for node in each.hosts)
-        wanted = wanted_hosts(cluster, self.table.leaving, row.hosts, load, self._down())
-        if wanted == hosts:
-            return hosts
-        self._once(pack_hosts(row.id, wanted))  # the new host makes the group before it becomes a member
-        return None
-
-    def _let_go(self, cluster: Table, node: int, instead: int) -> None:
-        """As the master of the first group, removes a node from the cluster after all other groups do without it."""
-        successor = cluster.find(instead)
-        if cluster.find(node) is None or (instead and successor is None):  # it has left, or it stays
-            self._once(pack_leaving(node, None))
-        elif instead and not self.held(node) and successor is not None and successor.role == VOTER:
-            self._once(pack_leaving(node, 0))  # from now on the other groups are not asked again
-        elif not instead and not self.held(node):
-            self.first.changes.remove_as_master(node)
-
-    def _once(self, *records: bytes) -> None:
-        """Proposes records in this order, but not again within some seconds."""
-        now = self.now()
-        self._asked = {asked: at for asked, at in self._asked.items() if now - at < ASK_AGAIN * 10**9}
-        if records not in self._asked:
-            self._asked[records] = now
-            with contextlib.suppress(PaxosError):  # the next call tries again
-                for record in records:
-                    self.propose(NOBODY, record, 5.0)
-
-    def any(self) -> bool:
-        """Whether the cluster has other groups, or a program has asked for one.
-
-        A node reports its kinds only after this is true.
-        """
-        return self._wanted_here or not self.table.unused
-
-    def held(self, node: int) -> list[str]:
-        """Returns the names of the groups in which a node votes, or may have got a vote."""
-        rows, joining = self.table.rows.copy(), self.table.joining
-        return [row.name for row in rows.values() if node in row.voters or node in joining.get(row.id, ())]
-
-    def hold(self, node: int) -> bool:
-        """Whether a node votes in other groups, or may get a vote there. If so, asks the groups to do without it."""
-        if not self.any():
-            return False
-        if node in self.table.leaving.values() and node not in self.first.changes.present().voters:
-            # Nodes leave one at a time, but this node is to replace the one that is leaving. Each would wait for the other.
-            return bool(self.held(node))
-        if (other := self._waiting_for(node)) and not self.joining(node):
-            # The records go together, so that a request to remove the other node cannot take the turn between them.
-            self._once(pack_leaving(other, None), pack_leaving(node, 0))
-            return True
-        return not self.leave(node, 0) or bool(self.held(node))
-
-    def _waiting_for(self, node: int) -> int:
-        """Returns the leaving node that a group keeps until ``node`` votes there, or 0."""
-        if node in self.first.changes.present().voters:
-            leaving, down = self.table.leaving, self._down()
-            for other in leaving.keys() - {node}:
-                rows = (row for row in self.table.rows.values() if other in row.voters and row.awaits(node))
-                if any(node not in down or not dispensable(row.voters, leaving, down) for row in rows):
-                    return other
-        return 0
-
-    def leave(self, node: int, instead: int) -> bool:
-        """Notes that ``instead`` takes the place of ``node`` in all groups. Returns whether this is chosen."""
-        if self.table.leaving.get(node) == instead:
-            return True
-        if not self.joining(node):
-            self._once(pack_leaving(node, instead))
-        return False
-
-    def joining(self, node: int) -> list[str]:
-        """Returns the names of the groups that are giving a running node a vote, and have not announced it.
-
-        The node may have this vote already: a learner that was added in format 1 is never announced.
-        """
-        runs = node == self.first.node_id or self._engine.status()["peers"].get(node)
-        if not runs or node in self.table.leaving or node not in self.first.changes.present().voters:
-            return []
-        rows, announced = self.table.rows.values(), self.table.joining
-        return [row.name for row in rows if row.awaits(node) and node not in announced.get(row.id, ())]
-
-    def forgotten(self, node: int) -> bool:
-        """Whether the groups have forgotten an earlier member with this id. If not, asks them to forget it."""
-        if node not in self.table.leaving:
-            return True
-        self._once(pack_leaving(node, None))
-        return False
-
     # -- what this node knows
 
     def _untold(self) -> bool:
@@ -568,10 +388,6 @@ class Groups:
         self.background.later(AGAIN, again)
 
     # -- calls of the program: any thread
-
-    def propose(self, completion: Completion, record: bytes, timeout: float) -> None:
-        """Proposes a record for the table of groups. May be called on any thread."""
-        self.first.submit_record(completion, record, timeout, into=GROUPS)
 
     def now(self) -> int:
         """Returns the present time of the node's clock in ns."""

@@ -203,3 +203,17 @@ def test_a_child_that_was_forked_in_a_burst_leaves_the_queues_alone(make_engines
         os._exit(0)
     os.waitpid(child, 0)
     assert signals() == before
+
+
+def test_bursts_that_overlap_are_one_burst(make_engines: MakeEngines) -> None:
+    c, _ = started(make_engines, 1, gather_ns=HOUR)
+    engine = c.running[1]
+    engine.gather(True)
+    for value in (b"a", b"b"):
+        engine.gather(True)
+        engine.submit(0, [value], engine.now() + HOUR)
+        engine.gather(False)
+        c.pump()  # the engine has time to take the value
+    engine.gather(False)
+    c.until(lambda: b"b" in c.values(1))
+    assert c.chosen(1)[-1][1] == [(0, [b"a", b"b"])]
