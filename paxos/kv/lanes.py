@@ -86,7 +86,7 @@ class _Calls:
     """Collects the batches of all connections, passes them to the node in one call, and distributes the outcomes.
 
     ``start`` calls the node, which returns one outcome for each value or raises an error. ``start_one`` does this
-    faster for a single value. ``doubt`` makes the outcome of a value after an unexpected error.
+    for a single value, which is faster for a write. ``doubt`` makes the outcome of a value after an unexpected error.
     """
 
     def __init__(
