@@ -30,6 +30,7 @@ from paxos.commands import Command, Query, typed, typed_many
 from paxos.config import Options, address_text, parse_address, parse_cluster, unprotected
 from paxos.engine._node_base import NodeBase
 from paxos.engine._readings import dropped_up_to
+from paxos.engine._receiver import plain_size
 from paxos.errors import ConfigError, NodeClosed
 from paxos.inspection import known_versions
 from paxos.mounts import check_mount, warn_of_volume
@@ -360,11 +361,12 @@ class AnyGroup:
         self, future: Completion, values: Sequence[bytes | Command[Any]], timeout: float, machine: int
     ) -> None:
         taker = self._group.state_machine(machine)
+        values = list(values)  # the checks would use up an iterator
         if taker is not None and taker.commands_of is not None:
             for value in values:
                 if not isinstance(value, _CALLS) or value._method.since > 1:
                     self._encoded(future, value, machine, taker)
-        if any(type(value) is not bytes and isinstance(value, _CALLS) for value in values):
+        if plain_size(values) < 0 and any(isinstance(value, _CALLS) for value in values):
             future, values = typed_many(future, values, taker)
         self._group.submit_many(future, cast("Sequence[bytes]", values), timeout, machine)
 

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Sequence
-from functools import partial
 from typing import Any, TypeVar, overload
 
 from paxos.commands import Command, Query
 from paxos.common import AnyGroup
+from paxos.engine._receiver import future_maker
 from paxos.errors import PaxosError
 from paxos.runtime.executing import set_key_lifetime
 from paxos.runtime.group import Group
@@ -35,9 +35,7 @@ class NodeGroup(AnyGroup):
     def __init__(self, group: Group, loop: asyncio.AbstractEventLoop, iterating: set[asyncio.Event]) -> None:
         self._group = group
         self._loop = loop
-        self._new_future: Callable[[], asyncio.Future[Any]] = loop.create_future
-        if type(loop).create_future is asyncio.BaseEventLoop.create_future:
-            self._new_future = partial(asyncio.Future, loop=loop)  # the same, without a call of a Python function
+        self._new_future = future_maker(loop)
         self._iterating = iterating
 
     @overload

@@ -6,8 +6,10 @@ Most instances have only values for the only state machine of their group, and n
 Receiver applies such an instance at once: without an event object, and without a call of Python code of this library.
 All other events take the long way, through Group.handle.
 """
+import asyncio
+
 from cpython.dict cimport PyDict_GetItem
-from cpython.object cimport PyObject
+from cpython.object cimport PyObject, PyObject_Call
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 from libc.stdlib cimport free
 from libc.string cimport memcpy
@@ -24,6 +26,22 @@ from paxos.log._values cimport chunk_head, chunk_values
 from paxos.protocol._types cimport VALUE_BATCH, ChunkHead, value_unref
 
 from paxos.errors import PaxosError
+
+
+def plain_size(list values not None):
+    cdef Py_ssize_t size = 0
+    for value in values:
+        if type(value) is not bytes:
+            return -1
+        size += 4 + len(<bytes>value)
+    return size
+
+
+def future_maker(loop):
+    if type(loop).create_future is not asyncio.BaseEventLoop.create_future:
+        return loop.create_future
+    kind, keywords = asyncio.Future, {"loop": loop}
+    return lambda: PyObject_Call(kind, (), keywords)
 
 
 class Batch(list):

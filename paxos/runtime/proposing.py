@@ -6,7 +6,7 @@ import itertools
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Protocol
 
-from paxos.engine._receiver import Receiver
+from paxos.engine._receiver import Receiver, plain_size
 from paxos.errors import ConfigError, Diverged, NotAvailable, PaxosError, ValueTooLarge, VersionRefused
 from paxos.runtime.completion import Completion, Many, Part, cuts, fail, nanoseconds
 from paxos.runtime.events import SETTLED, UNKNOWN
@@ -129,6 +129,14 @@ class Proposing(Receiver):
             except PaxosError as error:
                 self.counted(error)
                 raise
+        values = list(values)  # another thread may change the caller's list
+        count, most = len(values), min(self.max_value, self._batch_bytes - 64, self.large.limit)
+        if (
+            count <= self._batch_values and 0 < plain_size(values) <= most
+        ):  # one chunk, so no loop over the values is needed
+            self.validate(values, machine)
+            self.hand_over(Part(Many(completion, count), 0, count), values, self.now() + nanoseconds(timeout), machine)
+            return
         # Check all values before the first one is submitted. Otherwise an invalid value could end this call after other
         # values were submitted.
         values = [value if type(value) is bytes else memoryview(value).tobytes() for value in values]

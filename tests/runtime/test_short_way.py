@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import concurrent.futures
 from collections.abc import Sequence
+from pathlib import Path
 from typing import Any
 
 import pytest
 
 import paxos
 from engines import HOUR, Engines, MakeEngines
-from nodes import Journal
+from nodes import DEADLINE, Journal, book
 from paxos.alarm import Alarms
 from paxos.protocol._codec import checksum
 from paxos.runtime.group import Group
@@ -157,3 +158,8 @@ def test_the_first_group_applies_nothing_ahead_of_a_skip(make_engines: MakeEngin
     parts: dict[int, list[Any]] = {}
     engine.drain_groups(1000, parts, {0: side}, {})
     assert len(parts.get(0, ())) == left
+
+
+def test_propose_many_proposes_all_values_of_an_iterator(tmp_path: Path) -> None:
+    with paxos.SyncNode.open(tmp_path, node_id=1, cluster=book(1), state_machine=Journal) as node:
+        assert node.propose_many(iter([b"a", b"b"]), timeout=DEADLINE) == [0, 1]  # type: ignore[call-overload]
