@@ -104,6 +104,8 @@ def _options(options: NodeOptions) -> Options:
             f"option require_mount={options['require_mount']!r}: simulated disks are no volumes that can be mounted, so "
             "omit this option in a simulation"
         )
+    if options.get("spin"):
+        raise ConfigError("option spin=: a simulated node has no native thread, so omit this option in a simulation")
     for name in ("serve", "metrics", "tls", "secret", "insecure"):
         if options.get(name):
             raise ConfigError(
@@ -183,7 +185,8 @@ class SimCluster:
         a new state machine and replays the log.
     :param limit: the maximum number of simulated seconds for one :meth:`run`.
     :param schedule: faults that replace the faults of the seed.
-    :param options: as for :meth:`paxos.Node.open`, except ``require_mount`` and ``serve``. If the options do not set the
+    :param options: as for :meth:`paxos.Node.open`, except ``require_mount``, ``spin`` and those for ports and TLS.
+        If the options do not set the
         window, the batch size or the use of O_DIRECT, the seed decides them. By default, values and the log are small, and
         ``log_hold``, ``scrub_rate`` and ``max_wait`` are 0.
     :raises ConfigError: a parameter is invalid.

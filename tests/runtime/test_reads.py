@@ -502,7 +502,7 @@ def test_invalid_read_options_are_refused(options: dict[str, Any], words: str) -
 class Told(Engine):
     """An engine that also returns the events that a test gives it."""
 
-    submit_one = None
+    submit_one = gather = None
 
     def __init__(self) -> None:
         super().__init__()
