@@ -484,10 +484,35 @@ def test_an_only_voter_starts_although_a_removed_node_knows_its_newest_change() 
         cluster.close()
 
 
-@pytest.mark.parametrize("seed", [412954, 455977])
-def test_a_node_without_a_vote_does_not_call_itself_the_only_voter(seed: int) -> None:
+def test_a_node_without_a_vote_does_not_call_itself_the_only_voter() -> None:
     """Its table names the earlier incarnation of the node as the only voter. So its log is no old copy."""
-    assert run(Plan(nodes=0, spares=3), seed).violation is None
+    cluster = Cluster(lambda node, before: Registers(), nodes=3, first=1, seed=1)
+    one, two, three = cluster.replicas
+
+    def votes(replica: Replica) -> None:
+        assert cluster.run_until(lambda: cluster.world.votes(replica.index), 20)
+
+    try:
+        write(cluster, b"first")
+        change(cluster, ChangeKind.ADD_FOLLOWER, 2)
+        cluster.run(3)
+        cluster.crash(two)
+        change(cluster, ChangeKind.ADD, 3)
+        votes(three)
+        cluster.crash(three)
+        cluster.crash(one)
+        cluster.world.wipe(one.index)
+        cluster.world.configured = [1, 2, 3]
+        assert two.start()
+        assert one.start()
+        assert cluster.run_until(lambda: one.status()["formed"], 20), "node 2 passes on its old table"
+        cluster.run(1)
+        cluster.crash(one)
+        cluster.crash(two)
+        assert three.start()
+        assert one.start(), one.error
+    finally:
+        cluster.close()
 
 
 @pytest.mark.parametrize("restarted", [True, False])

@@ -42,7 +42,9 @@ def change(cluster: Cluster, kind: ChangeKind, *nodes: int) -> None:
     """Adds or removes members, one after the other. Waits for the votes of new members that run."""
     for node in nodes:
         done: list[object] = []
-        wish = MembershipChange.checked(kind, node, 0, f"node{node}:7101" if kind is ChangeKind.ADD else "")
+        wish = MembershipChange.checked(
+            kind, node, 0, f"node{node}:7101" if kind in (ChangeKind.ADD, ChangeKind.ADD_FOLLOWER) else ""
+        )
         master_of(cluster).group.changes.wish(Callback(done.append), wish, 20)  # type: ignore[union-attr]
         assert cluster.run_until(lambda done=done: bool(done), 20)  # type: ignore[misc]
         if kind is ChangeKind.ADD and cluster.replicas[node - 1].up:
