@@ -90,7 +90,7 @@ def erase(files: Files, instance: int) -> list[str]:
     for first in (True, False):
         for name, text in mine.items():
             if (name.number is None) == first:
-                files.remove(text)
+                (files.remove if first else files.remove_in_steps)(text)
                 removed.append(text)
         if first and removed:
             files.sync_directory()

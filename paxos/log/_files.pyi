@@ -40,6 +40,8 @@ class Files:
         """Opens an existing file for reading and, with ``write``, for writing."""
     def rename(self, old: str, new: str) -> None:
         """Renames a file. If a file with the name ``new`` exists, it is replaced."""
+    def remove_in_steps(self, name: str) -> None:
+        """Like :meth:`remove`, but does not hold up the disk. After a crash, a part of the file may be back."""
     def remove(self, name: str) -> None: ...
     def sync_directory(self) -> None:
         """Makes the results of all earlier ``create()``, ``rename()`` and ``remove()`` calls durable."""

@@ -17,6 +17,7 @@ from libc.stdint cimport INT64_MAX, uint8_t, uint64_t
 from paxos.log._disk cimport DISK_CREATE, DISK_NEW, DISK_WRITE
 
 from paxos.log._reserve import with_reserve
+from paxos.log.freeing import freed_in_steps
 
 LOG_ENDINGS = (".seg", ".tmp")
 
@@ -180,6 +181,18 @@ cdef class Files:
             error = self.disk.rename(&self.disk, plain_old, plain_new)
         self.changed(old, new, error)
         self.leave(error, old)
+
+    def remove_in_steps(self, str name not None):
+        if self.whole is not None:
+            return self.whole.remove_in_steps(self.prefix + name)
+        if self.disk.directory < 0:
+            return self.remove(name)
+        self.enter(name)
+        try:
+            with freed_in_steps(self.disk.directory, name):
+                self.remove(name)
+        finally:
+            self.leave(0, name)
 
     def remove(self, str name not None):
         if self.whole is not None:

@@ -1,0 +1,61 @@
+"""Frees the room of a large file in steps.
+
+Some file systems discard the blocks of a deleted file at once. For 1 GB, all writes to the disk then wait for half a second,
+and the log with them.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import fcntl
+import logging
+import os
+import signal
+import time
+from collections.abc import Iterator
+from typing import Final
+
+__all__ = ["freed_in_steps"]
+
+logger = logging.getLogger("paxos")
+
+STEP: Final = 4 << 20
+
+
+@contextlib.contextmanager
+def freed_in_steps(directory: int, name: str) -> Iterator[None]:
+    """Keeps a file open while the block deletes it. Then shortens it in steps, unless anybody can still read it.
+
+    After a crash, the name may be back with a shorter file.
+    """
+    fd = None
+    try:
+        if os.stat(name, dir_fd=directory).st_size > STEP:
+            fd = os.open(name, os.O_RDWR | os.O_NOFOLLOW | os.O_NONBLOCK, dir_fd=directory)
+    except OSError as error:
+        logger.debug("%s is freed at once: %s", name, error)
+    if fd is None:
+        yield
+        return
+    try:
+        yield
+        try:
+            _shorten(fd)
+        except OSError as error:
+            logger.debug("%s is freed at once: %s", name, error)
+    finally:
+        os.close(fd)
+
+
+def _shorten(fd: int) -> None:
+    status = os.fstat(fd)
+    if status.st_nlink:
+        return  # an operator may have made a hard link as a copy
+    # The kernel refuses this lease if the file is open anywhere else. The usual signal of a lease would end the process.
+    fcntl.fcntl(fd, fcntl.F_SETSIG, signal.SIGURG)
+    fcntl.fcntl(fd, fcntl.F_SETLEASE, fcntl.F_WRLCK)
+    fcntl.fcntl(fd, fcntl.F_SETLEASE, fcntl.F_UNLCK)
+    for size in range(status.st_size - STEP, 0, -STEP):
+        begun = time.monotonic()
+        os.ftruncate(fd, size)
+        time.sleep(min(time.monotonic() - begun, 0.05))  # the log gets the disk for half of the time

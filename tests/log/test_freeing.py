@@ -1,0 +1,49 @@
+"""The data of an old checkpoint is freed in steps, but never under a reader."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from unittest import mock
+
+import pytest
+
+from paxos.checkpoints.files import erase
+from paxos.log._segments import LogStore
+from paxos.log.freeing import STEP
+
+DATA = b"d" * 3 * STEP
+Old = tuple[Path, Callable[[], object]]
+
+
+@pytest.fixture
+def old(tmp_path: Path) -> Iterator[Old]:
+    """The data file of a checkpoint, and a function that removes the checkpoint."""
+    with LogStore(tmp_path, 1, segment_size=1 << 16) as store:
+        files = store.files().part("g1-")
+        with files.create(f"{7:016x}-0.data") as file:
+            file.append(DATA)
+        (path,) = tmp_path.rglob("*.data")
+        yield path, lambda: erase(files, 7)
+        assert not path.exists()
+
+
+def test_a_large_file_is_shortened_in_steps(old: Old) -> None:
+    with mock.patch("os.ftruncate", wraps=os.ftruncate) as truncate:
+        old[1]()
+    assert [call.args[1] for call in truncate.call_args_list] == [2 * STEP, STEP]
+
+
+def test_a_reader_gets_all_bytes(old: Old) -> None:
+    path, remove = old
+    with path.open("rb") as reader:
+        remove()
+        assert len(reader.read()) == len(DATA)
+
+
+def test_a_hard_link_keeps_all_bytes(old: Old, tmp_path: Path) -> None:
+    path, remove = old
+    os.link(path, tmp_path / "copy")
+    remove()
+    assert (tmp_path / "copy").stat().st_size == len(DATA)
