@@ -43,6 +43,15 @@ def ctrl_c() -> None:
 
 
 @pytest.fixture(autouse=True)
+def same_signals() -> Iterator[None]:
+    """Fails the test that leaves a signal handler behind. Otherwise some later test of the same worker would fail."""
+    before = {number: signal.getsignal(number) for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)}
+    yield
+    changed = [number.name for number, handler in before.items() if signal.signal(number, handler) != handler]
+    assert not changed, f"the test has left handlers for {changed} behind"
+
+
+@pytest.fixture(autouse=True)
 def free_memory() -> Iterator[None]:
     """Gives memory that a test has freed back to the system. The C library keeps it, and the next tests add to that."""
     yield

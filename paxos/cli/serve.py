@@ -136,10 +136,13 @@ def run(options: ServeOptions) -> None:
     logging.basicConfig(
         level=options.log_level.upper(), format="%(asctime)s %(levelname)s %(name)s: %(message)s", handlers=[output]
     )
+    handlers = {number: signal.getsignal(number) for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)}
     try:
         with asyncio.Runner(loop_factory=new_loop) as runner:
             runner.run(serve(options, output.say))
     finally:
+        for number, handler in handlers.items():  # a closed loop of uvloop keeps its handlers, which then do nothing
+            signal.signal(number, handler)
         output.end()
 
 

@@ -609,6 +609,8 @@ def test_no_checkpoint_begins_while_the_same_instance_is_being_removed(store: Ch
                 store.begin(9, 77, SIGNATURE, MEMBERSHIP)
             tried.append(name)
 
+        remove_in_steps = remove
+
     store.files = Watched()  # type: ignore[assignment]
     store.remove(9)
     assert len(tried) == 1 + len(SMALL)
