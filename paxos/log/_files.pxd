@@ -13,6 +13,7 @@ cdef class Files:
     cdef object manager             # the object that disk.context points to; this reference keeps it alive
     cdef object opened              # weak references to the open File objects
     cdef bint alive
+    cdef public bint hurried
     cdef int calls                  # number of disk calls that have not returned yet
     cdef Files whole                # part(): the files of the whole directory, which do all the work; else None
     cdef str prefix

@@ -189,7 +189,7 @@ cdef class Files:
             return self.remove(name)
         self.enter(name)
         try:
-            with freed_in_steps(self.disk.directory, name):
+            with freed_in_steps(self.disk.directory, name, lambda: self.hurried):
                 self.remove(name)
         finally:
             self.leave(0, name)

@@ -12,7 +12,7 @@ import logging
 import os
 import signal
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Final
 
 __all__ = ["freed_in_steps"]
@@ -23,10 +23,10 @@ STEP: Final = 4 << 20
 
 
 @contextlib.contextmanager
-def freed_in_steps(directory: int, name: str) -> Iterator[None]:
+def freed_in_steps(directory: int, name: str, hurried: Callable[[], bool]) -> Iterator[None]:
     """Keeps a file open while the block deletes it. Then shortens it in steps, unless anybody can still read it.
 
-    After a crash, the name may be back with a shorter file.
+    As soon as ``hurried`` returns True, the rest is freed at once. After a crash, the name may be back with a shorter file.
     """
     fd = None
     try:
@@ -40,14 +40,14 @@ def freed_in_steps(directory: int, name: str) -> Iterator[None]:
     try:
         yield
         try:
-            _shorten(fd)
+            _shorten(fd, hurried)
         except OSError as error:
             logger.debug("%s is freed at once: %s", name, error)
     finally:
         os.close(fd)
 
 
-def _shorten(fd: int) -> None:
+def _shorten(fd: int, hurried: Callable[[], bool]) -> None:
     status = os.fstat(fd)
     if status.st_nlink:
         return  # an operator may have made a hard link as a copy
@@ -56,6 +56,8 @@ def _shorten(fd: int) -> None:
     fcntl.fcntl(fd, fcntl.F_SETLEASE, fcntl.F_WRLCK)
     fcntl.fcntl(fd, fcntl.F_SETLEASE, fcntl.F_UNLCK)
     for size in range(status.st_size - STEP, 0, -STEP):
+        if hurried():
+            return
         begun = time.monotonic()
         os.ftruncate(fd, size)
         time.sleep(min(time.monotonic() - begun, 0.05))  # the log gets the disk for half of the time

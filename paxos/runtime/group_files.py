@@ -51,7 +51,7 @@ class DroppedFiles:
             names = [name for name in files.names() if gone(group_of_file(name))]
             for name in names:
                 with contextlib.suppress(FileNotFoundError):  # a checkpoint that was under way removes its own files
-                    files.remove(name)
+                    files.remove_in_steps(name)
             for folder in place.glob("group-*") if place is not None else ():
                 if folder.name[6:].isdecimal() and gone(int(folder.name[6:])):
                     shutil.rmtree(folder)

@@ -497,6 +497,7 @@ class Groups(MemberSteps):
 
     def stop(self, seconds: float = 30.0) -> None:
         """Ends the background work of all groups. Waits up to ``seconds`` for state machines with their own thread."""
+        self.first.manager.store.files.hurried = True  # a master hands over only after this method
         for group in self._groups.values():
             group.stop()
         if self._workers is not None:

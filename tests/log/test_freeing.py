@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -9,6 +10,7 @@ from unittest import mock
 
 import pytest
 
+from nodes import cluster
 from paxos.checkpoints.files import erase
 from paxos.log._segments import LogStore
 from paxos.log.freeing import STEP
@@ -47,3 +49,18 @@ def test_a_hard_link_keeps_all_bytes(old: Old, tmp_path: Path) -> None:
     os.link(path, tmp_path / "copy")
     remove()
     assert (tmp_path / "copy").stat().st_size == len(DATA)
+
+
+def test_a_closing_node_frees_the_rest_at_once(tmp_path: Path) -> None:
+    """A master hands over only after its background work has ended."""
+
+    async def main() -> None:
+        async with cluster(tmp_path, 1) as nodes:
+            files = nodes[1]._engine.files()
+            with files.create("large") as file:
+                file.append(DATA)
+            with mock.patch("os.ftruncate", side_effect=lambda *_: nodes[1]._groups.stop()) as truncate:
+                files.remove_in_steps("large")
+            assert truncate.call_count == 1
+
+    asyncio.run(main())
