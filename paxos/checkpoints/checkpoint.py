@@ -176,6 +176,17 @@ class CheckpointStore:
         with closing(self._piece_file(manifest, entry)) as file:
             return file.piece(index)
 
+    def piece_unless_removed(self, manifest: Manifest, entry: int, index: int) -> bytes:
+        """Like :meth:`piece`, but returns no bytes if the checkpoint has been removed."""
+        try:
+            return self.piece(manifest, entry, index)
+        except DamagedCheckpoint:
+            # The manifest of a checkpoint is removed before its data files. So if the manifest is missing, the
+            # checkpoint was removed and is not damaged.
+            if file_name(manifest.instance, MANIFEST) not in self.files.names():
+                return b""
+            raise
+
     # -- writing
 
     def begin(self, instance: int, chain: int, signature: bytes, membership: bytes) -> CheckpointWriter:

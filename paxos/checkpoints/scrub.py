@@ -20,7 +20,6 @@ from typing import Final
 
 from paxos.alarm import Alarms
 from paxos.checkpoints.checkpoint import CheckpointStore
-from paxos.checkpoints.files import MANIFEST, file_name
 from paxos.checkpoints.manager import CheckpointManager
 from paxos.checkpoints.manifest import Manifest
 from paxos.engine._node_base import NodeBase
@@ -161,14 +160,7 @@ class Scrub:
         return sum(len(manifest.encode()) for manifest in self._manifests)
 
     def _piece(self, manifest: Manifest, entry: int, piece: int) -> int:
-        try:
-            return len(self._store.piece(manifest, entry, piece))
-        except DamagedCheckpoint:
-            # The manifest of a checkpoint is removed before its data files. So if the manifest is missing, the
-            # checkpoint was removed and is not damaged.
-            if file_name(manifest.instance, MANIFEST) not in self._store.files.names():
-                return 0
-            raise
+        return len(self._store.piece_unless_removed(manifest, entry, piece))
 
     # -- damage
 

@@ -198,7 +198,9 @@ class Server:
             self._carrier.send(node, _PIECE.pack(PIECE_OF, instance, entry, piece) + (data or b""))
 
         self._busy += 1
-        self._background.run(lambda: self._store.piece(manifest, entry, piece), done)
+        # An older checkpoint is still offered while it is being removed. The newest one must be there.
+        read = self._store.piece if instance == self.newest else self._store.piece_unless_removed
+        self._background.run(lambda: read(manifest, entry, piece), done)
 
 
 def _closed(_: None, error: BaseException | None) -> None:

@@ -9,6 +9,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -316,6 +317,22 @@ def test_malformed_questions_do_no_harm(tmp_path: Path, data: bytes) -> None:
     net.sources[1].answer(9, data, lambda number, needed: b"")
     while net.time.due:
         heapq.heappop(net.time.due)[2]()
+
+
+@pytest.mark.parametrize(("instance", "alarms"), [(60, []), (70, [70])])
+def test_a_removed_checkpoint_is_damage_only_if_it_is_the_newest(
+    tmp_path: Path, instance: int, alarms: list[int]
+) -> None:
+    store, time, carrier, spoiled = CheckpointStore(DataDir(tmp_path).files()), Time(), Mock(), Mock()
+    server = Server(carrier, time, store, lambda: time.now, spoiled)
+    for each in (60, 70):
+        server.offer(make(store, each))
+    store.remove(instance)
+    place = struct.pack("<QII", instance, 0, 0)
+    server.answer(9, b"\x05" + place, lambda number, needed: b"")
+    time.until(lambda: carrier.send.called)
+    carrier.send.assert_called_once_with(9, b"\x06" + place)
+    assert [call.args[0] for call in spoiled.call_args_list] == alarms
 
 
 def test_a_checkpoint_with_a_damaged_manifest_is_fetched_again(tmp_path: Path) -> None:
