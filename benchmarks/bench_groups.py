@@ -22,7 +22,7 @@ from paxos.cli.bench_load import LoadOptions
 from paxos.cli.processes import free_ports
 
 GROUPS: Final = (0, 1, 20, 100, 1000)
-ROUNDS: Final = 5
+ROUNDS: Final = 7
 #: The second load has one client. It shows how long a single call takes in a node with many groups.
 LOADS: Final = (LoadOptions(1000, 100, 1, seconds=2, warmup=0.5), LoadOptions(1, 100, 1, seconds=1, warmup=0.7))
 #: One client, while another group takes values of 10 MiB.

@@ -43,7 +43,7 @@ from paxos.runtime.executing import Executing, checked_key
 from paxos.runtime.group import Group
 from paxos.runtime.group_table import GroupRow, GroupTable, checked_name
 from paxos.runtime.groups import Groups
-from paxos.runtime.large_values import Budget
+from paxos.runtime.large_values import BESIDE_OTHERS, Budget
 from paxos.runtime.mastership import Master
 from paxos.runtime.membership import ChangeKind, Members, MembershipChange
 from paxos.runtime.own_thread import OwnThreadGroup, Workers
@@ -172,6 +172,8 @@ def open_group(
             )
         group.changes.of_node = row is None
         group.large.budget = budget
+        if row is not None:
+            budget.at_once = BESIDE_OTHERS
         store = CheckpointStore(view.files())
         place = directory if row is None else directory / f"group-{row.id}"
         maker = Maker(

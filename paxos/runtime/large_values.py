@@ -28,7 +28,9 @@ LARGE: Final = 1 << 20
 PART_SIZE: Final = 1 << 17
 #: The number of parts that a node proposes at the same time. More parts make the log writes longer. So the number rises
 #: only while parts take more than SLOW ns: to HIGHER, or to HIGHEST if the value would otherwise miss its time limit.
+#: A node with several groups begins with BESIDE_OTHERS instead, because all its groups wait for these writes.
 AT_ONCE: Final = 2
+BESIDE_OTHERS: Final = 1
 HIGHER: Final = 16
 HIGHEST: Final = 64
 SLOW: Final = 50_000_000
@@ -39,9 +41,11 @@ CLEANED: Final = 5 * 10**9
 
 
 class Budget:
-    """Limits the bytes of all large values that wait at a node. All methods may be called on any thread."""
+    """Limits the bytes and the pace of the large values of a node. All methods may be called on any thread."""
 
     def __init__(self, most: int) -> None:
+        #: The number of parts that a group proposes at the same time, unless parts are slow.
+        self.at_once = AT_ONCE
         self._most = most
         self._bytes = 0
         self._lock = threading.Lock()
@@ -123,8 +127,8 @@ class _Large:
     number: int
     parts: int  # the number of parts, without the beginning that is in the JOIN record
     left: deque[int]  # the indexes of the parts that must still be proposed
+    at_once: int
     under_way: int = 0  # the number of records without an outcome
-    at_once: int = AT_ONCE
     joins: bool = False  # whether the JOIN record was proposed
 
     def may_miss(self, now: int, took: int) -> bool:
@@ -202,6 +206,7 @@ class LargeValues:
             large = _Large(
                 entry=entry, value=memoryview(value), deadline=deadline, machine=machine, joining=joining,
                 ordered=joining is not None, number=self._number, parts=parts, left=deque(range(parts)),
+                at_once=self.budget.at_once,
             )  # fmt: skip
             self._queue.append(large)
             waits = self._queue[0] is not large
@@ -291,7 +296,7 @@ class LargeValues:
             with self._lock:
                 large.under_way -= 1
                 if took <= SLOW:
-                    large.at_once = max(large.at_once - 1, min(large.at_once + 1, AT_ONCE))
+                    large.at_once = max(large.at_once - 1, min(large.at_once + 1, self.budget.at_once))
                 elif large.at_once < (HIGHEST if large.may_miss(now, took) else HIGHER):
                     large.at_once += 1
             self._go_on(large)

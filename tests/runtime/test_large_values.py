@@ -18,7 +18,7 @@ import paxos
 from nodes import DEADLINE, Journal, cluster
 from paxos.runtime.events import UNKNOWN
 from paxos.runtime.group import Group
-from paxos.runtime.large_values import Budget
+from paxos.runtime.large_values import Budget, LargeValues
 from paxos.runtime.parts import LIFETIME, PartTable, pack_join, pack_part
 from paxos.runtime.sessions import (
     SESSIONS,
@@ -271,6 +271,30 @@ def test_nodes_take_large_values_with_and_without_tokens(tmp_path: Path) -> None
             assert await nodes[3].propose_many([b"a", large, b"b"], timeout=DEADLINE) == [2, 3, 4]
 
     asyncio.run(main())
+
+
+@pytest.mark.parametrize(("names", "at_once"), [([], 2), (["other"], 1)])
+def test_a_node_with_groups_proposes_one_part_at_a_time(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, names: list[str], at_once: int
+) -> None:
+    """The values of other groups wait for the log write of these parts."""
+    monkeypatch.setattr("paxos.runtime.large_values.SLOW", 10**18)
+    under_way = []
+    propose = LargeValues._propose
+
+    def counting(self: LargeValues, large: Any, index: int | None) -> None:
+        under_way.append(large.under_way)
+        propose(self, large, index)
+
+    async def main() -> None:
+        async with cluster(tmp_path, 1, max_value=4 << 20, kinds={"journal": Journal}) as nodes:
+            for name in names:
+                await nodes[1].create_group(name, kind="journal", timeout=DEADLINE)
+            await nodes[1].propose(bytes(3 << 20), timeout=DEADLINE)
+
+    monkeypatch.setattr(LargeValues, "_propose", counting)
+    asyncio.run(main())
+    assert max(under_way) == at_once
 
 
 def test_simulated_nodes_agree_on_waiting_parts() -> None:
