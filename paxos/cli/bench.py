@@ -141,7 +141,7 @@ async def _measure(options: BenchOptions, directory: Path) -> dict[str, Any]:
             await make_groups(workers, at, options.groups)
         load = LoadOptions(options.clients, options.value_size, options.batch, options.seconds, options.warmup)
         measured, before, after = await run_window(workers, at, load)
-        return summarise(measured, before, after, master) | {"loop": measured["loop"]}
+        return summarise(measured, before, after, master) | {"loop": measured["loop"], "groups": measured["groups"]}
     finally:
         await asyncio.gather(*(worker.stop() for worker in workers.values()))
 

@@ -120,7 +120,7 @@ async def _load(node: paxos.Node, options: LoadOptions, measure: asyncio.Event) 
         say("failed", error=f"{type(error).__name__}: {error}")
     else:
         loop = type(asyncio.get_running_loop()).__module__.partition(".")[0]
-        say("result", result=dataclasses.asdict(result) | {"loop": loop})
+        say("result", result=dataclasses.asdict(result) | {"loop": loop, "groups": len(node.groups())})
 
 
 def main() -> int:

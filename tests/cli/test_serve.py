@@ -233,7 +233,10 @@ def test_an_interrupted_demo_or_bench_ends_its_nodes(tmp_path: Path, command: st
         assert "Traceback" not in process.stderr.read()
 
 
-@pytest.mark.parametrize("extra", [[], ["--remote", "--batch", "5", "--clients", "4", "--loop", "uvloop"]])
+@pytest.mark.parametrize(
+    "extra",
+    [[], ["--remote", "--batch", "5", "--clients", "4", "--loop", "uvloop"], ["--groups", "2", "--clients", "4"]],
+)
 def test_bench_counts_the_costs_of_a_value(extra: list[str]) -> None:
     done = run("bench", "--json", "--seconds", "0.3", "--warmup", "0.1", *extra)
     assert done.returncode == 0, done.stdout + done.stderr
@@ -241,7 +244,8 @@ def test_bench_counts_the_costs_of_a_value(extra: list[str]) -> None:
     keys = "values_per_s p50_ms p99_ms rtts_per_value messages_per_value log_writes_per_value_per_node bytes_per_value"
     for key in keys.split():
         assert result[key] > 0, key
-    assert result["loop"] == ("uvloop" if extra else "asyncio")
+    assert result["loop"] == ("uvloop" if "uvloop" in extra else "asyncio")
+    assert result["groups"] == (2 if "--groups" in extra else 0)
     if not extra:
         assert result["rtts_per_value"] == 1
 

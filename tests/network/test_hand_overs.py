@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 import random
 import select
@@ -9,11 +10,14 @@ import struct
 import time
 from functools import partial
 from pathlib import Path
+from unittest import mock
 
 import pytest
 
 import frames
+import paxos
 from engines import HOUR, Engines, MakeEngines
+from nodes import DEADLINE, Journal, book, cluster
 from paxos.protocol._codec import checksum
 from paxos.runtime.events import Event
 from raw_peer import connect, hello, incarnation, signature
@@ -145,6 +149,33 @@ def test_a_spinning_engine_polls_and_keeps_its_timers(make_engines: MakeEngines)
     c.propose(1, b"a")
     before = time.process_time() - time.thread_time()
     c.until(lambda: time.process_time() - time.thread_time() > before + 0.2)
+
+
+def test_the_option_spin_reaches_the_engine(tmp_path: Path) -> None:
+    with mock.patch("paxos.common.Engine", side_effect=InterruptedError) as engine, pytest.raises(InterruptedError):
+        paxos.SyncNode.open(tmp_path, node_id=1, cluster=book(1), state_machine=Journal, spin=0.002)
+    assert engine.call_args.kwargs["spin_ns"] == 2_000_000
+
+
+def test_the_next_values_of_several_groups_are_one_burst(tmp_path: Path) -> None:
+    """Without the burst, the first of these values would get a log write alone."""
+    order: list[object] = []
+
+    async def client(group: paxos.NodeGroup) -> None:
+        await group.propose(b"a")
+        order.append("woken")
+
+    async def main() -> None:
+        async with cluster(tmp_path, 1, kinds={"journal": Journal}) as nodes:
+            node = nodes[1]
+            groups = [await node.create_group(name, kind="journal") for name in "abc"]
+            node._group.gather = order.append
+            async with asyncio.timeout(DEADLINE):
+                while order != [True, "woken", "woken", "woken", False]:  # the values must arrive in one drain
+                    order.clear()
+                    await asyncio.gather(*map(client, groups))
+
+    asyncio.run(main())
 
 
 def test_the_kept_crc_of_a_value_gives_the_checksums_of_the_format(make_engines: MakeEngines) -> None:
