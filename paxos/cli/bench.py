@@ -204,8 +204,10 @@ def summarise(
             shares.append((after[number][name] - then[name]) / commits)
         return shares
 
-    proposed = after[master]["proposed_values"] - before[master]["proposed_values"]
-    rounds = after[master]["rounds"] - before[master]["rounds"]
+    def total(name: str) -> int:
+        return sum(after[number][name] - then[name] for number, then in before.items())
+
+    proposed, rounds = total("proposed_values"), total("rounds")  # with several groups, each node may be a master
     return {
         "values_per_s": measured["values"] / measured["seconds"],
         "p50_ms": measured["p50_ms"],
@@ -219,6 +221,6 @@ def summarise(
         "values": measured["values"],
         "seconds": measured["seconds"],
         "refused": measured["refused"],
-        "elections": sum(after[number]["elections"] - before[number]["elections"] for number in before),
+        "elections": total("elections"),
         "log_mode": after[master]["log_mode"],
     }

@@ -58,6 +58,9 @@ def test_figures_are_differences_per_value_and_node() -> None:
         "elections": 0,
     }
     assert {name: result[name] for name in wanted} == wanted
+    assert summarise(measured, before, after, master=2) == result, (
+        "the master of the first group may lead no other group"
+    )
     with pytest.raises(BenchFailed, match="node 2 committed nothing"):
         summarise(measured, before, {**after, 2: before[2]}, master=1)
 
