@@ -4,8 +4,11 @@
     python benchmarks/bench_backup.py --megabytes 100 --at-master
 
 Three nodes of the key-value service hold data that cannot be compressed. Clients write to the master at a fixed rate. Each
-latency counts from the time at which the write was due. Phases without a backup, with a plain checkpoint, and with a
-backup take turns. A backup includes a checkpoint. The goal: a backup at most doubles the p99.
+latency counts from the time at which the write was due. Phases without and with a backup take turns. A backup includes a
+checkpoint. The goal: a backup at most doubles the p99.
+
+The machine still frees memory and files for some seconds after a backup. That would raise the p99 without a backup, and
+so flatter the ratio. So each round begins with a phase "recovery", which does not count.
 """
 
 from __future__ import annotations
@@ -95,7 +98,7 @@ async def compare(given: argparse.Namespace, ports: list[int], file: Path) -> No
     for _ in range(given.rounds):
         master = await master_of(ports)
         at = f"127.0.0.1:{next(port for port in ports if (port == master) == given.at_master)}"
-        await measure("checkpoint", master, given.rate, paxos("checkpoint", at))
+        await measure("recovery", master, given.rate, asyncio.sleep(given.seconds * 2))
         plain = await measure("nothing", master, given.rate, asyncio.sleep(given.seconds))
         ratios.append(await measure("backup", master, given.rate, paxos("backup", "--at", at, file, *limit)) / plain)
         size = file.stat().st_size
