@@ -27,7 +27,7 @@ LARGE: Final = 1 << 20
 #: The size of a part in bytes.
 PART_SIZE: Final = 1 << 17
 #: The number of parts that a node proposes at the same time. More parts make the log writes longer. So the number rises
-#: only while parts take more than SLOW ns: to HIGHER, or to HIGHEST if the value would otherwise miss its time limit.
+#: only in two cases: to HIGHER while parts take more than SLOW ns, and to HIGHEST while the value may miss its time limit.
 #: A node with several groups begins with BESIDE_OTHERS instead, because all its groups wait for these writes.
 AT_ONCE: Final = 2
 BESIDE_OTHERS: Final = 1
@@ -44,7 +44,7 @@ class Budget:
     """Limits the bytes and the pace of the large values of a node. All methods may be called on any thread."""
 
     def __init__(self, most: int) -> None:
-        #: The number of parts that a group proposes at the same time, unless parts are slow.
+        #: The number of parts that a group proposes at the same time, unless parts are slow or the time is short.
         self.at_once = AT_ONCE
         self._most = most
         self._bytes = 0
@@ -295,9 +295,11 @@ class LargeValues:
             took = now - record.begun
             with self._lock:
                 large.under_way -= 1
-                if took <= SLOW:
+                if large.may_miss(now, took):
+                    large.at_once = min(large.at_once + 1, HIGHEST)
+                elif took <= SLOW:
                     large.at_once = max(large.at_once - 1, min(large.at_once + 1, self.budget.at_once))
-                elif large.at_once < (HIGHEST if large.may_miss(now, took) else HIGHER):
+                elif large.at_once < HIGHER:
                     large.at_once += 1
             self._go_on(large)
 

@@ -279,6 +279,7 @@ def test_a_node_with_groups_proposes_one_part_at_a_time(
 ) -> None:
     """The values of other groups wait for the log write of these parts."""
     monkeypatch.setattr("paxos.runtime.large_values.SLOW", 10**18)
+    monkeypatch.setattr("paxos.runtime.large_values._Large.may_miss", lambda *_: False)
     under_way = []
     propose = LargeValues._propose
 
@@ -295,6 +296,21 @@ def test_a_node_with_groups_proposes_one_part_at_a_time(
     monkeypatch.setattr(LargeValues, "_propose", counting)
     asyncio.run(main())
     assert max(under_way) == at_once
+
+
+@pytest.mark.parametrize(("timeout", "trips"), [(0.5, range(12)), (60, [34])])
+def test_more_parts_travel_together_only_if_the_time_is_short(timeout: float, trips: Sequence[int]) -> None:
+    """A round trip of 40 ms is not slow. But one part in each would take too long for the short time limit."""
+    script, g, journal = made()
+    g.large.budget.at_once, count, done = 1, 0, future()
+    script.now = lambda: count * 40_000_000  # type: ignore[method-assign]
+    g.submit(done, bytes(1000), timeout, 0)
+    while not done.done():
+        count += 1
+        for _ in range(len(script.given)):
+            script.choose(g)
+    assert journal.values == [bytes(1000)]
+    assert count in trips
 
 
 def test_simulated_nodes_agree_on_waiting_parts() -> None:
