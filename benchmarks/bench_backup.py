@@ -8,7 +8,8 @@ latency counts from the time at which the write was due. Phases without and with
 checkpoint. The goal: a backup at most doubles the p99.
 
 The machine still frees memory and files for some seconds after a backup. That would raise the p99 without a backup, and
-so flatter the ratio. So each round begins with a phase "recovery", which does not count.
+so flatter the ratio. So each round begins with a phase "recovery", which does not count. This may not be enough:
+distrust a round whose phase "nothing" has a much higher p99 than in the other rounds.
 """
 
 from __future__ import annotations

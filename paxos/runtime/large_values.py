@@ -28,7 +28,7 @@ LARGE: Final = 1 << 20
 PART_SIZE: Final = 1 << 17
 #: The number of parts that a node proposes at the same time. More parts make the log writes longer. So the number rises
 #: only in two cases: to HIGHER while parts take more than SLOW ns, and to HIGHEST while the value may miss its time limit.
-#: A node with several groups begins with BESIDE_OTHERS instead, because all its groups wait for these writes.
+#: A node with several groups uses BESIDE_OTHERS instead of AT_ONCE, because all its groups wait for these writes.
 AT_ONCE: Final = 2
 BESIDE_OTHERS: Final = 1
 HIGHER: Final = 16
