@@ -17,20 +17,20 @@ from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from paxos.alarm import Alarm
-    from paxos.client import Client, ClientGroup, SyncClient, SyncClientGroup, connect, connect_sync
-    from paxos.commands import Command, Query, command, query
+    from paxos.api.client import Client, ClientGroup, SyncClient, SyncClientGroup, connect, connect_sync
+    from paxos.api.node import Node
+    from paxos.api.node_group import NodeGroup
+    from paxos.api.sync import SyncGroup, SyncNode
     from paxos.config import Options, parse_address
     from paxos.errors import *
-    from paxos.node import Node
-    from paxos.node_group import NodeGroup
-    from paxos.replicated import Replicated, Since
-    from paxos.runtime.mastership import Master
-    from paxos.runtime.membership import Member, Members
-    from paxos.runtime.reads import Consistency
-    from paxos.runtime.tokens import Outcome, Session, Token
-    from paxos.statemachine import SnapshotReader, SnapshotWriter, StateMachine
+    from paxos.group.reads import Consistency
+    from paxos.group.tokens import Outcome, Session, Token
+    from paxos.machine.commands import Command, Query, command, query
+    from paxos.machine.replicated import Replicated, Since
+    from paxos.machine.statemachine import SnapshotReader, SnapshotWriter, StateMachine
+    from paxos.members.mastership import Master
+    from paxos.members.membership import Member, Members
     from paxos.status import BackupInfo, GroupInfo, NodeStatus
-    from paxos.sync import SyncGroup, SyncNode
 
 _CORE = os.path.join(__path__[0], "_core")
 if os.path.exists(_CORE + ".pyx") and not any(os.path.exists(_CORE + suffix) for suffix in EXTENSION_SUFFIXES):
@@ -110,20 +110,20 @@ __all__ = [
 #: The modules that define the public names, in the order in which they are searched. Modules that load fast come first.
 _MODULES = (
     "errors",
-    "statemachine",
-    "commands",
-    "replicated",
+    "machine.statemachine",
+    "machine.commands",
+    "machine.replicated",
     "status",
     "alarm",
     "config",
-    "runtime.reads",
-    "runtime.mastership",
-    "runtime.membership",
-    "runtime.tokens",
-    "client",
-    "node_group",
-    "node",
-    "sync",
+    "group.reads",
+    "members.mastership",
+    "members.membership",
+    "group.tokens",
+    "api.client",
+    "api.node_group",
+    "api.node",
+    "api.sync",
 )
 
 if not TYPE_CHECKING:  # if a type checker saw this function, it would accept any misspelt name

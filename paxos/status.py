@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from paxos.runtime.mastership import Master
+    from paxos.members.mastership import Master
 
 __all__ = ["BackupInfo", "GroupInfo", "NodeStatus"]
 

@@ -19,7 +19,7 @@ from typing import Any
 
 import pytest
 
-from paxos.statemachine import has_snapshot
+from paxos.machine.statemachine import has_snapshot
 
 TOP = Path(__file__).resolve().parent.parent
 EXAMPLES = sorted((TOP / "examples").glob("*.py"))

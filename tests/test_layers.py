@@ -8,16 +8,21 @@ import pytest
 
 from sources import TOP, imports
 
-#: From the top down. The modules of the layers "words", "_core" and "api" are in ``paxos/`` itself.
+#: From the top down. The modules of the layers "words" and "_core" are in ``paxos/`` itself.
 LAYERS = (
     "words",
+    "machine",
     "protocol",
     "_core",
     "log",
     "engine",
     "network",
-    "runtime",
+    "tasks",
+    "members",
+    "system",
     "checkpoints",
+    "group",
+    "node",
     "remote",
     "metrics",
     "api",
@@ -27,7 +32,7 @@ LAYERS = (
     "kv",
     "cli",
 )
-WORDS = {"alarm", "children", "config", "errors", "inspection", "logs", "statemachine", "status"}
+WORDS = {"alarm", "children", "config", "errors", "logs", "mounts", "status"}
 #: Modules for the operating system, time and random numbers, which pure functions do not use.
 IMPURE = {"posix", "os", "time", "socket", "random", "threading"}
 PURE = ("protocol/*", "_core", "log/_log", "log/_recovery")
@@ -70,7 +75,7 @@ def test_folders_import_only_from_folders_above_them() -> None:
 
 def test_every_folder_of_the_package_is_a_layer() -> None:
     folders = {path.parent.name for path in (TOP / "paxos").glob("*/__init__.py")}
-    assert folders == set(LAYERS) - {"words", "_core", "api"}
+    assert folders == set(LAYERS) - {"words", "_core"}
 
 
 @pytest.mark.parametrize(
@@ -78,8 +83,8 @@ def test_every_folder_of_the_package_is_a_layer() -> None:
     [
         ("log/_store.pyx", "from paxos.engine._state cimport Host"),
         ("protocol/_codec.pyx", "    import paxos.log._files"),
-        ("runtime/group.py", "def f():\n    from paxos.checkpoints import manager"),
-        ("runtime/group.py", "from ..node import Node"),
+        ("group/group.py", "def f():\n    from paxos.node import groups"),
+        ("group/group.py", "from ..api.node import Node"),
         ("testing/cluster.py", "from paxos import kv"),
     ],
 )

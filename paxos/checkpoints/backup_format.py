@@ -15,8 +15,8 @@ import msgspec
 from paxos.checkpoints.manifest import MAX_MANIFEST, Manifest
 from paxos.errors import DamagedBackup, DamagedCheckpoint, StorageError
 from paxos.protocol._codec import checksum
-from paxos.runtime.group_table import MAX_GROUPS, MAX_NAME
 from paxos.status import BackupInfo
+from paxos.system.group_table import MAX_GROUPS, MAX_NAME
 
 __all__ = ["END", "MAGIC", "BackupHead", "BackupReader", "Framer", "GroupHead", "Section", "group_text"]
 

@@ -15,8 +15,8 @@ from paxos.checkpoints.same_code import Code
 from paxos.checkpoints.snapshot import Cut, Writing
 from paxos.engine._node_base import NodeBase
 from paxos.errors import CheckpointFailed
-from paxos.runtime.background import Background
-from paxos.statemachine import StateMachine, StateMachineFactory, has_files
+from paxos.machine.statemachine import StateMachine, StateMachineFactory, has_files
+from paxos.tasks.background import Background
 
 __all__ = ["Made", "Maker"]
 

@@ -38,9 +38,9 @@ from paxos.errors import (
     StorageError,
     WrongDirectory,
 )
-from paxos.runtime.background import Background
-from paxos.runtime.membership import true_from
-from paxos.statemachine import StateMachine, has_files, has_snapshot
+from paxos.machine.statemachine import StateMachine, has_files, has_snapshot
+from paxos.members.membership import true_from
+from paxos.tasks.background import Background
 
 __all__ = ["CheckpointManager"]
 

@@ -50,11 +50,11 @@ from paxos.log._data_dir import DataDir
 from paxos.log._files import Files
 from paxos.log._logreader import LogReader
 from paxos.log._reserve import with_reserve
-from paxos.runtime.applying import Applier
-from paxos.runtime.group_table import GroupTable
-from paxos.runtime.sessions import SessionTable
-from paxos.runtime.skips import SkipList
-from paxos.statemachine import StateMachineFactory, make_machines
+from paxos.machine.statemachine import StateMachineFactory, make_machines
+from paxos.system.applying import Applier
+from paxos.system.group_table import GroupTable
+from paxos.system.sessions import SessionTable
+from paxos.system.skip_list import SkipList
 
 __all__ = ["Mirror", "MirrorJob", "OtherCode", "obstacle", "refuse_in_child"]
 

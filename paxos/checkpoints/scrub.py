@@ -25,7 +25,7 @@ from paxos.checkpoints.manifest import Manifest
 from paxos.engine._node_base import NodeBase
 from paxos.errors import DamagedCheckpoint, DamagedLog
 from paxos.log._scrub import SegmentScrub
-from paxos.runtime.background import Background
+from paxos.tasks.background import Background
 
 __all__ = ["Scrub"]
 

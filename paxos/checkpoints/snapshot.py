@@ -12,10 +12,10 @@ from typing import Self
 
 from paxos.checkpoints.checkpoint import CheckpointStore, Manifest
 from paxos.errors import ConfigError, StorageError
-from paxos.runtime.agreed import Agreed
-from paxos.runtime.group_table import GROUPS, GroupTable
-from paxos.runtime.sessions import AGREED, SESSIONS, SessionTable
-from paxos.statemachine import StateMachine, has_files, has_snapshot
+from paxos.machine.statemachine import StateMachine, has_files, has_snapshot
+from paxos.system.agreed import Agreed
+from paxos.system.group_table import GROUPS, GroupTable
+from paxos.system.sessions import AGREED, SESSIONS, SessionTable
 
 __all__ = ["Cut", "Writing", "has_checkpoints", "restore_machines"]
 

@@ -30,7 +30,7 @@ from typing import Final, NamedTuple, Protocol
 from paxos.checkpoints.checkpoint import CheckpointReceiver, CheckpointStore
 from paxos.checkpoints.manifest import MAX_MANIFEST, PIECE, Manifest, crc_of
 from paxos.errors import DamagedCheckpoint, StorageError
-from paxos.runtime.background import Background, Serial
+from paxos.tasks.background import Background, Serial
 
 __all__ = ["Fetch", "Server", "pack_offer"]
 

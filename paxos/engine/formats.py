@@ -1,6 +1,6 @@
 """The format of a cluster: which records of the library its values and checkpoints may contain.
 
-Format 1 has sessions, groups and skipped values. Format 2 adds the records in :mod:`paxos.runtime.agreed`. A node writes
+Format 1 has sessions, groups and skipped values. Format 2 adds the records in :mod:`paxos.system.agreed`. A node writes
 nothing in a newer format than that of its cluster, so each node can go back to the older release until the format is raised.
 
 The signature of a cluster names the format with which the cluster was formed, as a UUID names its version. So each node

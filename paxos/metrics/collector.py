@@ -13,13 +13,13 @@ from paxos.alarm import Kind
 from paxos.engine import _readings
 from paxos.engine._meter import Meter
 from paxos.errors import ConfigError, DiskFull, NodeClosed, NotAvailable, OutcomeUnknown, Overloaded, StateMachineFailed
+from paxos.group.group import Group
 from paxos.metrics.catalog import OF_GROUP, OF_NODE, type_of
 from paxos.metrics.health import MAX_LAG, Health
 from paxos.network._engine import Engine
-from paxos.runtime.group import Group
 
 if TYPE_CHECKING:
-    from paxos.common import AnyNode
+    from paxos.api.common import AnyNode
     from paxos.engine._meter import _Histogram
 
 __all__ = ["Collector"]

@@ -11,9 +11,9 @@ from paxos.engine import _readings
 from paxos.errors import NodeClosed
 
 if TYPE_CHECKING:
-    from paxos.common import AnyNode
-    from paxos.runtime.group import Group
-    from paxos.runtime.groups import Groups
+    from paxos.api.common import AnyNode
+    from paxos.group.group import Group
+    from paxos.node.groups import Groups
 
 __all__ = ["MAX_LAG", "Health"]
 

@@ -26,7 +26,7 @@ from paxos.remote.listener import Listener
 from paxos.remote.loop_thread import LoopThread
 
 if TYPE_CHECKING:
-    from paxos.common import AnyNode
+    from paxos.api.common import AnyNode
 
 __all__ = ["MetricsServer"]
 

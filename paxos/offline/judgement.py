@@ -65,10 +65,10 @@ from typing import Any, Final
 
 from paxos.checkpoints.checkpoint import CheckpointStore
 from paxos.errors import DamagedCheckpoint, RecoveryRefused
+from paxos.members.membership import ALPHA
 from paxos.offline.log import Progress
 from paxos.offline.records import Value, mastership_of, membership_fields
 from paxos.offline.survivors import Ballot, Checkpoint, Run, Survivor
-from paxos.runtime.membership import ALPHA
 
 __all__ = [
     "Electorate",

@@ -32,6 +32,8 @@ from paxos.errors import ConfigError, DirectoryInUse, RecoveryRefused, StorageEr
 from paxos.log._data_dir import sync_directory
 from paxos.log._files import Files
 from paxos.log._segments import LogStore
+from paxos.members.group_members import wanted_hosts
+from paxos.members.membership import ALPHA, VOTER, Row, Table
 from paxos.offline.judgement import Judgement
 from paxos.offline.log import Progress, StoppedNode, silent
 from paxos.offline.records import (
@@ -51,8 +53,7 @@ from paxos.offline.recover import Recovery
 from paxos.offline.survivors import Checkpoint
 from paxos.offline.verify import verify
 from paxos.protocol._codec import checksum
-from paxos.runtime.group_members import wanted_hosts
-from paxos.runtime.group_table import (
+from paxos.system.group_table import (
     GROUPS,
     GroupRow,
     GroupTable,
@@ -61,8 +62,7 @@ from paxos.runtime.group_table import (
     pack_kinds,
     pack_leaving,
 )
-from paxos.runtime.membership import ALPHA, VOTER, Row, Table
-from paxos.runtime.skips import SKIPS, SkipList, ValueId, unpack_skip
+from paxos.system.skip_list import SKIPS, SkipList, ValueId, unpack_skip
 
 __all__ = ["Kept", "NewCluster", "Origin", "building", "check_place", "free_place", "make_cluster", "write_nodes"]
 

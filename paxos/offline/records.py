@@ -8,8 +8,8 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
+from paxos.members.membership import ALPHA, CHANGE, HEAD, ROLES, ROW
 from paxos.protocol._codec import checksum
-from paxos.runtime.membership import ALPHA, CHANGE, HEAD, ROLES, ROW
 
 __all__ = ["TYPES", "WITH_INSTANCE", "Record", "Value", "ballot_text", "incarnation_text"]
 

@@ -13,14 +13,14 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any, Final, Self
 
-from paxos.checkpoints.backup import table_in
 from paxos.checkpoints.checkpoint import CheckpointStore
 from paxos.errors import ConfigError, RecoveryRefused
+from paxos.node.backup import table_in
 from paxos.offline.judgement import Judgement, LostGroup, NoBeginning, RecoveryReport
 from paxos.offline.log import Progress, silent
 from paxos.offline.records import Value
 from paxos.offline.survivors import Survivor, survivors_of
-from paxos.runtime.group_table import GROUPS, GroupRow, GroupTable
+from paxos.system.group_table import GROUPS, GroupRow, GroupTable
 
 __all__ = ["Recovery"]
 

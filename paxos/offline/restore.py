@@ -19,7 +19,6 @@ from typing import BinaryIO, Final
 
 import msgspec
 
-from paxos.checkpoints.backup import table_in
 from paxos.checkpoints.backup_format import BackupReader, Section
 from paxos.checkpoints.checkpoint import CheckpointStore
 from paxos.checkpoints.files import PieceFile, StreamReader
@@ -27,13 +26,14 @@ from paxos.checkpoints.manifest import Entry, Manifest
 from paxos.errors import ConfigError, DamagedBackup, RecoveryRefused, StorageError
 from paxos.log._data_dir import DataDir, segment_number
 from paxos.log._files import Files
+from paxos.node.backup import table_in
 from paxos.offline.judgement import carried_on
 from paxos.offline.log import Progress, silent
 from paxos.offline.newcluster import Kept, NewCluster, Origin, building, free_place, write_nodes
 from paxos.offline.records import membership_fields
 from paxos.offline.survivors import Checkpoint
-from paxos.runtime.group_table import GROUPS, MAX_GROUPS, GroupRow, GroupTable, checked_alpha, checked_name
 from paxos.status import BackupInfo
+from paxos.system.group_table import GROUPS, MAX_GROUPS, GroupRow, GroupTable, checked_alpha, checked_name
 
 __all__ = ["restore", "verify_backup"]
 

@@ -25,7 +25,7 @@ from paxos.log._files import Files
 from paxos.log.quarantine_mark import NONE_WRONG, distrusted
 from paxos.offline.log import Progress, StoppedNode, System, silent
 from paxos.offline.records import Record, Value
-from paxos.runtime.group_table import group_of_file
+from paxos.system.group_table import group_of_file
 
 __all__ = ["Accepted", "Ballot", "Checkpoint", "Run", "Survivor", "survivors_of"]
 

@@ -20,7 +20,7 @@ from paxos.log._files import Files
 from paxos.log._recovery import recover
 from paxos.offline.log import Progress, StoppedNode, silent
 from paxos.offline.records import Record
-from paxos.runtime.group_table import group_of_file
+from paxos.system.group_table import group_of_file
 
 __all__ = ["Checked", "Finding", "Report", "newest_checkpoint", "verify"]
 

@@ -8,9 +8,9 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from paxos.errors import NotAvailable, OutcomeUnknown, Overloaded, PaxosError
+from paxos.group.executing import in_doubt
 from paxos.remote.link import Call
-from paxos.runtime.completion import Completion, complete, complete_with, nanoseconds
-from paxos.runtime.executing import in_doubt
+from paxos.tasks.completion import Completion, complete, complete_with, nanoseconds
 
 __all__ = ["RemoteExecuting"]
 

@@ -16,7 +16,7 @@ import hiredis
 from paxos.errors import ConfigError, NodeClosed, NotAvailable, OutcomeUnknown, PaxosError
 from paxos.remote.addresses import parse_endpoint
 from paxos.remote.replies import VERSION, decode_error
-from paxos.runtime.completion import Completion, complete, complete_with
+from paxos.tasks.completion import Completion, complete, complete_with
 
 __all__ = ["GRACE", "Call", "Link"]
 

@@ -17,7 +17,7 @@ from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 
 if TYPE_CHECKING:
-    from paxos.runtime.membership import Members
+    from paxos.members.membership import Members
     from paxos.status import GroupInfo
 
 __all__ = ["Change", "members_fields", "parse_change"]

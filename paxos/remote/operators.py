@@ -15,15 +15,15 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
+from paxos.members.membership import ChangeKind, Members, MembershipChange
+from paxos.node.upgrading import Upgrading
 from paxos.remote.members import Change, members_fields, parse_change
 from paxos.remote.status_fields import status_fields
-from paxos.runtime.completion import Completion
-from paxos.runtime.membership import ChangeKind, Members, MembershipChange
-from paxos.runtime.skips import value_id
-from paxos.runtime.upgrading import Upgrading
+from paxos.system.skip_list import value_id
+from paxos.tasks.completion import Completion
 
 if TYPE_CHECKING:
-    from paxos.runtime.group import Group
+    from paxos.group.group import Group
 
 __all__ = ["COMMANDS"]
 

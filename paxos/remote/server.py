@@ -22,22 +22,22 @@ from typing import TYPE_CHECKING, Any, Final, cast
 
 import msgspec
 
-from paxos.checkpoints.backup import BackupStream
 from paxos.errors import PaxosError
+from paxos.group import tokens
+from paxos.group.executing import Executing, Term, Timing
+from paxos.group.tokens import Outcome, Session, Token
+from paxos.node.backup import BackupStream
 from paxos.remote._requests import ProtocolError, RequestReader
 from paxos.remote.addresses import Endpoint, give_up
 from paxos.remote.backups import BackupSender
 from paxos.remote.listener import Listener
 from paxos.remote.operators import COMMANDS
 from paxos.remote.replies import LARGEST, VERSION, encode
-from paxos.runtime import tokens
-from paxos.runtime.executing import Executing, Term, Timing
-from paxos.runtime.tokens import Outcome, Session, Token
 
 if TYPE_CHECKING:
-    from paxos.runtime.completion import Completion
-    from paxos.runtime.group import Group
-    from paxos.runtime.groups import Groups
+    from paxos.group.group import Group
+    from paxos.node.groups import Groups
+    from paxos.tasks.completion import Completion
 
 __all__ = ["Server"]
 

@@ -27,8 +27,8 @@ from paxos.checkpoints.manager import MAKE_AGAIN
 from paxos.checkpoints.policy import CheckpointPolicy
 from paxos.checkpoints.progress import HANGS
 from paxos.errors import OutcomeUnknown, PaxosError, Refused
+from paxos.group.master_calls import hand_over
 from paxos.log._recovery import recover
-from paxos.runtime.master_calls import hand_over
 from paxos.testing.cluster import MS, SECOND, Callback, Cluster, Replica, Violation, quiet
 from paxos.testing.faults import KINDS, Fault, Faults, draw, fewest
 from paxos.testing.grouped import KIND, ManyGroups, groups_of

@@ -15,27 +15,27 @@ from pathlib import Path
 from typing import Any, Final, TypeAlias
 
 from paxos.alarm import Alarm, Alarms
+from paxos.api.common import NoMachine
 from paxos.checkpoints.checkpoint import CheckpointStore
 from paxos.checkpoints.maker import Maker
 from paxos.checkpoints.manager import CheckpointManager
 from paxos.checkpoints.manifest import Manifest
 from paxos.checkpoints.policy import CheckpointPolicy
 from paxos.checkpoints.scrub import Scrub
-from paxos.common import NoMachine
 from paxos.config import MAX_MEMBERS
 from paxos.engine._node_base import NodeBase
 from paxos.errors import DamagedLog, PaxosError, StorageError
-from paxos.inspection import known_versions
-from paxos.runtime.background import Shared
-from paxos.runtime.completion import Completion
-from paxos.runtime.group import Group
-from paxos.runtime.group_table import GroupRow, GroupTable
-from paxos.runtime.groups import Groups
-from paxos.runtime.mastership import Master
-from paxos.runtime.reads import Consistency
-from paxos.runtime.reconcile import Reconcile
-from paxos.runtime.results import Results
-from paxos.statemachine import SnapshotReader, SnapshotWriter, StateMachine, has_snapshot
+from paxos.group.divergence import Reconcile
+from paxos.group.group import Group
+from paxos.group.reads import Consistency
+from paxos.machine.inspection import known_versions
+from paxos.machine.statemachine import SnapshotReader, SnapshotWriter, StateMachine, has_snapshot
+from paxos.members.mastership import Master
+from paxos.node.groups import Groups
+from paxos.system.group_table import GroupRow, GroupTable
+from paxos.system.results import Results
+from paxos.tasks.background import Shared
+from paxos.tasks.completion import Completion
 from paxos.testing._sim import SimNodeBase, Violation, World
 from paxos.testing.background import SimBackground, SimMaker
 

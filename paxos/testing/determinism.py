@@ -22,9 +22,9 @@ from types import ModuleType
 from typing import Any, Final
 
 from paxos.children import RUN_MODULE, environment
-from paxos.commands import Command
 from paxos.errors import ConfigError, StateMachineFailed
-from paxos.statemachine import StateMachine, has_snapshot
+from paxos.machine.commands import Command
+from paxos.machine.statemachine import StateMachine, has_snapshot
 
 __all__ = ["Nondeterministic", "UnsupportedResult", "canonical", "check_determinism"]
 

@@ -15,7 +15,7 @@ from functools import partial
 from typing import Any, Final, TypeVar
 
 from paxos.errors import PaxosError
-from paxos.runtime.master_calls import hand_over
+from paxos.group.master_calls import hand_over
 from paxos.testing.cluster import MS, SECOND, Callback, Cluster, Replica, Violation
 from paxos.testing.contradictions import contradict
 from paxos.testing.forged import FORGED

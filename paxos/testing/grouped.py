@@ -15,9 +15,9 @@ from functools import partial
 from typing import Final
 
 from paxos.errors import PaxosError, Refused
-from paxos.runtime.group import Group
-from paxos.runtime.group_table import GroupRow
-from paxos.runtime.membership import ALPHA
+from paxos.group.group import Group
+from paxos.members.membership import ALPHA
+from paxos.system.group_table import GroupRow
 from paxos.testing.cluster import MS, SECOND, Callback, Cluster, Replica, Violation
 from paxos.testing.faults import Faults
 from paxos.testing.moves import ASKED_FOR

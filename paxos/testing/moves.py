@@ -19,7 +19,7 @@ from dataclasses import replace
 from typing import Final
 
 from paxos.errors import PaxosError
-from paxos.runtime.membership import (
+from paxos.members.membership import (
     FOLLOWER,
     HEAD,
     LEARNER,

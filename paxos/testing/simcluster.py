@@ -19,7 +19,8 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Self, TypeVar, Unpack, cast
 
 from paxos.alarm import Alarm
-from paxos.common import checkpoint_policy, engine_options
+from paxos.api.common import checkpoint_policy, engine_options
+from paxos.api.node import Node
 from paxos.config import NodeOptions, Options
 from paxos.errors import (
     ConfigError,
@@ -33,9 +34,8 @@ from paxos.errors import (
     StorageError,
     ValueTooLarge,
 )
-from paxos.node import Node
-from paxos.runtime.tokens import Token
-from paxos.statemachine import StateMachine, StateMachineFactory
+from paxos.group.tokens import Token
+from paxos.machine.statemachine import StateMachine, StateMachineFactory
 from paxos.testing.cluster import MS, SECOND, Cluster, Diverged, Machines, Replica, Violation, quiet
 from paxos.testing.faults import GROUPS, KINDS, Fault, Faults, draw
 from paxos.testing.loop import Blocking, SimLoop

@@ -24,7 +24,7 @@ from typing import Any, Concatenate, ParamSpec, Protocol, Unpack, cast
 
 from paxos.config import NodeOptions
 from paxos.errors import ConfigError
-from paxos.statemachine import StateMachineFactory
+from paxos.machine.statemachine import StateMachineFactory
 from paxos.testing.cluster import SECOND
 from paxos.testing.faults import Fault, fewest
 from paxos.testing.settings import Settings, current

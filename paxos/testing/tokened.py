@@ -12,8 +12,8 @@ from collections.abc import Callable, Iterable
 from typing import Any
 
 from paxos.errors import Fenced, PaxosError, ResultNotKept, SessionExpired
-from paxos.runtime.sessions import SESSIONS, SessionTable
-from paxos.runtime.tokens import Outcome, Session, Token, open_session, outcome, propose
+from paxos.group.tokens import Outcome, Session, Token, open_session, outcome, propose
+from paxos.system.sessions import SESSIONS, SessionTable
 from paxos.testing.cluster import MS, Callback, Replica, Violation
 from paxos.testing.workload import Client, Workload
 

@@ -12,7 +12,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 
 from paxos.errors import PartialOutcome, PaxosError, Refused
-from paxos.statemachine import SnapshotReader, SnapshotWriter, StateMachine
+from paxos.machine.statemachine import SnapshotReader, SnapshotWriter, StateMachine
 from paxos.testing.cluster import MS, SECOND, Callback, Cluster, Replica, Violation
 
 __all__ = ["Client", "Probe", "Registers", "Workload", "machine_for"]

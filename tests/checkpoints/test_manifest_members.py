@@ -8,7 +8,7 @@ from typing import Any
 from calls import Call, master_of
 from paxos.checkpoints.manifest import Manifest
 from paxos.checkpoints.policy import CheckpointPolicy
-from paxos.runtime.membership import Table, true_from
+from paxos.members.membership import Table, true_from
 from paxos.testing.cluster import Cluster
 from paxos.testing.workload import Registers
 

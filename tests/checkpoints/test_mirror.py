@@ -30,10 +30,10 @@ from paxos.checkpoints.snapshot import Cut, Writing, has_checkpoints, restore_ma
 from paxos.errors import CheckpointFailed, ConfigError, StorageError
 from paxos.log._data_dir import DataDir
 from paxos.log._logreader import LogReader
-from paxos.runtime.group_table import GROUPS, GroupTable
-from paxos.runtime.sessions import SESSIONS, SessionTable
-from paxos.runtime.skips import SkipList
-from paxos.statemachine import make_machines
+from paxos.machine.statemachine import make_machines
+from paxos.system.group_table import GROUPS, GroupTable
+from paxos.system.sessions import SESSIONS, SessionTable
+from paxos.system.skip_list import SkipList
 from ports import free_port
 
 DEADLINE = 60.0

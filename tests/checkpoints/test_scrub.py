@@ -284,7 +284,7 @@ def test_a_checkpoint_is_kept_after_one_failed_read(calls: int | None) -> None:
 @pytest.fixture
 def eager(monkeypatch: pytest.MonkeyPatch) -> None:
     """Each pass of the scrub follows right after the last one."""
-    monkeypatch.setattr("paxos.common.Scrub", functools.partial(Scrub, pause=0.05))
+    monkeypatch.setattr("paxos.api.common.Scrub", functools.partial(Scrub, pause=0.05))
 
 
 @pytest.mark.usefixtures("eager")

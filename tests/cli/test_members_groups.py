@@ -13,7 +13,7 @@ import pytest
 from mirror_machines import Journal
 from nodes import DEADLINE, cluster
 from paxos.cli import main
-from paxos.runtime.groups import Groups
+from paxos.node.groups import Groups
 
 
 def test_groups_with_something_under_way_come_first(

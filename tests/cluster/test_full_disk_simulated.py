@@ -12,7 +12,7 @@ from proof._waiting_records import GroupWriter
 from calls import Call, master_of
 from paxos.errors import DiskFull, OutcomeUnknown, StorageError
 from paxos.log._segments import LogStore
-from paxos.runtime.completion import Completion
+from paxos.tasks.completion import Completion
 from paxos.testing.cluster import SECOND, Cluster, Replica
 from paxos.testing.workload import Registers
 from simulated_disk import ACCEPT, fill, work

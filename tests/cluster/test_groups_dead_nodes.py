@@ -8,7 +8,7 @@ from collections.abc import Iterator
 import pytest
 
 from calls import ask, finish, master_of
-from paxos.runtime.membership import ChangeKind, Members
+from paxos.members.membership import ChangeKind, Members
 from paxos.testing.cluster import Callback, Cluster
 from paxos.testing.workload import Registers
 

@@ -13,7 +13,7 @@ from calls import Call, master_of
 from paxos.alarm import Alarm
 from paxos.checkpoints.maker import Maker
 from paxos.errors import ConfigError, NotAvailable, PaxosError
-from paxos.runtime.membership import ChangeKind, MembershipChange
+from paxos.members.membership import ChangeKind, MembershipChange
 from paxos.testing.campaign import Outcome, Plan, run
 from paxos.testing.cluster import MS, Callback, Cluster
 from paxos.testing.faults import Fault, Faults

@@ -14,10 +14,10 @@ import paxos
 from banks import Bank
 from embedded_cluster import Cluster, run
 from nodes import DEADLINE, Journal, book, until
-from paxos.runtime import keys
-from paxos.runtime.agreed import EMPTY
-from paxos.runtime.applying import Applier
-from paxos.runtime.sessions import AGREED, Answer, SessionTable, Verdict
+from paxos.system import keys
+from paxos.system.agreed import EMPTY
+from paxos.system.applying import Applier
+from paxos.system.sessions import AGREED, Answer, SessionTable, Verdict
 from paxos.testing import SimCluster, simulate
 
 

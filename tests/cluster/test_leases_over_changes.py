@@ -14,8 +14,8 @@ import pytest
 
 from calls import master_of
 from paxos.errors import PaxosError
-from paxos.runtime.master_calls import hand_over, set_lease
-from paxos.runtime.membership import FOLLOWER, LEARNER, LEAVING, VOTER, Row, Table
+from paxos.group.master_calls import hand_over, set_lease
+from paxos.members.membership import FOLLOWER, LEARNER, LEAVING, VOTER, Row, Table
 from paxos.testing.cluster import MS, SECOND, Callback, Cluster, Replica
 from paxos.testing.leases import DRIFT
 from paxos.testing.workload import Registers

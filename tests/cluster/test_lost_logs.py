@@ -23,8 +23,8 @@ from paxos.engine._replay import voters_in
 from paxos.engine.known_members import Others, _copy, decide, keep, newest, others_of, save
 from paxos.log._data_dir import DataDir
 from paxos.log.quarantine_mark import NONE_WRONG
-from paxos.runtime.members_copy import keep_copy
-from paxos.runtime.membership import ChangeKind
+from paxos.members.members_copy import keep_copy
+from paxos.members.membership import ChangeKind
 from paxos.testing.cluster import Callback, Cluster, quiet
 from paxos.testing.contradictions import contradict
 

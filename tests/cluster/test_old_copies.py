@@ -15,7 +15,7 @@ from calls import ask, change, finish, master_of
 from engines import Engines
 from paxos.alarm import Alarm
 from paxos.log._segments import LogStore
-from paxos.runtime.membership import ChangeKind, MembershipChange
+from paxos.members.membership import ChangeKind, MembershipChange
 from paxos.testing.campaign import Plan, run
 from paxos.testing.cluster import MS, Cluster, Replica
 from paxos.testing.workload import Registers

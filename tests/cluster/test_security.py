@@ -17,7 +17,7 @@ from nodes import DEADLINE, PATIENT, Journal, book, until
 from paxos.children import environment
 from paxos.cli import main
 from paxos.cli.certs import Authority
-from paxos.runtime import renewal
+from paxos.node import certificates as renewal
 from ports import free_port
 
 

@@ -14,8 +14,8 @@ import pytest
 import mirror_machines
 import paxos
 from nodes import DEADLINE, book, cluster, master_of, until
-from paxos.runtime import sessions as s
-from paxos.runtime.sessions import SESSIONS, SessionTable
+from paxos.system import sessions as s
+from paxos.system.sessions import SESSIONS, SessionTable
 from paxos.testing import SimCluster
 
 

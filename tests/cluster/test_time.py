@@ -13,9 +13,9 @@ import pytest
 import paxos
 from embedded_cluster import Cluster, run
 from nodes import DEADLINE
-from paxos.inspection import uses_time
+from paxos.machine.inspection import uses_time
+from paxos.node.clock import ASK, TELL
 from paxos.recipes import Lock
-from paxos.runtime.clock import ASK, TELL
 from paxos.testing import SimCluster, simulate
 from paxos.testing.cluster import EPOCH
 

@@ -15,9 +15,9 @@ from embedded_cluster import Cluster, run
 from nodes import DEADLINE, until
 from paxos.cli import main
 from paxos.engine import formats
+from paxos.machine.statemachine import make_machines
 from paxos.recipes import Lock
-from paxos.runtime.sessions import AGREED
-from paxos.statemachine import make_machines
+from paxos.system.sessions import AGREED
 from paxos.testing import SimCluster, simulate
 
 

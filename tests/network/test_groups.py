@@ -12,8 +12,8 @@ import pytest
 from embedded_cluster import flip
 from engines import HOUR, Engines, MakeEngines
 from paxos.errors import ConfigError, DamagedLog, NodeClosed, NotAvailable
+from paxos.members.membership import LEAVING, Table
 from paxos.offline.log import StoppedNode
-from paxos.runtime.membership import LEAVING, Table
 
 
 def started(make_engines: MakeEngines, *groups: int, **options: Any) -> Engines:

@@ -18,8 +18,8 @@ import frames
 import paxos
 from engines import HOUR, Engines, MakeEngines
 from nodes import DEADLINE, Journal, book, cluster
+from paxos.group.events import Event
 from paxos.protocol._codec import checksum
-from paxos.runtime.events import Event
 from raw_peer import connect, hello, incarnation, signature
 
 
@@ -152,7 +152,7 @@ def test_a_spinning_engine_polls_and_keeps_its_timers(make_engines: MakeEngines)
 
 
 def test_the_option_spin_reaches_the_engine(tmp_path: Path) -> None:
-    with mock.patch("paxos.common.Engine", side_effect=InterruptedError) as engine, pytest.raises(InterruptedError):
+    with mock.patch("paxos.api.common.Engine", side_effect=InterruptedError) as engine, pytest.raises(InterruptedError):
         paxos.SyncNode.open(tmp_path, node_id=1, cluster=book(1), state_machine=Journal, spin=0.002)
     assert engine.call_args.kwargs["spin_ns"] == 2_000_000
 

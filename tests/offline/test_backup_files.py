@@ -19,7 +19,7 @@ from paxos.checkpoints.backup_format import MAGIC
 from paxos.offline import restore, save_backup, verify_backup
 from paxos.offline.records import membership_bytes
 from paxos.protocol._codec import checksum
-from paxos.runtime.group_table import GROUPS
+from paxos.system.group_table import GROUPS
 
 GOOD = framed(bodies())
 

@@ -19,7 +19,7 @@ from paxos.cli import main
 from paxos.offline import Recovery, make_cluster
 from paxos.offline.log import StoppedNode
 from paxos.offline.records import ballot_bytes, base_bytes, batch_value, incarnation_text, learn_bytes
-from paxos.runtime.group_table import GROUPS, GroupRow, pack_create, pack_kinds
+from paxos.system.group_table import GROUPS, GroupRow, pack_create, pack_kinds
 
 OPTIONS: dict[str, Any] = {"kinds": {"journal": Journal}, "mirror": False, "election_timeout": 0.2, "heartbeat": 0.02}
 

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Any
 
-from paxos.runtime.membership import HEAD, ROW, VOTER, Row, Table
+from paxos.members.membership import HEAD, ROW, VOTER, Row, Table
 from paxos.testing._sim import SimNodeBase, World
 
 SECOND = 10**9

@@ -11,7 +11,7 @@ import time
 from functools import partial
 
 from paxos.errors import PaxosError
-from paxos.runtime.master_calls import hand_over, set_lease
+from paxos.group.master_calls import hand_over, set_lease
 from paxos.testing.cluster import MS, SECOND, Callback, Cluster, Replica
 from paxos.testing.leases import DRIFT
 from paxos.testing.workload import Registers

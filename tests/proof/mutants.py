@@ -535,7 +535,7 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "replay-ignores-the-other-machine",
         "16: if one of two state machines needs a replay, the other one gets it, too",
-        "runtime/applying.py:_apply_one",
+        "system/applying.py:_apply_one",
         "        if instance <= self._last[id_]:\n",
         "        if False:\n",
     ),
@@ -545,12 +545,12 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
         "engine/_receiver.pyx:takes",
         " and <int64_t>e.instance > self.since",
         "",
-        hunt="test runtime/test_short_way.py::test_values_that_a_state_machine_has_applied_take_the_long_way",
+        hunt="test group/test_fast_path.py::test_values_that_a_state_machine_has_applied_take_the_long_way",
     ),
     Mutant(
         "no-op-does-not-advance",
         "16: an instance without values does not count as applied",
-        "runtime/group.py:_applied",
+        "group/group.py:_applied",
         "        self.applied = instance\n",
         "        self.applied = instance if results else self.applied\n",
     ),
@@ -649,7 +649,7 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "checkpoint-not-asked-for",
         "repair: a node that needs deleted instances does not fetch a checkpoint",
-        "runtime/group.py:_handle_events",
+        "group/group.py:_handle_events",
         "                    self._guarded(self.manager.behind)\n",
         "                    pass\n",
     ),
@@ -670,10 +670,10 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "chain-unknown-taken-for-nought",
         "19: a checkpoint is made although its chain checksum is not known",
-        "runtime/group.py:start",
+        "group/group.py:start",
         "self.checksum if self.chained else None)",
         "self.checksum)",
-        hunt="test runtime/test_group.py::test_an_unknown_chain_checksum_stays_unknown_until_the_next_instance",
+        hunt="test group/test_group.py::test_an_unknown_chain_checksum_stays_unknown_until_the_next_instance",
     ),
     # -- the end of a segment
     *SEGMENTS,

@@ -12,7 +12,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "time-goes-back",
         "37: an older stamp sets the time back",
-        "runtime/agreed.py:begin",
+        "system/agreed.py:begin",
         "max(self.time, time)",
         "time",
         hunt="test cluster/test_time.py::test_the_time_follows_a_majority_slowly_and_never_goes_back",
@@ -20,7 +20,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "one-clock-sets-the-time",
         "37: a starting node takes the time of the latest wall clock",
-        "runtime/clock.py:_try_to_start",
+        "node/clock.py:_try_to_start",
         "_set(walls[majority - 1])",
         "_set(walls[0])",
         hunt="test cluster/test_time.py::test_one_wrong_clock_neither_moves_nor_stops_the_time",
@@ -28,7 +28,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "batch-without-a-stamp",
         "37: a master proposes values before its clock runs",
-        "runtime/group.py:stamp",
+        "group/group.py:stamp",
         "stamps(timed, version, wait)",
         "stamps(timed, version, False)",
         hunt="test cluster/test_time.py::test_values_wait_for_the_clock_of_a_new_master",
@@ -36,7 +36,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "time-not-in-checkpoints",
         "37: a node that starts from a checkpoint has lost the time",
-        "runtime/agreed.py:snapshot",
+        "system/agreed.py:snapshot",
         "self.time,",
         "0,",
         hunt="test cluster/test_time.py::test_real_nodes_keep_the_times_in_groups_and_in_checkpoints_of_a_mirror",
@@ -44,7 +44,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "raised-without-all-rows",
         "38: the version rises although a member has not reported it",
-        "runtime/agreed.py:spans",
+        "system/agreed.py:spans",
         "found[node] = UNVERSIONED",
         "continue",
         hunt="test cluster/test_versions.py::test_an_absent_node_and_one_that_went_back_hold_the_version_back",
@@ -52,7 +52,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "unknown-version-applied",
         "38: old code applies values under rules that it does not know",
-        "runtime/agreed.py:_put_in_force",
+        "system/agreed.py:_put_in_force",
         "self.in_force > self.known[1]",
         "False",
         hunt="test cluster/test_versions.py::test_code_that_does_not_know_the_version_applies_nothing",
@@ -60,7 +60,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "old-code-gets-a-vote",
         "38: a new member gets its vote although it cannot apply values",
-        "runtime/versions.py:_admit",
+        "node/versions.py:_admit",
         "promote_only(admitted)",
         "promote_only(0)",
         hunt="test cluster/test_versions.py::test_a_new_member_with_old_code_gets_no_vote",
@@ -68,7 +68,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "format-raised-unasked",
         "38: the format rises although a member runs an older release",
-        "runtime/upgrading.py:_run",
+        "node/upgrading.py:_run",
         "versions.format < NEWEST",
         "False",
         hunt="test cluster/test_versions.py::test_an_older_format_stays_until_all_members_answer",
@@ -84,7 +84,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "expired-call-applied",
         "39: a late copy is applied after its key was forgotten",
-        "runtime/keys.py:take",
+        "system/keys.py:take",
         "time > expiry",
         "False",
         hunt="test cluster/test_keys.py::test_a_late_copy_does_not_look_like_a_new_key",
@@ -92,7 +92,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "key-forgotten-during-a-call",
         "39: a key is forgotten while a second call still repeats it",
-        "runtime/keys.py:take",
+        "system/keys.py:take",
         "max(entry.until, expiry)",
         "entry.until",
         hunt="test cluster/test_keys.py::test_a_late_copy_does_not_look_like_a_new_key",
@@ -108,7 +108,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "doubt-forgotten",
         "18: execute reports a refusal, although an earlier attempt may be chosen",
-        "runtime/executing.py:end",
+        "group/executing.py:end",
         "self._doubt",
         "False",
         hunt="test cluster/test_keys.py::test_a_call_that_may_have_been_executed_is_never_called_refused",

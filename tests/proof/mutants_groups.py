@@ -60,7 +60,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "newer-groups-dropped",
         "35: a restart drops all groups that are newer than the checkpoint of the first group",
-        "runtime/groups.py:_align",
+        "node/groups.py:_align",
         "self.table.was_dropped(id_)",
         "id_ not in self.table.rows",
         hunt="groups",
@@ -121,7 +121,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "new-members-not-asked-for",
         "liveness: a node cannot return to a group whose other members have all been replaced",
-        "runtime/groups.py:tick",
+        "node/groups.py:tick",
         "        self._find_members()\n",
         "",
         hunt="test cluster/test_groups_simulated.py::test_a_node_returns_to_a_group_whose_other_members_are_new",
@@ -169,7 +169,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "dead-node-becomes-a-host",
         "liveness: a group moves to a dead node although another one runs",
-        "runtime/group_members.py:wanted_hosts",
+        "members/group_members.py:wanted_hosts",
         "node in down, ",
         "",
         hunt="test cluster/test_groups_dead_nodes.py::test_two_dead_nodes_are_removed",
@@ -177,7 +177,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "dead-nodes-wait-for-each-other",
         "liveness: each of two dead nodes stays in a group until the other one votes there",
-        "runtime/group_members.py:next_members",
+        "members/group_members.py:next_members",
         "if spare and ",
         "if False and ",
         hunt="test cluster/test_groups_dead_nodes.py::test_two_dead_nodes_are_removed",

@@ -536,19 +536,19 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "all-addresses-stored",
         "29: the first change writes the master's own cluster= to the membership",
-        "runtime/membership.py:_add",
+        "members/membership.py:_add",
         "        return table.put(",
         "        rows = [dataclasses.replace(row, address=situation.address(row)) for row in table.rows]\n"
         "        return dataclasses.replace(table, rows=tuple(rows))._put(",
-        hunt="test runtime/test_membership.py::test_a_change_stores_only_the_address_that_it_names",
+        hunt="test members/test_membership.py::test_a_change_stores_only_the_address_that_it_names",
     ),
     Mutant(
         "removed-without-a-table",
         "30: a node considers itself removed although no table of members says so",
-        "runtime/membership_changes.py:_where_am_i",
+        "members/membership_changes.py:_where_am_i",
         '        if self.removed or not status["replaced"]:\n',
         "        if self.removed:\n",
-        hunt="test runtime/test_alarms.py::test_a_removed_or_replaced_node_raises_one_alarm",
+        hunt="test group/test_alarms.py::test_a_removed_or_replaced_node_raises_one_alarm",
     ),
     Mutant(
         "old-table-removes-a-member",

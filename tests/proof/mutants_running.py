@@ -35,7 +35,7 @@ RUNNING: Final[tuple[Mutant, ...]] = (
     Mutant(
         "compared-at-another-instance",
         "19: the chain checksums of two different instances are compared",
-        "runtime/reconcile.py:compare",
+        "group/divergence.py:compare",
         "        self._want(self._instance, lambda",
         "        self._want(max(self._instance - 1, 0), lambda",
     ),
@@ -127,10 +127,10 @@ RUNNING: Final[tuple[Mutant, ...]] = (
     Mutant(
         "result-before-its-caller",
         "liveness: the result of a session record is lost if it arrives before the call has returned",
-        "runtime/proposing.py:hand_over",
+        "group/proposing.py:hand_over",
         "            self.waiting[seq] = entry, deadline, begun\n",
         "        self.waiting[seq] = entry, deadline, begun\n",
-        hunt="test runtime/test_group.py::test_a_result_that_arrives_during_the_call_is_not_lost",
+        hunt="test group/test_group.py::test_a_result_that_arrives_during_the_call_is_not_lost",
     ),
     Mutant(
         "lease-as-long-as-any-grant",
@@ -159,16 +159,16 @@ RUNNING: Final[tuple[Mutant, ...]] = (
     Mutant(
         "parts-not-in-checkpoints",
         "36: a node that starts from a checkpoint lacks the parts of large values",
-        "runtime/parts.py:restored",
+        "system/parts.py:restored",
         'waiting.put(index, take(size) if size else b"")',
         "take(size)",
     ),
     Mutant(
         "parts-of-two-values-joined",
         "36: a value is joined from the parts of an earlier process",
-        "runtime/parts.py:join",
+        "system/parts.py:join",
         "waiting is None or waiting.number != number:",
         "waiting is None:",
-        hunt="test runtime/test_large_values.py::test_parts_of_an_earlier_process_are_not_mixed_in",
+        hunt="test group/test_large_values.py::test_parts_of_an_earlier_process_are_not_mixed_in",
     ),
 )

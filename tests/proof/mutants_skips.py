@@ -12,15 +12,15 @@ SKIPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "skipped-without-a-majority",
         "33: one node alone decides to skip a value",
-        "runtime/skipping.py:_go_on",
+        "group/skip_vote.py:_go_on",
         "        if len(failed) * 2 > len(voters):\n",
         "        if failed:\n",
-        hunt="test runtime/test_skipping.py::test_a_value_is_not_skipped_without_a_majority",
+        hunt="test group/test_skip_vote.py::test_a_value_is_not_skipped_without_a_majority",
     ),
     Mutant(
         "agrees-without-the-log",
         "33: a node agrees to skip a value, although it has deleted the log before the value",
-        "runtime/skipping.py:_reply",
+        "group/skip_vote.py:_reply",
         "max(self._group.applied + 1, self._group.manager.newest)",
         "self._group.applied + 1",
         hunt="test cluster/test_groups_simulated.py::test_nodes_that_gave_up_their_log_do_not_agree_to_skip_a_value",
@@ -28,13 +28,13 @@ SKIPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "agreed-value-applied",
         "33: a restarted node applies a value that it has agreed to skip",
-        "runtime/applying.py:apply",
+        "system/applying.py:apply",
         "            if (value := self.skips.undecided(instance)) is not None:\n",
         "            if (value := self.skips.undecided(instance)) is not None and self.skips.add(value, 0):\n",
-        hunt="test runtime/test_skipping.py::test_nodes_that_have_agreed_never_apply_the_value",
+        hunt="test group/test_skip_vote.py::test_nodes_that_have_agreed_never_apply_the_value",
         more=(
             (
-                "runtime/skips.py:leave_out",
+                "system/skip_list.py:leave_out",
                 "        places = {value.place for value in self.instances.get(instance, {})}\n",
                 "        places = {value.place for value, at in self.instances.get(instance, {}).items() if at}\n",
             ),
@@ -43,9 +43,9 @@ SKIPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "spoilt-checkpoint-restored",
         "34: a node restores a checkpoint with the effects of a skipped value",
-        "runtime/skips.py:spoils",
+        "system/skip_list.py:spoils",
         "i < instance <= at",
         "i < instance < i",
-        hunt="test runtime/test_skipping.py::test_a_node_that_has_applied_the_value_builds_its_state_again",
+        hunt="test group/test_skip_vote.py::test_a_node_that_has_applied_the_value_builds_its_state_again",
     ),
 )

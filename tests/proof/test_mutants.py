@@ -138,9 +138,9 @@ def test_a_likely_seed_changes_only_the_order(likely: str, order: list[int], mon
 
 def test_without_the_bug_the_hunters_find_nothing(tmp_path: Path) -> None:
     """Hunts in an unchanged copy of the package. This shows that a hunt finds the bug, and not an effect of copying."""
-    same = Mutant("same", "none", "runtime/completion.py", "FOREVER = 10**17", "FOREVER = 10**17 ", 6)
+    same = Mutant("same", "none", "tasks/completion.py", "FOREVER = 10**17", "FOREVER = 10**17 ", 6)
     build(same, tmp_path)
     for kind in ("cluster", "log"):
         assert hunt(replace(same, hunt=kind), tmp_path) == (0, "6 seeds: nothing found")
-    name = "runtime/test_reads.py::test_an_answer_to_an_older_question_is_ignored"
+    name = "group/test_reads.py::test_an_answer_to_an_older_question_is_ignored"
     assert hunt(replace(same, hunt=f"test {name}"), tmp_path) == (0, f"{name}: nothing found")

@@ -10,7 +10,7 @@ from nodes import table
 from paxos.alarm import Alarms
 from paxos.engine._node_base import NodeBase
 from paxos.errors import Diverged
-from paxos.runtime.reconcile import Reconcile
+from paxos.group.divergence import Reconcile
 
 
 class Net:

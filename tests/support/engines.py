@@ -8,8 +8,8 @@ from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from paxos.members.membership import HEAD, ROW, VOTER
 from paxos.network._engine import Engine
-from paxos.runtime.membership import HEAD, ROW, VOTER
 from ports import free_ports
 
 if TYPE_CHECKING:

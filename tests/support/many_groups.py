@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
 from paxos.errors import PaxosError, StorageError
-from paxos.runtime.membership import HEAD, ROW, VOTER, Table, true_from
+from paxos.members.membership import HEAD, ROW, VOTER, Table, true_from
 from paxos.testing._sim import SimNodeBase, World
 
 if TYPE_CHECKING:

@@ -8,7 +8,7 @@ from unittest.mock import Mock
 
 from nodes import STATUS, Journal, table
 from paxos.alarm import Alarms
-from paxos.runtime.group import Group
+from paxos.group.group import Group
 
 
 class Script:

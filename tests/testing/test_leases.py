@@ -6,7 +6,7 @@ import random
 from collections import Counter
 
 from calls import Call, master_of
-from paxos.runtime.master_calls import set_lease
+from paxos.group.master_calls import set_lease
 from paxos.testing.campaign import Plan, run, schedule_of
 from paxos.testing.cluster import MS, SECOND, Callback, Cluster, Replica
 from paxos.testing.faults import KINDS, draw

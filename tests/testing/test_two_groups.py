@@ -10,7 +10,7 @@ from dataclasses import replace
 
 import pytest
 
-from paxos.runtime.membership import LEAVING, Table
+from paxos.members.membership import LEAVING, Table
 from proof.bare_nodes import Nodes
 
 PREPARE = 18

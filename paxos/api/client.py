@@ -1,0 +1,618 @@
+"""Clients that use a node of another process. The node was opened with the option ``serve``."""
+
+from __future__ import annotations
+
+import asyncio
+import concurrent.futures
+import os
+import threading
+import weakref
+from collections.abc import Callable, Sequence
+from types import TracebackType
+from typing import Any, Final, Self, TypeVar, overload
+
+import msgspec
+
+from paxos.api.opening import Opening
+from paxos.errors import NodeClosed, PartialOutcome, ValueTooLarge
+from paxos.group.executing import checked_key
+from paxos.group.reads import Consistency
+from paxos.group.tokens import LIFETIME, Outcome, Session, Token
+from paxos.machine.commands import Command, Query, typed, typed_many
+from paxos.members.mastership import Master, no_master
+from paxos.members.membership import Members
+from paxos.remote.addresses import give_up
+from paxos.remote.executing import RemoteExecuting
+from paxos.remote.link import Call, Link
+from paxos.remote.loop_thread import LoopThread
+from paxos.remote.replies import LARGEST, VERSION
+from paxos.status import NodeStatus
+from paxos.system.group_table import checked_name
+from paxos.system.sessions import OLD_WINDOW
+from paxos.tasks.completion import Completion
+
+__all__ = ["Client", "ClientGroup", "SyncClient", "SyncClientGroup", "connect", "connect_sync"]
+
+T = TypeVar("T")
+R = TypeVar("R")
+
+_MOST: Final = 90_000  # values in one call
+_FOREVER: Final = 1e7  # seconds
+
+_status: Final = msgspec.json.Decoder(NodeStatus).decode
+_master: Final = msgspec.json.Decoder(Master | None).decode
+_members: Final = msgspec.json.Decoder(Members).decode
+
+
+class _Then:
+    """A completion that gives another one what ``form`` makes of the result."""
+
+    __slots__ = ("_completion", "_form")
+
+    def __init__(self, completion: Completion, form: Callable[[Any], object]) -> None:
+        self._completion = completion
+        self._form = form
+
+    def done(self) -> bool:
+        return self._completion.done()
+
+    def set_result(self, result: Any, /) -> None:
+        try:
+            formed = self._form(result)
+        except Exception as error:
+            self._completion.set_exception(error)
+        else:
+            self._completion.set_result(formed)
+
+    def set_exception(self, error: BaseException, /) -> None:
+        self._completion.set_exception(error)
+
+
+def _outcomes(outcomes: list[object]) -> list[object]:
+    """Returns the results of ``propose_many``. Raises PartialOutcome if there are errors among them."""
+    failed = sum([isinstance(outcome, Exception) for outcome in outcomes])
+    if failed:
+        text = f"{failed} of {len(outcomes)} values are not known to be applied; .outcomes has each result"
+        raise PartialOutcome(text, outcomes)
+    return outcomes
+
+
+def _encoded(value: object, what: str) -> bytes:
+    """Returns the bytes of a value. Raises TypeError if it is none that can be sent to another process."""
+    if type(value) is bytes:
+        return value
+    if isinstance(value, Command | Query):
+        return value.data
+    if isinstance(value, bytearray | memoryview | bytes):
+        return bytes(value)
+    raise TypeError(
+        f"{what} of a client takes bytes or a call of a paxos.Replicated, not {value!r:.80}: nothing else is sent to "
+        "another process"
+    )
+
+
+def _classes(values: Sequence[object]) -> str:
+    """The names of the classes whose commands or queries are among ``values``. The node checks that it takes them."""
+    return " ".join({value._method.owner.__name__ for value in values if isinstance(value, Command | Query)})
+
+
+def _sized(values: Sequence[bytes]) -> Sequence[bytes]:
+    # Each value after the first one also needs some bytes for its length.
+    if len(values) > _MOST or sum(map(len, values)) + 16 * (len(values) - 1) > LARGEST:
+        raise ValueTooLarge(
+            f"{len(values)} values with {sum(map(len, values))} bytes are too much for one call of another process: the "
+            f"limits are {_MOST} values and {LARGEST} bytes"
+        )
+    return values
+
+
+class _Calls:
+    """Makes the calls of both clients. ``_begin`` sends a call."""
+
+    _name = ""  # the name of the group; "" is the first one
+
+    def _begin(self, call: Call) -> None:
+        raise NotImplementedError
+
+    def _propose(
+        self, future: Completion, value: bytes | Command[Any], timeout: float, machine: int, token: Token | None
+    ) -> None:
+        classes = ""
+        if type(value) is bytes:  # the usual case, without detours
+            data = value
+        else:
+            data = _encoded(value, "propose()")
+            if isinstance(value, Command | Query):
+                future, classes = typed(future, value, None), value._method.owner.__name__
+        if len(data) > LARGEST:
+            _sized((data,))
+        self._begin(Call(future, self._name, "PROPOSE", timeout, (machine, classes, str(token or ""), data), True))
+
+    def _execute(
+        self, future: Completion, value: bytes | Command[Any], key: str | bytes | None, timeout: float, machine: int
+    ) -> None:
+        (data,) = _sized((_encoded(value, "execute()"),))
+        if isinstance(value, Command | Query):
+            future = typed(future, value, None)
+        RemoteExecuting(
+            self._begin, future, self._name, checked_key(key), timeout, (machine, _classes([value]), data)
+        ).go()
+
+    def _propose_many(
+        self, future: Completion, values: Sequence[bytes | Command[Any]], timeout: float, machine: int
+    ) -> None:
+        classes = _classes(values)
+        data = [_encoded(value, "propose_many()") for value in values]
+        if classes:
+            future, _ = typed_many(future, values, None)
+        words: tuple[Any, ...] = machine, classes, *_sized(data)
+        self._begin(Call(_Then(future, _outcomes), self._name, "PROPOSEMANY", timeout, words, True))
+
+    def _read(
+        self,
+        future: Completion,
+        queries: Sequence[Any],
+        single: bool,
+        consistency: Consistency,
+        max_staleness: float | None,
+        timeout: float,
+        machine: int,
+    ) -> None:
+        staleness = "" if max_staleness is None else max_staleness
+        if single and type(query := queries[0]) is bytes and len(query) <= LARGEST:  # the usual case, without detours
+            self._begin(
+                Call(future, self._name, "READ", timeout, (machine, "", consistency, staleness, 1, query), False)
+            )
+            return
+        for query in queries:
+            if isinstance(query, Command):
+                raise TypeError(f"{query!r} is a command: give it to propose(), not to read()")
+        data = _sized([_encoded(query, "read()") for query in queries])
+        forms = [query._method.result if isinstance(query, Query) else None for query in queries]
+
+        def formed(results: Any) -> object:
+            pairs = zip(forms, [results] if single else results, strict=True)
+            answers = [result if form is None else form(result) for form, result in pairs]
+            return answers[0] if single else answers
+
+        words = machine, _classes(queries), consistency, staleness, int(single), *data
+        self._begin(Call(_Then(future, formed), self._name, "READ", timeout, words, False))
+
+    def _open_session(self, future: Completion, lifetime: int, timeout: float) -> None:
+        def opened(text: bytes) -> Session:
+            token = Token.parse(text.decode())  # its number is the limit for tokens; an older node sends 0
+            return Session(token.session, lifetime, token.seq or OLD_WINDOW)
+
+        self._begin(Call(_Then(future, opened), self._name, "OPENSESSION", timeout, (lifetime,), True))
+
+    def _close_session(self, future: Completion, session: Session | Token, timeout: float) -> None:
+        token = session if isinstance(session, Token) else Token(session.id, 0)
+        self._begin(Call(future, self._name, "CLOSESESSION", timeout, (str(token),), True))
+
+    def _outcome(self, future: Completion, token: Token, timeout: float) -> None:
+        self._begin(
+            Call(_Then(future, lambda parts: Outcome(*parts)), self._name, "OUTCOME", timeout, (str(token),), True)
+        )
+
+    def _ready(self, future: Completion, timeout: float | None) -> None:
+        self._begin(Call(future, self._name, "READY", _FOREVER if timeout is None else timeout, (), False))
+
+    def _fact(self, future: Completion, name: str, decode: Callable[[Any], object], timeout: float) -> None:
+        self._begin(Call(_Then(future, decode), self._name, name, timeout, (), False))
+
+
+class ClientGroup(_Calls):
+    """Uses a group of a node in another process, for asyncio. :meth:`Client.group` returns it.
+
+    Its methods are those of :class:`NodeGroup`, with the same errors.
+    """
+
+    def __init__(self, link: Link, name: str) -> None:
+        self._link = link
+        self._loop = asyncio.get_running_loop()
+        self._name = name
+        self._begin = link.begin  # type: ignore[method-assign]  # saves a call
+
+    def _start(self, begin: Callable[[asyncio.Future[T]], object]) -> asyncio.Future[T]:
+        future: asyncio.Future[T] = self._loop.create_future()
+        begin(future)
+        return future
+
+    @overload
+    def propose(
+        self, value: Command[R], *, timeout: float = 5.0, machine: int = 0, token: Token | None = None
+    ) -> asyncio.Future[R]: ...
+    @overload
+    def propose(
+        self, value: bytes, *, timeout: float = 5.0, machine: int = 0, token: Token | None = None
+    ) -> asyncio.Future[Any]: ...
+    def propose(
+        self, value: bytes | Command[Any], *, timeout: float = 5.0, machine: int = 0, token: Token | None = None
+    ) -> asyncio.Future[Any]:
+        """Proposes a value or a command; see :meth:`Node.propose`. All errors come from the returned future, except
+        TypeError and ValueTooLarge for values that cannot be sent."""
+        future: asyncio.Future[Any] = self._loop.create_future()
+        self._propose(future, value, timeout, machine, token)
+        return future
+
+    @overload
+    def propose_many(
+        self, values: Sequence[Command[R]], *, timeout: float = 5.0, machine: int = 0
+    ) -> asyncio.Future[list[R]]: ...
+    @overload
+    def propose_many(
+        self, values: Sequence[bytes | Command[Any]], *, timeout: float = 5.0, machine: int = 0
+    ) -> asyncio.Future[list[Any]]: ...
+    def propose_many(
+        self, values: Sequence[bytes | Command[Any]], *, timeout: float = 5.0, machine: int = 0
+    ) -> asyncio.Future[list[Any]]:
+        """Proposes values in order; see :meth:`Node.propose_many`. One call takes up to 64 MiB."""
+        return self._start(lambda future: self._propose_many(future, values, timeout, machine))
+
+    @overload
+    def read(
+        self, query: Query[R], *, consistency: Consistency = "linearizable", max_staleness: float | None = None,
+        timeout: float = 5.0, machine: int = 0,
+    ) -> asyncio.Future[R]: ...  # fmt: skip
+    @overload
+    def read(
+        self, query: bytes, *, consistency: Consistency = "linearizable", max_staleness: float | None = None,
+        timeout: float = 5.0, machine: int = 0,
+    ) -> asyncio.Future[Any]: ...  # fmt: skip
+    def read(
+        self, query: bytes | Query[Any], *, consistency: Consistency = "linearizable",
+        max_staleness: float | None = None, timeout: float = 5.0, machine: int = 0,
+    ) -> asyncio.Future[Any]:  # fmt: skip
+        """Reads from the state machine of the node; see :meth:`Node.read`. If the state machine raises an exception, the
+        future ends with a PaxosError that names it."""
+        return self._start(
+            lambda future: self._read(future, (query,), True, consistency, max_staleness, timeout, machine)
+        )
+
+    def read_many(
+        self, queries: Sequence[bytes | Query[Any]], *, consistency: Consistency = "linearizable",
+        max_staleness: float | None = None, timeout: float = 5.0, machine: int = 0,
+    ) -> asyncio.Future[list[Any]]:  # fmt: skip
+        """Answers several queries from the same state; see :meth:`read`."""
+        return self._start(
+            lambda future: self._read(future, queries, False, consistency, max_staleness, timeout, machine)
+        )
+
+    @overload
+    async def execute(
+        self, value: Command[R], *, key: str | bytes | None = None, timeout: float = 30.0, machine: int = 0
+    ) -> R: ...
+    @overload
+    async def execute(
+        self, value: bytes, *, key: str | bytes | None = None, timeout: float = 30.0, machine: int = 0
+    ) -> Any: ...
+    async def execute(
+        self, value: bytes | Command[Any], *, key: str | bytes | None = None, timeout: float = 30.0, machine: int = 0
+    ) -> Any:
+        """Proposes a value until its outcome is known, and applies it only once; see :meth:`paxos.Node.execute`.
+
+        If the node is gone, the call goes on at the next one.
+        """
+        return await self._start(lambda future: self._execute(future, value, key, timeout, machine))
+
+    async def open_session(self, *, lifetime: int = LIFETIME, timeout: float = 5.0) -> Session:
+        """Opens a session, which gives out tokens for proposals; see :meth:`Node.open_session`."""
+        return await self._start(lambda future: self._open_session(future, lifetime, timeout))
+
+    async def outcome(self, token: Token, *, timeout: float = 5.0) -> Outcome:
+        """Returns the final outcome of a proposal; see :meth:`Node.outcome`."""
+        return await self._start(lambda future: self._outcome(future, token, timeout))
+
+    async def close_session(self, session: Session | Token, *, timeout: float = 5.0) -> None:
+        """Closes a session, and deletes the outcomes of its tokens; see :meth:`Node.close_session`."""
+        await self._start(lambda future: self._close_session(future, session, timeout))
+
+    async def wait_ready(self, timeout: float | None = None) -> None:
+        """Waits until the node knows a master that has taken over; see :meth:`Node.wait_ready`."""
+        try:
+            async with asyncio.timeout(timeout):
+                await self._start(lambda future: self._ready(future, timeout))
+        except TimeoutError:
+            raise no_master(timeout) from None
+
+    async def status(self, *, timeout: float = 5.0) -> NodeStatus:
+        """Returns the present state and the counters of the node."""
+        return await self._start(lambda future: self._fact(future, "STATUS", _status, timeout))
+
+    async def master(self, *, timeout: float = 5.0) -> Master | None:
+        """Returns the present master, or None if the node knows none; see :meth:`Node.master`."""
+        return await self._start(lambda future: self._fact(future, "MASTER", _master, timeout))
+
+
+class Client(ClientGroup):
+    """Uses a node of another process, for asyncio. :func:`connect` returns it.
+
+    Its methods are those of :class:`Node`, with the same errors. Values and queries are ``bytes``, or calls of a
+    :class:`Replicated`. Results are ``bytes``, an ``int``, a ``bool``, ``None`` or a list of these, or what a call of a
+    :class:`Replicated` returns.
+
+    If the node is gone, the client goes on at the next address. A proposal that was under way then ends with
+    :exc:`OutcomeUnknown`, and reads are repeated.
+    """
+
+    def group(self, name: str) -> ClientGroup:
+        """Returns a group of the node. Its calls end with UnknownGroup if the node knows no group with this name."""
+        return ClientGroup(self._link, checked_name("group", name))
+
+    async def members(self, *, timeout: float = 5.0) -> Members:
+        """Returns the members of the cluster that the node knows; see :meth:`Node.members`."""
+        return await self._start(lambda future: self._fact(future, "MEMBERS", _members, timeout))
+
+    async def close(self) -> None:
+        """Ends the connection. Proposals under way end with OutcomeUnknown. The node stays open."""
+        await self._link.close()
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        await self.close()
+
+
+async def _linked(addresses: str | Sequence[str], timeout: float) -> Link:
+    """Returns a link that has reached a node."""
+    link = Link(addresses)
+    try:
+        reached: asyncio.Future[object] = asyncio.get_running_loop().create_future()
+        link.begin(Call(reached, "", "HELLO", timeout, (VERSION,), False))
+        await reached
+    except BaseException:
+        await link.close()
+        raise
+    return link
+
+
+def connect(address: str | Sequence[str], *, timeout: float = 5.0) -> Opening[Client]:
+    """Connects to a node of another process. Await the call, or write ``async with paxos.connect(...) as client:``.
+
+    The node must have been opened with the option ``serve``.
+
+    :param address: ``unix:PATH`` or ``HOST:PORT``, as in the option ``serve`` of the node. With a list of addresses, the
+        client uses the first node that answers. If that node is gone later, it goes on at the next one.
+    :param timeout: time in seconds for the first connection. A node that is starting may need some.
+    :raises ConfigError: an address is not valid.
+    :raises NotAvailable: no node could be reached in time. The message has the reason for each address.
+    """
+
+    async def connected() -> Client:
+        return Client(await _linked(address, timeout), "")
+
+    return Opening(connected())
+
+
+_homes: weakref.WeakSet[_Home] = weakref.WeakSet()
+_inherited: list[object] = []
+
+
+def _after_fork() -> None:
+    """Lets clients connect again in a forked child process, because threads do not survive a fork."""
+    for home in list(_homes):
+        home.forked()
+
+
+os.register_at_fork(after_in_child=_after_fork)
+
+
+class _Home:
+    """The thread and the link of a :class:`SyncClient`. In a forked child process, the next call makes new ones."""
+
+    def __init__(self, addresses: str | Sequence[str], timeout: float) -> None:
+        self._addresses = addresses
+        self._timeout = timeout
+        self._lock = threading.Lock()
+        self._closed = False
+        self._made: tuple[LoopThread, Link] | None = None
+        self._make()
+        _homes.add(self)
+
+    def _make(self) -> tuple[LoopThread, Link]:
+        with self._lock:
+            if self._closed:
+                raise NodeClosed("this client was closed")
+            if self._made is None:
+                thread = LoopThread("paxos-client")
+                try:
+                    self._made = thread, thread.run(_linked(self._addresses, self._timeout))
+                except BaseException:
+                    thread.close()
+                    raise
+            return self._made
+
+    def forked(self) -> None:
+        self._lock = threading.Lock()
+        made, self._made = self._made, None
+        if made is not None:
+            _inherited.append(made)
+            give_up(made[1].sockets())
+
+    def begin(self, call: Call) -> None:
+        thread, link = self._made or self._make()
+        thread.loop.call_soon_threadsafe(link.begin, call)
+
+    def not_here(self) -> None:
+        """Raises RuntimeError on the thread of the link."""
+        if self._made is not None and threading.current_thread() is self._made[0].thread:
+            raise RuntimeError(
+                "a call in the callback of a future would wait for its own thread for ever. Use submit(), or call it on "
+                "another thread"
+            )
+
+    def close(self) -> None:
+        with self._lock:
+            made, self._made, self._closed = self._made, None, True
+        if made is not None:
+            thread, link = made
+            thread.run(link.close())
+            thread.close()
+
+
+class SyncClientGroup(_Calls):
+    """Uses a group of a node in another process, for programs with threads. :meth:`SyncClient.group` returns it.
+
+    It works like :class:`ClientGroup`, but its methods wait for their result. All methods may be called on any thread.
+    """
+
+    def __init__(self, home: _Home, name: str) -> None:
+        self._home = home
+        self._name = name
+        self._begin = home.begin  # type: ignore[method-assign]  # saves a call
+
+    def _ask(self, begin: Callable[[concurrent.futures.Future[T]], object]) -> T:
+        self._home.not_here()
+        future: concurrent.futures.Future[T] = concurrent.futures.Future()
+        begin(future)
+        return future.result()
+
+    @overload
+    def submit(
+        self, value: Command[R], *, timeout: float = 5.0, machine: int = 0, token: Token | None = None
+    ) -> concurrent.futures.Future[R]: ...
+    @overload
+    def submit(
+        self, value: bytes, *, timeout: float = 5.0, machine: int = 0, token: Token | None = None
+    ) -> concurrent.futures.Future[Any]: ...
+    def submit(
+        self, value: bytes | Command[Any], *, timeout: float = 5.0, machine: int = 0, token: Token | None = None
+    ) -> concurrent.futures.Future[Any]:
+        """Proposes a value or a command, and returns at once with a future for the result; see
+        :meth:`Client.propose`."""
+        future: concurrent.futures.Future[Any] = concurrent.futures.Future()
+        self._propose(future, value, timeout, machine, token)
+        return future
+
+    @overload
+    def propose(
+        self, value: Command[R], *, timeout: float = 5.0, machine: int = 0, token: Token | None = None
+    ) -> R: ...
+    @overload
+    def propose(self, value: bytes, *, timeout: float = 5.0, machine: int = 0, token: Token | None = None) -> Any: ...
+    def propose(
+        self, value: bytes | Command[Any], *, timeout: float = 5.0, machine: int = 0, token: Token | None = None
+    ) -> Any:
+        """Proposes a value or a command, and returns its result; see :meth:`Client.propose`."""
+        return self._ask(lambda future: self._propose(future, value, timeout, machine, token))
+
+    @overload
+    def propose_many(self, values: Sequence[Command[R]], *, timeout: float = 5.0, machine: int = 0) -> list[R]: ...
+    @overload
+    def propose_many(
+        self, values: Sequence[bytes | Command[Any]], *, timeout: float = 5.0, machine: int = 0
+    ) -> list[Any]: ...
+    def propose_many(
+        self, values: Sequence[bytes | Command[Any]], *, timeout: float = 5.0, machine: int = 0
+    ) -> list[Any]:
+        """Proposes values in order, and returns one result for each; see :meth:`Client.propose_many`."""
+        return self._ask(lambda future: self._propose_many(future, values, timeout, machine))
+
+    @overload
+    def read(
+        self, query: Query[R], *, consistency: Consistency = "linearizable", max_staleness: float | None = None,
+        timeout: float = 5.0, machine: int = 0,
+    ) -> R: ...  # fmt: skip
+    @overload
+    def read(
+        self, query: bytes, *, consistency: Consistency = "linearizable", max_staleness: float | None = None,
+        timeout: float = 5.0, machine: int = 0,
+    ) -> Any: ...  # fmt: skip
+    def read(
+        self, query: bytes | Query[Any], *, consistency: Consistency = "linearizable",
+        max_staleness: float | None = None, timeout: float = 5.0, machine: int = 0,
+    ) -> Any:  # fmt: skip
+        """Reads from the state machine of the node, and returns the answer; see :meth:`Client.read`."""
+        return self._ask(
+            lambda future: self._read(future, (query,), True, consistency, max_staleness, timeout, machine)
+        )
+
+    def read_many(
+        self, queries: Sequence[bytes | Query[Any]], *, consistency: Consistency = "linearizable",
+        max_staleness: float | None = None, timeout: float = 5.0, machine: int = 0,
+    ) -> list[Any]:  # fmt: skip
+        """Answers several queries from the same state; see :meth:`Client.read`."""
+        return self._ask(
+            lambda future: self._read(future, queries, False, consistency, max_staleness, timeout, machine)
+        )
+
+    @overload
+    def execute(
+        self, value: Command[R], *, key: str | bytes | None = None, timeout: float = 30.0, machine: int = 0
+    ) -> R: ...
+    @overload
+    def execute(
+        self, value: bytes, *, key: str | bytes | None = None, timeout: float = 30.0, machine: int = 0
+    ) -> Any: ...
+    def execute(
+        self, value: bytes | Command[Any], *, key: str | bytes | None = None, timeout: float = 30.0, machine: int = 0
+    ) -> Any:
+        """Proposes a value until its outcome is known, and applies it only once; see :meth:`paxos.Node.execute`."""
+        return self._ask(lambda future: self._execute(future, value, key, timeout, machine))
+
+    def open_session(self, *, lifetime: int = LIFETIME, timeout: float = 5.0) -> Session:
+        """Opens a session, which gives out tokens for proposals; see :meth:`Node.open_session`."""
+        return self._ask(lambda future: self._open_session(future, lifetime, timeout))
+
+    def outcome(self, token: Token, *, timeout: float = 5.0) -> Outcome:
+        """Returns the final outcome of a proposal; see :meth:`Node.outcome`."""
+        return self._ask(lambda future: self._outcome(future, token, timeout))
+
+    def close_session(self, session: Session | Token, *, timeout: float = 5.0) -> None:
+        """Closes a session, and deletes the outcomes of its tokens; see :meth:`Node.close_session`."""
+        self._ask(lambda future: self._close_session(future, session, timeout))
+
+    def wait_ready(self, timeout: float | None = None) -> None:
+        """Waits until the node knows a master that has taken over; see :meth:`Node.wait_ready`."""
+        future: concurrent.futures.Future[None] = concurrent.futures.Future()
+        self._ready(future, timeout)
+        try:
+            future.result(timeout)
+        except TimeoutError:
+            raise no_master(timeout) from None
+
+    def status(self, *, timeout: float = 5.0) -> NodeStatus:
+        """Returns the present state and the counters of the node."""
+        return self._ask(lambda future: self._fact(future, "STATUS", _status, timeout))
+
+    def master(self, *, timeout: float = 5.0) -> Master | None:
+        """Returns the present master, or None if the node knows none; see :meth:`Node.master`."""
+        return self._ask(lambda future: self._fact(future, "MASTER", _master, timeout))
+
+
+class SyncClient(SyncClientGroup):
+    """Uses a node of another process, for programs with threads. :func:`connect_sync` returns it.
+
+    It works like :class:`Client`, but its methods wait for their result. All methods may be called on any thread. In a
+    forked child process, the client connects again by itself.
+    """
+
+    def group(self, name: str) -> SyncClientGroup:
+        """Returns a group of the node; see :meth:`Client.group`."""
+        return SyncClientGroup(self._home, checked_name("group", name))
+
+    def members(self, *, timeout: float = 5.0) -> Members:
+        """Returns the members of the cluster that the node knows; see :meth:`Node.members`."""
+        return self._ask(lambda future: self._fact(future, "MEMBERS", _members, timeout))
+
+    def close(self) -> None:
+        """Ends the connection. Proposals under way end with OutcomeUnknown. The node stays open."""
+        self._home.not_here()
+        self._home.close()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        self.close()
+
+
+def connect_sync(address: str | Sequence[str], *, timeout: float = 5.0) -> SyncClient:
+    """Connects to a node of another process, for programs with threads. Parameters and errors are those of
+    :func:`connect`."""
+    return SyncClient(_Home(address, timeout), "")

@@ -1,0 +1,371 @@
+"""The asyncio API of one group. A node has the same methods, for its first group."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Callable, Sequence
+from typing import Any, TypeVar, overload
+
+from paxos.api.common import AnyGroup
+from paxos.engine._receiver import future_maker
+from paxos.errors import PaxosError
+from paxos.group.executing import set_key_lifetime
+from paxos.group.group import Group
+from paxos.group.group_status import in_group
+from paxos.group.master_calls import hand_over, set_lease
+from paxos.group.reads import Consistency
+from paxos.group.tokens import LIFETIME, Outcome, Session, Token, close_session, open_session, outcome
+from paxos.machine.commands import Command, Query
+from paxos.members.mastership import Master, lease_not_chosen, no_master, not_taken_over
+from paxos.system.skip_list import value_id
+
+__all__ = ["NodeGroup"]
+
+T = TypeVar("T")
+R = TypeVar("R")
+
+
+class NodeGroup(AnyGroup):
+    """One of the groups on a node, for asyncio. :meth:`Node.create_group` and :meth:`Node.group` return it.
+
+    A group has its own values, state machine, master, checkpoints and sessions. Call all methods on the thread of the
+    event loop in which the node was opened. All timeouts are in seconds.
+    """
+
+    def __init__(self, group: Group, loop: asyncio.AbstractEventLoop, iterating: set[asyncio.Event]) -> None:
+        self._group = group
+        self._loop = loop
+        self._new_future = future_maker(loop)
+        self._iterating = iterating
+
+    @overload
+    def propose(
+        self, value: Command[R], *, timeout: float = 5.0, machine: int = 0, token: Token | None = None
+    ) -> asyncio.Future[R]: ...
+    @overload
+    def propose(
+        self, value: bytes, *, timeout: float = 5.0, machine: int = 0, token: Token | None = None
+    ) -> asyncio.Future[Any]: ...
+    def propose(
+        self, value: bytes | Command[Any], *, timeout: float = 5.0, machine: int = 0, token: Token | None = None
+    ) -> asyncio.Future[Any]:
+        """Proposes a value, or a command of a :class:`paxos.Replicated`. Await the returned future to get what ``apply``
+        or the command returns.
+
+        When the future has a result, the value is on the disks of a majority, and applied on this node. Otherwise the
+        future ends with one of these errors:
+
+        - :exc:`NotAvailable` or :exc:`Overloaded`: the value was not executed, and never will be.
+        - :exc:`OutcomeUnknown`: the value may have been executed, or may be executed later.
+
+        Cancelling the future does not cancel the proposal.
+
+        With a token, the value is applied only once, even if you propose it several times or at several nodes. Each
+        proposal gets the result of that single execution. The result must be ``bytes``. These errors are possible as
+        well:
+
+        - :exc:`Fenced`: the value was not executed, and never will be, because :meth:`outcome` was called for the
+          token.
+        - :exc:`ResultNotKept`: the value was executed once, but the cluster no longer has its result.
+        - :exc:`SessionExpired`: this attempt was not executed. An earlier attempt may have been executed.
+
+        :param timeout: the time after which the future ends with ``NotAvailable`` or ``OutcomeUnknown``.
+        :param machine: the id of the state machine, if there are several.
+        :param token: a token of :meth:`Session.token`. Use the same token for each attempt, and a new one for each
+            value.
+        :raises ValueTooLarge: the value is larger than ``max_value``.
+        :raises InvalidValue: :meth:`StateMachine.validate` has refused the value.
+        :raises Overloaded: too many proposals are under way.
+        :raises DiskFull: the disk of this node is full.
+        :raises NodeClosed: the node was closed.
+        """
+        future: asyncio.Future[Any] = self._new_future()
+        if token is not None or not self._group.submit_plain(future, value, timeout, machine):
+            self._submit(future, value, timeout, machine, token)
+        return future
+
+    @overload
+    def propose_many(
+        self, values: Sequence[Command[R]], *, timeout: float = 5.0, machine: int = 0
+    ) -> asyncio.Future[list[R]]: ...
+    @overload
+    def propose_many(
+        self, values: Sequence[bytes | Command[Any]], *, timeout: float = 5.0, machine: int = 0
+    ) -> asyncio.Future[list[Any]]: ...
+    def propose_many(
+        self, values: Sequence[bytes | Command[Any]], *, timeout: float = 5.0, machine: int = 0
+    ) -> asyncio.Future[list[Any]]:
+        """Proposes values in order. Await the returned future to get a list with one result for each value.
+
+        Values that do not fit into one instance are spread over several instances. Other proposals may come between
+        these instances. If some values have no result, the future ends with :exc:`PartialOutcome`, which tells the
+        outcome of each value. For the parameters and all other errors, see :meth:`propose`.
+        """
+        return self._start(lambda future: self._submit_many(future, values, timeout, machine))
+
+    @overload
+    async def execute(
+        self, value: Command[R], *, key: str | bytes | None = None, timeout: float = 30.0, machine: int = 0
+    ) -> R: ...
+    @overload
+    async def execute(
+        self, value: bytes, *, key: str | bytes | None = None, timeout: float = 30.0, machine: int = 0
+    ) -> Any: ...
+    async def execute(
+        self, value: bytes | Command[Any], *, key: str | bytes | None = None, timeout: float = 30.0, machine: int = 0
+    ) -> Any:
+        """Proposes a value until its outcome is known, and returns its result. The value is applied only once.
+
+        Unlike :meth:`propose`, this method tries again after a change of the master. It takes the same values.
+
+        :param key: your name for this request, such as an HTTP ``Idempotency-Key``. Later calls with this key, at any node,
+            get the first result, and apply nothing. The group keeps a key for an hour; see :meth:`set_key_lifetime`.
+        :raises OutcomeUnknown: the time is over, or this node has stopped. Call again with the same key, at any node.
+        :raises NotAvailable, Overloaded: this call has executed nothing within ``timeout``.
+        :raises KeyReused: the key was used for another value.
+        :raises ResultNotKept: the value was executed before, and its result was no plain data of at most 4 KiB.
+        :raises VersionRefused: the cluster has the format of an older release; see :meth:`Node.upgrade`.
+        """
+        return await self._start(lambda future: self._execute(future, value, key, timeout, machine))
+
+    async def set_key_lifetime(self, seconds: float, *, timeout: float = 5.0) -> None:
+        """Sets for how long this group keeps new keys of :meth:`execute`. The setting holds on all nodes, and survives restarts.
+
+        A group keeps at most 1,048,576 keys. Then it refuses new ones. The errors are those of :meth:`propose`.
+        """
+        await self._start(lambda future: set_key_lifetime(self._group, future, seconds, timeout))
+
+    async def open_session(self, *, lifetime: int = LIFETIME, timeout: float = 5.0) -> Session:
+        """Opens a session, which gives out tokens for proposals. Its tokens can be used at any node.
+
+        :param lifetime: the session expires if it is not used for this number of instances. If there are more than
+            16,384 sessions or 131,072 tokens, the longest unused session expires earlier.
+        :raises OutcomeUnknown, NotAvailable: the session may or may not exist. Open another one. An unused session
+            expires by itself.
+        """
+        return await self._start(lambda future: open_session(self._group, future, lifetime, timeout))
+
+    async def outcome(self, token: Token, *, timeout: float = 5.0) -> Outcome:
+        """Returns the final outcome of a proposal. The outcome says whether the proposal was applied, and with which
+        result. If the proposal was not applied, it never will be.
+
+        The call itself prevents a later execution. So use this method only to give up a proposal. To have the value
+        applied, call :meth:`propose` again with the same token.
+
+        :raises SessionExpired: the outcome is no longer known. Copies of the proposal that are still in the network
+            will not be executed.
+        :raises OutcomeUnknown, NotAvailable: the outcome is not final yet. Call this method again, at any node.
+        """
+        return await self._start(lambda future: outcome(self._group, future, token, timeout))
+
+    async def close_session(self, session: Session | Token, *, timeout: float = 5.0) -> None:
+        """Closes a session, and deletes the outcomes of its tokens. This call is optional, because sessions expire.
+
+        If a proposal with a token of this session was not executed yet, it will never be executed. If the session has
+        expired, nothing happens.
+
+        :param session: the session, or one of its tokens.
+        :raises OutcomeUnknown, NotAvailable: the session may still be open. Call this method again, at any node.
+        """
+        await self._start(lambda future: close_session(self._group, future, session, timeout))
+
+    @overload
+    def read(
+        self,
+        query: Query[R],
+        *,
+        consistency: Consistency = "linearizable",
+        max_staleness: float | None = None,
+        timeout: float = 5.0,
+        machine: int = 0,
+    ) -> asyncio.Future[R]: ...
+    @overload
+    def read(
+        self,
+        query: Any,
+        *,
+        consistency: Consistency = "linearizable",
+        max_staleness: float | None = None,
+        timeout: float = 5.0,
+        machine: int = 0,
+    ) -> asyncio.Future[Any]: ...
+    def read(
+        self,
+        query: Any,
+        *,
+        consistency: Consistency = "linearizable",
+        max_staleness: float | None = None,
+        timeout: float = 5.0,
+        machine: int = 0,
+    ) -> asyncio.Future[Any]:
+        """Reads from the state machine of this node. Await the returned future to get the result of the state machine's
+        ``read(query)``.
+
+        A read writes nothing to the log. ``consistency`` is one of these:
+
+        - ``"linearizable"``: the answer shows every value that was acknowledged anywhere before this call. The master
+          sends one round of messages to a majority, to confirm that it is still the master. One round is enough for all
+          reads that are waiting. On other nodes, a read must first ask the master, which takes another round trip.
+        - ``"lease"``: the same guarantee, but a master with a lease answers without sending messages. The lease is safe
+          only if the clocks of all nodes run equally fast; see :meth:`set_lease`. Other nodes, and a master without a
+          lease, read as with ``"linearizable"``.
+        - ``"stale"``: the answer shows the present state of this node, which may be old. No other node is needed. With
+          ``max_staleness``, the node checks whether its state may be older than this limit. If so, it reads as with
+          ``"linearizable"``.
+
+        The future ends with :exc:`NotAvailable` if the read was not confirmed in time, or if this node has not caught
+        up. If the state machine's ``read`` raises an exception, the future ends with this exception.
+
+        :param query: any object that the state machine's ``read`` accepts. The query does not leave this process.
+        :param max_staleness: the largest age of the state in seconds, for ``"stale"`` only. None: any age.
+        :param timeout: the time after which the future ends with ``NotAvailable``.
+        :param machine: the id of the state machine, if there are several.
+        :raises ConfigError: ``consistency``, ``max_staleness`` or ``machine`` is not valid.
+        :raises Overloaded: too many reads are waiting.
+        :raises NotAvailable: the state machine of this node has failed, or the node was removed from the cluster.
+        :raises NodeClosed: the node was closed.
+        """
+        return self._start(
+            lambda future: self._group.reads.submit(
+                future, (query,), True, machine, consistency, max_staleness, timeout, not self._group.applying
+            )
+        )
+
+    def read_many(
+        self,
+        queries: Sequence[Any],
+        *,
+        consistency: Consistency = "linearizable",
+        max_staleness: float | None = None,
+        timeout: float = 5.0,
+        machine: int = 0,
+    ) -> asyncio.Future[list[Any]]:
+        """Answers several queries from the same state. For the parameters and errors, see :meth:`read`."""
+        return self._start(
+            lambda future: self._group.reads.submit(
+                future, queries, False, machine, consistency, max_staleness, timeout, not self._group.applying
+            )
+        )
+
+    def _start(self, begin: Callable[[asyncio.Future[T]], object]) -> asyncio.Future[T]:
+        """Creates a future, passes it to ``begin``, and returns it. ``begin`` must make sure that the future gets a
+        result."""
+        future: asyncio.Future[T] = self._loop.create_future()
+        begin(future)
+        return future
+
+    async def _within(self, future: asyncio.Future[T], timeout: float | None, late: PaxosError) -> T:
+        try:
+            return await asyncio.wait_for(future, timeout)
+        except TimeoutError:
+            raise in_group(self._group, late) from None
+
+    async def wait_ready(self, timeout: float | None = None) -> None:
+        """Waits until this node knows a master that has taken over. Returns at once if the state machine of this node
+        has failed.
+
+        :param timeout: the longest time to wait. None: no limit.
+        :raises NotAvailable: no master has taken over within ``timeout``.
+        :raises NodeClosed: the node was closed.
+        """
+        await self._within(self._start(self._group.ready), timeout, no_master(timeout))
+
+    def masters(self) -> AsyncIterator[Master | None]:
+        """Yields the present master, and then each new master that this node learns of. ``None`` means that no master
+        is known.
+
+        The iteration ends when the node is closed. If the caller is too slow, some masters are skipped, but never the
+        latest one.
+        """
+        return self._each(self._group.mastership.watch, lambda: self._group.mastership.now)
+
+    async def transfer(self, node_id: int, timeout: float = 5.0) -> Master:
+        """Hands the mastership over to another node, and returns the new master after it has taken over.
+
+        Call this method on the master. The new master takes over without waiting for an election timeout. Proposals
+        that arrive in the meantime do not fail, but wait for the new master.
+
+        :raises NotAvailable: this node is not the master, or the other node does not answer, or it has not taken over in
+            time. If a third node has become the master instead, the error names it.
+        :raises ConfigError: the other node has no vote, or is this node.
+        """
+        future: asyncio.Future[Master] = self._start(lambda future: hand_over(self._group, node_id, future))
+        return await self._within(future, timeout, not_taken_over(node_id, timeout))
+
+    async def resign(self, timeout: float = 5.0) -> Master:
+        """Hands the mastership over to the node with the highest priority; see :meth:`transfer`.
+
+        If several nodes have this priority, the node that knows the most chosen instances becomes the master.
+        """
+        return await self.transfer(0, timeout)
+
+    async def set_lease(self, seconds: float, timeout: float = 5.0) -> None:
+        """Sets the length of leases for the whole cluster. The setting also survives restarts.
+
+        Call this method on the master. While a master holds a lease, no other node becomes the master. So the master
+        can answer ``read(consistency="lease")`` without messages. Leases have two costs:
+
+        - The clocks of the nodes must run equally fast, within 0.7 %. Otherwise a read with a lease may return old
+          data.
+        - After a master has died, other nodes must wait until its lease has ended. A node that starts must also wait
+          for the length of a lease before it votes. A lease of half the ``election_timeout`` does not delay an
+          election.
+
+        :param seconds: the length, at most 60. 0 switches leases off.
+        :raises ConfigError: the length is not valid.
+        :raises NotAvailable: this node is not the master.
+        :raises OutcomeUnknown: the new length was not chosen in time, another node has become the master, or the node
+            was closed. The new length may still be chosen later. To be sure, call this method again on the master.
+        """
+        future: asyncio.Future[None] = self._start(lambda future: set_lease(self._group, seconds, future))
+        await self._within(future, timeout, lease_not_chosen(timeout))
+
+    async def _each(
+        self, watch: Callable[[Callable[[T], object]], Callable[[], None]], now: Callable[[], T]
+    ) -> AsyncIterator[T]:
+        changed = asyncio.Event()
+        stop = watch(lambda _: changed.set())
+        self._iterating.add(changed)
+        try:
+            last: object = changed  # not equal to any value that now() returns
+            while not self._group.closed:
+                changed.clear()
+                if (newest := now()) != last:
+                    last = newest
+                    yield newest
+                else:
+                    await changed.wait()
+        finally:
+            stop()
+            self._iterating.discard(changed)
+
+    async def skip(self, instance: int, place: int, checksum: str, *, timeout: float = 30.0) -> None:
+        """Skips a value that no node can apply, on all nodes. Call it at a node that has failed at this value.
+
+        Take the arguments from the alarm ``apply-failed``. Afterwards, restart the nodes that raise the alarm
+        ``value-skipped``. They build their state without the value. Never skip a value that your service needs: if you
+        can correct the state machine, do this instead.
+
+        A majority of the voters must have failed at the value. If they have agreed to skip it, they never apply it any
+        more. So if this method fails, call it again.
+
+        :raises ConfigError: this node has not failed at this value.
+        :raises Refused: other nodes have applied the value, so it cannot be skipped.
+        :raises NotAvailable: within ``timeout``, there was no majority that has failed at the value, or no master.
+        :raises OutcomeUnknown: the value may be skipped later. Call this method again.
+        :raises NodeClosed: the node was closed.
+        """
+        value = value_id(instance, place, checksum)
+        await self._start(lambda future: self._group.skipping.begin(future, value, timeout))
+
+    async def checkpoint(self) -> int:
+        """Makes a checkpoint of the present state. Returns the number of instances that the checkpoint covers.
+
+        When this method returns, the checkpoint is durable and was verified. The node may then delete the part of the
+        log that the checkpoint covers. If a checkpoint is already being made, this method waits for that checkpoint. If
+        the state machine's ``snapshot`` raises an exception, this method raises it, too.
+
+        :raises CheckpointFailed, StorageError: the checkpoint could not be made, for the reason in the message.
+        :raises NodeClosed: the node was closed.
+        """
+        return await self._start(lambda future: self._group.checkpoint(future))

@@ -1,0 +1,545 @@
+"""The API for programs with threads: a node whose methods wait for their results."""
+
+from __future__ import annotations
+
+import concurrent.futures
+import os
+import queue
+import select
+import threading
+import time
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextvars import copy_context
+from functools import partial
+from types import TracebackType
+from typing import Any, BinaryIO, Final, Generic, Self, TypeVar, Unpack, overload
+
+from paxos.alarm import Alarms
+from paxos.api.common import AnyGroup, AnyNode, metrics_server, open_group
+from paxos.checkpoints.backup_file import save_backup
+from paxos.config import NodeOptions, Options, own_name_known
+from paxos.errors import NotAvailable, OutcomeUnknown, PaxosError
+from paxos.group.executing import set_key_lifetime
+from paxos.group.group import Group
+from paxos.group.group_status import in_group
+from paxos.group.master_calls import hand_over, set_lease
+from paxos.group.reads import Consistency
+from paxos.group.tokens import LIFETIME, Outcome, Session, Token, close_session, open_session, outcome
+from paxos.logs import logs_as
+from paxos.machine.commands import Command, Query
+from paxos.machine.statemachine import StateMachineFactory
+from paxos.members.mastership import Master, lease_not_chosen, no_master, not_taken_over
+from paxos.members.membership import ChangeKind, Members
+from paxos.network._engine import Engine
+from paxos.node.backup import CATCH_UP
+from paxos.node.groups import Groups
+from paxos.node.upgrading import Upgrading
+from paxos.remote.addresses import Endpoint
+from paxos.remote.loop_thread import LoopThread
+from paxos.remote.server import Server
+from paxos.status import BackupInfo, GroupInfo
+from paxos.system.group_table import GroupRow
+from paxos.system.skip_list import value_id
+
+__all__ = ["SyncGroup", "SyncNode"]
+
+T = TypeVar("T")
+R = TypeVar("R")
+
+#: A call waits this number of seconds longer than its time limit, because the node knows best how the call has ended.
+GRACE: Final = 0.5
+STUCK: Final = (
+    "the thread that applies values did not answer in time. "
+    "Perhaps a method of the state machine or a callback is blocked"
+)
+
+
+class _Answer(Generic[T]):
+    """The completion of a call whose thread waits. It needs no condition variable, so it is much cheaper than a future."""
+
+    __slots__ = ("_done", "_outcomes")
+
+    def __init__(self) -> None:
+        self._done = False
+        self._outcomes: queue.SimpleQueue[tuple[Any, BaseException | None]] = (
+            queue.SimpleQueue()
+        )  # the first one counts
+
+    def done(self) -> bool:
+        return self._done
+
+    def set_result(self, result: object, /) -> None:
+        self._done = True
+        self._outcomes.put((result, None))
+
+    def set_exception(self, error: BaseException, /) -> None:
+        self._done = True
+        self._outcomes.put((None, error))
+
+    def wait(self, timeout: float, late: type[PaxosError] = OutcomeUnknown) -> T:
+        """Returns the result, or raises the error. Raises ``late`` if there is neither soon after ``timeout`` seconds."""
+        result: T
+        try:
+            result, error = self._outcomes.get(True, min(max(timeout + GRACE, 0), threading.TIMEOUT_MAX / 2))
+        except queue.Empty:
+            raise late(STUCK) from None
+        if error is None:
+            return result
+        try:
+            raise error
+        finally:
+            del error  # otherwise the error and this frame would keep each other alive
+
+
+class _Reply(concurrent.futures.Future[T]):
+    """The future of a call with a time limit.
+
+    Normally the node ends the future in time. If the thread that applies values is stuck, for example in ``apply``,
+    ``result()`` raises OutcomeUnknown a little after the time limit.
+    """
+
+    def __init__(self, alarms: Alarms, timeout: float) -> None:
+        super().__init__()
+        self._alarms = alarms
+        self._until = time.monotonic() + timeout + GRACE
+
+    def exception(self, timeout: float | None = None) -> BaseException | None:
+        left = min(max(self._until - time.monotonic(), 0), threading.TIMEOUT_MAX)
+        try:
+            return super().exception(left if timeout is None else min(timeout, left))
+        except TimeoutError:
+            if timeout is not None and timeout < left:
+                raise
+        return OutcomeUnknown(STUCK)
+
+    def result(self, timeout: float | None = None) -> T:
+        error = self.exception(timeout)
+        if error is None:
+            return super().result()
+        try:
+            raise error
+        finally:
+            del error, self  # otherwise the error and this frame would keep each other alive
+
+    def add_done_callback(self, fn: Callable[[concurrent.futures.Future[T]], object]) -> None:
+        super().add_done_callback(partial(self._alarms.run_callback, "the callback of a future", fn))
+
+
+class SyncGroup(AnyGroup):
+    """One of the groups on a node, for programs with threads; see :class:`paxos.NodeGroup`. All methods may be called on
+    any thread."""
+
+    def __init__(self, group: Group, thread: threading.Thread, iterating: set[threading.Event]) -> None:
+        self._group = group
+        self._thread = thread
+        self._iterating = iterating
+        self._alarms = group.alarms
+
+    @overload
+    def submit(
+        self, value: Command[R], *, timeout: float = 5.0, machine: int = 0, token: Token | None = None
+    ) -> concurrent.futures.Future[R]: ...
+    @overload
+    def submit(
+        self, value: bytes, *, timeout: float = 5.0, machine: int = 0, token: Token | None = None
+    ) -> concurrent.futures.Future[Any]: ...
+    def submit(
+        self, value: bytes | Command[Any], *, timeout: float = 5.0, machine: int = 0, token: Token | None = None
+    ) -> concurrent.futures.Future[Any]:
+        """Proposes a value, and returns at once with a future for the result.
+
+        Parameters and errors are those of :meth:`paxos.Node.propose`.
+        """
+        future: _Reply[Any] = _Reply(self._alarms, timeout)
+        if token is not None or not self._group.submit_plain(future, value, timeout, machine):
+            self._submit(future, value, timeout, machine, token)
+        return future
+
+    @overload
+    def propose(
+        self, value: Command[R], *, timeout: float = 5.0, machine: int = 0, token: Token | None = None
+    ) -> R: ...
+    @overload
+    def propose(self, value: bytes, *, timeout: float = 5.0, machine: int = 0, token: Token | None = None) -> Any: ...
+    def propose(
+        self, value: bytes | Command[Any], *, timeout: float = 5.0, machine: int = 0, token: Token | None = None
+    ) -> Any:
+        """Proposes a value, and returns the result of ``apply`` on this node; see :meth:`paxos.Node.propose`."""
+        self._not_here()
+        answer: _Answer[Any] = _Answer()
+        if token is not None or not self._group.submit_plain(answer, value, timeout, machine):
+            self._submit(answer, value, timeout, machine, token)
+        return answer.wait(timeout)
+
+    @overload
+    def propose_many(self, values: Sequence[Command[R]], *, timeout: float = 5.0, machine: int = 0) -> list[R]: ...
+    @overload
+    def propose_many(
+        self, values: Sequence[bytes | Command[Any]], *, timeout: float = 5.0, machine: int = 0
+    ) -> list[Any]: ...
+    def propose_many(
+        self, values: Sequence[bytes | Command[Any]], *, timeout: float = 5.0, machine: int = 0
+    ) -> list[Any]:
+        """Proposes values in order, and returns one result for each; see :meth:`paxos.Node.propose_many`."""
+        return self._ask(lambda future: self._submit_many(future, values, timeout, machine), timeout)
+
+    @overload
+    def execute(
+        self, value: Command[R], *, key: str | bytes | None = None, timeout: float = 30.0, machine: int = 0
+    ) -> R: ...
+    @overload
+    def execute(
+        self, value: bytes, *, key: str | bytes | None = None, timeout: float = 30.0, machine: int = 0
+    ) -> Any: ...
+    def execute(
+        self, value: bytes | Command[Any], *, key: str | bytes | None = None, timeout: float = 30.0, machine: int = 0
+    ) -> Any:
+        """Proposes a value until its outcome is known, and applies it only once; see :meth:`paxos.Node.execute`."""
+        return self._ask(lambda future: self._execute(future, value, key, timeout, machine), timeout)
+
+    def set_key_lifetime(self, seconds: float, *, timeout: float = 5.0) -> None:
+        """Sets for how long this group keeps new keys; see :meth:`paxos.Node.set_key_lifetime`."""
+        self._ask(lambda future: set_key_lifetime(self._group, future, seconds, timeout), timeout)
+
+    def open_session(self, *, lifetime: int = LIFETIME, timeout: float = 5.0) -> Session:
+        """Opens a session, which gives out tokens for proposals; see :meth:`paxos.Node.open_session`."""
+        return self._ask(lambda future: open_session(self._group, future, lifetime, timeout), timeout)
+
+    def outcome(self, token: Token, *, timeout: float = 5.0) -> Outcome:
+        """Returns the final outcome of a proposal; see :meth:`paxos.Node.outcome`."""
+        return self._ask(lambda future: outcome(self._group, future, token, timeout), timeout)
+
+    def close_session(self, session: Session | Token, *, timeout: float = 5.0) -> None:
+        """Closes a session, and deletes the outcomes of its tokens; see :meth:`paxos.Node.close_session`."""
+        self._ask(lambda future: close_session(self._group, future, session, timeout), timeout)
+
+    @overload
+    def read(
+        self,
+        query: Query[R],
+        *,
+        consistency: Consistency = "linearizable",
+        max_staleness: float | None = None,
+        timeout: float = 5.0,
+        machine: int = 0,
+    ) -> R: ...
+    @overload
+    def read(
+        self,
+        query: Any,
+        *,
+        consistency: Consistency = "linearizable",
+        max_staleness: float | None = None,
+        timeout: float = 5.0,
+        machine: int = 0,
+    ) -> Any: ...
+    def read(
+        self,
+        query: Any,
+        *,
+        consistency: Consistency = "linearizable",
+        max_staleness: float | None = None,
+        timeout: float = 5.0,
+        machine: int = 0,
+    ) -> Any:
+        """Reads from the state machine of this node, and returns the answer; see :meth:`paxos.Node.read`."""
+        return self._ask(
+            lambda future: self._group.reads.submit(
+                future, (query,), True, machine, consistency, max_staleness, timeout
+            ),
+            timeout,
+            NotAvailable,
+        )
+
+    def read_many(
+        self,
+        queries: Sequence[Any],
+        *,
+        consistency: Consistency = "linearizable",
+        max_staleness: float | None = None,
+        timeout: float = 5.0,
+        machine: int = 0,
+    ) -> list[Any]:
+        """Answers several queries from the same state; see :meth:`paxos.Node.read_many`."""
+        return self._ask(
+            lambda future: self._group.reads.submit(
+                future, queries, False, machine, consistency, max_staleness, timeout
+            ),
+            timeout,
+            NotAvailable,
+        )
+
+    def wait_ready(self, timeout: float | None = None) -> None:
+        """Waits until this node knows a master that has taken over; see :meth:`paxos.Node.wait_ready`."""
+        self._wait(self._group.ready, timeout, no_master(timeout))
+
+    def _ask(self, begin: Callable[[_Answer[T]], object], timeout: float, late: type[PaxosError] = OutcomeUnknown) -> T:
+        """Calls ``begin`` with a new completion, and waits for it. For the other parameters, see ``_Answer.wait``."""
+        self._not_here()
+        answer: _Answer[T] = _Answer()
+        begin(answer)
+        return answer.wait(timeout, late)
+
+    def _wait(
+        self,
+        begin: Callable[[concurrent.futures.Future[T]], object],
+        timeout: float | None = None,
+        late: PaxosError | None = None,
+    ) -> T:
+        """Calls ``begin`` with a new future, and waits for the future. Raises ``late`` after ``timeout`` seconds."""
+        self._not_here()
+        future: concurrent.futures.Future[T] = concurrent.futures.Future()
+        begin(future)
+        try:
+            return future.result(timeout)
+        except TimeoutError:
+            if late is None:
+                raise  # this call has no time limit, so the state machine raised the error
+            future.cancel()
+            raise in_group(self._group, late) from None
+
+    def _not_here(self) -> None:
+        if threading.current_thread() in (self._thread, self._group.thread):
+            raise RuntimeError(
+                "a call in apply() or in the callback of a future would wait for its own thread for ever. Use submit(), "
+                "or call it on another thread"
+            )
+
+    def transfer(self, node_id: int, timeout: float = 5.0) -> Master:
+        """Hands the mastership over to another node, and returns the new master; see :meth:`paxos.Node.transfer`."""
+        return self._wait(
+            lambda future: hand_over(self._group, node_id, future), timeout, not_taken_over(node_id, timeout)
+        )
+
+    def resign(self, timeout: float = 5.0) -> Master:
+        """Hands the mastership over to the node with the highest priority; see :meth:`paxos.Node.resign`."""
+        return self.transfer(0, timeout)
+
+    def set_lease(self, seconds: float, timeout: float = 5.0) -> None:
+        """Sets the length of leases for the whole cluster; see :meth:`paxos.Node.set_lease`."""
+        self._wait(lambda future: set_lease(self._group, seconds, future), timeout, lease_not_chosen(timeout))
+
+    def masters(self) -> Iterator[Master | None]:
+        """Yields the present master, and then each new master; see :meth:`paxos.Node.masters`."""
+        return self._each(self._group.mastership.watch, lambda: self._group.mastership.now)
+
+    def _each(self, watch: Callable[[Callable[[T], object]], Callable[[], None]], now: Callable[[], T]) -> Iterator[T]:
+        self._not_here()
+        changed = threading.Event()
+        stop = watch(lambda _: changed.set())
+        self._iterating.add(changed)
+        try:
+            last: object = changed  # not equal to any value that now() returns
+            while not self._group.closed:
+                changed.clear()
+                if (newest := now()) != last:
+                    last = newest
+                    yield newest
+                elif not self._group.closed:
+                    changed.wait()
+        finally:
+            stop()
+            self._iterating.discard(changed)
+
+    def skip(self, instance: int, place: int, checksum: str, *, timeout: float = 30.0) -> None:
+        """Skips a value that no node can apply; see :meth:`paxos.Node.skip`."""
+        value = value_id(instance, place, checksum)
+        self._ask(lambda future: self._group.skipping.begin(future, value, timeout), timeout)
+
+    def checkpoint(self) -> int:
+        """Makes a checkpoint, and returns the number of instances that it holds; see :meth:`paxos.Node.checkpoint`."""
+        return self._wait(lambda future: self._group.checkpoint(future))
+
+
+class SyncNode(SyncGroup, AnyNode):
+    """A node for programs with threads. It works like :class:`paxos.Node`, but its methods wait for their result.
+
+    All methods may be called on any thread. The methods of the state machine run on a thread of the node. On that
+    thread, all methods that wait raise RuntimeError. So do not call them in ``apply`` or in the callback of a future.
+
+    A node runs only in the process that opened it. In a forked child process, all methods except :meth:`close` raise
+    :exc:`NodeClosed`.
+    """
+
+    _engine: Engine
+    _serving: LoopThread | None = None  # the thread that serves other processes
+
+    def __init__(self, engine: Engine, groups: Groups) -> None:
+        AnyNode.__init__(self, engine, groups)
+        groups.make_all()  # `group` may be called on another thread, which cannot make them
+        thread = threading.Thread(
+            target=copy_context().run, args=(self._run,), name=f"paxos-apply-{groups.first.node_id}", daemon=True
+        )
+        SyncGroup.__init__(self, groups.first, thread, set())
+        self._closing = threading.Lock()
+        self._tick_at = 0.0
+        self._thread.start()
+
+    @classmethod
+    def open(
+        cls,
+        path: str | os.PathLike[str],
+        *,
+        node_id: int,
+        cluster: Mapping[int, str],
+        state_machine: StateMachineFactory | None = None,
+        bind: str | None = None,
+        kinds: Mapping[str, StateMachineFactory] | None = None,
+        **options: Unpack[NodeOptions],
+    ) -> Self:
+        """Opens a node. Parameters and errors are those of :meth:`paxos.Node.open`."""
+        checked = Options.make(**options)
+        with logs_as(node_id), metrics_server(node_id, checked) as metrics:
+            endpoint = None if checked.serve is None else Endpoint(checked.serve)
+            try:
+                waited = 0
+                while not own_name_known(node_id, cluster, bind, waited):
+                    time.sleep(1)
+                    waited += 1
+                node = cls(*open_group(path, node_id, cluster, bind, state_machine, checked, kinds=kinds))
+                node._wait_for_new_groups()
+            except BaseException:
+                if endpoint is not None:
+                    endpoint.close()
+                raise
+            if endpoint is not None:
+                node._server = Server(endpoint, node._groups, here=False)
+                node._serving = LoopThread(f"paxos-serve-{node_id}")
+                node._serving.run(node._server.start())
+            return node._watched_by(metrics)
+
+    def _wait_for_new_groups(self) -> None:
+        try:
+            while self._has_old_groups() and self._thread.is_alive():
+                time.sleep(0.01)
+        except BaseException:
+            self.close()
+            raise
+
+    def _run(self) -> None:
+        poll = select.poll()
+        poll.register(self._engine.fileno(), select.POLLIN)
+        while not self._group.closed:
+            poll.poll(1000)  # the groups end late calls, even if the engine reports nothing because its disk hangs
+            self._alarms.run_callback("the thread that applies values", self._turn)
+
+    def _turn(self) -> None:
+        self._groups.drain()
+        if (now := time.monotonic()) >= self._tick_at:
+            self._tick_at = now + 1
+            self._groups.tick()
+
+    def memberships(self) -> Iterator[Members]:
+        """Yields the present members, and then the new members after each change; see
+        :meth:`paxos.Node.memberships`."""
+        return self._each(self._group.changes.watch, lambda: self._group.changes.members)
+
+    def add(self, node_id: int, address: str, *, follower: bool = False, timeout: float = 10.0) -> Members:
+        """Adds a node to the cluster, and returns the new members; see :meth:`paxos.Node.add`."""
+        kind = ChangeKind.ADD_FOLLOWER if follower else ChangeKind.ADD
+        return self._ask(lambda future: self._change(future, timeout, kind, node_id, address=address), timeout)
+
+    def remove(self, node_id: int, *, force: bool = False, timeout: float = 10.0) -> Members:
+        """Removes a member. Returns the new members when the removal is in force; see :meth:`paxos.Node.remove`."""
+        kind = ChangeKind.REMOVE_FORCED if force else ChangeKind.REMOVE
+        return self._ask(lambda future: self._change(future, timeout, kind, node_id), timeout)
+
+    def replace(self, old: int, new: int, address: str, *, timeout: float = 10.0) -> Members:
+        """Replaces the voter ``old`` by ``new``, and returns the new members; see :meth:`paxos.Node.replace`."""
+        return self._ask(
+            lambda future: self._change(future, timeout, ChangeKind.REPLACE, new, other=old, address=address), timeout
+        )
+
+    def promote(self, node_id: int, *, timeout: float = 10.0) -> Members:
+        """Makes a follower a voter, and returns the new members; see :meth:`paxos.Node.promote`."""
+        return self._ask(lambda future: self._change(future, timeout, ChangeKind.PROMOTE, node_id), timeout)
+
+    def move(self, node_id: int, address: str, *, timeout: float = 10.0) -> Members:
+        """Changes the address of a member, and returns the new members; see :meth:`paxos.Node.move`."""
+        return self._ask(
+            lambda future: self._change(future, timeout, ChangeKind.MOVE, node_id, address=address), timeout
+        )
+
+    def upgrade(self, *, timeout: float = 10.0) -> int:
+        """Puts the newest rules in force that all members know; see :meth:`paxos.Node.upgrade`."""
+        return self._ask(lambda future: Upgrading(self._groups.versions, future, timeout), timeout)
+
+    def create_group(
+        self, name: str, *, kind: str, voters: Sequence[int] | None = None, alpha: int = 64, timeout: float = 10.0
+    ) -> SyncGroup:
+        """Makes a group on all nodes, and returns it; see :meth:`paxos.Node.create_group`."""
+        row: GroupRow = self._ask(
+            lambda future: self._groups.create(future, name, kind, voters, timeout, alpha), timeout
+        )
+        return self._handle(self._groups.made(row))
+
+    def group(self, name: str) -> SyncGroup:
+        """Returns a group that this node holds; see :meth:`paxos.Node.group`."""
+        return self._handle(self._groups.get(name))
+
+    def _handle(self, group: Group) -> SyncGroup:
+        handle = SyncGroup(group, self._thread, self._iterating)
+        self._handles.add(handle)
+        return handle
+
+    def groups(self) -> list[GroupInfo]:
+        """Returns all groups that this node knows; see :meth:`paxos.Node.groups`."""
+        return self._groups.all()
+
+    def transfer_all(self, node_id: int = 0, *, timeout: float = 30.0) -> None:
+        """Hands over the masterships of all groups that this node leads; see :meth:`paxos.Node.transfer_all`."""
+        self._ask(lambda future: self._groups.spreading.transfer_all(future, node_id, timeout), timeout, NotAvailable)
+
+    def drop_group(self, name: str, *, timeout: float = 10.0) -> None:
+        """Drops a group, and deletes its data on all nodes; see :meth:`paxos.Node.drop_group`."""
+        self._ask(lambda future: self._groups.drop(future, name, timeout), timeout)
+
+    def backup(
+        self, to: str | os.PathLike[str] | BinaryIO, *, partial: bool = False, timeout: float = CATCH_UP
+    ) -> BackupInfo:
+        """Writes a backup of all groups to a new file or to a stream; see :meth:`paxos.Node.backup`."""
+        self._not_here()
+        with self.open_backup(partial=partial, timeout=timeout) as stream:
+            return save_backup(stream.read, to)
+
+    def close(self, timeout: float = 30.0) -> None:
+        """Closes the node. If this node is the master, it first hands over the mastership. Proposals under way end with
+        OutcomeUnknown. You may call this method again. In a forked child process, it does nothing.
+
+        :param timeout: time limit in seconds for the method of the state machine that is running. If the method takes
+            longer, the node closes without waiting for it, and logs the instance that is being applied. The method
+            still runs in its thread, so do not use this state machine again.
+        """
+        if self._forked:
+            return
+        self._not_here()
+        with self._closing:
+            if self._group.closed:
+                return
+            self._group.closed = True
+            server, serving = self._server, self._serving
+            if server is not None and serving is not None:
+                serving.run(server.stop())
+            self._engine.poke()
+            until = time.monotonic() + timeout
+            self._thread.join(min(timeout, threading.TIMEOUT_MAX))
+            if self._thread.is_alive():
+                self._group.leave_behind(timeout)
+            self._groups.stop(max(until - time.monotonic(), 0))
+            self._engine.stop()
+            self._groups.close()
+            if server is not None and serving is not None:
+                serving.run(server.close())
+                serving.close()
+            if self._metrics is not None:
+                self._metrics.close()
+        for changed in list(self._iterating):
+            changed.set()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        self.close()

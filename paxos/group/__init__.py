@@ -1,0 +1,1 @@
+"""One Paxos group: its proposals, reads and chosen values."""

@@ -1,0 +1,188 @@
+"""Calls of ``execute``: they propose a value with a key until its outcome is known. See :mod:`paxos.system.keys`."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from paxos.errors import (
+    ConfigError,
+    DiskFull,
+    Fenced,
+    KeyReused,
+    NotAvailable,
+    OutcomeUnknown,
+    Overloaded,
+    PaxosError,
+    Refused,
+    ResultNotKept,
+    ValueTooLarge,
+    VersionRefused,
+)
+from paxos.system.agreed import Lifetime, pack_change
+from paxos.system.keys import KEYED_HEAD, MAX_KEYS, pack_keyed
+from paxos.system.sessions import AGREED, Answer, Verdict
+from paxos.tasks.completion import Completion, complete, complete_with, nanoseconds
+
+if TYPE_CHECKING:
+    from paxos.group.group import Group
+
+__all__ = ["Executing", "Term", "Timing", "checked_key", "in_doubt", "set_key_lifetime"]
+
+#: Seconds until the second attempt, and the longest time between later ones.
+FIRST_AGAIN: Final = 0.005
+AGAIN: Final = 0.25
+#: A record expires this many ns after the time limit of its call, because the clocks of the nodes differ a little.
+MARGIN: Final = 10 * 10**9
+YEAR: Final = 365 * 86400
+
+_ERRORS: Final[dict[Verdict, tuple[type[PaxosError], str]]] = {
+    Verdict.OTHER_VALUE: (
+        KeyReused,
+        "this key was used for another value, so this value was not executed: use a new key",
+    ),
+    Verdict.EXPIRED: (NotAvailable, "the call has expired before its value was chosen"),
+    Verdict.FULL: (Overloaded, f"the group keeps {MAX_KEYS} keys, which is the limit: wait, or shorten their lifetime"),
+    Verdict.TOO_EARLY: (
+        VersionRefused,
+        "the command needs a later version of the rules than the one in force. Nothing was "
+        "changed. When all nodes have the new code, call upgrade() at one of them",
+    ),
+    Verdict.FENCED: (Fenced, "no node could apply this value, and an operator has skipped it"),
+    Verdict.NOT_KEPT: (
+        ResultNotKept,
+        "the value was executed once, but its result was too long or no plain data, or only other nodes know it",
+    ),
+}
+
+
+class Term(NamedTuple):
+    """The agreed times in ns that all attempts of one call share; see :mod:`paxos.system.keys`."""
+
+    kept: int
+    expiry: int
+
+
+def checked_key(key: object) -> bytes | None:
+    """Returns the key of a caller as bytes. Raises ConfigError if it is not valid."""
+    if key is None:
+        return None
+    if not isinstance(key, str | bytes) or not 0 < len(key) <= 1024:
+        raise ConfigError(f"key={key!r:.80} must be a str or bytes with a length of 1 to 1024")
+    return b"k" + (key if isinstance(key, bytes) else key.encode("utf-8", "surrogatepass"))
+
+
+def in_doubt(error: BaseException) -> BaseException:
+    """Returns the error for a call of which an earlier attempt may have been executed."""
+    if not isinstance(error, Refused) or isinstance(error, KeyReused | Fenced):
+        return error
+    doubt = OutcomeUnknown(f"an attempt of this call may have been executed. The last attempt has ended with {error!r}")
+    doubt.__cause__ = error
+    return doubt
+
+
+class Timing:
+    """A call that waits until the clock of the node runs, and gets the :class:`Term` for a call of ``length`` seconds.
+
+    ``go`` begins the call, on any thread. ``timeout`` is in seconds.
+    """
+
+    def __init__(self, group: Group, completion: Completion, timeout: float, length: float) -> None:
+        self._group = group
+        self._completion = completion
+        self._until = group.now() + nanoseconds(timeout)
+        self._length = nanoseconds(length) + MARGIN
+        self._pause = FIRST_AGAIN
+        self._doubt = False
+
+    def go(self) -> None:
+        """Makes the next attempt."""
+        try:
+            if not self.done():
+                self._attempt()
+        except PaxosError as error:
+            self.set_exception(error)
+
+    def _attempt(self) -> None:
+        complete(self._completion, self._new_term())
+
+    def _new_term(self) -> Term:
+        group = self._group
+        if (refusal := group.refusal(None)) is not None:
+            raise refusal
+        group.versions.need_format("execute()")
+        clock = group.versions.stamps.clock
+        if (now := clock.now()) is None or not group.versions.formed:
+            group.later(0, clock.start)
+            raise NotAvailable("this node has not reached a majority in time; the value was not executed")
+        return Term(now, now + min(self._length, group.agreed.keys.lifetime))
+
+    def done(self) -> bool:
+        return self._completion.done()
+
+    def set_exception(self, error: BaseException, /) -> None:
+        self._doubt |= isinstance(error, OutcomeUnknown)
+        passing = isinstance(error, NotAvailable | Overloaded | DiskFull | OutcomeUnknown)
+        if passing and self._group.refusal(None) is None and self._group.now() + self._pause * 1e9 < self._until:
+            pause, self._pause = self._pause, min(2 * self._pause, AGAIN)
+            self._group.retry(self, pause)
+        else:
+            self.end(error)
+
+    def end(self, error: BaseException) -> None:
+        """Ends the call with an error."""
+        complete_with(self._completion, in_doubt(error) if self._doubt else error)
+
+
+class Executing(Timing):
+    """A call of ``execute``. Without a ``key``, it makes its own. ``term`` is that of a client that has tried other nodes."""
+
+    def __init__(
+        self,
+        group: Group,
+        completion: Completion,
+        value: bytes,
+        key: bytes | None,
+        timeout: float,
+        machine: int,
+        term: Term | None = None,
+    ) -> None:
+        super().__init__(group, completion, timeout, timeout)
+        value = value if type(value) is bytes else memoryview(value).tobytes()
+        if (refusal := group.refusal(machine)) is not None:
+            raise refusal
+        if len(value) > group.max_value - KEYED_HEAD:
+            raise ValueTooLarge(
+                f"value of {len(value)} bytes is above the limit of {group.max_value - KEYED_HEAD} (option max_value, less "
+                f"{KEYED_HEAD} bytes for the key)"
+            )
+        group.validate((value,), machine)
+        self._since = group.version_for((value,), machine)
+        self._value, self._key, self._machine, self._term = value, key, machine, term
+
+    def _attempt(self) -> None:
+        group = self._group
+        group.versions.need_format("execute()")
+        if self._term is None:
+            self._term = self._new_term()
+        if self._key is None:
+            self._key, self._term = f"n{group.unique()} {self._term.kept}".encode(), self._term._replace(kept=0)
+        record = pack_keyed(self._key, *self._term, self._machine, self._value, self._since)
+        group.submit_record(self, record, max(self._until - group.now(), 0) / 1e9, self._machine, AGREED)
+
+    def set_result(self, answer: Answer, /) -> None:
+        if answer.verdict is Verdict.DONE:
+            complete(self._completion, answer.result)
+            return
+        kind, text = _ERRORS[answer.verdict]
+        named = self._key is not None and self._key.startswith(b"k")
+        self.end(kind(f"key {self._key[1:].decode(errors='replace')!r:.80}: {text}" if self._key and named else text))
+
+
+def set_key_lifetime(group: Group, completion: Completion, seconds: float, timeout: float) -> None:
+    """Sets the lifetime of new keys; see :meth:`paxos.Node.set_key_lifetime`."""
+    if isinstance(seconds, bool) or not isinstance(seconds, int | float) or not 1 <= seconds <= YEAR:
+        raise ConfigError(f"the lifetime of keys must be from 1 to {YEAR} seconds, not {seconds!r}")
+    group.versions.need_format("set_key_lifetime()")
+    if not group.versions.formed:
+        raise NotAvailable("the cluster has not been formed yet: call this after wait_ready() has returned")
+    group.submit_record(completion, pack_change(Lifetime(int(seconds * 1e9))), timeout, into=AGREED)

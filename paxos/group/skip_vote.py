@@ -1,0 +1,253 @@
+"""Lets the nodes agree to skip a value that none of them can apply (rule 33).
+
+A value is skipped by a chosen record; see :mod:`paxos.system.skip_list`. Before a node proposes this record, it takes two
+steps:
+
+1. It asks the voters whether their state machines have failed at this value, until a majority has said yes.
+2. It asks the voters to agree. A node that agrees stores this in a file. From then on it never applies the value, also
+   after a restart with other code. The record is proposed after a majority has agreed.
+
+So when the record is chosen, a majority has not applied the value. These nodes still have the log and a checkpoint
+below the value. Together they have all chosen values.
+
+A node leaves the value out after it was opened again. It cannot do so before, because the object that has raised an
+exception is half applied, and may share data with other objects of the process. The alarm ``value-skipped`` says which
+nodes must be opened again.
+
+A node with a failed state machine does not lead. But if all nodes have failed, one of them must lead, because otherwise
+the record could not be chosen. So a node that agrees may lead again. It still refuses all other proposals.
+
+The messages are little-endian: type u8, then
+
+    ASK       agree u8, instance u64, place u32, checksum u32, 0 u8
+    ANSWER    agree u8, instance u64, place u32, checksum u32, reply u8
+"""
+
+from __future__ import annotations
+
+import enum
+import logging
+import struct
+import weakref
+from collections import deque
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Final
+
+from paxos.engine._node_base import NodeBase
+from paxos.errors import ConfigError, Diverged, NodeClosed, NotAvailable, PaxosError, Refused
+from paxos.system.applying import Applier
+from paxos.system.skip_list import SKIPS, UNDECIDED, Runs, ValueId, pack_skip, unpack_skip
+from paxos.tasks.completion import Completion, complete, complete_with, nanoseconds
+
+if TYPE_CHECKING:
+    from paxos.group.group import Group
+
+__all__ = ["MESSAGES", "Skipping"]
+
+logger = logging.getLogger("paxos")
+
+ASK, ANSWER = 48, 49
+MESSAGES: Final = (ASK, ANSWER)
+_MESSAGE: Final = struct.Struct("<BBQIIB")
+#: Seconds until the nodes that have not answered are asked again.
+AGAIN: Final = 0.2
+RESTART: Final = "Restart this node: it then builds its state without the value"
+
+
+class Reply(enum.IntEnum):
+    """What a node says about a value. The numbers are part of the messages."""
+
+    FAILED = 1
+    """The state machine of this node has failed at this value. If it was asked to agree, it has agreed. A node that knows
+    that the value is skipped gives the same reply."""
+    APPLIED = 2
+    ELSEWHERE = 3
+    """The node has not reached the value, or has failed at another one."""
+
+
+@dataclass(slots=True, eq=False)
+class _Attempt:
+    """A call of ``Node.skip``."""
+
+    completion: Completion
+    value: ValueId
+    deadline: int
+    agree: bool = False  # False in step 1, True in step 2
+    replies: dict[int, Reply] = field(default_factory=dict)
+
+    # The record is proposed with this object as its completion. A record of another node may decide earlier. So the
+    # caller gets its result from ``Skipping.learn``, and only errors from here.
+
+    def done(self) -> bool:
+        return self.completion.done()
+
+    def set_result(self, result: object, /) -> None:
+        """Does nothing."""
+
+    def set_exception(self, error: BaseException, /) -> None:
+        complete_with(self.completion, error)
+
+
+class Skipping:
+    """The requests to skip a value at one node. Use it on the applying thread only, except :meth:`begin`."""
+
+    def __init__(self, group: Group, engine: NodeBase, applier: Applier) -> None:
+        self._group: Group = weakref.proxy(group)  # a reference cycle would keep the engine alive after its end
+        self._engine = engine
+        self._applier = applier
+        #: Runs a function later, on the applying thread: ``later(seconds, function)``. The group sets it.
+        self.later: Callable[[float, Callable[[], object]], object]
+        self._node = engine.status()["node_id"]
+        self._attempts: list[_Attempt] = []
+        self._new: deque[tuple[Completion, ValueId, int]] = deque()
+        self._closed = False
+
+    def begin(self, completion: Completion, value: ValueId, timeout: float) -> None:
+        """Begins to skip a value. ``completion`` gets its result after the cluster has decided. May be called on any
+        thread."""
+        self._engine.status()  # raises an error in a forked child process, because the node does not run there
+        self._new.append((completion, value, self._engine.now() + nanoseconds(timeout)))
+        self._engine.poke()
+        if self._closed:  # `close` may have ended all calls before this one was added
+            complete_with(completion, NodeClosed("the node has been closed"))
+
+    def turn(self) -> None:
+        """Handles new requests."""
+        while self._new:
+            self._begin(*self._new.popleft())
+
+    def _begin(self, completion: Completion, value: ValueId, deadline: int) -> None:
+        decided = self._applier.skips.decided(value)
+        if decided not in (None, UNDECIDED):
+            complete(completion, None)
+            return
+        if value != self._applier.failed:
+            failed = self._applier.failed
+            at = "at no value" if failed is None else f"at the value {' '.join(map(str, failed))}"
+            error = ConfigError(
+                f"this node has not failed at the value {' '.join(map(str, value))} (instance, place, checksum), but "
+                f"{at}. Take the numbers from the alarm apply-failed, and ask the node that has raised it"
+            )
+            complete_with(completion, error)
+            return
+        attempt = _Attempt(completion, value, deadline)
+        self._attempts.append(attempt)
+        self._go_on(attempt)
+
+    def _go_on(self, attempt: _Attempt) -> None:
+        """Does the next step of a request."""
+        if attempt not in self._attempts:
+            return
+        voters = self._group.changes.present().voters
+        if self._node in voters:
+            attempt.replies[self._node] = self._reply(attempt.value, attempt.agree)
+        failed = [node for node in voters if attempt.replies.get(node) is Reply.FAILED]
+        applied = [node for node in voters if attempt.replies.get(node) is Reply.APPLIED]
+        if len(failed) * 2 > len(voters):
+            if attempt.agree:
+                try:
+                    self._group.propose_skip(attempt, pack_skip(attempt.value), attempt.deadline)
+                except PaxosError as error:
+                    self._end(attempt, error)
+                return
+            attempt.agree, attempt.replies = True, {}
+            self._go_on(attempt)
+            return
+        if len(applied) * 2 >= len(voters):
+            self._end(attempt, Refused(
+                f"nodes {', '.join(map(str, sorted(applied)))} have applied this value, so it cannot be skipped. Restart "
+                "this node. If it fails again, let a node with a new id take its place: `paxos member replace`"
+            ))  # fmt: skip
+            return
+        if self._engine.now() >= attempt.deadline:
+            others = ", ".join(str(node) for node in sorted(voters) if node not in failed)
+            self._end(attempt, NotAvailable(
+                f"a value is skipped only if a majority of the voters has failed at it. This was not heard from nodes "
+                f"{others}. Start them, and try again"
+            ))  # fmt: skip
+            return
+        for node in voters:
+            if node != self._node and node not in failed:
+                self._send(node, ASK, attempt.agree, attempt.value)
+        self.later(AGAIN, lambda: self._go_on(attempt))
+
+    def _send(self, node: int, kind: int, agree: bool, value: ValueId, reply: int = 0) -> None:
+        crc = int(value.checksum, 16)
+        self._engine.send(node, _MESSAGE.pack(kind, agree, value.instance, value.place, crc, reply))
+
+    def _end(self, attempt: _Attempt, error: PaxosError) -> None:
+        self._attempts.remove(attempt)
+        complete_with(attempt.completion, error)
+
+    def _reply(self, value: ValueId, agree: bool) -> Reply:
+        """Returns what this node says about a value. With ``agree``, it agrees to skip the value if it has failed."""
+        skips = self._applier.skips
+        if skips.decided(value) not in (None, UNDECIDED):
+            return Reply.FAILED
+        # After a failure, a checkpoint beyond the value comes from another node. This node no longer has the log before it.
+        there = max(self._group.applied + 1, self._group.manager.newest)
+        if value != self._applier.failed or value.instance < there:
+            return Reply.APPLIED if value.instance < there else Reply.ELSEWHERE
+        if agree:
+            try:
+                if skips.decided(value) is None:
+                    skips.add(value)
+            except OSError as error:
+                logger.error("this node cannot agree to skip a value, because it cannot store this: %s", error)
+                return Reply.ELSEWHERE
+            self._engine.resign(True)
+        return Reply.FAILED
+
+    def receive(self, node: int, data: bytes) -> None:
+        """Handles a message from another node that begins with one of ``MESSAGES``. Drops malformed messages."""
+        if len(data) != _MESSAGE.size:
+            return
+        kind, agree, instance, place, crc, reply = _MESSAGE.unpack(data)
+        value = ValueId(instance, place, f"{crc:08x}")
+        if kind == ASK:
+            self._send(node, ANSWER, bool(agree), value, self._reply(value, bool(agree)))
+            return
+        for attempt in self._attempts:
+            if attempt.value == value and attempt.agree == agree and reply in list(Reply):
+                attempt.replies[node] = Reply(reply)
+
+    def learn(self, instance: int, runs: Runs) -> None:
+        """Handles the records of an instance that decide to skip a value.
+
+        The group calls this as soon as the engine has delivered the instance. So a node that catches up usually learns
+        of the record before it reaches the value.
+        """
+        group, skips = self._group, self._applier.skips
+        for record in [record for id_, records in runs if id_ == SKIPS for record in records]:
+            if instance <= group.applied:
+                return  # the state comes from a later checkpoint
+            try:
+                value = unpack_skip(record)
+            except ConfigError as error:
+                group.diverged(instance, Diverged(str(error)))
+                return
+            if skips.decided(value) in (None, UNDECIDED):
+                applied = value.instance <= group.applied
+                skips.decide(value, instance, applied)
+                what = f"the cluster has skipped the value at place {value.place} of instance {value.instance}"
+                if applied:
+                    group.diverged(instance, Diverged(f"{what}, but this node has applied it. {RESTART}"))
+                if group.error is not None:
+                    group.alarms.sound(
+                        "value-skipped", "%s. %s", what, RESTART, level=logging.WARNING, instance=value.instance,
+                        place=value.place, checksum=value.checksum,
+                    )  # fmt: skip
+                else:
+                    logger.info("%s", what)
+            for attempt in [each for each in self._attempts if each.value == value]:
+                self._attempts.remove(attempt)
+                complete(attempt.completion, None)
+
+    def close(self) -> None:
+        """Ends all requests with an error."""
+        self._closed = True
+        for attempt in list(self._attempts):
+            self._end(attempt, NodeClosed("the node has been closed"))
+        while self._new:
+            complete_with(self._new.popleft()[0], NodeClosed("the node has been closed"))

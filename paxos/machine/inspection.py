@@ -1,0 +1,134 @@
+"""Finds out what the code of a state machine knows and needs, without calling it."""
+
+from __future__ import annotations
+
+import contextlib
+import dis
+import functools
+import hashlib
+import itertools
+from collections.abc import Iterator, Mapping
+from types import CodeType
+from typing import Any, Final
+
+from paxos.errors import ConfigError
+
+__all__ = [
+    "UNVERSIONED",
+    "Span",
+    "fingerprint",
+    "known_versions",
+    "of_library",
+    "set_by_node",
+    "span_text",
+    "uses_of",
+    "uses_time",
+]
+
+#: The lowest and the highest version of the rules that some code knows.
+Span = tuple[int, int]
+UNVERSIONED: Final[Span] = 1, 1
+_PLAIN: Final = (int, float, str, bytes, bool, type(None))
+
+
+def span_text(span: Span) -> str:
+    return f"only version {span[0]}" if span[0] == span[1] else f"the versions {span[0]} to {span[1]}"
+
+
+def known_versions(factory: object) -> Span:
+    """Returns the versions that a class knows, or the classes in a mapping, which share their versions.
+
+    Raises ConfigError if the versions are not valid.
+    """
+    if isinstance(factory, Mapping):
+        return max(map(known_versions, factory.values()), default=UNVERSIONED)
+    while isinstance(factory, functools.partial):
+        factory = factory.func
+    versions = getattr(factory, "versions", None)
+    if versions is None or hasattr(versions, "__get__"):  # a method or property of this name has another purpose
+        return UNVERSIONED
+    if (
+        not isinstance(versions, tuple | list | range)
+        or not versions
+        or not all(type(each) is int and 0 < each < 1 << 32 for each in versions)
+        or any(b != a + 1 for a, b in itertools.pairwise(versions))
+    ):
+        name = getattr(factory, "__name__", factory)
+        raise ConfigError(
+            f"{name}.versions = {versions!r}: list all versions that the code knows, in order, as in (1, 2)"
+        )
+    return versions[0], versions[-1]
+
+
+def _codes(found: object, depth: int = 8) -> Iterator[CodeType]:
+    """Yields the code of an attribute of a class, also behind decorators and in nested functions."""
+    if isinstance(found, CodeType):
+        yield found
+        for constant in found.co_consts:
+            yield from _codes(constant)
+    elif depth and hasattr(type(found), "__get__"):
+        inner = [getattr(found, name, None) for name in ("__code__", "__wrapped__", "fget")]
+        for cell in getattr(found, "__closure__", None) or ():
+            with contextlib.suppress(ValueError):  # the variable has no value yet
+                inner.append(cell.cell_contents)
+        for each in {id(each): each for each in inner}.values():
+            yield from _codes(each, depth - 1)
+
+
+def _bodies(kind: type) -> list[Mapping[str, Any]]:
+    return [vars(each) for each in kind.__mro__ if each.__module__ not in ("builtins", "paxos.machine.statemachine")]
+
+
+@functools.lru_cache(maxsize=1024)
+def uses_of(kind: type, attribute: str, method: str | None = None) -> frozenset[str]:
+    """Returns how one method of a class, or all of them, use an attribute of ``self``: LOAD_ATTR, STORE_ATTR and so on."""
+    return frozenset(
+        step.opname
+        for body in _bodies(kind)
+        for name, found in body.items()
+        for code in _codes(found)
+        if attribute in code.co_names and method in (None, name)
+        for before, step in itertools.pairwise(
+            each for each in dis.get_instructions(code) if each.opname != "EXTENDED_ARG"
+        )
+        if step.argval == attribute and before.argrepr.rpartition(" ")[2] in ("self", *code.co_varnames[:1])
+    )
+
+
+def uses_time(kind: type) -> bool:
+    """Whether a class of state machines needs the agreed time: it says so, or has ``wake_at``, or reads ``self.now``."""
+    bodies = _bodies(kind)
+    if getattr(kind, "uses_time", False) or any("wake_at" in body for body in bodies):
+        return True
+    if any("now" in body or "now" in body.get("__annotations__", ()) for body in bodies):
+        return False  # the class has its own attribute of this name
+    return uses_of(kind, "now") == {"LOAD_ATTR"}
+
+
+def of_library(kind: type) -> bool:
+    return kind.__module__.partition(".")[0] in ("builtins", "paxos")
+
+
+def set_by_node(kind: type) -> set[str]:
+    """Returns the names of the attributes that a node sets in the state machines of a class."""
+    return {name for name, used in (("version", known_versions(kind) != UNVERSIONED), ("now", uses_time(kind))) if used}
+
+
+@functools.lru_cache(maxsize=256)
+def fingerprint(kind: type) -> str:
+    """Returns a checksum of the methods and constants of a class. It depends on the version of Python.
+
+    It ignores comments, docstrings, queries and the classes of this library. It does not see code outside the class.
+    """
+    digest = hashlib.blake2b(digest_size=8)
+    for each in kind.__mro__:
+        if of_library(each):
+            continue
+        for name, found in sorted(vars(each).items()):
+            if name in ("read", "read_batch", "validate") or getattr(type(found), "only_reads", False):
+                continue
+            if type(found) in _PLAIN and not name.startswith("__"):
+                digest.update(ascii((name, found)).encode())
+            for step in itertools.chain.from_iterable(map(dis.get_instructions, _codes(found))):
+                digest.update(ascii((name, step.opname, type(step.argval) in _PLAIN and step.argval)).encode())
+    return digest.hexdigest()

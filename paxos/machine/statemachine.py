@@ -1,0 +1,369 @@
+"""The base class of state machines. Every node hands its state machine the same values in the same order."""
+
+from __future__ import annotations
+
+import difflib
+import inspect
+from collections.abc import Callable, Mapping, Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final, Protocol
+from weakref import WeakSet
+
+from paxos.errors import ConfigError, InvalidValue
+from paxos.machine.inspection import known_versions, of_library, set_by_node, uses_of, uses_time
+
+__all__ = [
+    "RESERVED",
+    "SnapshotReader",
+    "SnapshotWriter",
+    "StateMachine",
+    "StateMachineFactory",
+    "has_files",
+    "has_snapshot",
+    "make_machines",
+    "read_exactly",
+    "refuse_invalid",
+    "validates",
+]
+
+#: State machine ids from this number on are reserved for the library.
+RESERVED: Final = 0xFFFF_FF00
+
+
+class SnapshotWriter(Protocol):
+    """The object that :meth:`StateMachine.snapshot` writes the state to."""
+
+    def write(self, data: bytes, /) -> object:
+        """Appends all of ``data`` to the snapshot."""
+
+
+def read_exactly(reader: SnapshotReader, size: int, what: str) -> bytes:
+    """Returns the next ``size`` bytes. Raises ValueError if there are fewer. ``what`` names the data in the error."""
+    data = reader.read(size)
+    while data and len(data) < size and (more := reader.read(size - len(data))):
+        data += more
+    if len(data) < size:
+        raise ValueError(f"{what} in the checkpoint end early")
+    return data
+
+
+class SnapshotReader(Protocol):
+    """The object that :meth:`StateMachine.restore` reads the state from."""
+
+    def read(self, size: int, /) -> bytes:
+        """Returns the next ``size`` bytes. Returns fewer bytes, or none, only at the end of the state."""
+
+
+#: Methods of state machines, with arguments that they must take.
+_CALLS: Final[dict[str, tuple[object, ...]]] = {
+    "apply": (0, b""), "apply_batch": (0, ()), "validate": (b"",), "last_applied": (), "read": (None,),
+    "read_batch": ((),), "snapshot": (None,), "restore": (None,), "snapshot_files": (None,), "restore_files": (None,),
+    "wake_at": (), "wake": (),
+}  # fmt: skip
+#: For each of these methods: the functions that have passed the check.
+_CHECKED: Final[dict[str, WeakSet[object]]] = {method: WeakSet() for method in _CALLS}
+
+
+class _Default:
+    """The value of an attribute until a node sets it. Unlike a property, it lets a subclass use the name for its own state."""
+
+    def __init__(self, get: Callable[[type], object]) -> None:
+        self._get = get
+
+    def __get__(self, machine: object, kind: type) -> object:
+        if machine is None:
+            raise AttributeError(f"only the objects of {kind.__name__} have this attribute")
+        return self._get(kind)
+
+
+def _newest_version(kind: type) -> int:
+    if "STORE_ATTR" in uses_of(kind, "version"):
+        raise AttributeError(f"{kind.__name__} has not set its own attribute `version` yet")
+    return known_versions(kind)[1]
+
+
+def _no_time(kind: type) -> float:
+    if not uses_time(kind):
+        raise AttributeError(f"{kind.__name__} has no agreed time: write `uses_time = True` into its class body")
+    return 0.0
+
+
+class StateMachine:
+    """The base class of replicated state machines. Define :meth:`apply`, and :meth:`read` if you want to read the
+    state.
+
+    **Threads.** All methods except :meth:`validate` are called on one thread, one after the other. With
+    :class:`paxos.Node` this is the thread of the event loop, so ``apply`` should be quick. With :class:`paxos.SyncNode`
+    it is a thread of the node. A slow method therefore delays all groups of the node, unless you set :attr:`own_thread`. If
+    your other threads use the state directly, protect it with a lock.
+
+    **Determinism.** The result of ``apply`` and the new state must depend on the old state and the value only. Do not
+    use clocks, random numbers, ``hash()`` of strings, or the order of a set.
+
+    **Time.** ``self.now`` is the time of the present instance, in seconds since the epoch. It is the same on all nodes and in
+    each replay, and never goes back. Queries see the time of the last applied instance. See also :meth:`wake_at`.
+
+    **Versions.** If new code gives a value another effect, it must keep the old rules, too. Write ``versions = (1, 2)`` into the
+    class body, and let ``self.version`` decide. This is the version in force at the present instance. In ``restore`` it is
+    the version of the snapshot. :meth:`paxos.Node.upgrade` raises it on all nodes at the same instance.
+
+    **Errors.** If your application rejects a value, return the error as the result. If ``apply`` raises an exception,
+    this node stops applying values until it is restarted. The value may have been applied in part. The same exception
+    would occur on every node, so a single value would stop the whole cluster. :meth:`validate` can refuse such values
+    earlier.
+    """
+
+    own_thread: bool = False
+    """Set this to True in your class if ``apply`` or ``snapshot`` may take long, for example because it waits for a database.
+
+    The node then calls :meth:`apply_batch`, :meth:`snapshot` and :meth:`snapshot_files` on other threads. So a slow method
+    delays only its own group. All other methods still run on the thread of the node. Two methods of one group never run at
+    the same time. A fast ``apply`` is better off without this, because each change of the thread takes time. On the other
+    threads, do not call a :class:`paxos.Node`.
+
+    This attribute works only in groups made by :meth:`paxos.Node.create_group`.
+    """
+
+    uses_time: bool = False
+    """Set this to True if only code outside your class reads ``now``, or if the class is compiled. A node sees by itself that
+    the methods of a class read ``self.now``."""
+
+    if TYPE_CHECKING:
+        versions: Any  # classes without versions may use the name for something else
+        version: int
+        now: float
+    else:
+        version = _Default(_newest_version)
+        now = _Default(_no_time)
+
+    #: The class whose commands and queries this state machine takes. None: it takes bytes.
+    commands_of: type | None = None
+
+    def check(self) -> None:
+        """Raises ConfigError if this object has a mistake that can be found before any value is applied.
+
+        The node calls this method when it is opened.
+        """
+        kind: Any = type(self)
+        name = kind.__name__
+        wakes = kind.wake_at is not StateMachine.wake_at
+        for method, arguments in _CALLS.items():
+            own = getattr(kind, method)
+            if own is getattr(StateMachine, method) or (method == "wake" and not wakes):
+                continue
+            # Reading a signature is slow, and a node checks the state machines of thousands of groups when it starts.
+            plain = inspect.isfunction(own) and getattr(getattr(self, method), "__func__", None) is own
+            if plain and own in _CHECKED[method]:
+                continue
+            if inspect.iscoroutinefunction(own) or inspect.isasyncgenfunction(own):
+                raise ConfigError(
+                    f"{name}.{method} must not be `async def`, because the node does not await its result"
+                )
+            try:
+                inspect.signature(getattr(self, method)).bind(*arguments)
+            except TypeError as error:
+                expected = ", ".join(list(inspect.signature(getattr(StateMachine, method)).parameters)[1:])
+                raise ConfigError(f"{name}.{method} must take ({expected}): {error}") from None
+            except ValueError:
+                continue  # a compiled method may have no signature
+            if plain:
+                _CHECKED[method].add(own)
+        if wakes and kind.wake is StateMachine.wake:
+            raise ConfigError(
+                f"{name} has wake_at() but no wake(): define both, because one says when to call the other"
+            )
+        for attribute in set_by_node(kind):
+            if not isinstance(inspect.getattr_static(kind, attribute), _Default) or "STORE_ATTR" in uses_of(
+                kind, attribute
+            ):
+                raise ConfigError(f"{name}: the node sets `{attribute}`, so give your attribute another name")
+            if uses_of(kind, attribute, "__init__"):
+                raise ConfigError(f"{name}.__init__ reads self.{attribute}, but the node sets it only afterwards")
+        if kind.apply is StateMachine.apply and kind.apply_batch is StateMachine.apply_batch:
+            near = difflib.get_close_matches("apply", [each for each in vars(kind) if callable(vars(kind)[each])], 1)
+            hint = f". Is {near[0]}() misspelt?" if near else ""
+            raise ConfigError(f"{name} must define apply() or apply_batch(){hint}")
+
+    def apply(self, instance: int, value: bytes) -> object:
+        """Applies one value of an instance, and returns its result. If the value was proposed at this node, the caller
+        of ``propose`` gets the result."""
+        raise NotImplementedError(f"{type(self).__name__} must define apply() or apply_batch()")
+
+    def apply_batch(self, instance: int, values: Sequence[bytes]) -> Sequence[object]:
+        """Applies all values of an instance in order, and returns one result for each.
+
+        The node calls this method once for every instance, in order. ``values`` is empty if the instance has no value
+        for this state machine. The default implementation calls :meth:`apply` for each value.
+
+        Override this method for speed, or if the state machine stores its own state. If it stores its own state, commit
+        the effects of all values together with the number of the instance. Never commit a part of an instance.
+        """
+        apply = self.apply
+        return [apply(instance, value) for value in values]
+
+    def validate(self, value: bytes) -> None:
+        """Raises an exception if ``value`` is not valid. Then the value is not proposed, and the caller gets
+        :exc:`InvalidValue`.
+
+        This method is optional. It runs only on the node where the value is proposed, on the thread of the caller. So
+        it must not use the state.
+
+        This method helps the caller, but it does not protect ``apply``. Another node may run an older release of your
+        code, with another ``validate``. So ``apply`` must still return errors for values that are not valid.
+        """
+
+    def wake_at(self) -> float | None:
+        """Returns the agreed time at which :meth:`wake` should be called next, or None. This method is optional.
+
+        The node calls it around each instance, so it must be quick. The answer must depend only on the state.
+        """
+        return None
+
+    def wake(self) -> None:
+        """Changes the state because the time of :meth:`wake_at` has come. It should make ``wake_at`` return a later time.
+
+        All nodes call this method at the same instance, before ``apply_batch``. If nobody proposes a value, the master
+        proposes an empty instance. The rules for ``apply`` hold for this method, too.
+        """
+
+    def refuse(self, value: bytes) -> int:
+        """Raises InvalidValue if the class takes only commands, and ``value`` is none of them. Otherwise returns the version
+        that the value needs."""
+        return 1
+
+    def last_applied(self) -> int:
+        """Returns the last instance that this state machine has applied, or -1 if it has applied none.
+
+        The node calls this method once, when the node is opened. The node then replays only later instances. Do not
+        override this method if the state is only in memory. If the state machine stores its own state, return the last
+        instance that it has committed. If a crash has destroyed the latest commits, the node applies those instances
+        again.
+        """
+        return -1
+
+    def read(self, query: Any) -> object:
+        """Answers a query of :meth:`paxos.Node.read` from the present state. This method must not change the state.
+
+        The node that got the query calls this method between two instances. Other nodes do not call it. Do not return
+        an object that a later ``apply`` changes. Return a copy instead. The caller of ``paxos.Node.read`` gets the
+        exceptions of this method.
+        """
+        raise NotImplementedError(f"{type(self).__name__} has no read(): define it to read the state")
+
+    def read_batch(self, queries: Sequence[Any]) -> Sequence[object]:
+        """Answers queries in order, and returns one answer for each. Override it for speed."""
+        read = self.read
+        return [read(query) for query in queries]
+
+    # The methods below are optional. They put the state into a checkpoint, either as a stream of bytes or as files.
+    # Without these methods, the node keeps its whole log, and replays the log at each start.
+
+    def snapshot(self, writer: SnapshotWriter) -> None:
+        """Writes the whole state. Define :meth:`restore` as well.
+
+        - Equal states must give equal bytes on every node, so sort the content of dicts and sets.
+        - Begin with a version number, so that later releases can read the snapshot. Do not use ``pickle``.
+        - Write piece by piece, not everything in one ``bytes``.
+
+        For a large state, the node calls this method in a child process, on a second copy of the state machine. This is
+        possible only if another process can import the factory of the state machine. Otherwise the node calls this
+        method on this object, and applies nothing until the method returns.
+        """
+        raise NotImplementedError(f"{type(self).__name__} has no snapshot()")
+
+    def restore(self, reader: SnapshotReader) -> None:
+        """Replaces the whole state with the state in a snapshot.
+
+        Another node or an older release may have written the snapshot. If the state machine stores its own state,
+        :meth:`last_applied` must afterwards return the last instance of the checkpoint. If the data cannot be read,
+        raise an exception. The node then stops using this object.
+        """
+        raise NotImplementedError(f"{type(self).__name__} has no restore()")
+
+    def snapshot_files(self, directory: Path) -> None:
+        """Fills an empty directory with the files of the state. Define :meth:`restore_files` as well.
+
+        Define this method instead of :meth:`snapshot` if the state is stored in files. If a state machine has both
+        methods, the node calls only this one.
+
+        The node applies nothing until this method returns, so avoid copies. Make hard links to files that never change
+        again, or use the snapshot function of your database. The directory is on the same file system as the node's
+        data directory. It may contain only plain files and directories. The node copies them and then removes the
+        directory.
+        """
+        raise NotImplementedError(f"{type(self).__name__} has no snapshot_files()")
+
+    def restore_files(self, directory: Path) -> None:
+        """Replaces the whole state with files from :meth:`snapshot_files`. You may move them out of the directory."""
+        raise NotImplementedError(f"{type(self).__name__} has no restore_files()")
+
+
+def _has(machine: StateMachine, write: str, read: str) -> bool:
+    own = [getattr(type(machine), name) is not getattr(StateMachine, name) for name in (write, read)]
+    if own[0] != own[1]:
+        there, missing = (write, read) if own[0] else (read, write)
+        raise ConfigError(
+            f"{type(machine).__name__} has {there}() but no {missing}(): define both, because one reads what the other writes"
+        )
+    return own[0]
+
+
+def has_snapshot(machine: StateMachine) -> bool:
+    """Whether the state machine has ``snapshot`` and ``restore``. Raises ConfigError if it has only one of them."""
+    return _has(machine, "snapshot", "restore")
+
+
+def has_files(machine: StateMachine) -> bool:
+    """Whether the state machine has ``snapshot_files`` and ``restore_files``. Raises ConfigError if it has only one."""
+    return _has(machine, "snapshot_files", "restore_files")
+
+
+def validates(machine: StateMachine) -> bool:
+    """Whether the state machine has its own ``validate``."""
+    return type(machine).validate is not StateMachine.validate
+
+
+def refuse_invalid(machine: StateMachine, values: Sequence[bytes]) -> None:
+    """Calls ``validate`` for each value. Raises InvalidValue for the first value that is not valid."""
+    for i, value in enumerate(values):
+        value = value if type(value) is bytes else memoryview(value).tobytes()
+        try:
+            machine.validate(value)
+        except Exception as error:
+            which = f"value {i} of {len(values)}" if len(values) > 1 else "the value"
+            shown = f"{value[:40]!r}" + (f"... ({len(value)} bytes)" if len(value) > 40 else "")
+            raise InvalidValue(
+                f"{type(machine).__name__}.validate has refused {which}, {shown}: {type(error).__name__}: {error}. "
+                "Nothing was proposed"
+            ) from error
+
+
+StateMachineFactory = Callable[[], StateMachine] | Mapping[int, Callable[[], StateMachine]]
+"""A class or function that makes a state machine. For several state machines: a mapping from their ids to such
+factories. Ids are numbers from 0 to 4,294,967,039."""
+
+
+def make_machines(factory: StateMachineFactory) -> dict[int, StateMachine]:
+    """Returns the state machines by id. Raises ConfigError if the factory or an object that it returns is not valid."""
+    if not callable(factory) and not isinstance(factory, Mapping):
+        raise ConfigError(f"state_machine= is a {type(factory).__name__}; give the class itself, or a function")
+    makers = {0: factory} if callable(factory) else dict(factory)
+    if not makers:
+        raise ConfigError("state_machine= is an empty mapping; give a class, a factory, or {id: factory}")
+    if reserved := [id_ for id_ in makers if id_ >= RESERVED]:
+        raise ConfigError(
+            f"state_machine= has the id {reserved[0]}; ids from {RESERVED} on belong to the library: use a smaller one"
+        )
+    machines = {id_: make() for id_, make in makers.items()}
+    for id_, machine in machines.items():
+        if not isinstance(machine, StateMachine):
+            raise ConfigError(
+                f"state_machine= made a {type(machine).__name__} for id {id_}; it must be a paxos.StateMachine"
+            )
+        machine.check()
+    own = [type(machine) for machine in machines.values() if not of_library(type(machine))]
+    if len(set(map(known_versions, own))) > 1:
+        # If one of them got its versions later, its new rules would hold at once, and also for old values.
+        names = " and ".join(kind.__name__ for kind in own)
+        raise ConfigError(f"the state machines of a group share one version, so give {names} the same `versions`")
+    return machines

@@ -1,0 +1,1 @@
+"""The members and the master of a group."""

@@ -1,0 +1,112 @@
+"""The members of a group follow the members of the cluster.
+
+An operator adds, removes and replaces nodes once, in the first group. The votes in each other group change only by a
+value in its own log (rule 7). So the master of each group compares the members of its group with those of the cluster,
+and proposes the next step, until they fit. A new incarnation of a member needs no step here: it asks for its place itself
+(rule 10).
+
+The table of groups learns of a new voter only after its promotion. So the master of a group announces each learner in the
+table before it adds the learner. The removal of a node waits for all groups that have announced it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from typing import Final
+
+from paxos.members.membership import FOLLOWER, LEARNER, VOTER, Row, Table
+
+__all__ = ["dispensable", "followers", "next_members", "wanted_hosts", "wanted_voters"]
+
+#: The smallest number of voters with which a group survives the loss of one of them.
+ENOUGH: Final = 3
+
+
+def wanted_hosts(
+    cluster: Table, leaving: Collection[int], hosts: Collection[int], load: dict[int, int], down: Collection[int] = ()
+) -> frozenset[int]:
+    """Returns the nodes that should hold a group that is not on all nodes.
+
+    The group keeps the number of its ``hosts``. If a host leaves the cluster, the node with the lowest ``load`` takes its
+    place. Nodes that are ``down`` come last, because the group would wait for them.
+    """
+    there = cluster.voters - frozenset(leaving)
+    stay = there & frozenset(hosts)
+    free = sorted(there - stay, key=lambda node: (node in down, load.get(node, 0), node))
+    return stay | frozenset(free[: max(len(hosts) - len(stay), 0)])
+
+
+def wanted_voters(group: Table, cluster: Table, leaving: Mapping[int, int]) -> frozenset[int]:
+    """Returns the voters that a group on all nodes should have: those of the cluster, without the ones that leave.
+
+    ``leaving`` names for each of them the node that takes its place (0: none). It stays until that node votes here.
+    """
+    gone = {node for node, instead in leaving.items() if instead == 0 or instead in group.voters}
+    return cluster.voters - gone
+
+
+def dispensable(voters: Collection[int], leaving: Mapping[int, int], down: Collection[int]) -> int:
+    """Returns the voter of a group that need not wait for a successor that is down, or 0.
+
+    This voter is being removed and is down itself, so its vote does not help the group. If it waited, two dead nodes could
+    each be the successor of the other, and neither could leave.
+    """
+    if len(voters) <= ENOUGH:
+        return 0
+    return next((node for node in voters if leaving.get(node) == 0 and node in down), 0)
+
+
+def followers(table: Table) -> frozenset[int]:
+    """Returns the ids of the followers that have joined."""
+    return frozenset(row.node for row in table.rows if row.node and row.role == FOLLOWER and (row.inc_hi or row.inc_lo))
+
+
+def _keeps_majority(group: Table, cluster: Table, gone: int) -> bool:
+    """Whether a majority of the voters have their logs after ``gone`` has left the group.
+
+    A voter has lost its log if the cluster knows another incarnation of it. Its vote comes back when the group has taken
+    the new incarnation in. Until then, the group may need the vote of the node that leaves.
+    """
+    left = [row for row in group.rows if row.node in group.voters and row.node != gone]
+    lost = [
+        row
+        for row in left
+        if (known := cluster.find(row.node)) is not None and (known.inc_hi, known.inc_lo) != (row.inc_hi, row.inc_lo)
+    ]
+    return bool(left) and (not lost or 2 * (len(left) - len(lost)) > len(left))
+
+
+def next_members(
+    group: Table, cluster: Table, wanted: Collection[int], following: Collection[int] = (), spare: int = 0
+) -> Table | None:
+    """Returns the next table of members of a group, or None if the group has the ``wanted`` voters and the followers
+    ``following``.
+
+    New voters come first, each in place of a voter that must go. So the group never has fewer voters than before.
+    Only the voter ``spare`` does not wait for the learners: see :func:`dispensable`.
+    """
+    # Nodes without a vote that have left the cluster go before all others come, because the table may be full. A follower
+    # that is being promoted has another role in the cluster for a while. It stays until the group promotes it.
+    for row in group.rows:
+        if row.node and row.role in (FOLLOWER, LEARNER) and cluster.find(row.node) is None:
+            return group.without(row.node)
+    unwanted = [row for row in group.rows if row.node and row.role in (VOTER, LEARNER) and row.node not in wanted]
+    replaced = {row.instead for row in group.rows if row.instead}
+    for node in sorted(wanted):
+        there, known = group.find(node), cluster.find(node)
+        if (there is None or there.role == FOLLOWER) and known is not None and (known.inc_hi or known.inc_lo):
+            instead = next((row.node for row in unwanted if row.role == VOTER and row.node not in replaced), 0)
+            return group.put(Row(node, LEARNER, known.inc_hi, known.inc_lo, instead=instead))
+    if needless := group.learners.difference(wanted):  # their removal must not wait for a learner that is down
+        return group.without(min(needless))
+    if group.learners:
+        if spare and _keeps_majority(group, cluster, spare):
+            return group.without(spare)
+        return None  # the next step comes after the learner has caught up, and has become a voter
+    for row in unwanted:
+        if _keeps_majority(group, cluster, row.node):
+            return group.without(row.node)
+    for node in sorted(set(following) - {row.node for row in group.rows}):
+        if (known := cluster.find(node)) is not None:
+            return group.put(Row(node, FOLLOWER, known.inc_hi, known.inc_lo))
+    return None

@@ -1,0 +1,155 @@
+"""Tracks which node is the master, as far as this node knows.
+
+A node counts as the master only if two sources name it: the newest chosen mastership, and the heartbeats that arrive at
+this node.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Final
+
+from paxos.alarm import Alarms
+from paxos.errors import NotAvailable, OutcomeUnknown, PaxosError
+from paxos.tasks.completion import Completion, complete, complete_with
+from paxos.tasks.subscriptions import Subscriptions
+
+__all__ = ["LEASE_MAX", "Master", "Mastership", "ask", "lease_not_chosen", "no_master", "not_taken_over"]
+
+LEASE_MAX: Final = 60.0  # maximum length of a lease in seconds; the core refuses longer leases
+
+
+@dataclass(frozen=True, slots=True)
+class Master:
+    """A master, and the version of its mastership.
+
+    ``version`` counts how often a master has taken over since the cluster was formed. It is the same number on all
+    nodes and is never used twice. So it can serve as a fencing token: a service that has seen a higher version refuses
+    requests with a lower one.
+    """
+
+    node_id: int
+    version: int
+
+
+@dataclass(frozen=True, slots=True)
+class _Wait:
+    """A caller of ``Mastership.wait``."""
+
+    completion: Completion
+    master: Master
+    reached: Callable[[Mastership], bool]
+    ended: Callable[[Master], PaxosError]
+
+
+class Mastership:
+    """The present master, and the callers that wait for a change of the mastership.
+
+    ``now`` is the present master, or None if no master is known. ``watch`` and ``wait`` may be called on any thread.
+    Use all other methods on the applying thread only.
+    """
+
+    def __init__(self, alarms: Alarms) -> None:
+        self.now: Master | None = None
+        self.lease_ns = 0
+        self._chosen: Master | None = None
+        self._heard = 0
+        self._lock = threading.Lock()
+        self._subscriptions: Subscriptions[Master | None] = Subscriptions("master", alarms)
+        self._waits: list[_Wait] = []
+
+    def chosen(self, master: Master, lease_ns: int) -> None:
+        """Call this after a mastership was chosen. ``lease_ns`` is the length of leases in nanoseconds."""
+        self._chosen = master
+        self.lease_ns = lease_ns
+        self._look()
+
+    def heard(self, node_id: int) -> None:
+        """Sets the master that sends heartbeats to this node. ``node_id`` is 0 if no master has taken over."""
+        self._heard = node_id
+        self._look()
+
+    def _look(self) -> None:
+        # The chosen mastership and the heartbeats must name the same node. Otherwise the version could belong to
+        # another master.
+        now = self._chosen if self._chosen is not None and self._chosen.node_id == self._heard != 0 else None
+        changed = now != self.now
+        self.now = now
+        with self._lock:
+            waits, self._waits = self._waits, []
+        left = [wait for wait in waits if not self._answer(wait)]
+        with self._lock:
+            self._waits += left
+        if changed:
+            self._subscriptions.tell(now)
+
+    def watch(self, call: Callable[[Master | None], object]) -> Callable[[], None]:
+        """Calls ``call`` with the new master after every change. Returns a function that removes the callback."""
+        return self._subscriptions.add(call)
+
+    def _answer(self, wait: _Wait) -> bool:
+        """Returns whether the caller has its answer, or does not wait any more."""
+        if wait.reached(self):
+            complete(wait.completion, self.now)
+        elif self.now is not None and self.now != wait.master:
+            complete_with(wait.completion, wait.ended(self.now))
+        return wait.completion.done()
+
+    def wait(
+        self,
+        completion: Completion,
+        master: Master,
+        reached: Callable[[Mastership], bool],
+        ended: Callable[[Master], PaxosError],
+    ) -> None:
+        """Calls ``reached`` after every change of the mastership, until it returns True. ``completion`` then receives the
+        present master.
+
+        Only ``master`` can do what the caller wants. So if there is a new master before that, ``completion`` receives the
+        error that ``ended`` returns for the new master.
+        """
+        wait = _Wait(completion, master, reached, ended)
+        with self._lock:
+            self._waits = [entry for entry in self._waits if not entry.completion.done()]
+            self._waits.append(wait)
+        if self.now not in (None, master):  # another thread has handled the change before this call
+            self._answer(wait)
+
+    def end(self) -> None:
+        """Gives all waiting callers an error, because the node is closed."""
+        with self._lock:
+            waits, self._waits = self._waits, []
+        for wait in waits:
+            complete_with(wait.completion, OutcomeUnknown("the node was closed; the change may still happen"))
+
+
+def ask(now: Master, before: Master) -> str:
+    """Says where to repeat a call at the master ``before`` that ended because ``now`` has taken over."""
+    if now.node_id == before.node_id:
+        return "This node has lost the mastership in the meantime, and is the master again: call this again"
+    return f"Node {now.node_id} has become the master: call this on node {now.node_id}"
+
+
+def not_taken_over(node_id: int, timeout: float) -> NotAvailable:
+    """Returns the error for a handover that did not happen in time."""
+    who = f"node {node_id} has not" if node_id else "no other node has"
+    return NotAvailable(
+        f"{who} taken over within {timeout} s. The new master must be connected and must have caught up. It cannot "
+        "lead with option priority=0, a full disk or a failed state machine"
+    )
+
+
+def lease_not_chosen(timeout: float) -> OutcomeUnknown:
+    """Returns the error for a new length of leases that was not chosen in time."""
+    return OutcomeUnknown(
+        f"the length of leases was not chosen within {timeout} s, but may still be chosen. Check that a majority is up"
+    )
+
+
+def no_master(timeout: float | None) -> NotAvailable:
+    """Returns the error that ``wait_ready()`` raises after its timeout."""
+    return NotAvailable(
+        f"no master within {timeout} s. Check that a majority of the nodes is running, and that they reach each other"
+    )

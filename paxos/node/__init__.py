@@ -1,0 +1,1 @@
+"""What exists once in a node, and the function that builds a node."""

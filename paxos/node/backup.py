@@ -1,0 +1,226 @@
+"""Takes a backup of a running node: a new checkpoint of each group, one group after the other.
+
+A group first does a linearizable read. So its checkpoint has all values that any node has acknowledged before.
+"""
+
+from __future__ import annotations
+
+import io
+import threading
+import time
+from collections.abc import Callable, Generator, Iterator
+from concurrent.futures import FIRST_COMPLETED, Future, wait
+from contextlib import ExitStack
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final, TypeVar
+
+import msgspec
+from typing_extensions import Buffer
+
+from paxos.checkpoints.backup_format import END, MAGIC, BackupHead, Framer, GroupHead, group_text
+from paxos.checkpoints.checkpoint import CheckpointStore
+from paxos.checkpoints.files import MANIFEST, file_name, read_manifest
+from paxos.checkpoints.manifest import Manifest
+from paxos.errors import BackupFailed, DamagedCheckpoint, NodeClosed, NotAvailable, PaxosError, UnknownGroup
+from paxos.system.group_table import GROUPS, GroupRow, GroupTable
+
+if TYPE_CHECKING:
+    from paxos.group.group import Group
+    from paxos.node.groups import Groups
+
+__all__ = ["CATCH_UP", "BackupStream", "table_in"]
+
+T = TypeVar("T")
+
+#: Seconds within which a group must find its master and catch up, by default.
+CATCH_UP: Final = 30.0
+#: An error names at most this number of groups.
+_NAMED: Final = 5
+_PARTIAL: Final = (
+    "Use a node that has all groups. Or make partial backups at several nodes (--partial, partial=True), and restore "
+    "them together"
+)
+
+
+def table_in(store: CheckpointStore, manifest: Manifest) -> GroupTable:
+    """Returns the table of groups in a checkpoint of the first group."""
+    table = GroupTable()
+    if any(entry.machine == GROUPS for entry in manifest.entries):
+        with store.open_stream(manifest, GROUPS) as stream:
+            table.restore(stream)
+    return table
+
+
+class BackupStream(io.RawIOBase):
+    """The bytes of a backup; see :meth:`paxos.Node.open_backup`.
+
+    A read waits for the thread ``applying``, so another thread must do it. ``close`` may be called on any thread, never waits,
+    and ends a read that is waiting.
+    """
+
+    def __init__(
+        self, groups: Groups, partial: bool, timeout: float = CATCH_UP, applying: threading.Thread | None = None
+    ) -> None:
+        self._applying = applying
+        self._stop: Future[None] = Future()
+        self._parts = _Taking(groups, partial, timeout, self._stop).parts()
+        self._rest = memoryview(b"")
+        self._reading = threading.Lock()
+        self._closing = threading.Lock()
+
+    def readable(self) -> bool:
+        """Returns True."""
+        return True
+
+    def readinto(self, buffer: Buffer, /) -> int:
+        """Fills the buffer, and returns the number of bytes. Returns a smaller number only at the end."""
+        if threading.current_thread() is self._applying:
+            raise RuntimeError(
+                "this thread applies values, so it would wait for itself: read the backup on another one"
+            )
+        room, at = memoryview(buffer).cast("B"), 0
+        try:
+            with self._reading:
+                if self._stop.done():  # a backup that has failed must not seem to be complete
+                    raise BackupFailed("this backup was closed, or has failed: begin another one")
+                while at < len(room) and (rest := self._rest or memoryview(next(self._parts, b""))):
+                    size = min(len(room) - at, len(rest))
+                    room[at : at + size], self._rest = rest[:size], rest[size:]
+                    at += size
+        except BaseException:
+            self.close()
+            raise
+        if self._stop.done():
+            self.close()
+        return at
+
+    def close(self) -> None:
+        """Ends the backup. The node may then remove the checkpoint that was being read."""
+        with self._closing:
+            if not self._stop.done():
+                self._stop.set_result(None)
+            if self._reading.acquire(blocking=False):  # otherwise the read closes again at its end
+                try:
+                    self._parts.close()
+                finally:
+                    self._reading.release()
+            super().close()
+
+
+class _Taking:
+    """Makes the checkpoints of one backup, and reads them. Gives up when ``stop`` is done."""
+
+    def __init__(self, groups: Groups, partial: bool, timeout: float, stop: Future[None]) -> None:
+        self._groups = groups
+        self._partial = partial
+        self._timeout = timeout
+        self._stop = stop
+        self._pins = ExitStack()
+
+    def parts(self) -> Generator[bytes]:
+        """Yields the bytes of the backup. No part is empty."""
+        framer = Framer()
+        with self._pins:
+            yield MAGIC
+            for body in self._bodies():
+                yield framer.frame(body)
+                yield body
+
+    def _bodies(self) -> Iterator[bytes]:
+        first, began = self._groups.first, time.time()
+        if not self._partial:
+            self._catch_up(first)
+            self._check_all_here()
+        manifest = self._checkpoint(first)
+        # The table of the node may be newer by now, but a restore sees the one in the checkpoint.
+        table = self._read(first, manifest.instance, partial(table_in, first.manager.store, manifest))
+        yield msgspec.json.encode(BackupHead(manifest.signature.hex(), first.node_id, began, len(table.rows)))
+        yield from self._saved(0, first, manifest)
+        for _, row in sorted(table.rows.items()):
+            try:
+                group = self._groups.get(row.name)
+                manifest = self._checkpoint(group)
+                if self._groups.table.was_dropped(row.id):  # another group may have its name now
+                    raise UnknownGroup(f"group {row.name!r} has been dropped")
+            except PaxosError as error:
+                yield msgspec.json.encode(self._left_out(row, error))
+            else:
+                yield from self._saved(row.id, group, manifest)
+        yield END
+
+    def _check_all_here(self) -> None:
+        """Raises BackupFailed if this node lacks groups, so that the caller need not wait for a useless copy."""
+        node, rows = self._groups.first.node_id, self._groups.table.rows.copy().values()
+        if away := [row for row in rows if not row.everywhere and node not in row.hosts]:
+            named = ", ".join(f"{row.name!r} is on the nodes {list(row.hosts)}" for row in away[:_NAMED])
+            more = ", …" if len(away) > _NAMED else ""
+            raise BackupFailed(f"node {node} lacks {len(away)} of {len(rows)} groups: {named}{more}. {_PARTIAL}")
+
+    def _left_out(self, row: GroupRow, error: PaxosError) -> GroupHead:
+        """Returns the record for a group without a checkpoint. Raises an error if the backup cannot do without it."""
+        if isinstance(error, NodeClosed) or self._stop.done():
+            raise error
+        if self._groups.table.was_dropped(row.id):
+            return GroupHead(row.id, row.name, "dropped")
+        if not self._partial:
+            raise BackupFailed(f"{error}. To leave this group out, use --partial or partial=True") from error
+        return GroupHead(row.id, row.name, "missing", "".join(filter(str.isprintable, str(error)[:1000])))
+
+    def _catch_up(self, group: Group) -> None:
+        try:
+            self._ask(
+                lambda future: group.reads.submit(future, (), False, group.machine, "linearizable", None, self._timeout)
+            )
+        except NotAvailable as error:
+            why = group.refusal(None, "make the backup") or (
+                f"no majority has confirmed within {self._timeout:g} s that this node has all values. Try again, or try "
+                "another node"
+            )
+            raise BackupFailed(f"no backup of {group_text(group.name)}: {why}") from error
+
+    def _checkpoint(self, group: Group) -> Manifest:
+        """Returns a checkpoint with all acknowledged values. The node keeps it until the next call."""
+        self._pins.close()
+        self._catch_up(group)
+        store, needed, instance = group.manager.store, group.applied + 1, -1
+        with store.pinned(range(needed, 1 << 64)):
+            while instance < needed:  # a checkpoint that was already under way may be too old
+                try:
+                    instance = self._ask(group.checkpoint)
+                except NodeClosed:
+                    raise group.gone() from None  # perhaps only the group has ended
+                except Exception as error:  # snapshot() may raise any exception
+                    why = error if isinstance(error, PaxosError) else repr(error)
+                    raise BackupFailed(f"a backup needs a checkpoint of {group_text(group.name)}: {why}") from error
+            self._pins.enter_context(store.pinned(range(instance, instance + 1)))
+        return self._read(group, instance, partial(read_manifest, store.files, file_name(instance, MANIFEST)))
+
+    def _saved(self, id_: int, group: Group, manifest: Manifest) -> Iterator[bytes]:
+        yield msgspec.json.encode(GroupHead(id_, group.name, "saved"))
+        yield manifest.encode()
+        for index, entry in enumerate(manifest.entries):
+            for piece in range(len(entry.pieces)):
+                yield self._read(group, manifest.instance, partial(group.manager.store.piece, manifest, index, piece))
+
+    def _read(self, group: Group, instance: int, read: Callable[[], T]) -> T:
+        try:
+            return read()
+        except (DamagedCheckpoint, OSError) as error:
+            if self._groups.first.closed:
+                raise self._groups.first.gone() from error
+            if isinstance(error, DamagedCheckpoint):  # otherwise an idle group would offer it to each later backup
+                group.later(0, partial(group.manager.spoiled, instance, str(error)))
+            why = group.gone() if group.closed else error
+            raise BackupFailed(
+                f"node {group.node_id} cannot read its checkpoint of {group_text(group.name)}: {why}. Try again, or try "
+                "another node"
+            ) from error
+
+    def _ask(self, begin: Callable[[Future[Any]], object]) -> Any:
+        future: Future[Any] = Future()
+        begin(future)
+        wait([future, self._stop], return_when=FIRST_COMPLETED)
+        if self._stop.done():
+            future.cancel()
+            raise BackupFailed("the backup was given up")
+        return future.result()

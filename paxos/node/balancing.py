@@ -1,0 +1,146 @@
+"""Spreads the masterships of the groups over the nodes.
+
+Each node hands over only groups that it leads itself, and never to a node with a lower priority. First the busy groups are
+spread. Then the others even out the number of all groups. Only groups with the same voters are counted together. A node does
+not see what others lead in groups without it, so each node would believe that it leads the most.
+
+The only message is the byte SPARE_ME: its sender has handed over all its groups, and wants none for a while.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Final
+
+from paxos.errors import ConfigError, NotAvailable, PaxosError
+from paxos.tasks.completion import Completion, complete, complete_with, nanoseconds
+
+if TYPE_CHECKING:
+    from paxos.engine._node_base import NodeBase
+    from paxos.group.group import Group
+    from paxos.system.group_table import GroupTable
+
+__all__ = ["Spreading"]
+
+SPARE_ME: Final = 68
+#: ns for which a node gets no groups after it has handed over all its own.
+SPARED: Final = 60 * 10**9
+#: ns until a node that has taken over none of the groups offered to it may get groups again.
+GIVE_AGAIN: Final = 10 * 10**9
+#: The largest number of groups that a node hands over at a time. It may have old information.
+MOST: Final = 50
+#: ``transfer_all`` offers a group to one node this many times, before it tries the next node.
+ATTEMPTS: Final = 10
+#: A group becomes busy with this many instances within PERIOD ns. It stays busy as long as it has a quarter of them.
+BUSY: Final = 100
+PERIOD: Final = 10 * 10**9
+
+
+class Spreading:
+    """Spreads the ``groups`` of one node. Use it on the applying thread, except for ``transfer_all``."""
+
+    def __init__(self, engine: NodeBase, first: Group, table: GroupTable, groups: Mapping[int, Group]) -> None:
+        self._engine = engine
+        self._first = first
+        self._table = table
+        self._groups = groups
+        self._level: list[int] | None = None  # the candidates when the masterships were last found well spread
+        # For the busy or other groups of some voters, by node: how many it led before it was to take over some, and when.
+        self._given: dict[tuple[tuple[int, ...], bool], dict[int, tuple[int, int]]] = {}
+        self._spared: dict[int, int] = {}  # by node: until when it wants no groups
+        self._busy: set[int] = set()
+        self._applied: dict[int, int] = {}
+        self._measure_at = 0
+        first.receivers[SPARE_ME] = lambda node, data: self._spared.update({node: engine.now() + SPARED})
+
+    def tick(self, stirred: bool) -> None:
+        """Call this every second. ``stirred`` says whether a mastership may have changed."""
+        now = self._engine.now()
+        if now >= self._measure_at:
+            self._measure_at = now + PERIOD
+            stirred |= self._measure()
+        up = self.willing()
+        if up != self._level or stirred:
+            self._level = up
+            pools: dict[tuple[int, ...], dict[int, Group]] = {}
+            for id_, group in self._groups.items():
+                if id_ in self._table.rows:
+                    pools.setdefault(self._table.rows[id_].voters, {})[id_] = group
+            for voters, pool in pools.items():
+                if not (self._busy and self._give(voters, pool, up, busy=True)):
+                    self._give(voters, pool, up, busy=False)
+
+    def _measure(self) -> bool:
+        """Finds the busy groups. Returns whether they have changed."""
+        before, self._applied = self._applied, {id_: group.applied for id_, group in self._groups.items()}
+        was, self._busy = self._busy, set()
+        for id_, applied in self._applied.items():
+            if applied - before.get(id_, applied) >= (BUSY // 4 if id_ in was else BUSY):
+                self._busy.add(id_)
+        return self._busy != was
+
+    def _give(self, voters: tuple[int, ...], pool: Mapping[int, Group], up: list[int], busy: bool) -> bool:
+        """Hands some groups over to the voter that leads the fewest, if this node leads clearly more. Returns whether it did."""
+        now, me = self._engine.now(), self._first.node_id
+        counted = {id_: group for id_, group in pool.items() if id_ in self._busy or not busy}
+        led = Counter(master.node_id for group in counted.values() if (master := group.mastership.now) is not None)
+        mine = [group for id_, group in counted.items() if (id_ in self._busy) == busy and group.leads()]
+        # Some nodes take no groups, for example because of their priority. Others get the groups meanwhile.
+        given = self._given.setdefault((voters, busy), {})
+        vain = {node for node, (had, at) in given.items() if led[node] <= had and now < at + GIVE_AGAIN}
+        to = min(set(up).intersection(voters) - vain, key=lambda node: (led[node], node), default=me)
+        surplus = (led[me] - led[to]) // 2
+        gives = bool(mine) and surplus > len(counted) // 20
+        if gives or vain:
+            self._level = None
+        if gives:
+            given[to] = led[to], now
+            for group in mine[: min(surplus, MOST)]:
+                group.give_to(to)
+        return gives
+
+    def willing(self) -> list[int]:
+        """Returns the connected nodes that may get groups."""
+        now, peers = self._engine.now(), self._engine.status()["peers"]
+        return [node for node, connected in peers.items() if connected and now >= self._spared.get(node, 0)]
+
+    def transfer_all(self, completion: Completion, node_id: int, timeout: float) -> None:
+        """Hands over all masterships of this node; see :meth:`paxos.Node.transfer_all`. May be called on any thread."""
+        others = [voter for voter in self._first.changes.present().voters if voter != self._first.node_id]
+        if node_id and node_id not in others:
+            raise ConfigError(f"node_id={node_id}: the masterships can be handed over to the nodes {others}")
+        for node in others:
+            self._engine.send(node, bytes([SPARE_ME]))
+        self._first.retry(_Leaving(self, completion, node_id, timeout), 0)
+
+
+class _Leaving:
+    """A call of ``transfer_all``."""
+
+    def __init__(self, spreading: Spreading, completion: Completion, to: int, timeout: float) -> None:
+        self._spreading = spreading
+        self._first = spreading._first
+        self._completion = completion
+        self._to = to
+        self._until = self._first.now() + nanoseconds(timeout)
+        self._attempts: Counter[Group] = Counter()
+
+    def go(self) -> None:
+        led = [group for group in (self._first, *self._spreading._groups.values()) if group.leads()]
+        if not led or self._completion.done():
+            complete(self._completion, None)
+        elif self._first.now() >= self._until:
+            name = repr(led[-1].name) if led[-1].name else "the first one"
+            self.end(NotAvailable(f"no other voter has taken over {len(led)} groups in time, such as {name}"))
+        else:
+            wanted = [self._to] if self._to else self._spreading.willing()
+            # Groups that nobody takes must not keep the others from their turn.
+            for group in sorted(led, key=self._attempts.__getitem__)[:MOST]:
+                nodes = [node for node in wanted if node in group.changes.members.voters] or [0]
+                group.give_to(nodes[self._attempts[group] // ATTEMPTS % len(nodes)], any_priority=True)
+                self._attempts[group] += 1
+            self._first.retry(self, 0.05)
+
+    def end(self, error: PaxosError) -> None:
+        complete_with(self._completion, error)

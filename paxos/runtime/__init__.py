@@ -1,1 +1,0 @@
-"""The Python side of a node: applying, proposals, reads, sessions and members."""

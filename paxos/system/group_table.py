@@ -1,0 +1,367 @@
+"""The table of groups: which groups the cluster has, besides the first one.
+
+The table is a hidden state machine of the first group, with the reserved id ``GROUPS``. Its records make and drop groups,
+and say which kinds of state machines each node knows. The effect of a record depends only on this record and the earlier
+ones. So the table is the same on every node that has applied the same instances.
+
+A record is a format byte (1) and a JSON object. Each group gets the next free number as its id. No id is used twice: the
+log of a node may still have records of a dropped group, and they must never belong to a new one.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Callable, Collection, Iterable, Sequence
+from dataclasses import asdict, dataclass, replace
+from typing import Any, Final
+
+from paxos.errors import ConfigError
+from paxos.machine.statemachine import SnapshotReader, SnapshotWriter, StateMachine
+from paxos.members.membership import ALPHA, VOTER, Row, Table
+
+__all__ = [
+    "GROUPS",
+    "GroupAnswer",
+    "GroupRow",
+    "GroupTable",
+    "checked_alpha",
+    "checked_name",
+    "group_of_file",
+    "pack_create",
+    "pack_drop",
+    "pack_hosts",
+    "pack_joining",
+    "pack_kinds",
+    "pack_leaving",
+    "pack_voters",
+]
+
+#: The id of the table among the state machines of the first group.
+GROUPS: Final = 0xFFFF_FFFD
+FORMAT: Final = 1
+#: The version of the snapshot format.
+VERSION: Final = 1
+#: The longest name of a group or kind, in bytes of UTF-8.
+MAX_NAME: Final = 128
+#: The largest number of groups of a cluster.
+MAX_GROUPS: Final = 65_536
+
+
+@dataclass(frozen=True, slots=True)
+class GroupRow:
+    """One group of the table."""
+
+    id: int
+    name: str
+    kind: str
+    made: int
+    """The instance of the first group that has made this group."""
+    members: tuple[tuple[int, str], ...]
+    """The first voters of the group: node id and incarnation (32 hexadecimal digits), ordered by id."""
+    everywhere: bool
+    """Whether the group follows the voters of the cluster. If not, it keeps the number of its voters."""
+    hosts: tuple[int, ...]
+    """The nodes that hold the group, if it is not on all of them."""
+    voters: tuple[int, ...]
+    """The voters as the master of the group has last reported them."""
+    alpha: int = ALPHA
+    """The number of instances after which a change of the voters is in force (rule 7)."""
+
+    def awaits(self, node: int) -> bool:
+        """Whether this voter of the cluster should vote in the group, but is not among its reported voters."""
+        return (self.everywhere or node in self.hosts) and node not in self.voters
+
+    def first_members(self) -> bytes:
+        """Returns the first table of members of the group, as the engine encodes it."""
+        rows = [Row(node, VOTER, int(inc[:16], 16), int(inc[16:], 16)) for node, inc in self.members]
+        return Table(1, 0, tuple(rows)).first(self.alpha)
+
+
+@dataclass(frozen=True, slots=True)
+class GroupAnswer:
+    """The result of a record: the group, or the reason why nothing was changed."""
+
+    group: GroupRow | None = None
+    refusal: str = ""
+    missing: tuple[int, ...] = ()
+    """The nodes that do not know the kind yet, or that are leaving the cluster. The same call may succeed later."""
+
+
+def checked_name(what: str, name: object) -> str:
+    """Checks the name of a group or kind, and returns it. Raises ConfigError if it is not valid."""
+    if not isinstance(name, str) or not name or not name.isprintable():
+        raise ConfigError(f"{what} {name!r}: use a text of printable characters")
+    if (size := len(name.encode("utf-8", "surrogatepass"))) > MAX_NAME:
+        raise ConfigError(f"{what} {name[:20]!r}...: its name has {size} bytes; at most {MAX_NAME} are possible")
+    return name
+
+
+def checked_alpha(name: str, alpha: object) -> int:
+    """Checks the alpha of the group ``name``, and returns it. Raises ConfigError if it is not valid."""
+    if type(alpha) is not int or not 1 <= alpha <= ALPHA:
+        raise ConfigError(f"group {name!r}: alpha={alpha!r} must be a whole number from 1 to {ALPHA}")
+    return alpha
+
+
+def group_of_file(name: str) -> int:
+    """Returns the id of the group that a file in ``checkpoints/`` belongs to. The names of the first group have no id."""
+    match = re.match(r"g([1-9][0-9]{0,9})-", name)
+    return int(match[1]) if match else 0
+
+
+def _pack(do: str, **fields: object) -> bytes:
+    return bytes([FORMAT]) + json.dumps({"do": do, **fields}, sort_keys=True, separators=(",", ":")).encode()
+
+
+def pack_create(
+    name: str,
+    kind: str,
+    members: Iterable[tuple[int, str]],
+    everywhere: bool,
+    seen: int | None = None,
+    alpha: int = ALPHA,
+) -> bytes:
+    """Returns the record that makes a group. ``members``: see :class:`GroupRow`.
+
+    ``seen`` is the last instance that the caller has applied. It needs format 2, and so does a smaller ``alpha``.
+    """
+    more = {} if seen is None else {"seen": seen}
+    if alpha != ALPHA:
+        more["alpha"] = alpha
+    return _pack("create", name=name, kind=kind, members=sorted(members), everywhere=everywhere, **more)
+
+
+def pack_drop(name: str) -> bytes:
+    return _pack("drop", name=name)
+
+
+def pack_kinds(node: int, kinds: Iterable[str]) -> bytes:
+    """Returns the record that says which kinds a node knows."""
+    return _pack("kinds", node=node, kinds=sorted(kinds))
+
+
+def pack_leaving(node: int, instead: int | None) -> bytes:
+    """Returns the record that says that a node is to leave the cluster, and which node takes its place (0: none).
+
+    ``instead`` None: the node has left, or it stays.
+    """
+    return _pack("leaving", node=node, instead=instead)
+
+
+def pack_hosts(group: int, hosts: Iterable[int]) -> bytes:
+    """Returns the record that names the nodes that hold a group from now on."""
+    return _pack("hosts", group=group, hosts=sorted(hosts))
+
+
+def pack_joining(group: int, version: int, node: int) -> bytes:
+    """Returns the record that allows a group to add a learner to this ``version`` of its members. It needs format 2."""
+    return _pack("joining", group=group, version=version, node=node)
+
+
+def pack_voters(group: int, version: int, voters: Iterable[int], learners: Collection[int] = ()) -> bytes:
+    """Returns the record with which the master of a group reports its voters. ``version`` counts the changes.
+
+    ``learners`` are the nodes that are still joining. They need format 2.
+    """
+    more = {"learners": sorted(learners)} if learners else {}
+    return _pack("voters", group=group, version=version, voters=sorted(voters), **more)
+
+
+class GroupTable(StateMachine):
+    """All groups besides the first one. Use it on the applying thread only.
+
+    The table calls ``made(row)`` and ``dropped(row, instance)`` when it applies a change. ``instance`` is the instance of
+    the change.
+    """
+
+    def __init__(self) -> None:
+        self.rows: dict[int, GroupRow] = {}
+        self.names: dict[str, int] = {}
+        #: The kinds that each node knows, as the node has last reported them.
+        self.kinds: dict[int, tuple[str, ...]] = {}
+        #: The nodes that are to leave the cluster, each with the node that takes its place (0: none).
+        self.leaving: dict[int, int] = {}
+        #: The id of the next group. All groups with lower ids were made, and perhaps dropped.
+        self.next_id = 1
+        #: For each group whose voters have changed: the version of its table of members, as its master has last reported.
+        self.versions: dict[int, int] = {}
+        #: By group: the nodes that may have a vote before the master reports it. Each has the version of the members to
+        #: which the group may add it.
+        self.joining: dict[int, dict[int, int]] = {}
+        self._left = -1  # the last instance at which a node has left
+        self.made: Any = lambda row: None
+        self.dropped: Any = lambda row, instance: None
+        #: Called before a kind without groups gets one, with the first voters and all nodes that know the kind.
+        self.first_of_kind: Any = lambda kind, voters, nodes: None
+
+    def find(self, name: str) -> GroupRow | None:
+        """Returns the group with this name, or None."""
+        return self.rows.get(self.names.get(name, 0))
+
+    @property
+    def newest(self) -> int:
+        """The highest id that a group has had so far, or 0."""
+        return self.next_id - 1
+
+    @property
+    def unused(self) -> bool:
+        """Whether no record has ever changed the table."""
+        return self.newest == 0 and not self.kinds and not self.leaving
+
+    def was_dropped(self, group: int) -> bool:
+        """Returns whether a group with this id once existed, and was dropped.
+
+        A group that is not in the table may also be newer than the table, for example after the restore of a checkpoint.
+        """
+        return 0 < group <= self.newest and group not in self.rows
+
+    def outdated(self, dropped: int) -> bool:
+        """Returns whether the table has, or will first get, only dropped groups: those with ids up to ``dropped``."""
+        return self.newest < dropped or (self.newest == dropped and bool(self.rows))
+
+    def apply(self, instance: int, value: bytes) -> GroupAnswer:
+        try:
+            if value[:1] != bytes([FORMAT]):
+                raise ValueError("unknown format")
+            record = json.loads(value[1:])
+            actions: dict[str, Callable[..., GroupAnswer]] = {}
+            actions |= {"create": self._create, "drop": self._drop, "kinds": self._knows, "voters": self._report}
+            actions |= {"leaving": self._leave, "hosts": self._move, "joining": self._join}
+            return actions[record.pop("do")](instance, **record)
+        except (ValueError, LookupError, TypeError, AttributeError) as error:
+            return GroupAnswer(refusal=f"a record about groups is not valid: {error}")
+
+    def _create(
+        self,
+        instance: int,
+        name: str,
+        kind: str,
+        members: Sequence[Any],
+        everywhere: bool,
+        seen: int | None = None,
+        alpha: int = ALPHA,
+    ) -> GroupAnswer:
+        there = self.find(name)
+        if there is not None:
+            if there.kind == kind:
+                return GroupAnswer(there)
+            return GroupAnswer(refusal=f"it exists already, with the kind {there.kind!r}")
+        voters = tuple((int(node), str(incarnation)) for node, incarnation in members)
+        if not voters or any(len(bytes.fromhex(incarnation)) != 16 for _, incarnation in voters):
+            raise ValueError("the members are not valid")
+        if missing := tuple(node for node, _ in voters if kind not in self.kinds.get(node, ())):
+            refusal = (
+                f"the nodes {list(missing)} do not know the kind {kind!r}: add it to their kinds=, and restart them"
+            )
+            return GroupAnswer(refusal=refusal, missing=missing)
+        if leaving := tuple(node for node, _ in voters if node in self.leaving):
+            return GroupAnswer(refusal=f"the nodes {list(leaving)} are leaving the cluster", missing=leaving)
+        if seen is not None and seen < self._left:
+            # A voter may have left, and come back with another disk. Its old incarnation would never vote.
+            return GroupAnswer(refusal="the members have changed meanwhile", missing=tuple(node for node, _ in voters))
+        if len(self.rows) >= MAX_GROUPS:
+            return GroupAnswer(refusal=f"there are {MAX_GROUPS} groups already, which is the limit")
+        ids = tuple(node for node, _ in voters)
+        row = GroupRow(self.next_id, checked_name("group", name), checked_name("kind", kind), instance, voters,
+                       bool(everywhere), ids, ids, checked_alpha(name, alpha))  # fmt: skip
+        if not any(other.kind == kind for other in reversed(self.rows.values())):
+            self.first_of_kind(kind, voters, [node for node, kinds in self.kinds.items() if kind in kinds])
+        self.next_id += 1
+        self.rows[row.id] = row
+        self.names[name] = row.id
+        self.made(row)
+        return GroupAnswer(row)
+
+    def _drop(self, instance: int, name: str) -> GroupAnswer:
+        row = self.find(name)
+        if row is None:
+            return GroupAnswer(refusal=f"there is no group {name!r}")
+        del self.rows[row.id], self.names[name]
+        self.versions.pop(row.id, None)
+        self.joining.pop(row.id, None)
+        self.dropped(row, instance)
+        return GroupAnswer(row)
+
+    def _knows(self, instance: int, node: int, kinds: Sequence[str]) -> GroupAnswer:
+        self.kinds[int(node)] = tuple(checked_name("kind", kind) for kind in kinds)
+        return GroupAnswer()
+
+    def _leave(self, instance: int, node: int, instead: int | None) -> GroupAnswer:
+        if instead is None:
+            self._left = instance
+            self.leaving.pop(node, None)
+            self.kinds.pop(node, None)  # a request of a node that has not caught up cannot make groups there
+        elif self.leaving.keys() - {node}:
+            # If several nodes left at once, a group could lose most of its voters, and then its data.
+            return GroupAnswer(refusal=f"node {min(self.leaving)} leaves first")
+        else:
+            self.leaving[int(node)] = int(instead)
+        return GroupAnswer()
+
+    def _move(self, instance: int, group: int, hosts: Sequence[int]) -> GroupAnswer:
+        row = self.rows.get(group)
+        if row is not None:
+            row = self.rows[group] = replace(row, hosts=tuple(map(int, hosts)))
+            self.made(row)
+        return GroupAnswer(row)
+
+    def _join(self, instance: int, group: int, version: int, node: int) -> GroupAnswer:
+        if self.leaving.get(node) == 0:  # its removal may be under way, and would not wait for this group
+            return GroupAnswer(refusal=f"node {node} is leaving the cluster")
+        known = self.joining.get(group, {})
+        if group in self.rows and version >= max(self.versions.get(group, 0), known.get(node, 0)):
+            self.joining[group] = {**known, int(node): int(version)}
+        return GroupAnswer()
+
+    def _report(
+        self, instance: int, group: int, version: int, voters: Sequence[int], learners: Sequence[int] = ()
+    ) -> GroupAnswer:
+        row = self.rows.get(group)
+        if row is None or version <= self.versions.get(group, 0):
+            return GroupAnswer(row)
+        self.versions[group] = version
+        if still := {node: at for node, at in self.joining.pop(group, {}).items() if at >= version or node in learners}:
+            self.joining[group] = still
+        self.rows[group] = replace(row, voters=tuple(map(int, voters)))
+        return GroupAnswer(self.rows[group])
+
+    # -- checkpoints
+
+    def clear(self) -> None:
+        """Forgets all groups. A checkpoint of an older release has no table, because there were no groups."""
+        self.rows, self.names, self.kinds, self.leaving, self.versions, self.next_id = {}, {}, {}, {}, {}, 1
+        self.joining, self._left = {}, -1
+
+    def snapshot(self, writer: SnapshotWriter) -> None:
+        state = {
+            "next": self.next_id,
+            "left": self._left,
+            "kinds": sorted(self.kinds.items()),
+            "leaving": sorted(self.leaving.items()),
+            "versions": sorted(self.versions.items()),
+            # An older release cannot read a row with an alpha.
+            "groups": [
+                dict(item for item in asdict(row).items() if item != ("alpha", ALPHA)) for row in self.rows.values()
+            ],
+        }
+        if self.joining:
+            state["joining"] = sorted((group, sorted(nodes.items())) for group, nodes in self.joining.items())
+        writer.write(bytes([VERSION]) + json.dumps(state, sort_keys=True, separators=(",", ":")).encode())
+
+    def restore(self, reader: SnapshotReader) -> None:
+        data = b"".join(iter(lambda: reader.read(1 << 20), b""))
+        if data[:1] != bytes([VERSION]):
+            raise ValueError(f"the table of groups has format {data[:1].hex()}; this release knows {VERSION}")
+        state = json.loads(data[1:])
+        self.clear()
+        for row in state["groups"]:
+            members = tuple((node, incarnation) for node, incarnation in row.pop("members"))
+            hosts, voters = tuple(row.pop("hosts")), tuple(row.pop("voters"))
+            group = GroupRow(members=members, hosts=hosts, voters=voters, **row)
+            self.rows[group.id] = group
+            self.names[group.name] = group.id
+        self.kinds = {node: tuple(kinds) for node, kinds in state["kinds"]}
+        self.leaving, self.versions = dict(state["leaving"]), dict(state["versions"])
+        self.joining = {group: dict(nodes) for group, nodes in state.get("joining", ())}
+        self.next_id, self._left = state["next"], state.get("left", -1)

@@ -1,0 +1,172 @@
+"""The table of keys. A value with a key is applied once, however often it is proposed (rule 39).
+
+The table forgets a key after some agreed time. A forgotten key would look like a new one. So each record has an expiry,
+after which it has no effect, and the table keeps a key at least until the expiry of each record that has named it.
+
+Records are values for the reserved id ``AGREED``, and little-endian. Times are ns since the epoch.
+
+    format u8 = 1, kind u8 = 18, zero u16, skipped u32, since u32, machine u32, kept u64, expiry u64, key 16 bytes,
+    value 16 bytes, the value
+
+``key`` and ``value`` are checksums. ``kept`` is the time at which the lifetime of the key begins. 0: no later call will use
+this key, so it is kept only until the expiry. As for sessions, no decision depends on a result.
+
+``since`` is the version of the rules that the value needs. Before this version the key is not used up, so the call can be
+repeated after an upgrade.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import heapq
+import struct
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Final
+
+import msgspec
+
+from paxos.system.parts import JOIN, JOIN_HEAD, joined_for
+from paxos.system.sessions import (
+    AGREED,
+    EXPIRED,
+    FENCED,
+    FULL,
+    MAX_RESULT,
+    Answer,
+    Given,
+    Step,
+    Verdict,
+    fence_instead,
+)
+
+__all__ = ["KEYED", "KEYED_HEAD", "MAX_KEYS", "KeyTable", "pack_keyed", "skip_instead"]
+
+KEYED: Final = 18
+_KEYED: Final = struct.Struct("<BBHIIIQQ16s16s")
+KEYED_HEAD: Final = _KEYED.size
+_TABLE: Final = struct.Struct("<QI")  # lifetime, keys
+_ENTRY: Final = struct.Struct("<16s16sQBI")  # key, value, until, verdict, size of the result
+
+# These limits are part of the format, because all nodes must use the same ones.
+MAX_KEYS: Final = 1 << 20
+LIFETIME: Final = 3600 * 10**9
+#: An instance forgets at most this many keys. Otherwise the first instance after a quiet hour could take seconds.
+AT_ONCE: Final = 4096
+
+
+def _checksum(data: bytes) -> bytes:
+    return hashlib.blake2b(data, digest_size=16).digest()
+
+
+def pack_keyed(key: bytes, kept: int, expiry: int, machine: int, value: bytes, since: int = 1) -> bytes:
+    same = _checksum(_checksum(value) + machine.to_bytes(4, "little"))
+    return _KEYED.pack(1, KEYED, 0, 0, since, machine, kept, expiry, _checksum(key), same) + value
+
+
+def skip_instead(record: bytes) -> bytes:
+    """Returns a record that applies nothing, and that keeps further attempts with the same key or token from being applied."""
+    if record[1] != KEYED and (record[1] != JOIN or joined_for(record) != AGREED):
+        return fence_instead(record)
+    head = record[JOIN_HEAD:][:KEYED_HEAD] if record[1] == JOIN else record[:KEYED_HEAD]
+    return head[:4] + b"\1" + head[5:]
+
+
+def _encoded(result: object) -> bytes | Verdict:
+    """Returns a result as it is kept, or NOT_KEPT if a later caller would not get the same result."""
+    try:
+        data = msgspec.msgpack.encode(result)
+        if len(data) <= MAX_RESULT and type(back := msgspec.msgpack.decode(data)) is type(result) and back == result:
+            return data
+    except Exception:  # a result may be any object. The first caller gets it, and later ones get ResultNotKept
+        return Verdict.NOT_KEPT
+    return Verdict.NOT_KEPT
+
+
+@dataclass(slots=True)
+class _Key:
+    value: bytes  # the checksum of the value
+    until: int
+    outcome: bytes | Verdict | Given = Verdict.NOT_KEPT
+
+    def keep(self, result: object) -> Answer:
+        self.outcome = _encoded(result)
+        return Answer(Verdict.DONE, result)
+
+
+class KeyTable:
+    """The keys of a group. The table is equal on all nodes at the same instance, except for the results."""
+
+    __slots__ = ("_ends", "_keys", "lifetime")
+
+    def __init__(self) -> None:
+        self.lifetime = LIFETIME
+        self._keys: dict[bytes, _Key] = {}
+        self._ends: list[
+            tuple[int, bytes]
+        ] = []  # a heap with one entry for each key; the key may be kept longer by now
+
+    def __len__(self) -> int:
+        return len(self._keys)
+
+    def forget(self, time: int) -> None:
+        """Forgets the oldest keys whose time is over."""
+        least = len(self._keys) - AT_ONCE
+        while self._ends and self._ends[0][0] < time and len(self._keys) > least:
+            until, key = heapq.heappop(self._ends)
+            if self._keys[key].until == until:
+                del self._keys[key]
+            else:
+                heapq.heappush(self._ends, (self._keys[key].until, key))
+
+    def take(
+        self, record: bytes, time: int, version: int, step: Step, applies: Callable[[int], bool]
+    ) -> Answer | Given:
+        """Takes a record. ``applies(machine)`` is False if a state machine has stored this instance already."""
+        _, _, _, skipped, since, machine, kept, expiry, key, value = _KEYED.unpack_from(record)
+        entry = self._keys.get(key)
+        if entry is not None and time <= entry.until:
+            if entry.value != value:
+                return Answer(Verdict.OTHER_VALUE)
+            entry.until = max(entry.until, expiry)
+            if isinstance(entry.outcome, bytes):
+                return Answer(Verdict.DONE, msgspec.msgpack.decode(entry.outcome))
+            return entry.outcome if isinstance(entry.outcome, Given) else Answer(entry.outcome)
+        if time > expiry:
+            return EXPIRED
+        if since > version:
+            return Answer(Verdict.TOO_EARLY)
+        if entry is None and len(self._keys) >= MAX_KEYS:
+            return FULL
+        until = max(expiry, max(time, kept) + self.lifetime if kept else 0)
+        if entry is None:
+            heapq.heappush(self._ends, (until, key))
+        entry = self._keys[key] = _Key(value, until)
+        if skipped:
+            entry.outcome = Verdict.FENCED
+            return FENCED
+        given = step.give(None, 0, machine, record[KEYED_HEAD:])
+        if applies(machine):
+            entry.outcome, given.keep = given, entry.keep
+        return given
+
+    def snapshot(self, write: Callable[[bytes], object]) -> None:
+        """Writes the table to a checkpoint."""
+        write(_TABLE.pack(self.lifetime, len(self._keys)))
+        for key, entry in self._keys.items():
+            verdict = entry.outcome if isinstance(entry.outcome, Verdict) else Verdict.DONE
+            result = entry.outcome if isinstance(entry.outcome, bytes) else b""
+            write(_ENTRY.pack(key, entry.value, entry.until, verdict, len(result)) + result)
+
+    @classmethod
+    def restored(cls, take: Callable[[int], bytes]) -> KeyTable:
+        """Reads a table. ``take(size)`` returns the next bytes. Raises ValueError if the data is not valid."""
+        table = cls()
+        table.lifetime, count = _TABLE.unpack(take(_TABLE.size))
+        for _ in range(count):
+            key, value, until, verdict, size = _ENTRY.unpack(take(_ENTRY.size))
+            if size > MAX_RESULT:
+                raise ValueError(f"the keys in the checkpoint have a result of {size} bytes")
+            table._keys[key] = _Key(value, until, take(size) if size else Verdict(verdict))
+        table._ends = sorted((entry.until, key) for key, entry in table._keys.items())
+        return table

@@ -1,0 +1,200 @@
+"""The values that the cluster has skipped, because no node could apply them (rules 33 and 34).
+
+A chosen record decides that a value is skipped. The record is a value for the reserved id ``SKIPS``. Each node also
+keeps the skipped values in the file ``skipped`` beside its checkpoints. So it knows them before it applies the log
+again. A node that has lost this file learns them again from the log.
+
+The record is little-endian, and later releases refuse other records: format u8 = 1, zero u8 and u16, place u32,
+instance u64, checksum u32. The file has a line for each value: instance, place, checksum, the instance of the record,
+and whether the state of this node contains the value. Before the record is chosen, its instance is ``UNDECIDED``.
+"""
+
+from __future__ import annotations
+
+import logging
+import re
+import struct
+from collections.abc import Mapping, Sequence
+from typing import Final, NamedTuple, cast
+
+from paxos.errors import ConfigError, StorageError
+from paxos.log._files import Files
+from paxos.system.keys import skip_instead
+from paxos.system.sessions import AGREED, SESSIONS
+
+__all__ = ["SKIPS", "UNDECIDED", "Runs", "SkipList", "ValueId", "advice", "pack_skip", "unpack_skip", "value_id"]
+
+logger = logging.getLogger("paxos")
+
+SKIPS: Final = 0xFFFF_FFFE
+UNDECIDED: Final = (1 << 64) - 1
+FORMAT: Final = 1
+_RECORD: Final = struct.Struct("<BBHIQI")
+FILE: Final = "skipped"
+NEW: Final = "skipped.new"
+ASIDE: Final = "spoiled-"
+
+#: The values of an instance in order, as (state machine, values).
+Runs = Sequence[tuple[int, list[bytes]]]
+
+
+class ValueId(NamedTuple):
+    """Identifies a value in the log."""
+
+    instance: int
+    place: int
+    """The index of the value in its instance, which may hold thousands of values."""
+    checksum: str
+    """The checksum of the value, as 8 hexadecimal digits."""
+
+
+def advice(value: ValueId | None) -> tuple[str, str]:
+    """Returns two parts of an alarm: which value could not be applied, and how to skip it. None: it is not known."""
+    if value is None:
+        return "", ""
+    return (
+        f": it could not apply the value at place {value.place} (checksum {value.checksum})",
+        f". If no node can apply this value, you can skip it: paxos skip {' '.join(map(str, value))} --at HOST:PORT, or "
+        "node.skip() in your own service",
+    )
+
+
+def pack_skip(value: ValueId) -> bytes:
+    return _RECORD.pack(FORMAT, 0, 0, value.place, value.instance, int(value.checksum, 16))
+
+
+def unpack_skip(record: bytes) -> ValueId:
+    if len(record) != _RECORD.size or record[0] != FORMAT:
+        raise ConfigError("a record about a skipped value has an unknown format: install the release that wrote it")
+    _, _, _, place, instance, crc = _RECORD.unpack(record)
+    return ValueId(instance, place, f"{crc:08x}")
+
+
+def value_id(instance: object, place: object, checksum: object) -> ValueId:
+    """Returns the id with these parts. Raises ConfigError if they are not valid."""
+    for name, number, bits in (("instance", instance, 64), ("place", place, 32)):
+        if isinstance(number, bool) or not isinstance(number, int) or not 0 <= number < 1 << bits:
+            raise ConfigError(f"{name}={number!r} must be a number from 0 on, as in the alarm apply-failed")
+    if not isinstance(checksum, str) or re.fullmatch("[0-9a-fA-F]{8}", checksum) is None:
+        raise ConfigError(f"checksum={checksum!r} must have 8 hexadecimal digits, as in the alarm apply-failed")
+    return ValueId(cast(int, instance), cast(int, place), checksum.lower())
+
+
+class SkipList:
+    """The skipped values that one node knows. Without ``files``, the list is only in memory."""
+
+    def __init__(self, files: Files | None = None) -> None:
+        self._files = files
+        #: For each instance with skipped values: the values, and the instance of the record that has decided it.
+        self.instances: dict[int, dict[ValueId, int]] = {}
+        #: The skipped values whose effects are in the state of this node.
+        self._applied: frozenset[ValueId] = frozenset()
+        if files is None or FILE not in files.names():
+            return
+        with files.open(FILE) as file:
+            lines = file.read(0, file.size).decode("utf-8", "replace").splitlines()
+        for line in lines:
+            if (found := re.fullmatch(r"(\d+) (\d+) ([0-9a-f]{8}) (\d+) ([01])", line)) is None:
+                raise StorageError(
+                    f"{files.path}/{FILE} is damaged ({line[:80]!r}). Without it, this node may apply values that it has "
+                    "agreed to skip (rule 33). Repair the disk, or let a node with a new id take the place of this one: "
+                    "`paxos member replace`. Keep this directory until the new node votes"
+                )
+            value = ValueId(int(found[1]), int(found[2]), found[3])
+            self.instances.setdefault(value.instance, {})[value] = int(found[4])
+            if found[5] == "1":
+                self._applied |= {value}
+
+    def decided(self, value: ValueId) -> int | None:
+        """Returns the instance of the record that has decided to skip this value.
+
+        UNDECIDED: this node has agreed, but knows no record. None: the value is not in the list.
+        """
+        return self.instances.get(value.instance, {}).get(value)
+
+    def undecided(self, instance: int) -> ValueId | None:
+        """Returns a value of this instance that this node has agreed to skip, but that is not decided yet."""
+        return next((value for value, at in self.instances.get(instance, {}).items() if at == UNDECIDED), None)
+
+    def add(self, value: ValueId, decided: int = UNDECIDED, *, applied: bool = False) -> None:
+        """Adds a value, or the record that has decided to skip it. The entry is durable when this method returns.
+
+        ``applied`` says that this node has already applied the value.
+        """
+        skips = {instance: dict(values) for instance, values in self.instances.items()}
+        skips.setdefault(value.instance, {})[value] = decided
+        self._write(skips, self._applied | {value} if applied else self._applied - {value})
+
+    def _write(self, skips: dict[int, dict[ValueId, int]], applied: frozenset[ValueId]) -> None:
+        if self._files is not None:
+            lines = [
+                f"{' '.join(map(str, value))} {at} {int(value in applied)}\n"
+                for each in skips.values()
+                for value, at in each.items()
+            ]
+            if NEW in self._files.names():
+                self._files.remove(NEW)
+            with self._files.create(NEW) as file:
+                file.append("".join(lines).encode())
+                file.sync()
+            self._files.rename(NEW, FILE)
+            self._files.sync_directory()
+        self.instances, self._applied = skips, applied
+
+    def decide(self, value: ValueId, instance: int, applied: bool) -> None:
+        """Notes that the record in ``instance`` has decided to skip a value. ``applied``: see :meth:`add`.
+
+        If the disk is full, the entry is only in memory. The next start then learns it from the log again.
+        """
+        try:
+            self.add(value, instance, applied=applied)
+        except OSError as error:
+            logger.error("a skipped value could not be stored, so the next start has to learn it again: %s", error)
+            self.instances.setdefault(value.instance, {})[value] = instance
+
+    def spoils(self, instance: int) -> bool:
+        """Whether a checkpoint of this instance may contain the effects of a skipped value (rule 34).
+
+        This is possible if the checkpoint contains the value, but not the record that has decided to skip it.
+        """
+        return any([i < instance <= at for i, values in self.instances.items() for at in values.values()])
+
+    def begin(self, last: Mapping[int, int]) -> None:
+        """Makes sure that the node starts from a state without the effects of skipped values (rule 34).
+
+        Renames the checkpoints that may contain such effects, so that no node uses them. ``last`` is the last instance
+        that each state machine has applied. Raises StorageError if a state machine has stored such effects itself.
+        """
+        for value in self._applied:
+            if wrong := [id_ for id_, instance in last.items() if instance >= value.instance]:
+                raise StorageError(
+                    f"state machine {wrong[0]} has stored the effects of a value that the cluster has skipped (instance "
+                    f"{value.instance}, place {value.place}). Delete what the state machine has stored, but not the "
+                    "data directory of the node. Then start the node again: it builds the state anew"
+                )
+        if self._applied:
+            self._write(self.instances, frozenset())
+        if self._files is None or not self.instances:
+            return
+        # A checkpoint without a manifest is ignored. So the manifest is renamed first.
+        for name in sorted(self._files.names(), key=lambda name: not name.endswith(".manifest")):
+            if re.match("[0-9a-f]{16}", name) and self.spoils(int(name[:16], 16)):
+                self._files.rename(name, ASIDE + name)
+        self._files.sync_directory()
+
+    def leave_out(self, instance: int, runs: Runs) -> Runs:
+        """Returns the values of an instance without the skipped ones. All others keep their place."""
+        places = {value.place for value in self.instances.get(instance, {})}
+        left: list[tuple[int, list[bytes]]] = []
+        at = 0
+        for id_, values in runs:
+            left.append((id_, []))
+            for place, value in enumerate(values, at):
+                if place not in places:
+                    left[-1][1].append(value)
+                elif id_ in (SESSIONS, AGREED):
+                    left[-1][1].append(skip_instead(value))
+                else:
+                    left += [(SKIPS, [b""]), (id_, [])]
+            at += len(values)
+        return left

@@ -1,0 +1,210 @@
+"""Whatever a function of the program raises, and however long it takes, the node goes on and each call ends in time."""
+
+from __future__ import annotations
+
+import asyncio
+import concurrent.futures
+import sys
+import threading
+import time
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import paxos
+from nodes import DEADLINE, Journal, book, cluster
+from paxos.api.sync import GRACE
+from paxos.group.group import LATE
+from scripted_engine import Script, group
+
+SMALL: dict[str, Any] = {"segment_bytes": 5 << 18, "max_value": 1 << 20}
+
+
+class Leaving(Journal):
+    """Ends the thread of its caller, where the program asks for it."""
+
+    def apply_batch(self, instance: int, values: Sequence[bytes]) -> Sequence[object]:
+        if b"exit" in values:
+            sys.exit(3)
+        return super().apply_batch(instance, values)
+
+    def read(self, query: object) -> object:
+        if query == "exit":
+            sys.exit(3)
+        return query
+
+    def snapshot(self, writer: paxos.SnapshotWriter) -> None:
+        sys.exit(3)
+
+    def restore(self, reader: paxos.SnapshotReader) -> None:
+        """Nothing was written."""
+
+
+def leave(*_: object) -> None:
+    sys.exit(3)
+
+
+def read(node: paxos.SyncNode) -> None:
+    with pytest.raises(SystemExit):
+        node.read("exit", timeout=DEADLINE)
+
+
+def checkpoint(node: paxos.SyncNode) -> None:
+    with pytest.raises(paxos.StorageError, match="nothing has been applied"):
+        node.checkpoint()
+    node.propose(b"x", timeout=DEADLINE)
+    for _ in range(2):  # the first one must not count as still being made
+        with pytest.raises(SystemExit):
+            node.checkpoint()
+
+
+@pytest.mark.parametrize(
+    ("act", "alarms"),
+    [
+        (lambda node: node.on_master_change(leave), {"callback-failed"}),
+        (lambda node: node.submit(b"x").add_done_callback(leave), {"callback-failed"}),
+        (read, set()),
+        (checkpoint, {"checkpoint-failed"}),
+        (lambda node: node.submit(b"exit"), {"apply-failed"}),
+    ],
+    ids=["on_master_change", "future", "read", "snapshot", "apply"],
+)
+def test_sys_exit_in_a_callback_does_not_stop_the_node(
+    tmp_path: Path, act: Callable[[paxos.SyncNode], object], alarms: set[str]
+) -> None:
+    with paxos.SyncNode.open(
+        tmp_path / "1", node_id=1, cluster=book(1), state_machine=Leaving, mirror=False, **SMALL
+    ) as node:
+        act(node)
+        node.wait_ready(DEADLINE)
+        if "apply-failed" in alarms:
+            with pytest.raises((paxos.NotAvailable, paxos.StateMachineFailed)):
+                node.propose(b"a", timeout=DEADLINE)
+        else:
+            node.propose(b"a", timeout=DEADLINE)
+        end = time.monotonic() + DEADLINE
+        while set(node.status().alarms) != alarms:
+            assert time.monotonic() < end, node.status().alarms
+            time.sleep(0.01)
+        assert node._thread.is_alive()
+
+
+def test_every_call_ends_in_time_while_apply_is_blocked(tmp_path: Path) -> None:
+    going, blocked = threading.Event(), threading.Event()
+
+    class Blocked(Leaving):
+        def apply_batch(self, instance: int, values: Sequence[bytes]) -> Sequence[object]:
+            if b"block" in values:
+                blocked.set()
+                going.wait(DEADLINE)
+            return super().apply_batch(instance, values)
+
+    address = "127.0.0.1:1"
+    node = paxos.SyncNode.open(tmp_path / "1", node_id=1, cluster=book(1), state_machine=Blocked, **SMALL)
+    try:
+        node.wait_ready(DEADLINE)
+        token = node.open_session(timeout=DEADLINE).token()
+        node.submit(b"block", timeout=0.1)
+        assert blocked.wait(DEADLINE)
+        calls: dict[str, Callable[[], object]] = {
+            "propose": lambda: node.propose(b"x", timeout=0.1),
+            "propose with a token": lambda: node.propose(b"x", token=token, timeout=0.1),
+            "propose_many": lambda: node.propose_many([b"x"], timeout=0.1),
+            "submit": lambda: node.submit(b"x", timeout=0.1).result(),
+            "read": lambda: node.read(1, timeout=0.1),
+            "stale read": lambda: node.read(1, consistency="stale", timeout=0.1),
+            "read_many": lambda: node.read_many([1], timeout=0.1),
+            "open_session": lambda: node.open_session(timeout=0.1),
+            "outcome": lambda: node.outcome(token, timeout=0.1),
+            "close_session": lambda: node.close_session(token, timeout=0.1),
+            "wait_ready": lambda: node.wait_ready(0.1),
+            "transfer": lambda: node.resign(0.1),
+            "set_lease": lambda: node.set_lease(1, 0.1),
+            "add": lambda: node.add(2, address, timeout=0.1),
+            "remove": lambda: node.remove(2, timeout=0.1),
+            "replace": lambda: node.replace(1, 2, address, timeout=0.1),
+            "promote": lambda: node.promote(2, timeout=0.1),
+            "move": lambda: node.move(1, address, timeout=0.1),
+        }
+        for name, call in calls.items():
+            begin = time.monotonic()
+            with pytest.raises((paxos.OutcomeUnknown, paxos.NotAvailable)):
+                call()
+            assert time.monotonic() - begin < 0.1 + GRACE + 1, name
+    finally:
+        going.set()
+        node.close()
+
+
+def test_close_does_not_wait_for_an_apply_that_hangs(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    going, blocked = threading.Event(), threading.Event()
+    applied: list[bytes] = []
+
+    class Hanging(Journal):
+        def apply_batch(self, instance: int, values: Sequence[bytes]) -> Sequence[object]:
+            applied.extend(values)
+            if values:
+                blocked.set()
+                going.wait(DEADLINE)
+            return values
+
+    node = paxos.SyncNode.open(
+        tmp_path / "1", node_id=1, cluster=book(1), state_machine=Hanging, batch_values=1, **SMALL
+    )
+    node.wait_ready(DEADLINE)
+    futures = [node.submit(b"%d" % i) for i in range(5)]
+    assert blocked.wait(DEADLINE)
+    at = node.status().applied
+    begin = time.monotonic()
+    node.close(timeout=0.1)
+    assert time.monotonic() - begin < DEADLINE / 2
+    assert f"apply() of instance {at} has not returned within 0.1 s" in caplog.text
+    assert all(isinstance(future.exception(0), paxos.OutcomeUnknown) for future in futures)
+    said = len(caplog.messages)
+    going.set()
+    node._thread.join(DEADLINE)
+    assert not node._thread.is_alive()
+    assert applied == [b"0"], "the thread applies nothing more"
+    assert caplog.messages[said:] == []
+
+
+def test_a_future_raises_the_timeout_error_of_its_caller(tmp_path: Path) -> None:
+    node = paxos.SyncNode.open(tmp_path / "1", node_id=1, cluster=book(3), state_machine=Leaving, **SMALL)
+    with node, pytest.raises(TimeoutError):
+        node.submit(b"x", timeout=DEADLINE).result(0.01)
+
+
+def test_a_proposal_ends_although_the_engine_reports_nothing() -> None:
+    """As if the disk hung, and the thread of the engine with it."""
+
+    class Silent(Script):
+        at = 1
+
+        def now(self) -> int:
+            return self.at
+
+    script = Silent()
+    g = group(script)
+    one: concurrent.futures.Future[Any] = concurrent.futures.Future()
+    g.submit(one, b"v", 3.0, 0)
+    script.at = 3 * 10**9
+    g.drain()
+    assert not one.done()
+    script.at += 2 * LATE
+    g.drain()
+    assert isinstance(one.exception(timeout=0), paxos.OutcomeUnknown)
+
+
+def test_a_read_that_raises_stop_iteration_still_ends(tmp_path: Path) -> None:
+    class Empty(Journal):
+        def read(self, query: object) -> object:
+            return next(iter(()))
+
+    async def story() -> None:
+        async with cluster(tmp_path, 1, machine=Empty) as nodes:
+            with pytest.raises(RuntimeError, match="StopIteration"):
+                await asyncio.wait_for(nodes[1].read(1), DEADLINE)
+
+    asyncio.run(story())

@@ -1,0 +1,509 @@
+"""Nodes whose values or state machines differ: running nodes compare one instance, and the majority is right."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import struct
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from typing import Any, cast
+
+import pytest
+from proof._memory_disk import MemoryDisk
+
+import paxos
+from diverging import RIGHT, Net, wrong_from
+from embedded_cluster import Cluster as RealCluster
+from embedded_cluster import Journal, other_than, run
+from nodes import until
+from paxos.engine._node_base import NodeBase
+from paxos.errors import Diverged
+from paxos.log.quarantine_mark import NONE_WRONG, distrusted, mark, set_aside
+from paxos.system.results import KEPT, WINDOW, Results, Verdict, decide, encode
+from paxos.testing.cluster import Cluster
+from paxos.testing.workload import Registers
+from proof.wrongwriter import substitute
+
+
+@pytest.mark.parametrize(
+    ("own", "answers", "members", "verdict"),
+    [
+        (1, [1, 1], 3, Verdict.EQUAL),
+        (1, [1], 3, Verdict.EQUAL),
+        (1, [1, 2], 3, Verdict.RIGHT),
+        (2, [1, 1], 3, Verdict.WRONG),
+        (2, [1], 3, Verdict.OPEN),
+        (1, [2, 3], 3, Verdict.NOBODY),
+        (1, [1, 2, 2], 4, Verdict.NOBODY),
+        (1, [1, 2], 4, Verdict.OPEN),
+        (1, [2, 2, 2], 5, Verdict.WRONG),
+        (1, [2, 2, 3], 5, Verdict.OPEN),
+        (1, [1, 2, 2, 3], 5, Verdict.NOBODY),
+        (1, [2], 2, Verdict.NOBODY),
+    ],
+)
+def test_the_majority_decides_which_node_is_wrong(own: int, answers: list[int], members: int, verdict: Verdict) -> None:
+    """Rule 19."""
+    assert decide(own, dict(enumerate(answers)), range(members - 1), votes=True) is verdict
+
+
+@pytest.mark.parametrize(
+    ("own", "answers", "others", "votes", "verdict"),
+    [
+        # Three voters, and members without a vote. This node votes.
+        (1, [1, 1], [1], True, Verdict.EQUAL),
+        (1, [1, 1], [2, 2, 2, 2], True, Verdict.RIGHT),
+        (1, [], [2, 2, 2, 2], True, Verdict.RIGHT),
+        (1, [2], [1, 1, 1], True, Verdict.OPEN),
+        (1, [2, 2], [1, 1, 1], True, Verdict.WRONG),
+        # This node has no vote.
+        (1, [1, 1, 1], [], False, Verdict.EQUAL),
+        (1, [1], [1], False, Verdict.EQUAL),
+        (1, [1, 1], [2], False, Verdict.RIGHT),
+        (1, [], [2, 2], False, Verdict.UNHEARD),
+        (1, [2], [1, 1], False, Verdict.OPEN),
+        (1, [2, 2], [1, 1], False, Verdict.WRONG),
+        (1, [1, 1, 2], [], False, Verdict.RIGHT),
+        (1, [2, 3, 4], [1, 1], False, Verdict.NOBODY),
+    ],
+)
+def test_members_without_a_vote_do_not_decide(
+    own: int, answers: list[int], others: list[int], votes: bool, verdict: Verdict
+) -> None:
+    said = {**dict(enumerate(answers)), **dict(enumerate(others, 10))}
+    assert decide(own, said, range(3 - votes), votes) is verdict
+
+
+# ---- the comparison, between nodes that do nothing else ----
+
+
+def test_followers_are_compared_but_do_not_decide() -> None:
+    net = Net(
+        {1: RIGHT, 2: RIGHT, 3: RIGHT, 4: wrong_from(50), 5: wrong_from(50), 6: wrong_from(50)}, followers=(4, 5, 6)
+    )
+    net.tick(30)
+    assert sorted(net.stopped) == [4, 5, 6], "they were more than half of all members"
+    net = Net({1: RIGHT, 2: [], 3: [], 4: wrong_from(0)}, followers=(4,))
+    net.lost = lambda source, target, data: {source, target} & {2, 3} != set()
+    net.tick(30)
+    assert net.stopped.keys() <= {4}, "a voter does not stop because of a follower"
+
+
+def test_equal_nodes_compare_the_newest_instance_of_a_majority() -> None:
+    net = Net({1: RIGHT, 2: RIGHT[:90], 3: RIGHT[:5]})
+    net.tick(5)
+    assert net.stopped == {}
+    assert {id_: node.reconcile.compared for id_, node in net.nodes.items()} == {1: 90, 2: 90, 3: 5}
+    net = Net({1: RIGHT, 2: RIGHT[:90], 3: RIGHT[:80], 4: RIGHT[:20], 5: RIGHT[:5]})
+    net.tick(5)
+    assert {id_: node.reconcile.compared for id_, node in net.nodes.items()} == {1: 80, 2: 80, 3: 80, 4: 20, 5: 5}
+
+
+@pytest.mark.parametrize("first", [0, 37, 99])
+def test_a_node_in_the_minority_stops_and_trusts_no_checkpoint(first: int) -> None:
+    net = Net({1: RIGHT, 2: wrong_from(first), 3: RIGHT})
+    net.tick(4)
+    assert net.stopped == {2: 99}
+    assert [id_ for id_, node in net.nodes.items() if node.left] == [2]
+    assert net.nodes[2].marks == [0]
+    assert isinstance(net.nodes[2].reconcile.diverged, Diverged)
+
+
+def test_checkpoints_stay_trusted_up_to_the_last_agreement_with_a_majority() -> None:
+    net = Net({1: RIGHT[:40], 2: RIGHT[:40], 3: RIGHT[:40]})
+    net.tick(2)
+    for node in net.nodes.values():
+        node.chains = wrong_from(60) if node.id == 2 else RIGHT
+    net.tick(3)
+    assert net.stopped == {2: 99}
+    assert net.nodes[2].marks == [40]
+    assert "between instances 40 and 99" in str(net.nodes[2].reconcile.diverged)
+
+
+def test_agreement_with_a_minority_proves_nothing() -> None:
+    net = Net({1: wrong_from(20), 2: wrong_from(20), 3: RIGHT, 4: RIGHT, 5: RIGHT})
+    net.lost = lambda source, target, data: source > 2
+    net.tick(3)
+    assert net.stopped == {}
+    net.lost = lambda source, target, data: False
+    net.tick(3)
+    assert net.stopped == {1: 99, 2: 99}
+    assert [net.nodes[id_].marks for id_ in (1, 2)] == [[0], [0]]
+
+
+def test_without_a_majority_all_nodes_stop_and_keep_their_logs() -> None:
+    net = Net({1: RIGHT, 2: wrong_from(10), 3: wrong_from(20, 5000)})
+    net.tick(3)
+    assert set(net.stopped) == {1, 2, 3}
+    assert not any(node.left or node.marks for node in net.nodes.values())
+
+
+def test_a_node_waits_for_missing_answers_before_it_stops() -> None:
+    net = Net({1: RIGHT, 2: wrong_from(10), 3: RIGHT})
+    net.lost = lambda source, target, data: 3 in (source, target)
+    net.tick(8)
+    assert net.stopped == {}, "the answer of node 3 will decide"
+    net.lost = lambda source, target, data: False
+    net.tick(3)
+    assert net.stopped == {2: 99}
+
+
+def test_an_undecided_difference_stops_both_nodes() -> None:
+    net = Net({1: RIGHT, 2: wrong_from(10), 3: RIGHT})
+    net.lost = lambda source, target, data: 3 in (source, target)
+    net.tick(14)
+    assert set(net.stopped) == {1, 2}
+
+
+def test_malformed_messages_change_nothing() -> None:
+    net = Net({1: RIGHT, 2: RIGHT, 3: RIGHT})
+    for data in (b"\x10", b"\x11", b"\x11" + bytes(40), b"\x12" + bytes(5), b"\x12", b"\x63abc"):
+        net.nodes[1].reconcile.receive(2, data)
+    net.tick(3)
+    assert net.nodes[1].reconcile.compared == 100
+
+
+# ---- the quarantine mark for the next start ----
+
+
+def test_a_quarantine_mark_sets_checkpoints_with_the_wrong_value_aside() -> None:
+    folder = MemoryDisk(1).folder()
+    folder.open()
+    files = folder.files()
+    assert distrusted(files) is None
+    for instance in (5, 10, 11):
+        for ending in (".manifest", "-0.data"):
+            files.create(f"{instance:016x}{ending}").close()
+    mark(files, 3, "first")
+    mark(files, 10, "then")
+    assert distrusted(files) == (10, "then")
+    set_aside(files)
+    assert distrusted(files) is None
+    there = sorted(files.names())
+    assert there == sorted(
+        [f"{i:016x}{ending}" for i in (5, 10) for ending in (".manifest", "-0.data")]
+        + [f"distrusted-{11:016x}{ending}" for ending in (".manifest", "-0.data")]
+    )
+
+
+def test_a_wrong_group_keeps_the_checkpoints_of_other_groups() -> None:
+    folder = MemoryDisk(1).folder()
+    folder.open()
+    files = folder.files()
+    for name in (f"{9:016x}.manifest", f"g7-{9:016x}.manifest", f"g7-{5:016x}.manifest"):
+        files.create(name).close()
+    mark(files.part("g7-"), 6, "group 7 is wrong")
+    mark(files, NONE_WRONG, "one of its groups is wrong")
+    set_aside(files)
+    assert sorted(files.names()) == sorted(
+        [f"{9:016x}.manifest", f"g7-distrusted-{9:016x}.manifest", f"g7-{5:016x}.manifest"]
+    )
+
+
+# ---- real nodes ----
+
+
+def rewrite(path: Path, instance: int, new: bytes) -> None:
+    (segment,) = path.glob("log/*.seg")
+    data = bytearray(segment.read_bytes())
+    assert substitute(data, instance, new)
+    segment.write_bytes(data)
+
+
+@pytest.mark.parametrize("heal", [True, False])
+def test_a_log_with_a_wrong_value_is_found_and_set_aside(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture, heal: bool
+) -> None:
+    """Rule 28. The record was changed and got a correct checksum, so the log verifies."""
+
+    async def story(c: RealCluster) -> None:
+        node = c.nodes[c.master()]
+        for number in range(20):
+            await node.propose(b"value %02d" % number, timeout=10)
+        await c.level()
+        wrong = other_than(c.master())
+        index = c.of(wrong).values.index(b"value 11")
+        instance = node.status().chosen - (20 - 11)
+        assert index == 11
+        await c.stop(wrong)
+        rewrite(tmp_path / str(wrong), instance, b"12")
+        with caplog.at_level(logging.WARNING, "paxos"):
+            await c.start(wrong)
+            bad = c.nodes[wrong]
+            await until(lambda: "not those of the majority" in caplog.text, "the node finds the difference")
+        assert c.of(wrong).values[11].decode() == "value 12", (
+            "the value was applied, because replay comes before the comparison"
+        )
+        assert "Diverged" in str(bad.status().state_machine_error)
+        with pytest.raises(paxos.NotAvailable, match="differs from others"):
+            await bad.propose(b"x", timeout=5)
+        right = c.nodes[other_than(wrong)]
+        await right.propose(b"the others go on", timeout=10)
+        assert right.status().state_machine_error is None
+        applied = bad.status().applied
+        await right.propose(b"and on", timeout=10)
+        assert bad.status().applied == applied
+        await c.stop(wrong)
+        await c.start(wrong)
+        status = c.nodes[wrong]._engine.status()  # type: ignore[attr-defined]
+        if not heal:
+            assert status["quarantined"] is None
+            await until(
+                lambda: c.nodes[wrong].status().state_machine_error is not None, "the difference is found again"
+            )
+            return
+        assert status["quarantined"] is not None
+        assert "not those of the majority" in (Path(status["quarantined"]) / "why.txt").read_text()
+        await right.propose(b"at last", timeout=10)
+        await c.level()
+        assert c.of(wrong).values[11] == b"value 11"
+
+    run(tmp_path, story, heal_divergence=heal)
+
+
+class Shaky(Journal):
+    """Its results differ if ``wrong`` is set."""
+
+    wrong = False
+
+    def apply_batch(self, instance: int, values: Sequence[bytes]) -> Sequence[object]:
+        super().apply_batch(instance, values)
+        return [(instance, self.wrong and instance == 70) for _ in values]
+
+
+class Wrong(Shaky):
+    wrong = True
+
+
+def test_a_state_machine_with_different_results_is_found(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    async def main() -> None:
+        c = RealCluster(tmp_path, machine=Shaky, check_results=True)
+        try:
+            await c.start(1, 2)
+            c.machine = Wrong
+            await c.start(3)
+            for node in c.nodes.values():
+                await node.wait_ready(30)
+            for number in range(140):
+                await c.nodes[1].propose(b"%d" % number, timeout=10)
+            await until(
+                lambda: c.nodes[3].status().state_machine_error is not None, "the difference of node 3 is found"
+            )
+            assert "state machine 0 (Wrong) for instances 64 to 127 are not those of the majority" in caplog.text
+            assert "Keep its data directory until the new node votes" in caplog.text
+            await c.nodes[1].propose(b"the others go on", timeout=10)
+            assert c.nodes[1].status().state_machine_error is None
+            assert c.nodes[2].status().state_machine_error is None
+        finally:
+            await c.stop()
+
+    with caplog.at_level(logging.CRITICAL, "paxos"):
+        asyncio.run(main())
+
+
+# ---- checksums over results ----
+
+
+def test_results_of_different_types_or_shapes_are_encoded_differently() -> None:
+    different = [
+        None,
+        True,
+        False,
+        0,
+        1,
+        -1,
+        1 << 70,
+        b"",
+        b"1",
+        "",
+        "1",
+        "\ud800",
+        (),
+        [],
+        (1,),
+        [1],
+        ((1,),),
+        (1, 1),
+        ("1",),
+        (b"1",),
+        ("a", "b"),
+        ("ab",),
+        (("a",), "b"),
+        (None, None),
+        (None,),
+    ]
+    assert len({encode(result) for result in different}) == len(different)
+
+
+@pytest.mark.parametrize(
+    "result",
+    [1.5, pytest.param(10**5000, id="large"), {}, {1}, object(), [[1.5]], bytearray(b"x"), type("Own", (int,), {})(3)],
+)
+def test_results_of_unsupported_types_are_not_checked(result: object) -> None:
+    with pytest.raises(TypeError):
+        encode(result)
+
+
+def test_a_result_that_contains_itself_is_not_checked() -> None:
+    endless: list[object] = []
+    endless.append(endless)
+    with pytest.raises(TypeError):
+        encode(endless)
+
+
+class Digested(Registers):
+    """A state machine with a digest."""
+
+    said = b"one"
+
+    def digest(self) -> bytes:
+        return self.said
+
+
+def told(results: Results, stub: Any) -> bytes:
+    stub.sent = []
+    results.tell([2])
+    return b"".join(stub.sent)
+
+
+class Sender:
+    def __init__(self) -> None:
+        self.sent: list[bytes] = []
+
+    def send(self, node: int, data: bytes) -> None:
+        self.sent.append(data)
+
+
+def checked(machine: paxos.StateMachine, begin: int, end: int, result: Callable[[int], object] = str) -> Results:
+    results = Results(cast(NodeBase, Sender()), {0: machine})
+    for instance in range(begin, end):
+        results.note(0, instance, [result(instance)])
+    return results
+
+
+def windows(results: Results) -> dict[int, int]:
+    data = told(results, results._engine)
+    return {window: crc for _, window, crc in struct.iter_unpack("<IQI", data[1:])} if data else {}
+
+
+def test_a_node_that_starts_late_is_compared_from_its_next_window() -> None:
+    whole, part = windows(checked(Registers(), 0, 4 * WINDOW)), windows(checked(Registers(), 70, 4 * WINDOW))
+    assert sorted(whole) == [0, 1, 2, 3]
+    assert sorted(part) == [2, 3]
+    assert part.items() <= whole.items()
+    gap = checked(Registers(), 0, 10)
+    for instance in range(11, 3 * WINDOW):
+        gap.note(0, instance, [str(instance)])
+    assert sorted(windows(gap)) == [1, 2]
+
+
+def test_a_different_result_changes_only_its_own_window() -> None:
+    whole = windows(checked(Registers(), 0, 4 * WINDOW))
+    other = windows(checked(Registers(), 0, 4 * WINDOW, lambda i: str(i) if i != 100 else 100))
+    assert [window for window in whole if whole[window] != other[window]] == [1]
+
+
+def test_a_different_digest_is_found_although_the_results_are_equal() -> None:
+    a, b = Digested(), Digested()
+    b.said = b"two"
+    left, right = windows(checked(a, 0, 16 * WINDOW)), windows(checked(b, 0, 16 * WINDOW))
+    assert [window for window in left if left[window] != right[window]] == [15]
+
+
+def test_unchecked_results_are_logged_once(caplog: pytest.LogCaptureFixture) -> None:
+    assert windows(checked(Registers(), 0, 4 * WINDOW, float)) == {}
+    assert caplog.text.count("has returned a float, so its results are not compared") == 1
+
+
+def test_the_majority_decides_each_window_and_distant_ones_are_dropped() -> None:
+    results = checked(Registers(), 0, 4 * WINDOW)
+    own = windows(results)
+    entry = struct.Struct("<IQI")
+    for window in range(KEPT * 3):
+        results.receive(2, b"\x12" + entry.pack(0, window, own.get(window, 5)))
+    assert len(results._others) <= 2 * KEPT
+    assert results.compare((2, 3)) is None
+    results.receive(2, b"\x12" + entry.pack(0, 2, 1))
+    assert results.compare((2, 3)) is None, "node 3 may agree with this node"
+    results.receive(3, b"\x12" + entry.pack(0, 2, 1))
+    found = results.compare((2, 3))
+    assert found is not None
+    assert found[0] == 2 * WINDOW
+    results.receive(3, b"\x12" + entry.pack(0, 2, 7))
+    found = results.compare((2, 3))
+    assert found is not None
+    assert "no majority agrees" in str(found[1])
+
+
+# ---- the simulator ----
+
+
+def test_a_simulated_node_with_a_wrong_log_stops_and_recovers(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    cluster = Cluster(lambda node, before: Registers(), seed=3, segment_size=1 << 20)
+    try:
+        assert cluster.run_until(lambda: cluster.master() is not None, 10)
+
+        class Done:
+            def __init__(self) -> None:
+                self.over = False
+
+            def done(self) -> bool:
+                return self.over
+
+            def set_result(self, result: object, /) -> None:
+                self.over = True
+
+            def set_exception(self, error: BaseException, /) -> None:
+                raise error
+
+        def write(word: bytes) -> None:
+            done, master = Done(), cluster.master()
+            assert master is not None
+            master.submit(done, b"set:k:" + word + b":")
+            assert cluster.run_until(done.done, 10)
+
+        for number in range(10):
+            write(b"%04d" % number)
+        assert cluster.run_until(cluster.level, 10)
+        cluster.run(1.0)
+        master = cluster.master()
+        wrong = next(replica for replica in cluster.replicas if replica is not master)
+        instance = wrong.status()["chosen"] - 5
+        cluster.crash(wrong)
+        folder = cluster.world.folder(wrong.index)
+        (name,) = [name for name in folder.names() if name.endswith(".seg")]
+        data = bytearray(folder.view(name))
+        assert substitute(data, instance, b"9:")
+        folder.replace(name, bytes(data))
+        # The judges and the comparison of applied values would report it at once. Here the node itself is to find it.
+        cluster.world.unjudged()
+        monkeypatch.setattr(cluster, "compare", lambda *anything: None)
+
+        def drain(index: int) -> None:
+            group = cluster.replicas[index].group
+            if group is not None:
+                group.drain()
+
+        cluster.world.on_python = drain
+        assert wrong.start()
+        group = wrong.group
+        assert group is not None
+        assert cluster.run_until(lambda: group.error is not None, 20)
+        assert isinstance(group.error, Diverged)
+        others = [replica for replica in cluster.replicas if replica is not wrong]
+        assert not any(replica.group.error for replica in others if replica.group is not None)
+        write(b"more")
+        assert cluster.run_until(lambda: cluster.level(others), 10)
+        cluster.run(2.0)
+        assert wrong.status()["chosen"] < others[0].status()["chosen"], "the node no longer takes part"
+        incarnation = cluster.world.incarnation(wrong.index)
+        cluster.crash(wrong)
+        assert wrong.start()
+        assert "not those of the majority" in str(wrong.status()["damage"])
+        assert cluster.world.incarnation(wrong.index) != incarnation
+        assert cluster.run_until(lambda: cluster.world.votes(wrong.index) and cluster.level(), 30)
+    finally:
+        cluster.close()

@@ -1,0 +1,165 @@
+"""Chosen values that the engine gives to a state machine itself, without events for the Python side of the group."""
+
+from __future__ import annotations
+
+import concurrent.futures
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import paxos
+from engines import HOUR, Engines, MakeEngines
+from nodes import DEADLINE, Journal, book
+from paxos.alarm import Alarms
+from paxos.group.group import Group
+from paxos.protocol._codec import checksum
+from paxos.system.skip_list import SKIPS
+from scripted_engine import group
+
+FAILURES = {b"error": ValueError, b"interrupt": KeyboardInterrupt}
+
+
+class Machine(Journal):
+    """Raises an exception at some values."""
+
+    def apply_batch(self, instance: int, values: Sequence[bytes]) -> Sequence[object]:
+        return [super(Machine, self).apply_batch(instance, [self.known(value)])[0] for value in values]
+
+    def known(self, value: bytes) -> bytes:
+        if value in FAILURES:
+            raise FAILURES[value]
+        return value
+
+
+class Sides:
+    """A node with the groups 1 and 2, and their Python sides. Both groups have applied a value."""
+
+    def __init__(self, make: MakeEngines) -> None:
+        self.engines: Engines = make(1)
+        self.engines.start()
+        self.engine = self.engines.running[1]
+        self.engines.until(lambda: self.engine.status()["formed"])
+        self.engines.make_groups(1, 2)
+        self.alarms = Alarms(1)
+        self.groups: dict[int, Group] = {}
+        for id_ in (1, 2):
+            side = group(self.engine.group(id_), Machine, self.alarms, batch_values=10)  # type: ignore[arg-type]
+            side.apply_batch = side._machines[0].apply_batch
+            self.groups[id_] = side
+        first = [self.propose(id_, b"first") for id_ in (1, 2)]
+        while not all(future.done() for future in first):
+            self.wait(*(id_ for id_ in (1, 2) if not first[id_ - 1].done()))
+            for id_, events in self.take().items():
+                if id_:
+                    self.groups[id_].handle(events)
+        assert all(side.short_way for side in self.groups.values())
+
+    def propose(self, id_: int, *values: bytes) -> concurrent.futures.Future[Any]:
+        future: concurrent.futures.Future[Any] = concurrent.futures.Future()
+        self.groups[id_].submit_many(future, values, HOUR / 1e9, 0)
+        return future
+
+    def wait(self, *ids: int) -> None:
+        """Waits until the engine has events with new values of these groups."""
+        views = {id_: self.engine.group(id_) for id_ in ids}
+        self.engines.until(
+            lambda: all(view.status()["delivered"] > self.groups[id_].applied + 1 for id_, view in views.items()), [1]
+        )
+
+    def take(self, **left: list[Any]) -> dict[int, list[Any]]:
+        """Takes the events of the engine. Returns those that did not take the short way."""
+        self.left: dict[int, list[Any]] = {0: []} | {int(id_[1:]): events for id_, events in left.items()}
+        self.engine.drain_groups(1000, self.left, self.groups, {})
+        return self.left
+
+
+def test_usual_values_are_applied_without_events(make_engines: MakeEngines) -> None:
+    s = Sides(make_engines)
+    one, many = s.propose(1, b"a"), s.propose(2, b"b", b"c")
+    s.wait(1, 2)
+    assert s.take().keys() == {0}, "the first group has events of its own"
+    assert (one.result(0), many.result(0)) == ([1], [1, 2])
+    assert [side.applied + 1 for side in s.groups.values()] == [
+        s.engine.group(id_).status()["chosen"] for id_ in (1, 2)
+    ]
+
+
+def test_values_wait_behind_other_events_of_their_group(make_engines: MakeEngines) -> None:
+    s = Sides(make_engines)
+    s.propose(1, b"a")
+    s.wait(1)
+    earlier = (2, 1, 3, 7, True)
+    assert [event[0] for event in s.take(g1=[earlier])[1]] == [2, 0]
+
+
+def test_values_that_a_state_machine_has_applied_take_the_long_way(make_engines: MakeEngines) -> None:
+    s = Sides(make_engines)
+    s.groups[1]._last[0] = s.groups[1].applied + 1  # as after a restart, if the state machine stores its own state
+    s.groups[1].handle(())
+    s.propose(1, b"a")
+    s.wait(1)
+    assert [event[0] for event in s.take()[1]] == [0]
+
+
+def test_the_value_that_a_state_machine_could_not_apply_is_named(make_engines: MakeEngines) -> None:
+    s = Sides(make_engines)
+    hit = s.propose(1, b"a", b"error", b"b")
+    s.wait(1)
+    s.take()
+    (outcome, *_) = hit.exception(0).outcomes  # type: ignore[union-attr]
+    assert isinstance(outcome, paxos.StateMachineFailed)
+    failed = s.groups[1]._applier.failed
+    assert failed is not None
+    assert (failed.place, failed.checksum) == (1, f"{checksum(b'error'):08x}")
+    assert s.alarms.counts == {"apply-failed": 1}
+
+
+def test_an_interrupt_in_one_group_loses_no_event_of_others(make_engines: MakeEngines) -> None:
+    s = Sides(make_engines)
+    s.propose(1, b"interrupt")
+    s.wait(1)
+    behind = s.propose(2, b"a")
+    s.wait(2)
+    with pytest.raises(KeyboardInterrupt):
+        s.take()
+    s.groups[2].handle(s.left[2])
+    assert behind.result(0) == [1]
+
+
+def test_another_thread_may_propose_during_the_search_for_late_proposals(make_engines: MakeEngines) -> None:
+    side = Sides(make_engines).groups[1]
+
+    class Now(int):
+        """Proposes in the middle of the search, as a thread does that gets the GIL there."""
+
+        def __ge__(self, other: int) -> bool:
+            assert side.submit_plain(concurrent.futures.Future(), b"b", 3600, 0)
+            return False
+
+    side.submit(concurrent.futures.Future(), b"a", 3600, 0)
+    side._end_late(Now())
+    assert len(side.waiting) == 2
+
+
+@pytest.mark.parametrize(("machine", "left"), [(0, 0), (SKIPS, 2)])
+def test_the_first_group_applies_nothing_ahead_of_a_skip(make_engines: MakeEngines, machine: int, left: int) -> None:
+    c = make_engines(1)
+    c.start()
+    c.propose(c.wait_master(), b"first")
+    engine = c.running[1]
+    side = group(engine)  # type: ignore[arg-type]
+    side.applied, side.apply_batch, side.short_way = c.last(1), side._machines[0].apply_batch, True
+    engine.submit(0, [b"a"], engine.now() + HOUR)
+    c.until(lambda: engine.status()["delivered"] == side.applied + 2, [1])
+    engine.submit(machine, [b"b"], engine.now() + HOUR)
+    c.until(lambda: engine.status()["delivered"] == side.applied + 3, [1])
+    parts: dict[int, list[Any]] = {}
+    engine.drain_groups(1000, parts, {0: side}, {})
+    assert len(parts.get(0, ())) == left
+
+
+def test_propose_many_proposes_all_values_of_an_iterator(tmp_path: Path) -> None:
+    with paxos.SyncNode.open(tmp_path, node_id=1, cluster=book(1), state_machine=Journal) as node:
+        assert node.propose_many(iter([b"a", b"b"]), timeout=DEADLINE) == [0, 1]  # type: ignore[call-overload]

@@ -1,0 +1,358 @@
+"""Groups whose state machines run on their own threads: they delay nobody else, and work as any other group."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+import time
+from collections.abc import Callable
+from pathlib import Path
+from queue import SimpleQueue
+from typing import Any
+
+import pytest
+
+import paxos
+from embedded_cluster import SMALL, Cluster, run
+from nodes import DEADLINE, book, until
+from paxos.group import own_thread, reads
+
+
+class Plain(paxos.StateMachine):
+    """Keeps the values, and says how many there are."""
+
+    def __init__(self) -> None:
+        self.values: list[bytes] = []
+
+    def apply(self, instance: int, value: bytes) -> int:
+        self.values.append(value)
+        return len(self.values)
+
+    def read(self, query: object) -> list[bytes]:
+        return list(self.values)
+
+    def snapshot(self, writer: paxos.SnapshotWriter) -> None:
+        for value in self.values:
+            writer.write(b"%08d" % len(value) + value)
+
+    def restore(self, reader: paxos.SnapshotReader) -> None:
+        self.values = []
+        while size := reader.read(8):
+            self.values.append(reader.read(int(size)))
+
+
+class Gate:
+    """Holds up state machines until the test opens it."""
+
+    def __init__(self) -> None:
+        self.reached = threading.Event()
+        self.open = threading.Event()
+
+    def pass_(self) -> None:
+        self.reached.set()
+        assert self.open.wait(DEADLINE), "nobody has opened the gate: the state machine has blocked the test"
+
+
+def gated(gate: Gate) -> type[Plain]:
+    """Returns a kind that stops at the gate for the value b"stop", and for each snapshot."""
+
+    class Slow(Plain):
+        own_thread = True
+
+        def apply(self, instance: int, value: bytes) -> int:
+            if value == b"stop":
+                gate.pass_()
+            return super().apply(instance, value)
+
+        def snapshot(self, writer: paxos.SnapshotWriter) -> None:
+            gate.pass_()
+            super().snapshot(writer)
+
+    return Slow
+
+
+async def stopped(group: paxos.NodeGroup) -> None:
+    """Waits until a method of the state machine runs at this node. Use it only for methods that stop at a gate."""
+    await until(lambda: group._group.thread is not None, "the state machine stops at the gate")
+
+
+async def same(cluster: Cluster, name: str) -> list[bytes]:
+    """Returns the values of a group, which must be the same on all nodes."""
+    found = [await node.group(name).read(None, timeout=DEADLINE) for node in cluster.nodes.values()]
+    assert found[0] == found[1] == found[2]
+    return found[0]  # type: ignore[no-any-return]
+
+
+async def make(cluster: Cluster, *names: str) -> list[paxos.NodeGroup]:
+    return [await cluster.nodes[1].create_group(name, kind=name, timeout=DEADLINE) for name in names]
+
+
+def test_a_slow_apply_delays_only_its_own_group(tmp_path: Path) -> None:
+    gate = Gate()
+
+    async def story(c: Cluster) -> None:
+        slow, plain = await make(c, "slow", "plain")
+        waiting = slow.propose(b"stop", timeout=DEADLINE)
+        await stopped(slow)
+        later = slow.propose(b"later", timeout=DEADLINE)
+        read = slow.read(None, consistency="stale", timeout=DEADLINE)
+        for i in range(20):
+            assert await plain.propose(b"x", timeout=DEADLINE) == i + 1
+        assert [call.done() for call in (waiting, later, read)] == [False] * 3
+        gate.open.set()
+        assert (await waiting, await later) == (1, 2)
+        assert (await read)[:1] == [b"stop"]
+        for node in c.nodes.values():
+            assert await node.group("slow").read(None, timeout=DEADLINE) == [b"stop", b"later"]
+
+    run(tmp_path, story, kinds={"slow": gated(gate), "plain": Plain})
+
+
+def test_a_slow_snapshot_delays_only_its_own_group(tmp_path: Path) -> None:
+    gate = Gate()
+
+    async def story(c: Cluster) -> None:
+        slow, plain = await make(c, "slow", "plain")
+        await slow.propose(b"a", timeout=DEADLINE)
+        checkpoint = asyncio.create_task(slow.checkpoint())
+        await stopped(slow)
+        later = slow.propose(b"b", timeout=DEADLINE)
+        assert await plain.propose(b"x", timeout=DEADLINE) == 1
+        assert not later.done()
+        gate.open.set()
+        assert await later == 2
+        covered = await checkpoint
+        assert slow.status().checkpoint == covered
+        await c.stop()
+        await c.start()
+        await until(lambda: bool(c.nodes[1].groups()), "the node knows the groups")
+        assert await c.nodes[1].group("slow").read(None, timeout=DEADLINE) == [b"a", b"b"]
+
+    run(tmp_path, story, kinds={"slow": gated(gate), "plain": Plain})
+
+
+def test_methods_of_one_group_never_run_at_the_same_time(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Values, reads and checkpoints of a busy group take turns."""
+    monkeypatch.setattr(reads, "ANSWERED_AT_ONCE", 1)  # so that reads often wait for their turn
+
+    class Careful(Plain):
+        own_thread = True
+
+        def __init__(self) -> None:
+            super().__init__()
+            self.lock = threading.Lock()
+
+        def apply(self, instance: int, value: bytes) -> int:
+            assert self.lock.acquire(blocking=False)
+            try:
+                time.sleep(0.001)
+                return super().apply(instance, value)
+            finally:
+                self.lock.release()
+
+        def read(self, query: object) -> list[bytes]:
+            assert self.lock.acquire(blocking=False)
+            time.sleep(0.0001)
+            self.lock.release()
+            return super().read(query)
+
+        def snapshot(self, writer: paxos.SnapshotWriter) -> None:
+            assert self.lock.acquire(blocking=False)
+            time.sleep(0.001)
+            self.lock.release()
+            super().snapshot(writer)
+
+    async def story(c: Cluster) -> None:
+        (group,) = await make(c, "careful")
+        values = [group.propose(b"%d" % i, timeout=DEADLINE) for i in range(300)]
+        await values[0]
+        while not values[-1].done():
+            await asyncio.gather(*[group.read(None, consistency="stale", timeout=DEADLINE) for _ in range(5)])
+            await group.checkpoint()
+            group._group.manager.make(lambda manifest, error: None)  # as if a checkpoint were due just now
+        assert sorted([await value for value in values]) == list(range(1, 301))
+        assert len(await same(c, "careful")) == 300
+        assert [node.status().alarms for node in c.nodes.values()] == [{}] * 3
+
+    run(tmp_path, story, kinds={"careful": Careful}, batch_values=4)
+
+
+def test_calls_end_in_time_while_apply_is_slow(tmp_path: Path) -> None:
+    gate = Gate()
+
+    async def story(c: Cluster) -> None:
+        (slow,) = await make(c, "slow")
+        assert await slow.propose(b"a", timeout=DEADLINE) == 1
+        first = slow.propose(b"stop", timeout=0.5)
+        await stopped(slow)
+        later = slow.propose(b"later", timeout=0.1)
+        read = slow.read(None, timeout=0.1)
+        stale = slow.read(None, consistency="stale", timeout=0.1)
+        for call in (first, later, read, stale):
+            with pytest.raises((paxos.OutcomeUnknown, paxos.NotAvailable)):
+                await asyncio.wait_for(call, DEADLINE)
+        assert not gate.open.is_set()
+        gate.open.set()
+        assert await slow.propose(b"last", timeout=DEADLINE) >= 3
+
+    run(tmp_path, story, kinds={"slow": gated(gate)})
+
+
+def test_a_slow_group_gets_its_values_when_it_takes_them(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The values of a slow state machine stay in the log, so that they do not fill the memory."""
+    monkeypatch.setattr(own_thread, "KEPT_BYTES", 50_000)
+    gate = Gate()
+
+    async def story(c: Cluster) -> None:
+        (slow,) = await make(c, "slow")
+        group = slow._group
+        calls = [slow.propose(b"stop", timeout=DEADLINE)]
+        await stopped(slow)
+        calls += [slow.propose(b"%05d" % i * 1000, timeout=DEADLINE) for i in range(200)]
+        await until(lambda: slow.status().commits >= 201, "all values are chosen")
+        assert isinstance(group, own_thread.OwnThreadGroup)
+        assert sum(event[0] == 0 for event in group._kept) < 150
+        gate.open.set()
+        assert sorted([await call for call in calls]) == list(range(1, 202))
+        assert len(set(await same(c, "slow"))) == 201
+
+    run(tmp_path, story, kinds={"slow": gated(gate)}, batch_values=1)
+
+
+def test_a_node_gives_up_a_group_whose_apply_hangs(tmp_path: Path) -> None:
+    gate = Gate()
+    leading: list[object] = []
+
+    class Hanging(Plain):
+        own_thread = True
+
+        def apply(self, instance: int, value: bytes) -> int:
+            if value == b"stop" and self in leading:
+                gate.pass_()
+            return super().apply(instance, value)
+
+    async def story(c: Cluster) -> None:
+        await make(c, "hanging")
+        await until(lambda: all(node.groups() for node in c.nodes.values()), "all nodes have the group")
+        groups = {id_: node.group("hanging") for id_, node in c.nodes.items()}
+        for group in groups.values():
+            await group.wait_ready(DEADLINE)
+        stuck = next(id_ for id_, group in groups.items() if group.is_master())
+        leading.append(groups[stuck]._group.machines[0])
+        call = groups[stuck].propose(b"stop", timeout=DEADLINE)
+        await stopped(groups[stuck])
+        other = groups[stuck % 3 + 1]
+
+        def moved() -> bool:
+            master = other.master()
+            return master is not None and master.node_id != stuck
+
+        await until(moved, "another node leads the group")
+        assert await other.propose(b"x", timeout=DEADLINE) == 2
+        gate.open.set()
+        assert await call == 1
+        assert await groups[stuck].read(None, timeout=DEADLINE) == [b"stop", b"x"]
+
+    run(tmp_path, story, kinds={"hanging": Hanging}, stuck_limit=0.2)
+
+
+def test_a_group_can_be_dropped_during_a_slow_apply(tmp_path: Path) -> None:
+    gate = Gate()
+
+    async def story(c: Cluster) -> None:
+        slow, plain = await make(c, "slow", "plain")
+        call = slow.propose(b"stop", timeout=DEADLINE)
+        await stopped(slow)
+        await c.nodes[1].drop_group("slow", timeout=DEADLINE)
+        with pytest.raises(paxos.PaxosError):
+            await call
+        gate.open.set()
+        assert await plain.propose(b"x", timeout=DEADLINE) == 1
+
+    run(tmp_path, story, kinds={"slow": gated(gate), "plain": Plain})
+
+
+def test_an_error_on_the_own_thread_stops_only_this_group(tmp_path: Path) -> None:
+    class Fragile(Plain):
+        own_thread = True
+
+        def apply(self, instance: int, value: bytes) -> int:
+            raise ValueError("no such account")
+
+    async def story(c: Cluster) -> None:
+        fragile, plain = await make(c, "fragile", "plain")
+        with pytest.raises(paxos.StateMachineFailed, match="no such account"):
+            await fragile.propose(b"x", timeout=DEADLINE)
+        with pytest.raises(paxos.NotAvailable, match="no such account"):
+            await fragile.propose(b"x", timeout=DEADLINE)
+        assert c.nodes[1].status().alarms == {"apply-failed": 1}
+        assert await plain.propose(b"x", timeout=DEADLINE) == 1
+
+    run(tmp_path, story, kinds={"fragile": Fragile, "plain": Plain})
+
+
+def test_work_waits_or_fails_if_no_thread_can_start(monkeypatch: pytest.MonkeyPatch) -> None:
+    def refuse(thread: threading.Thread) -> None:
+        raise RuntimeError("can't start new thread")
+
+    calls: SimpleQueue[Callable[[], object]] = SimpleQueue()
+    outcomes: list[tuple[object, BaseException | None]] = []
+    workers = own_thread.Workers(calls.put)
+
+    def run(work: Callable[[], object]) -> None:
+        workers.run(work, lambda result, error: outcomes.append((result, error)))
+
+    with monkeypatch.context() as patch:
+        patch.setattr(threading.Thread, "start", refuse)
+        run(lambda: "never")
+    calls.get(timeout=DEADLINE)()
+    assert "can't start new thread" in str(outcomes.pop()[1])
+    gate = Gate()
+    run(gate.pass_)
+    with monkeypatch.context() as patch:
+        patch.setattr(threading.Thread, "start", refuse)
+        run(lambda: "later")
+    gate.open.set()
+    for _ in range(2):
+        calls.get(timeout=DEADLINE)()
+    assert outcomes == [(None, None), ("later", None)]
+    workers.close(DEADLINE)
+
+
+def test_close_waits_only_for_a_while_for_a_slow_apply(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    gate = Gate()
+    errors: list[BaseException] = []
+
+    class Calling(gated(gate)):  # type: ignore[misc]
+        def apply(self, instance: int, value: bytes) -> int:
+            try:
+                node.group("calling").checkpoint()
+            except RuntimeError as error:
+                errors.append(error)
+            return super().apply(instance, value)  # type: ignore[no-any-return]
+
+    kinds: dict[str, Any] = {"calling": Calling}
+    node = paxos.SyncNode.open(tmp_path / "1", node_id=1, cluster=book(1), kinds=kinds, **SMALL)
+    node.wait_ready(DEADLINE)
+    call = node.create_group("calling", kind="calling", timeout=DEADLINE).submit(b"stop", timeout=DEADLINE)
+    assert gate.reached.wait(DEADLINE)
+    node.close(timeout=0.1)
+    assert "the state machine of group 'calling' has not returned" in caplog.text
+    assert isinstance(call.exception(0), paxos.OutcomeUnknown)
+    assert "its own thread" in str(errors[0])
+    gate.open.set()
+
+
+def test_execute_ends_in_time_during_a_slow_apply(tmp_path: Path) -> None:
+    gate = Gate()
+
+    async def story(c: Cluster) -> None:
+        (slow,) = await make(c, "slow")
+        waiting = slow.propose(b"stop", timeout=DEADLINE)
+        await stopped(slow)
+        with pytest.raises((paxos.NotAvailable, paxos.OutcomeUnknown)):
+            await slow.execute(b"x", timeout=0.2)
+        gate.open.set()
+        assert await waiting == 1
+
+    run(tmp_path, story, count=1, kinds={"slow": gated(gate)})

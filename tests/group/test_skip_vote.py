@@ -1,0 +1,369 @@
+"""A value that no node can apply is skipped by all nodes (rules 33 and 34)."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import shutil
+import struct
+from concurrent.futures import Future
+from itertools import product
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import paxos
+from embedded_cluster import SMALL
+from nodes import DEADLINE, book, until
+from paxos.alarm import Alarm
+from paxos.group.group import Group
+from paxos.group.skip_vote import Reply, Skipping
+from paxos.offline import Recovery, make_cluster
+from paxos.system.skip_list import SkipList, ValueId
+
+POISON = b"poison"
+
+
+class Letters(paxos.StateMachine):
+    """Keeps all values, but cannot apply one of them. ``cured`` is the release that can."""
+
+    cured = False
+
+    def __init__(self) -> None:
+        self.values: list[bytes] = []
+
+    def apply(self, instance: int, value: bytes) -> bytes:
+        if value == POISON and not self.cured:
+            self.values.append(b"half")
+            raise ValueError(value)
+        self.values.append(value)
+        return value
+
+    def snapshot(self, writer: paxos.SnapshotWriter) -> None:
+        writer.write(b" ".join(self.values))
+
+    def restore(self, reader: paxos.SnapshotReader) -> None:
+        self.values = b"".join(iter(lambda: reader.read(1 << 16), b"")).split()
+
+
+class Cured(Letters):
+    cured = True
+
+
+class Nodes:
+    def __init__(self, path: Path, count: int = 3) -> None:
+        self.path, self.book = path, book(count)
+        self.nodes: dict[int, paxos.Node] = {}
+        self.alarms: dict[int, list[Alarm]] = {id_: [] for id_ in self.book}
+
+    def alarmed(self, alarm: Alarm) -> None:
+        if alarm.kind in ("apply-failed", "diverged"):
+            self.alarms[alarm.node_id].append(alarm)
+
+    async def start(self, *ids: int, machine: Any = Letters) -> None:
+        for id_ in ids or tuple(self.book):
+            self.alarms[id_].clear()
+            self.nodes[id_] = await paxos.Node.open(
+                self.path / str(id_), node_id=id_, cluster=self.book, state_machine=machine,
+                on_alarm=self.alarmed, **SMALL,
+            )  # fmt: skip
+
+    async def stop(self, *ids: int) -> None:
+        for id_ in ids or tuple(self.nodes):
+            await self.nodes.pop(id_).close()
+
+    async def restart(self, *ids: int, machine: Any = Letters) -> None:
+        await self.stop(*ids)
+        await self.start(*ids, machine=machine)
+
+    async def ready(self) -> None:
+        """Waits for a master. If the master changed during a proposal, its outcome would be unknown."""
+        for node in self.nodes.values():
+            await node.wait_ready(DEADLINE)
+
+    async def poisoned(self) -> tuple[int, int, str]:
+        """Proposes the value, and returns what the alarms of all nodes say about it."""
+        for id_ in self.nodes:
+            await self.nodes[id_].wait_ready(DEADLINE)
+        await self.nodes[1].propose_many([b"a", b"b"], timeout=DEADLINE)
+        with pytest.raises(paxos.PartialOutcome):
+            await self.nodes[1].propose_many([b"c", POISON, b"d"], timeout=DEADLINE)
+        await self.failed(*self.nodes)
+        (told,) = {(alarm.instance, alarm.place, alarm.checksum) for id_ in self.nodes for alarm in self.alarms[id_]}
+        assert None not in told
+        return told  # type: ignore[return-value]
+
+    async def failed(self, *ids: int) -> None:
+        await until(lambda: all(self.alarms[id_] for id_ in ids), "the alarms of all nodes")
+
+    def values(self, id_: int) -> list[bytes]:
+        machine = self.nodes[id_]._group.machines[0]
+        assert isinstance(machine, Letters)
+        return machine.values
+
+    async def agree(self, *values: bytes) -> None:
+        """Waits until all nodes have exactly these values."""
+        await until(
+            lambda: all(self.values(id_) == list(values) for id_ in self.nodes),
+            f"all nodes have the values {values}",
+        )
+
+
+def run(path: Path, story: Any, count: int = 3) -> None:
+    async def main() -> None:
+        nodes = Nodes(path, count)
+        await nodes.start()
+        try:
+            await story(nodes)
+        finally:
+            await nodes.stop()
+
+    asyncio.run(main())
+
+
+class Fake:
+    """Stands for the group, the engine and the applier of node 1, whose state machine has failed."""
+
+    applied, now, later, newest = 5, lambda self: 0, None, 0
+
+    def __init__(self, value: ValueId) -> None:
+        self.failed, self.skips, self.changes, self.manager = value, SkipList(), self, self
+        self.voters = (1, 2, 3, 4, 5)
+        self.proposed = 0
+
+    def present(self) -> Fake:
+        return self
+
+    def status(self) -> dict[str, int]:
+        return {"node_id": 1}
+
+    def poke(self) -> None: ...
+    def resign(self, may_lead: bool) -> None: ...
+    def send(self, node: int, data: bytes) -> None: ...
+
+    def propose_skip(self, *arguments: object) -> None:
+        self.proposed += 1
+
+
+def test_a_majority_of_the_replies_decides_about_a_value() -> None:
+    """Rule 33, with all replies that four other voters can give in both steps."""
+    value = ValueId(7, 0, "00000000")
+    for replies in product((None, *Reply), repeat=4):
+        fake: Any = Fake(value)
+        skipping = Skipping(fake, fake, fake)
+        calls: list[Any] = []
+        skipping.later = lambda seconds, call: calls.append(call)  # noqa: B023
+        answer: Future[None] = Future()
+        skipping.begin(answer, value, 1)
+        skipping.turn()
+        for agree in (0, 1):
+            for node, reply in enumerate(replies, 2):
+                if reply is not None:
+                    skipping.receive(node, struct.pack("<BBQIIB", 49, agree, *value[:2], 0, reply))
+            calls.pop()()
+            if answer.done() or fake.proposed:
+                break
+        skipped = replies.count(Reply.FAILED) >= 2
+        refused = replies.count(Reply.APPLIED) >= 3
+        assert fake.proposed == skipped, replies
+        assert answer.done() == refused, replies
+        if refused:
+            assert isinstance(answer.exception(), paxos.Refused)
+
+
+@pytest.mark.parametrize("count", [1, 3])
+def test_all_nodes_skip_a_value_that_none_can_apply(tmp_path: Path, count: int) -> None:
+    async def story(nodes: Nodes) -> None:
+        value = await nodes.poisoned()
+        await nodes.nodes[1].skip(*value, timeout=DEADLINE)
+        await nodes.nodes[count].skip(*value, timeout=DEADLINE)  # again, as an operator may do
+        await nodes.restart()
+        await nodes.ready()
+        assert await nodes.nodes[count].propose(b"e", timeout=DEADLINE) == b"e"
+        await nodes.agree(b"a", b"b", b"c", b"d", b"e")
+        await nodes.nodes[1].checkpoint()
+        await nodes.restart()
+        await nodes.agree(b"a", b"b", b"c", b"d", b"e")
+
+    run(tmp_path, story, count)
+
+
+def test_a_value_that_a_majority_has_applied_is_not_skipped(tmp_path: Path) -> None:
+    async def story(nodes: Nodes) -> None:
+        await nodes.restart(1, 2, machine=Cured)
+        for node in nodes.nodes.values():
+            await node.wait_ready(DEADLINE)
+        await nodes.nodes[1].propose(POISON, timeout=DEADLINE)
+        await nodes.failed(3)
+        alarm = nodes.alarms[3][0]
+        with pytest.raises(paxos.Refused, match="nodes 1, 2 have applied this value"):
+            await nodes.nodes[3].skip(alarm.instance, alarm.place, alarm.checksum, timeout=DEADLINE)
+        with pytest.raises(paxos.ConfigError, match="has not failed at the value"):
+            await nodes.nodes[1].skip(alarm.instance, alarm.place, alarm.checksum, timeout=DEADLINE)
+        await nodes.restart(3, machine=Cured)
+        await nodes.agree(POISON)
+
+    run(tmp_path, story)
+
+
+def test_a_value_is_not_skipped_without_a_majority(tmp_path: Path) -> None:
+    async def story(nodes: Nodes) -> None:
+        value = await nodes.poisoned()
+        await nodes.stop(2, 3)
+        with pytest.raises(paxos.NotAvailable, match="not heard from nodes 2, 3"):
+            await nodes.nodes[1].skip(*value, timeout=0.5)
+        await nodes.stop(1)
+        await nodes.start(machine=Cured)
+        await nodes.agree(b"a", b"b", b"c", POISON, b"d")
+
+    run(tmp_path, story)
+
+
+def test_nodes_that_have_agreed_never_apply_the_value(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """All nodes end after they have agreed, before the cluster has decided (rule 33)."""
+
+    def lost(self: Group, completion: Any, record: bytes, deadline: int) -> None:
+        raise paxos.NotAvailable("lost")
+
+    async def story(nodes: Nodes) -> None:
+        value = await nodes.poisoned()
+        with monkeypatch.context() as patch:
+            patch.setattr(Group, "propose_skip", lost)
+            await nodes.restart()
+            await nodes.failed(1, 2, 3)
+            with pytest.raises(paxos.NotAvailable, match="lost"):
+                await nodes.nodes[1].skip(*value, timeout=DEADLINE)
+        await nodes.restart(machine=Cured)
+        await nodes.failed(1, 2)
+        assert b"half" not in nodes.values(1)
+        await nodes.nodes[2].skip(*value, timeout=DEADLINE)
+        await nodes.restart(machine=Cured)
+        await nodes.agree(b"a", b"b", b"c", b"d")
+
+    run(tmp_path, story)
+
+
+def test_a_node_that_has_applied_the_value_builds_its_state_again(tmp_path: Path) -> None:
+    """Its checkpoint contains the value, and is not used any more (rule 34)."""
+
+    async def story(nodes: Nodes) -> None:
+        await nodes.restart(3, machine=Cured)
+        for node in nodes.nodes.values():
+            await node.wait_ready(DEADLINE)
+        await nodes.nodes[3].propose(POISON, timeout=DEADLINE)
+        await nodes.failed(1, 2)
+        await nodes.nodes[3].propose(b"a", timeout=DEADLINE)
+        await nodes.nodes[3].checkpoint()
+        alarm = nodes.alarms[1][0]
+        await nodes.nodes[1].skip(alarm.instance, alarm.place, alarm.checksum, timeout=DEADLINE)
+        await nodes.failed(3)
+        assert nodes.alarms[3][0].kind == "diverged"
+        await nodes.restart(machine=Cured)
+        await nodes.ready()
+        await nodes.agree(b"a")  # if the next value reached node 3 inside a checkpoint, its result would be unknown
+        await nodes.nodes[3].propose(b"b", timeout=DEADLINE)
+        await nodes.agree(b"a", b"b")
+
+    run(tmp_path, story)
+
+
+def test_a_node_without_the_necessary_log_fetches_a_state_without_the_value(tmp_path: Path) -> None:
+    """It has applied the value, and has deleted all log below a later checkpoint (rule 34)."""
+
+    async def story(nodes: Nodes) -> None:
+        await nodes.restart(3, machine=Cured)
+        for node in nodes.nodes.values():
+            await node.wait_ready(DEADLINE)
+        await nodes.nodes[3].propose(POISON, timeout=DEADLINE)
+        await nodes.failed(1, 2)
+        alarm = nodes.alarms[1][0]
+        written = 0
+        while nodes.nodes[3].status().first_kept <= (alarm.instance or 0):
+            for _ in range(20):
+                await nodes.nodes[3].propose(b"%060000d" % written, timeout=DEADLINE)
+                written += 1
+            await nodes.nodes[3].checkpoint()
+        await nodes.nodes[2].skip(alarm.instance or 0, alarm.place or 0, alarm.checksum or "", timeout=DEADLINE)
+        await nodes.failed(3)
+        await nodes.restart(machine=Cured)
+        await nodes.ready()
+        await nodes.nodes[1].propose(b"b", timeout=DEADLINE)
+        await nodes.agree(*[b"%060000d" % number for number in range(written)], b"b")
+
+    run(tmp_path, story)
+
+
+def test_the_token_of_a_skipped_value_is_never_applied(tmp_path: Path) -> None:
+    async def story(nodes: Nodes) -> None:
+        for node in nodes.nodes.values():
+            await node.wait_ready(DEADLINE)
+        token = (await nodes.nodes[1].open_session(timeout=DEADLINE)).token()
+        with pytest.raises(paxos.OutcomeUnknown):
+            await nodes.nodes[1].propose(POISON, token=token, timeout=DEADLINE)
+        await nodes.failed(1, 2, 3)
+        alarm = nodes.alarms[2][0]
+        await nodes.nodes[2].skip(alarm.instance, alarm.place, alarm.checksum, timeout=DEADLINE)
+        await nodes.restart(machine=Cured)
+        assert await nodes.nodes[3].outcome(token, timeout=DEADLINE) == paxos.Outcome(applied=False, result=None)
+        with pytest.raises(paxos.Fenced):
+            await nodes.nodes[1].propose(POISON, token=token, timeout=DEADLINE)
+        await nodes.agree()
+
+    run(tmp_path, story)
+
+
+def test_a_node_with_a_new_disk_skips_the_value_too(tmp_path: Path) -> None:
+    async def story(nodes: Nodes) -> None:
+        value = await nodes.poisoned()
+        await nodes.nodes[1].skip(*value, timeout=DEADLINE)
+        await nodes.stop(3)
+        shutil.rmtree(tmp_path / "3")
+        await nodes.restart(1, 2)
+        await nodes.start(3)
+        await until(lambda: "skipped" in os.listdir(tmp_path / "3" / "checkpoints"), "node 3 knows the skipped value")
+        if nodes.nodes[3].status().state_machine_error:  # it has reached the value before it knew this
+            await nodes.restart(3)
+        await nodes.agree(b"a", b"b", b"c", b"d")
+
+    run(tmp_path, story)
+
+
+def test_a_recovered_cluster_leaves_the_value_out(tmp_path: Path) -> None:
+    async def story(nodes: Nodes) -> None:
+        value = await nodes.poisoned()
+        await nodes.nodes[1].skip(*value, timeout=DEADLINE)
+        await nodes.stop()
+        with Recovery([tmp_path / "1"]) as recovery:
+            make_cluster(recovery, tmp_path / "new", nodes=[1])
+        nodes.path, nodes.book = tmp_path / "new", book(1)
+        await nodes.start(1)
+        assert await nodes.nodes[1].propose(b"e", timeout=DEADLINE) == b"e"
+        await nodes.agree(b"a", b"b", b"c", b"d", b"e")
+
+    run(tmp_path, story)
+
+
+def test_a_cluster_recovered_from_a_state_with_the_value_keeps_it(tmp_path: Path) -> None:
+    """Only the node that has applied the value is left, so no state without the value can be built."""
+
+    async def story(nodes: Nodes) -> None:
+        await nodes.restart(3, machine=Cured)
+        for node in nodes.nodes.values():
+            await node.wait_ready(DEADLINE)
+        await nodes.nodes[3].propose(POISON, timeout=DEADLINE)
+        await nodes.failed(1, 2)
+        await nodes.nodes[3].propose(b"a", timeout=DEADLINE)
+        await nodes.nodes[3].checkpoint()
+        alarm = nodes.alarms[1][0]
+        await nodes.nodes[1].skip(alarm.instance, alarm.place, alarm.checksum, timeout=DEADLINE)
+        await nodes.failed(3)
+        await nodes.stop()
+        with Recovery([tmp_path / "3"]) as recovery:
+            make_cluster(recovery, tmp_path / "new", nodes=[1])
+        nodes.path, nodes.book = tmp_path / "new", book(1)
+        await nodes.start(1, machine=Cured)
+        assert await nodes.nodes[1].propose(b"b", timeout=DEADLINE) == b"b"
+        await nodes.agree(POISON, b"a", b"b")
+
+    run(tmp_path, story)

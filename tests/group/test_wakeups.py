@@ -1,0 +1,154 @@
+"""Tasks that wake through one callback must notice no difference from ``Future.set_result``.
+
+Each story runs in both ways, so asyncio and uvloop themselves confirm what it expects.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextvars
+from collections.abc import Callable, Iterator, Sequence
+from typing import Any
+from unittest.mock import Mock
+
+import pytest
+import uvloop
+
+from paxos.engine._receiver import Receiver
+from paxos.machine.commands import _Typed
+from paxos.tasks.completion import Many, Part, complete
+
+Answer = Callable[[Sequence[Any]], None]
+NAME: contextvars.ContextVar[int] = contextvars.ContextVar("name")
+
+
+def together(callers: Sequence[Any], gather: Any = None) -> None:
+    """Gives each caller its index, as the result of one instance."""
+    receiver = Receiver()
+    receiver.gather = gather or Mock()
+    receiver.waiting = {seq: (caller, 0, None) for seq, caller in enumerate(callers)}
+    receiver.answer_all([range(len(callers))], [(seq, 0, seq, 1) for seq in range(len(callers))])
+
+
+def one_by_one(callers: Sequence[Any]) -> None:
+    for index, caller in enumerate(callers):
+        complete(caller, index)
+
+
+both_ways = pytest.mark.parametrize("answer", [together, one_by_one])
+
+
+@pytest.fixture(params=[asyncio.SelectorEventLoop, uvloop.Loop], ids=["asyncio", "uvloop"])
+def loop(request: pytest.FixtureRequest) -> Iterator[asyncio.AbstractEventLoop]:
+    with asyncio.Runner(loop_factory=request.param, debug=False) as runner:
+        yield runner.get_loop()
+
+
+def turn(loop: asyncio.AbstractEventLoop) -> None:
+    loop.run_until_complete(asyncio.sleep(0))
+
+
+class Tasks:
+    """Tasks that each wait for a future, and then note the name in their context."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop, count: int) -> None:
+        self.seen: list[object] = []
+        self.futures = [loop.create_future() for _ in range(count)]
+        self.tasks = [loop.create_task(self.wait(i)) for i in range(count)]
+        turn(loop)
+
+    async def wait(self, name: int) -> object:
+        NAME.set(name)
+        result = await self.futures[name]
+        assert asyncio.current_task() is self.tasks[name]
+        self.seen.append(NAME.get())
+        return result
+
+
+@both_ways
+def test_tasks_wake_in_order_and_in_their_contexts(loop: asyncio.AbstractEventLoop, answer: Answer) -> None:
+    t = Tasks(loop, 7)
+    t.futures[1].add_done_callback(lambda _: t.seen.append("second callback"))
+    callers: list[Any] = t.futures.copy()
+    callers[3] = Part(Many(t.futures[3], 1), 0, 1)
+    callers[5] = _Typed(t.futures[5], Mock(result=str))
+    loop.call_soon(t.seen.append, "before")
+    answer(callers)
+    loop.call_soon(t.seen.append, "after")
+    assert not t.seen
+    turn(loop)
+    assert t.seen == ["before", 0, 1, "second callback", 2, 3, 4, 5, 6, "after"]
+    assert [task.result() for task in t.tasks] == [0, 1, 2, [3], 4, "5", 6]
+
+
+@both_ways
+def test_a_task_can_be_cancelled_before_and_after_its_result(loop: asyncio.AbstractEventLoop, answer: Answer) -> None:
+    t = Tasks(loop, 4)
+    t.tasks[1].cancel()
+    answer(t.futures)
+    t.tasks[2].cancel()
+    turn(loop)
+    assert t.seen == [0, 3]
+    assert [task.cancelled() for task in t.tasks] == [False, True, True, False]
+
+
+@both_ways
+def test_the_loop_gets_the_error_of_a_callback(loop: asyncio.AbstractEventLoop, answer: Answer) -> None:
+    t, failing, error = Tasks(loop, 1), loop.create_future(), ValueError()
+    loop.set_exception_handler(lambda _, context: t.seen.append(context["exception"]))
+    failing.add_done_callback(Mock(side_effect=error))
+    answer([failing, *t.futures])
+    turn(loop)
+    assert t.seen == [error, 0]
+
+
+@both_ways
+def test_after_ctrl_c_in_a_callback_the_other_tasks_still_wake(loop: asyncio.AbstractEventLoop, answer: Answer) -> None:
+    t, failing = Tasks(loop, 2), loop.create_future()
+    failing.add_done_callback(Mock(side_effect=KeyboardInterrupt))
+    answer([t.futures[0], failing, t.futures[1]])
+    with pytest.raises(KeyboardInterrupt):
+        turn(loop)
+    turn(loop)
+    assert t.seen == [0, 1]
+
+
+@both_ways
+def test_after_ctrl_c_in_decoding_the_task_can_be_cancelled(loop: asyncio.AbstractEventLoop, answer: Answer) -> None:
+    t = Tasks(loop, 2)
+    with pytest.raises(KeyboardInterrupt):
+        answer([t.futures[0], _Typed(t.futures[1], Mock(result=Mock(side_effect=KeyboardInterrupt)))])
+    t.tasks[1].cancel()
+    turn(loop)
+    assert t.seen == [0]
+    assert t.tasks[1].cancelled()
+
+
+@pytest.mark.parametrize(("debug", "seen"), [(False, ["True", 0, 1, 2, "False"]), (True, [0, 1, 2])])
+def test_the_tasks_are_one_burst_except_in_debug_mode(
+    loop: asyncio.AbstractEventLoop, debug: bool, seen: list[object]
+) -> None:
+    loop.set_debug(debug)
+    t = Tasks(loop, 3)
+    together([*t.futures[:2], _Typed(t.futures[2], Mock())], lambda begin: t.seen.append(str(begin)))
+    turn(loop)
+    assert t.seen == seen
+
+
+@both_ways
+def test_a_callback_without_a_context_runs(loop: asyncio.AbstractEventLoop, answer: Answer) -> None:
+    t, future = Tasks(loop, 2), loop.create_future()
+    future.add_done_callback(lambda _: t.seen.append("callback"), context=None)
+    answer([t.futures[0], future, t.futures[1]])
+    turn(loop)
+    assert t.seen == [0, "callback", 1]
+
+
+def test_ctrl_c_ends_the_burst(loop: asyncio.AbstractEventLoop) -> None:
+    t, failing = Tasks(loop, 1), loop.create_future()
+    failing.add_done_callback(Mock(side_effect=KeyboardInterrupt))
+    together([failing, *t.futures], lambda begin: t.seen.append(str(begin)))
+    with pytest.raises(KeyboardInterrupt):
+        turn(loop)
+    turn(loop)
+    assert t.seen == ["True", "False", "True", 0, "False"]

@@ -1,0 +1,137 @@
+"""Requests for membership changes at one node with a scripted engine: their cost, and their outcome."""
+
+from __future__ import annotations
+
+import concurrent.futures
+import struct
+from typing import Any
+
+import pytest
+
+import paxos
+from nodes import table
+from paxos.checkpoints.manifest import ZSTD, Entry, Manifest
+from paxos.members import membership_changes
+from paxos.members.mastership import lease_not_chosen
+from paxos.members.membership import ChangeKind, MembershipChange
+from paxos.members.membership_changes import MOST
+from scripted_engine import MEMBERS, OutsiderEngine, group
+
+Future = concurrent.futures.Future
+ADD = MembershipChange(ChangeKind.ADD, 9, address="h:9")
+
+
+def wished(g: Any, change: MembershipChange = ADD) -> Future[paxos.Members]:
+    future: Future[paxos.Members] = Future()
+    g.changes.wish(future, change, 10.0)
+    return future
+
+
+def turn(g: Any, engine: OutsiderEngine) -> None:
+    engine.events = [[(9, 0, 1)]]
+    g.drain()
+
+
+def carried(number: int, change: MembershipChange = ADD) -> tuple[Any, ...]:
+    """A request of node 2, as it arrives."""
+    data = struct.pack("<BQIBBII", 32, number, 30_000, change.kind, 0, change.node_id, change.other)
+    return (8, 0, 2, data + change.address.encode())
+
+
+# ---- the cost of requests ----
+
+
+def test_requests_that_arrive_together_are_judged_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    engine = OutsiderEngine(table(*MEMBERS), False)
+    engine.change = lambda change: None  # type: ignore[attr-defined]
+    g = group(engine)
+    turn(g, engine)
+    g.mastership.chosen(paxos.Master(1, 1), 0)
+    g.mastership.heard(1)
+    judged: list[MembershipChange] = []
+    monkeypatch.setattr(membership_changes, "judge", lambda table, change, situation: judged.append(change) or table)
+    engine.events = [[carried(number) for number in range(MOST + 10)]]
+    g.drain()
+    assert len(judged) == MOST, "each request once, and no more than are kept"
+    engine.events = [[carried(5)]]
+    g.drain()
+    assert len(judged) == 2 * MOST, "a repeated request is kept"
+
+
+def test_requests_above_the_limit_are_refused() -> None:
+    engine = OutsiderEngine(table(*MEMBERS), False)
+    g = group(engine)
+    waiting = [wished(g) for _ in range(MOST // 2)]
+    turn(g, engine)
+    waiting += [wished(g) for _ in range(MOST // 2)]
+    with pytest.raises(paxos.Overloaded, match="1024 changes of the members"):
+        wished(g)
+    waiting[0].cancel()
+    turn(g, engine)
+    wished(g)
+
+
+# ---- texts of other nodes ----
+
+
+def answered(g: Any, engine: OutsiderEngine, kind: int, data: bytes) -> None:
+    """Lets the master, node 2, answer the first request of node 1."""
+    g.mastership.chosen(paxos.Master(2, 1), 0)
+    engine.events = [[(8, 0, 2, struct.pack("<BQB", 33, (engine.status()["restart_count"] << 32) + 1, kind) + data)]]
+    g.drain()
+
+
+def test_no_text_of_another_node_has_control_characters(caplog: pytest.LogCaptureFixture) -> None:
+    """They could forge lines of the log. test_resolver.py tests the refusal of a connection."""
+    evil = "h\x1b[2J\nCRITICAL:1"
+    engine = OutsiderEngine(table(*MEMBERS), False)
+    engine.send = lambda node, data: True  # type: ignore[attr-defined]
+    g = group(engine)
+    future = wished(g)
+    turn(g, engine)
+    row = struct.pack("<IIQQQII", 9, 0, 9, 9, 0, 0, len(evil)) + evil.encode()
+    answered(g, engine, 0, bytes(8) + table()[:4] + struct.pack("<I", 1) + table()[8:] + row)
+    engine.events = [[carried(7, MembershipChange(ChangeKind.ADD, 9, address=evil))]]
+    g.drain()
+    assert len(caplog.messages) == 2
+    assert not future.done()
+    answered(g, engine, 1, evil.encode())
+    entry = Entry(1, evil, 1, 1 << 40, ZSTD, 0, (0,))
+    said = [*caplog.messages, str(future.exception(0)), str(Manifest(1, 1, bytes(16), b"", (entry,)).inflated())]
+    assert all(text.isprintable() for text in said), said
+
+
+# ---- requests with an unknown outcome ----
+
+
+def test_a_request_at_a_removed_node_has_an_unknown_outcome() -> None:
+    engine = OutsiderEngine(table(*MEMBERS), False)
+    g = group(engine)
+    turn(g, engine)
+    future = wished(g)
+    turn(g, engine)
+    assert not future.done()
+    engine.replaced, engine.members = True, table(*MEMBERS[1:])
+    g.changes.changed()
+    turn(g, engine)
+    with pytest.raises(
+        paxos.OutcomeUnknown, match="removed from the cluster: ask another node for the outcome of adding node 9"
+    ):
+        future.result(0)
+    with pytest.raises(paxos.NotAvailable, match="ask at another node"):  # certainly not begun
+        wished(g)
+
+
+def test_closing_a_node_leaves_waiting_requests_with_unknown_outcome() -> None:
+    g = group(OutsiderEngine(table(*MEMBERS), False))
+    future = wished(g)
+    lease: Future[None] = Future()
+    g.mastership.wait(lease, paxos.Master(1, 1), lambda mastership: False, lambda now: paxos.NotAvailable())
+    g.changes.close()
+    g.mastership.end()
+    for each in (future, lease):
+        with pytest.raises(paxos.OutcomeUnknown, match="may still happen"):
+            each.result(0)
+    with pytest.raises(paxos.NodeClosed):
+        wished(g)
+    assert isinstance(lease_not_chosen(1.0), paxos.OutcomeUnknown)
