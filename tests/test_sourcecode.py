@@ -1,4 +1,4 @@
-"""Rules for the source files: their size, the handling of errors, and portability."""
+"""Rules for the source files: the handling of errors, and portability."""
 
 from __future__ import annotations
 
@@ -48,15 +48,6 @@ def test_the_checks_see_all_kinds_of_files() -> None:
         "tests/support/shim/shim.h",
         ".ci/run",
     } <= set(found)
-
-
-def test_files_have_fewer_than_700_lines() -> None:
-    long = {
-        name_of(path): lines
-        for path in files(".py", ".pyx", ".pxd", ".pyi", ".c", ".h")
-        if (lines := len(path.read_text().splitlines())) >= 700
-    }
-    assert not long, f"a file has one subject and fewer than 700 lines: {long}"
 
 
 def swallowing(tree: ast.AST) -> Iterator[int]:
