@@ -2,6 +2,7 @@
 #   make demo         three nodes, a killed master, the proof that nothing is lost    ARGS="--json" and so on
 #   make quick        tests of protocol and log: seconds
 #   make test         all that a contributor needs to trust a change: minutes         ARGS="-k name" picks some
+#                     the same in random order; it prints the seed                    ARGS="--random-order-bucket=global"
 #   make check        all that CI runs: lint, tests, proofs, sanitizers, wheel
 # Proofs, which `make check` runs in a shorter form:
 #   make proofs       long explorations and many simulated lives
@@ -13,7 +14,7 @@
 #   make corruption-rounds, kill-rounds, fault-rounds   damaged directories, kills, faults of real processes
 #   make mixed-releases OLD=REVISION                    an older release and this one in one cluster, forth and back
 # And:
-#   make programs     tests that need other programs, such as Prometheus
+#   make programs     tests that need other programs, such as Prometheus and Ray
 #   make lint         ruff, mypy --strict, stubs against the compiled modules
 #   make docs         the reference pages that come from docstrings
 #   make debug-test   unit tests on a build with sanitizers and with checks of bounds, overflow and None

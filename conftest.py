@@ -1,15 +1,24 @@
-"""Settings for tests and benchmarks: an option that chooses between the two, and the rules for leaving out tests that
-need network namespaces or file systems which this machine does not provide."""
+"""Settings for tests and benchmarks: an option that chooses between the two, time limits, and the rules for leaving out
+tests that need network namespaces or file systems which this machine does not provide."""
 
 from __future__ import annotations
 
+import faulthandler
 import importlib
+import os
+from collections.abc import Generator
 from pathlib import Path
 
 import pytest
+from pytest_timeout import Settings
 
 TOP = Path(__file__).resolve().parent
 LEFT_OUT = pytest.StashKey[list[str]]()
+STDERR = pytest.StashKey[int]()
+LIMIT = pytest.StashKey[float]()
+
+LONG_LIMIT = 3600  # seconds for a proof, a mutant or a benchmark; pyproject.toml has the limit of all other tests
+GRACE = 30  # seconds between the time limit of a test and the end of its process
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -19,6 +28,43 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         default=False,
         help="run only the benchmarks; without this option only the tests run",
     )
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    config.stash[STDERR] = os.dup(2)  # while a test runs, pytest captures descriptor 2
+    config.add_cleanup(lambda: os.close(config.stash[STDERR]))
+
+
+def pytest_itemcollected(item: pytest.Item) -> None:
+    option = item.config.getoption
+    long = option("--benchmark") or item.get_closest_marker("proof") or item.get_closest_marker("mutants")
+    if long and option("--timeout") is None:
+        item.add_marker(pytest.mark.timeout(LONG_LIMIT))
+
+
+def pytest_timeout_set_timer(item: pytest.Item, settings: Settings) -> None:
+    """Adds a watchdog to the timer of pytest-timeout.
+
+    That timer raises an exception in the test, so the fixtures still end their processes. But native code that spins
+    never sees the exception, and an event loop may swallow it. The watchdog needs no GIL, and it ends the process.
+    """
+    item.stash[LIMIT] = settings.timeout
+    _start_watchdog(item)
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_teardown(item: pytest.Item) -> Generator[None, None, None]:
+    """Gives the teardown its own watchdog, because pytest stops all timers when a test fails."""
+    _start_watchdog(item)
+    try:
+        return (yield)
+    finally:
+        faulthandler.cancel_dump_traceback_later()
+
+
+def _start_watchdog(item: pytest.Item) -> None:
+    if LIMIT in item.stash:
+        faulthandler.dump_traceback_later(item.stash[LIMIT] + GRACE, exit=True, file=item.config.stash[STDERR])
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:

@@ -5,7 +5,8 @@
 set -euo pipefail
 python=$1
 shift
-tests=(tests/protocol tests/log tests/network tests/runtime tests/checkpoints tests/testing tests/remote/test_requests.py)
+tests=(tests/protocol tests/log tests/network tests/group tests/members tests/node tests/system
+    tests/checkpoints tests/testing tests/remote/test_requests.py)
 top=$(pwd)
 tree=$top/build/debug
 mkdir -p "$tree"
@@ -30,7 +31,7 @@ export ASAN_OPTIONS=detect_leaks=0:malloc_context_size=10:print_legend=0:$report
 export PYTHONPATH=$tree PYTHONFAULTHANDLER=1
 status=0
 LD_PRELOAD=$runtime "$python" -m pytest "${tests[@]}" -m "not processes and not proof and not programs" -n 2 --dist worksteal \
-    -o faulthandler_timeout=120 "$@" || status=$?
+    --timeout 900 "$@" || status=$?
 if compgen -G "sanitizer.*" >/dev/null; then
     first=$(ls -tr sanitizer.* | head -n 1)
     # Without the frames of the interpreter.

@@ -197,7 +197,7 @@ def _children(pid: int) -> list[str]:
 
 
 @pytest.mark.processes
-@pytest.mark.proof  # Ray starts a dozen processes
+@pytest.mark.programs
 def test_a_campaign_on_ray_gives_the_same_figures(capsys: pytest.CaptureFixture[str]) -> None:
     """The same seeds give the same figures on a Ray cluster of one machine."""
     here = as_json(capsys, "--seeds", "0:24", "--minutes", "0.05", "--jobs", "1")[1]
@@ -226,6 +226,7 @@ def test_a_campaign_on_ray_gives_the_same_figures(capsys: pytest.CaptureFixture[
         assert there[figure] == here[figure]
 
 
+@pytest.mark.programs
 def test_a_missing_ray_cluster_is_reported_at_once(capsys: pytest.CaptureFixture[str]) -> None:
     with socket.socket() as nobody:
         nobody.bind(("127.0.0.1", 0))
