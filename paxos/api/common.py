@@ -144,7 +144,7 @@ def open_group(
         **engine_options(options),
     )  # fmt: skip
     background = Threads(engine.poke)
-    workers = Workers(background.bring)
+    workers = Workers(background.soon)
     alarms = Alarms(node_id, options.on_alarm, call)
     directory = Path(path).absolute()
 

@@ -25,6 +25,9 @@ class Background(Protocol):
     def run(self, work: Callable[[], T], done: Callable[[T | None, BaseException | None], object]) -> None:
         """Runs ``work``. Afterwards, ``deliver`` calls ``done(result, None)`` or ``done(None, error)``."""
 
+    def soon(self, call: Callable[[], object]) -> None:
+        """``deliver`` runs ``call`` soon, after the earlier calls of this method. May be called on any thread."""
+
     def later(self, seconds: float, call: Callable[[], object]) -> None:
         """Schedules ``call``: after at least ``seconds``, ``deliver`` runs it on the applying thread."""
 
@@ -61,7 +64,7 @@ class Threads:
                 result = work()
             except BaseException as caught:
                 error = caught
-            self.bring(lambda: done(result, error))
+            self.soon(lambda: done(result, error))
 
         with self._changed:
             if not self._closed:
@@ -101,8 +104,7 @@ class Threads:
         timer.start()
         return timer.cancel
 
-    def bring(self, call: Callable[[], object]) -> None:
-        """``deliver`` runs ``call`` soon. May be called on any thread."""
+    def soon(self, call: Callable[[], object]) -> None:
         with self._changed:
             if self._closed:
                 return
@@ -163,6 +165,9 @@ class Shared:
             self.of_node.run(
                 work, lambda result, error: None if self._closed else self.turn(lambda: done(result, error))
             )
+
+    def soon(self, call: Callable[[], object]) -> None:
+        self.of_node.soon(lambda: None if self._closed else self.turn(call))
 
     def later(self, seconds: float, call: Callable[[], object]) -> None:
         self.of_node.later(seconds, lambda: None if self._closed else self.turn(call))

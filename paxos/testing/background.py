@@ -36,15 +36,15 @@ class SimBackground:
             result, error = work(), None
         except Exception as caught:
             result, error = None, caught
-        self._bring(lambda: done(result, error))
+        self.soon(lambda: done(result, error))
 
     def later(self, seconds: float, call: Callable[[], object]) -> None:
-        self.world.call_at(self.world.now + int(seconds * SECOND), lambda: self._bring(call))
+        self.world.call_at(self.world.now + int(seconds * SECOND), lambda: self.soon(call))
 
     def watch(self, seconds: float, call: Callable[[], object]) -> Callable[[], object]:
         return lambda: None  # no simulated call blocks
 
-    def _bring(self, call: Callable[[], object]) -> None:
+    def soon(self, call: Callable[[], object]) -> None:
         if not self.closed:
             self.due.append(call)
             self.handle.poke()

@@ -1,0 +1,416 @@
+"""Runs the coroutines of a node or of a group. Work with several steps is written as such a coroutine.
+
+These are not the tasks of asyncio, for three reasons. A ``SyncNode`` has no event loop. The steps of a group must wait while
+its ``apply`` runs on another thread. And a simulated node must stop between two steps when it is paused or killed.
+
+Every step is a callback of a :class:`~paxos.tasks.background.Background`. So it runs on the applying thread, between two
+instances. A task can await only the things of this module.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Coroutine, Generator
+from functools import partial
+from types import TracebackType
+from typing import Any, Final, Generic, Self, TypeVar
+
+from paxos.alarm import ends_process
+from paxos.errors import NotAvailable, OutcomeUnknown, PaxosError, Refused, StateMachineFailed
+from paxos.tasks.background import Background
+from paxos.tasks.completion import FOREVER, Completion, complete, complete_with
+
+__all__ = ["Attempts", "Future", "Signal", "Task", "Tasks"]
+
+T = TypeVar("T")
+
+#: A task that catches the error of ``Tasks.close`` may await this many more times. Then it is ended by force.
+MOST_AWAITS_AFTER_CLOSE: Final = 100
+#: The shortest time (s) of a timer that is set again, because it has ended before the deadline on the node's clock.
+SHORTEST_TIMER: Final = 0.001
+
+
+class _Wait:
+    """What a task awaits: a wake-up by whoever has ``waiters``, or a deadline, or a number of seconds."""
+
+    __slots__ = ("deadline", "future", "seconds", "task", "waiters")
+
+    def __init__(
+        self,
+        waiters: list[_Wait] | None = None,
+        deadline: int | None = None,
+        *,
+        seconds: float | None = None,
+        future: Future[Any] | None = None,
+    ) -> None:
+        self.waiters = waiters
+        self.deadline = deadline
+        self.seconds = seconds
+        self.future = future
+        self.task: Task | None = None  # None after the wait has ended, so that a timer keeps nothing alive
+
+    def __await__(self) -> Generator[_Wait, bool, bool]:
+        """Returns False if the time has ended the wait."""
+        return (yield self)
+
+    def end(self) -> None:
+        if self.waiters is not None and self in self.waiters:
+            self.waiters.remove(self)
+        self.task = self.waiters = self.future = None
+
+
+def _wake(waiters: list[_Wait]) -> None:
+    for wait in tuple(waiters):
+        if (task := wait.task) is not None:
+            task.wake(wait)
+
+
+class Future(Generic[T]):
+    """An outcome that tasks can await. It is a ``Completion``, and may be completed on any thread.
+
+    A waiting task continues in a later step, never inside ``set_result``. Only the first outcome counts.
+    """
+
+    __slots__ = ("_outcomes", "_waiters")
+
+    def __init__(self) -> None:
+        # A list, because `append` is atomic: if two threads complete the future, the first outcome stays the first.
+        self._outcomes: list[tuple[Any, BaseException | None]] = []
+        self._waiters: list[_Wait] = []
+
+    def done(self) -> bool:
+        return bool(self._outcomes)
+
+    def set_result(self, result: T, /) -> None:
+        self._outcomes.append((result, None))
+        _wake(self._waiters)
+
+    def set_exception(self, error: BaseException, /) -> None:
+        self._outcomes.append((None, error))
+        _wake(self._waiters)
+
+    def result(self) -> T:
+        """Returns the result, or raises the error. The future must be done."""
+        result: T
+        result, error = self._outcomes[0]
+        if error is not None:
+            raise error
+        return result
+
+    async def wait(self, deadline: int | None = None) -> bool:
+        """Waits until the future is done, or until ``deadline`` (ns on the node's clock). Returns whether it is done."""
+        if not self._outcomes:
+            await _Wait(self._waiters, deadline, future=self)
+        return self.done()
+
+    def __await__(self) -> Generator[Any, Any, T]:
+        if not self._outcomes:
+            yield _Wait(self._waiters, future=self)
+        return self.result()
+
+
+class Signal:
+    """Wakes the tasks that wait for a change, so that they need not poll. Use it on the applying thread only."""
+
+    __slots__ = ("_waiters",)
+
+    def __init__(self) -> None:
+        self._waiters: list[_Wait] = []
+
+    def notify(self) -> None:
+        """Wakes the tasks that wait now. They continue in later steps."""
+        if self._waiters:
+            _wake(self._waiters)
+
+    async def wait(self, deadline: int | None = None) -> bool:
+        """Waits for the next ``notify``. Returns False if ``deadline`` (ns on the node's clock) has come first."""
+        return await _Wait(self._waiters, deadline)
+
+    async def until(self, condition: Callable[[], object], deadline: int | None = None) -> bool:
+        """Waits until ``condition`` holds, and tests it after each ``notify``. Returns False if it does not hold at
+        ``deadline``."""
+        while not condition():
+            if not await self.wait(deadline):
+                return bool(condition())
+        return True
+
+
+class Task:
+    """A coroutine that ``Tasks.start`` has started. Its owner uses only ``done`` and ``cancel``."""
+
+    __slots__ = ("_cancelled", "_completion", "_coroutine", "_running", "_tasks", "_wait")
+
+    def __init__(self, tasks: Tasks, coroutine: Coroutine[Any, Any, object], completion: Completion | None) -> None:
+        self._tasks = tasks
+        self._coroutine: Coroutine[Any, Any, object] | None = coroutine
+        self._completion = completion
+        self._wait: _Wait | None = None  # None before the first step, and during a step
+        self._running = False
+        self._cancelled = False
+
+    def done(self) -> bool:
+        """Returns whether the task has ended, or was cancelled."""
+        return self._coroutine is None or self._cancelled
+
+    def cancel(self) -> None:
+        """Ends the task at its present ``await``. Its ``finally`` blocks run in a later step. Its completion gets no
+        outcome. May be called on any thread."""
+        if not self.done():
+            self._cancelled = True
+            self._tasks.background.soon(self.step)
+
+    def wake(self, wait: _Wait) -> None:
+        """Schedules the step that follows ``wait``."""
+        self._tasks.background.soon(partial(_resume, wait, True))
+
+    def step(self, value: bool | None = None) -> None:
+        """Runs the coroutine up to its next ``await``. After ``Tasks.close``, runs it to its end."""
+        coroutine, tasks = self._coroutine, self._tasks
+        if coroutine is None or self._running:
+            return
+        self._end_wait()
+        self._running = True
+        try:
+            if not (tasks.closed or self._is_unwanted()):
+                wait = coroutine.send(value)
+                if not (tasks.closed or self._cancelled):  # the step itself may have changed these
+                    self._begin_wait(wait)
+                    return
+            if tasks.closed and not self._is_unwanted():
+                for _ in range(MOST_AWAITS_AFTER_CLOSE):
+                    coroutine.throw(tasks.closing_error())
+                self._finish(None, tasks.closing_error())
+            self._finish(None, None, silently=True)
+        except StopIteration as stop:
+            self._finish(stop.value, None)
+        except BaseException as error:
+            self._finish(None, error)
+            if ends_process(error):
+                raise
+        finally:
+            self._running = False
+
+    def _is_unwanted(self) -> bool:
+        return self._cancelled or self._tasks.abandoned or (self._completion is not None and self._completion.done())
+
+    def _begin_wait(self, wait: object) -> None:
+        if not isinstance(wait, _Wait):
+            raise TypeError(f"a task of a node has awaited {wait!r}, but it can await only what paxos.tasks offers")
+        wait.task, self._wait = self, wait
+        if wait.waiters is not None:
+            wait.waiters.append(wait)
+        if wait.future is not None and wait.future.done():  # another thread has just completed it
+            self.wake(wait)
+        elif wait.seconds is not None:
+            self._tasks.background.later(wait.seconds, partial(_resume, wait, False))
+        elif wait.deadline is not None:
+            self.set_timer(wait, 0.0)
+
+    def set_timer(self, wait: _Wait, shortest: float) -> None:
+        """Sets a timer for the deadline of ``wait``."""
+        assert wait.deadline is not None
+        left = wait.deadline - self._tasks.now()
+        if left <= 0:
+            self._tasks.background.soon(partial(_resume, wait, False))
+        elif left < FOREVER // 2:  # a timer cannot be removed, so one without an end would stay for ever
+            self._tasks.background.later(max(left / 1e9, shortest), partial(_check_deadline, wait))
+
+    def _end_wait(self) -> None:
+        if self._wait is not None:
+            self._wait.end()
+            self._wait = None
+
+    def _finish(self, result: object, error: BaseException | None, *, silently: bool = False) -> None:
+        tasks, coroutine, completion = self._tasks, self._coroutine, self._completion
+        self._coroutine = self._completion = None
+        tasks.forget(self)
+        if coroutine is not None:
+            coroutine.close()
+        if silently or tasks.abandoned:
+            return
+        if error is None:
+            if completion is not None:
+                complete(completion, result)
+        elif completion is not None and not completion.done():
+            complete_with(completion, error)
+        elif not ends_process(error) and not (tasks.closed and isinstance(error, PaxosError)):
+            tasks.report(error)
+
+
+def _resume(wait: _Wait, woken: bool) -> None:
+    if wait.task is not None:
+        wait.task.step(woken)
+
+
+def _check_deadline(wait: _Wait) -> None:
+    """Timers do not use the node's clock, so a timer may end a little before the deadline."""
+    if wait.task is not None:
+        wait.task.set_timer(wait, SHORTEST_TIMER)
+
+
+class Tasks:
+    """The tasks of one owner: a node or a group. An idle object has no timer.
+
+    ``now`` returns the node's clock in ns. ``report`` gets the exceptions of tasks for which no caller waits. ``start`` may
+    be called on any thread. Call ``close`` and ``abandon`` on the applying thread, or after that thread has ended.
+    """
+
+    __slots__ = ("_make_error", "_tasks", "abandoned", "background", "now", "report")
+
+    def __init__(
+        self, background: Background, now: Callable[[], int], report: Callable[[BaseException], object]
+    ) -> None:
+        self.background = background
+        self.now = now
+        self.report = report
+        self.abandoned = False
+        self._make_error: Callable[[], BaseException] | None = None
+        self._tasks: dict[Task, None] = {}  # an ordered set, so that `close` is deterministic
+
+    def __len__(self) -> int:
+        """The number of tasks that have not ended."""
+        return len(self._tasks)
+
+    @property
+    def closed(self) -> bool:
+        """Whether ``close`` or ``abandon`` was called."""
+        return self._make_error is not None or self.abandoned
+
+    def start(self, coroutine: Coroutine[Any, Any, object], completion: Completion | None = None) -> Task:
+        """Runs ``coroutine``, beginning in a later step. ``completion`` gets its result or its error.
+
+        If the owner of ``completion`` cancels it, the task ends in place of its next step.
+        """
+        task = Task(self, coroutine, completion)
+        self._tasks[task] = None
+        if not self.closed:
+            self.background.soon(task.step)
+        elif self._tasks.pop(task, False) is None:  # otherwise `close` has just taken the task, on another thread
+            task.step()
+        return task
+
+    def future(self) -> Future[Any]:
+        """Returns a new future."""
+        return Future()
+
+    async def sleep(self, seconds: float) -> None:
+        """Waits for at least ``seconds``."""
+        await _Wait(seconds=seconds)
+
+    async def run(self, work: Callable[[], T]) -> T:
+        """Calls ``work``, which may block, on a background thread. Returns its result, or raises its error.
+
+        If the task ends meanwhile, ``work`` still runs to its end.
+        """
+        future: Future[Any] = Future()
+        if not self.closed:
+            self.background.run(
+                work, lambda result, error: future.set_result(result) if error is None else future.set_exception(error)
+            )
+        result: T = await future
+        return result
+
+    def attempts(self, deadline: int, first: float = 0.005, most: float = 0.25) -> Attempts:
+        """Returns attempts until ``deadline`` (ns). The pauses between them double from ``first`` to ``most`` seconds."""
+        return Attempts(self, deadline, first, most)
+
+    def close(self, make_error: Callable[[], BaseException]) -> None:
+        """Ends all tasks now: each gets ``make_error()`` at its present ``await``, and again at each later one.
+
+        Later calls of ``start`` fail at once with this error.
+        """
+        if not self.closed:
+            self._make_error = make_error
+            self._end_all()
+
+    def abandon(self) -> None:
+        """Ends all tasks of a simulated node that was killed. No completion gets an outcome, and nothing is reported.
+
+        Python cannot free a coroutine without running its ``finally`` blocks. They run now, and not at a moment that the
+        garbage collector chooses. They can start no work and no task, and the killed engine ignores them.
+        """
+        self.abandoned = True
+        self._end_all()
+
+    def _end_all(self) -> None:
+        for task in list(self._tasks):
+            if self._tasks.pop(task, False) is None:
+                task.step()
+
+    def closing_error(self) -> BaseException:
+        """Returns a new error of the kind that ``close`` was given."""
+        assert self._make_error is not None
+        return self._make_error()
+
+    def forget(self, task: Task) -> None:
+        """A task calls this when it ends."""
+        self._tasks.pop(task, None)
+
+
+class Attempts:
+    """Repeats a call, with growing pauses, until a deadline::
+
+        async for attempt in tasks.attempts(deadline):
+            with attempt:
+                return await submit(record, deadline)
+
+    The first attempt begins at once, even after the deadline. The last one begins at the deadline. ``with attempt`` catches
+    ``NotAvailable`` and ``OutcomeUnknown``, so use it only for a call that may be executed twice. If the last attempt has
+    ended with such an error, the loop raises it. Otherwise the loop just ends, so it can also poll.
+
+    ``Refused`` promises that nothing was executed. So after an attempt with an unknown outcome, each refusal becomes
+    ``OutcomeUnknown``, and so does the end of the loop.
+    """
+
+    __slots__ = ("_begun", "_deadline", "_error", "_most", "_pause", "_tasks", "_unknown")
+
+    def __init__(self, tasks: Tasks, deadline: int, first: float, most: float) -> None:
+        self._tasks = tasks
+        self._deadline = deadline
+        self._pause = first
+        self._most = most
+        self._begun = False
+        self._error: BaseException | None = None  # the error of the newest attempt
+        self._unknown: OutcomeUnknown | None = None  # the newest error that leaves the outcome open
+
+    @property
+    def uncertain(self) -> bool:
+        """Whether an earlier attempt may have been executed."""
+        return self._unknown is not None
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> Self:
+        if self._begun:
+            now = self._tasks.now()
+            if now >= self._deadline:
+                raise self._unknown or self._error or StopAsyncIteration
+            try:
+                await _Wait(deadline=min(now + int(self._pause * 1e9), self._deadline))
+            except Refused as error:
+                self._raise_if_uncertain(error)
+                raise
+            self._pause = min(2 * self._pause, self._most)
+        self._begun, self._error = True, None
+        return self
+
+    def __enter__(self) -> None:
+        """Does nothing."""
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> bool:
+        # A node whose state machine has failed applies nothing more, so another attempt cannot succeed.
+        repeat = isinstance(error, NotAvailable | OutcomeUnknown) and not isinstance(error, StateMachineFailed)
+        if repeat and not self._tasks.closed:
+            self._error = error
+            if isinstance(error, OutcomeUnknown):
+                self._unknown = error
+            return True
+        if isinstance(error, Refused):
+            self._raise_if_uncertain(error)
+        return False
+
+    def _raise_if_uncertain(self, refusal: Refused) -> None:
+        if self._unknown is not None:
+            raise OutcomeUnknown(f"{refusal}. An earlier attempt may have been executed: {self._unknown}") from refusal
