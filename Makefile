@@ -12,7 +12,6 @@
 #   make log-lives    lives of a log on a simulated disk                              ARGS="0 10000"
 #   make idle-leases  leases of an idle cluster, for many simulated seconds           ARGS=1000000
 #   make corruption-rounds, kill-rounds, fault-rounds   damaged directories, kills, faults of real processes
-#   make mixed-releases OLD=REVISION                    an older release and this one in one cluster, forth and back
 # And:
 #   make programs     tests that need other programs, such as Prometheus and Ray
 #   make lint         ruff, mypy --strict, stubs against the compiled modules
@@ -46,7 +45,7 @@ STUBS   := $(subst /,.,$(patsubst %.pyi,%,$(wildcard paxos/_*.pyi paxos/*/_*.pyi
 SOURCES := $(wildcard paxos/*.pyx paxos/*.pxd paxos/*/*.pyx paxos/*/*.pxd tests/proof/*.pyx tests/proof/*.pxd) setup.py
 
 .PHONY: build demo quick test check programs proofs mutants explore log-lives idle-leases corruption-rounds kill-rounds fault-rounds lint docs format hints \
-        debug-test sim-coverage bench bench-once peers wheel failover mixed-releases fuzz instructions clean
+        debug-test sim-coverage bench bench-once peers wheel failover fuzz instructions clean
 
 # -- set-up: a stamp each, so that nothing is done twice
 
@@ -167,12 +166,6 @@ kill-rounds: build
 # Many rounds of kill -9, SIGSTOP and partitions, each history judged. A seed printed on failure draws the same faults.
 fault-rounds: build
 	PAXOS_FAULT_ROUNDS=20 $(PY) -m pytest tests/cluster/test_real_faults.py $(ARGS)
-
-mixed-releases: build
-	@test -n "$(OLD)" || { echo "name the older release: make mixed-releases OLD=REVISION" >&2; exit 2; }
-	mkdir -p build/release-$(OLD) && git archive $(OLD) | tar -x -C build/release-$(OLD)
-	cd build/release-$(OLD) && PAXOS_PROOF= $(abspath $(PY)) setup.py --quiet build_ext --inplace
-	$(PROOF) proof.releases build/release-$(OLD)
 
 # Every byte of a node's directory flipped, every file cut, lost, doubled: of a node with others, and of one that is alone.
 # About a quarter of an hour; ARGS="--every 20 --scan 20" for a look.

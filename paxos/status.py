@@ -27,8 +27,6 @@ class GroupInfo:
     """The number of instances that this node has applied."""
     size: int | None = None
     """The size of the newest checkpoint on this node in bytes. 0: there is none."""
-    alpha: int = 64
-    """See :meth:`Node.create_group`."""
     joining: tuple[int, ...] = ()
     """The nodes that are to become voters."""
     leaving: tuple[int, ...] = ()
@@ -145,7 +143,7 @@ class NodeStatus:
     """The members that have not reported the highest version that another member knows. They keep ``upgrade`` from raising
     the version. The status of the node covers all kinds of groups."""
     format: int = 1
-    """The format of the cluster. 1: nodes of older releases may take part. 0: this node does not know the format yet."""
+    """The format of the cluster. It says which records of the library the log may contain. ``upgrade()`` raises it."""
     time: float = 0.0
     """The agreed time of the last applied instance, in seconds since the epoch. 0: the group does not use the time."""
     keys: int = 0

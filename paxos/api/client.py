@@ -28,7 +28,6 @@ from paxos.remote.loop_thread import LoopThread
 from paxos.remote.replies import LARGEST, VERSION
 from paxos.status import NodeStatus
 from paxos.system.group_table import checked_name
-from paxos.system.sessions import OLD_WINDOW
 from paxos.tasks.completion import Completion
 
 __all__ = ["Client", "ClientGroup", "SyncClient", "SyncClientGroup", "connect", "connect_sync"]
@@ -180,8 +179,7 @@ class _Calls:
 
     def _open_session(self, future: Completion, lifetime: int, timeout: float) -> None:
         def opened(text: bytes) -> Session:
-            token = Token.parse(text.decode())  # its number is the limit for tokens; an older node sends 0
-            return Session(token.session, lifetime, token.seq or OLD_WINDOW)
+            return Session(Token.parse(text.decode()).session, lifetime)
 
         self._begin(Call(_Then(future, opened), self._name, "OPENSESSION", timeout, (lifetime,), True))
 

@@ -345,12 +345,10 @@ class AnyGroup:
     ) -> tuple[Completion, bytes]:
         """Checks a value or a command. Returns the completion for its result, and its bytes."""
         if isinstance(value, _CALLS):
-            if value._method.since > 1:
-                self._group.versions.need_format(value._method.what)
             return typed(future, value, taker), value.data
         if isinstance(value, str):
             raise TypeError(f"propose() takes bytes, not the str {value[:40]!r}: encode it, or use a paxos.Replicated")
-        self._group.check_commands((value,), machine)
+        self._group.version_for((value,), machine)  # refuses bytes that are no command
         return future, value
 
     def _execute(

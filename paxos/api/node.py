@@ -240,8 +240,8 @@ class Node(NodeGroup, AnyNode):
     async def upgrade(self, *, timeout: float = 10.0) -> int:
         """Puts the newest rules in force that all members know, in all groups. Returns the version of the first group.
 
-        Call it at any node, after all nodes have the new code. It also raises the format of a cluster that an older release
-        of this library has formed. Afterwards no node can go back to the old code. You may repeat the call.
+        Call it at any node, after all nodes have the new code. It also raises the format of the cluster, if a new release
+        of this library has a new one. Afterwards no node can go back to the old code. You may repeat the call.
 
         :raises VersionRefused: some members do not know the newest version or format. The message names them. Versions that
             all members know were put in force nevertheless.
@@ -250,7 +250,7 @@ class Node(NodeGroup, AnyNode):
         return await self._start(lambda future: Upgrading(self._groups.versions, future, timeout))
 
     async def create_group(
-        self, name: str, *, kind: str, voters: Sequence[int] | None = None, alpha: int = 64, timeout: float = 10.0
+        self, name: str, *, kind: str, voters: Sequence[int] | None = None, timeout: float = 10.0
     ) -> NodeGroup:
         """Makes a group on all nodes, and returns it. If the group exists already with this kind, only returns it. If the
         cluster is not formed yet, waits for it.
@@ -263,16 +263,11 @@ class Node(NodeGroup, AnyNode):
             group must know this kind.
         :param voters: the nodes that hold the group. None: all voters of the cluster, also later ones. If this node is
             not among them, the methods of the returned group raise ``NotAvailable``. The error names the right nodes.
-        :param alpha: a change of the voters is in force after so many instances, 1 to 64. The group also has at most so
-            many instances under way. An existing group keeps its alpha.
-        :raises ConfigError: the name, the kind, the voters or alpha are not valid.
-        :raises VersionRefused: alpha is below 64, and the cluster needs :meth:`upgrade` first.
+        :raises ConfigError: the name, the kind or the voters are not valid.
         :raises GroupRefused: the group exists with another kind, or some nodes do not know the kind.
         :raises OutcomeUnknown, NotAvailable: the group may or may not exist. Call this method again.
         """
-        row: GroupRow = await self._start(
-            lambda future: self._groups.create(future, name, kind, voters, timeout, alpha)
-        )
+        row: GroupRow = await self._start(lambda future: self._groups.create(future, name, kind, voters, timeout))
         return self._handle(self._groups.made(row))
 
     def group(self, name: str) -> NodeGroup:

@@ -124,7 +124,7 @@ class NodeGroup(AnyGroup):
         :raises NotAvailable, Overloaded: this call has executed nothing within ``timeout``.
         :raises KeyReused: the key was used for another value.
         :raises ResultNotKept: the value was executed before, and its result was no plain data of at most 4 KiB.
-        :raises VersionRefused: the cluster has the format of an older release; see :meth:`Node.upgrade`.
+        :raises VersionRefused: the command needs a later version of the rules than the one in force; see :meth:`Node.upgrade`.
         """
         return await self._start(lambda future: self._execute(future, value, key, timeout, machine))
 

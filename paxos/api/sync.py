@@ -465,12 +465,10 @@ class SyncNode(SyncGroup, AnyNode):
         return self._ask(lambda future: Upgrading(self._groups.versions, future, timeout), timeout)
 
     def create_group(
-        self, name: str, *, kind: str, voters: Sequence[int] | None = None, alpha: int = 64, timeout: float = 10.0
+        self, name: str, *, kind: str, voters: Sequence[int] | None = None, timeout: float = 10.0
     ) -> SyncGroup:
         """Makes a group on all nodes, and returns it; see :meth:`paxos.Node.create_group`."""
-        row: GroupRow = self._ask(
-            lambda future: self._groups.create(future, name, kind, voters, timeout, alpha), timeout
-        )
+        row: GroupRow = self._ask(lambda future: self._groups.create(future, name, kind, voters, timeout), timeout)
         return self._handle(self._groups.made(row))
 
     def group(self, name: str) -> SyncGroup:

@@ -51,9 +51,8 @@ from paxos.log._files import Files
 from paxos.log._logreader import LogReader
 from paxos.log._reserve import with_reserve
 from paxos.machine.statemachine import StateMachineFactory, make_machines
-from paxos.system.applying import Applier
 from paxos.system.group_table import GroupTable
-from paxos.system.sessions import SessionTable
+from paxos.system.machines import Machines
 from paxos.system.skip_list import SkipList
 
 __all__ = ["Mirror", "MirrorJob", "OtherCode", "obstacle", "refuse_in_child"]
@@ -359,18 +358,18 @@ def _make(job: MirrorJob) -> Manifest:
     files = job.files(folder)
     store = CheckpointStore(files, rate=job.rate)
     with Writing(store, job.cut, job.work) as writing:
-        applier, first, chain = _begin(job, store)
+        applier, first, chain = _begin(job, store, SkipList(files))
         with LogReader(
             job.directory, job.node_id, job.incarnation, first=first, chain=chain,
             end=job.cut.instance, end_chain=job.cut.chain, group=job.group,
         ) as log:  # fmt: skip
-            _replay(log, applier, job.cut.instance, SkipList(files))
+            _replay(log, applier, job.cut.instance)
         writing.take(applier.machines)
         _check_code(job.code)  # again, because methods may import further modules
         return writing.commit()
 
 
-def _begin(job: MirrorJob, store: CheckpointStore) -> tuple[Applier, int, int]:
+def _begin(job: MirrorJob, store: CheckpointStore, skips: SkipList) -> tuple[Machines, int, int]:
     """Returns the state machines, the next instance that they need, and the chain checksum before this instance.
 
     The state machines are restored from the newest undamaged checkpoint. If there is no such checkpoint, they are new.
@@ -378,17 +377,17 @@ def _begin(job: MirrorJob, store: CheckpointStore) -> tuple[Applier, int, int]:
     for manifest in store.list():
         if manifest.instance > job.cut.instance or manifest.signature != job.cut.signature:
             continue
-        applier = _fresh(job)
+        applier = _fresh(job, skips)
         try:
             restore_machines(store, manifest, applier.machines, job.work)
         except DamagedCheckpoint as error:
             logger.warning("a checkpoint is damaged, so the mirror starts from an older one: %s", error)
             continue
         return applier, manifest.instance, manifest.chain
-    return _fresh(job), 0, 0
+    return _fresh(job, skips), 0, 0
 
 
-def _fresh(job: MirrorJob) -> Applier:
+def _fresh(job: MirrorJob, skips: SkipList) -> Machines:
     machines = make_machines(job.factory)
     for machine in machines.values():
         if (last := machine.last_applied()) != -1:
@@ -397,11 +396,10 @@ def _fresh(job: MirrorJob) -> Applier:
                 "itself. A second copy would overwrite the state of the first. Make its checkpoints in the node's own "
                 "process"
             )
-    return Applier(machines, SessionTable(), {}, GroupTable())
+    return Machines(machines, {}, skips, table=None if job.group else GroupTable())
 
 
-def _replay(log: LogReader, applier: Applier, end: int, skips: SkipList) -> None:
-    applier.skips = skips
+def _replay(log: LogReader, applier: Machines, end: int) -> None:
     heard = time.monotonic()
     while not log.done:
         part = log.read()

@@ -14,8 +14,8 @@ from paxos.checkpoints.checkpoint import CheckpointStore, Manifest
 from paxos.errors import ConfigError, StorageError
 from paxos.machine.statemachine import StateMachine, has_files, has_snapshot
 from paxos.system.agreed import Agreed
-from paxos.system.group_table import GROUPS, GroupTable
-from paxos.system.sessions import AGREED, SESSIONS, SessionTable
+from paxos.system.group_table import GROUPS
+from paxos.system.sessions import AGREED, SESSIONS
 
 __all__ = ["Cut", "Writing", "has_checkpoints", "restore_machines"]
 
@@ -61,8 +61,6 @@ class Writing:
     def take(self, machines: Mapping[int, StateMachine]) -> None:
         """Calls ``snapshot()`` or ``snapshot_files()`` of every state machine."""
         for id_, machine in machines.items():
-            if isinstance(machine, GroupTable | Agreed) and machine.unused:
-                continue  # an older release, which does not know this table, can use this checkpoint
             if has_files(machine):
                 directory = self._work / f"taken-{id_}"
                 _make_empty(directory)
@@ -141,10 +139,6 @@ def restore_machines(
                 machine.restore(stream)
             finally:
                 stream.close()
-        elif isinstance(machine, SessionTable | GroupTable | Agreed):
-            # An older release could run without sessions, and then stopped at the first session record. So no session
-            # was open when it made this checkpoint. It knew no groups either.
-            machine.clear()
         elif has_files(machine):  # no entry in the checkpoint means that the state machine had no files
             directory = work / f"restored-{id_}"
             _make_empty(directory)

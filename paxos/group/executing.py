@@ -109,7 +109,6 @@ class Timing:
         group = self._group
         if (refusal := group.refusal(None)) is not None:
             raise refusal
-        group.versions.need_format("execute()")
         clock = group.versions.stamps.clock
         if (now := clock.now()) is None or not group.versions.formed:
             group.later(0, clock.start)
@@ -161,7 +160,6 @@ class Executing(Timing):
 
     def _attempt(self) -> None:
         group = self._group
-        group.versions.need_format("execute()")
         if self._term is None:
             self._term = self._new_term()
         if self._key is None:
@@ -182,7 +180,6 @@ def set_key_lifetime(group: Group, completion: Completion, seconds: float, timeo
     """Sets the lifetime of new keys; see :meth:`paxos.Node.set_key_lifetime`."""
     if isinstance(seconds, bool) or not isinstance(seconds, int | float) or not 1 <= seconds <= YEAR:
         raise ConfigError(f"the lifetime of keys must be from 1 to {YEAR} seconds, not {seconds!r}")
-    group.versions.need_format("set_key_lifetime()")
     if not group.versions.formed:
         raise NotAvailable("the cluster has not been formed yet: call this after wait_ready() has returned")
     group.submit_record(completion, pack_change(Lifetime(int(seconds * 1e9))), timeout, into=AGREED)

@@ -41,9 +41,8 @@ from paxos.members.membership_changes import MESSAGES as CHANGES
 from paxos.members.membership_changes import MembershipChanges
 from paxos.status import NodeStatus
 from paxos.system.agreed import FIRST
-from paxos.system.applying import Applier
 from paxos.system.group_table import GroupTable
-from paxos.system.sessions import SessionTable
+from paxos.system.machines import Machines
 from paxos.system.skip_list import SKIPS, Runs, SkipList, ValueId, advice
 from paxos.tasks.completion import Completion, complete, complete_with
 
@@ -103,13 +102,12 @@ class Group(Proposing):
         self._validating = {id_ for id_, machine in self._machines.items() if validates(machine)}
         # The highest instance that a state machine claims to have applied before this process started.
         self._claimed = max(self._last.values())
-        self._applier = Applier(self._machines, SessionTable(), self._last, table)
+        self._applier = Machines(self._machines, self._last, SkipList(engine.files()), table=table)
         self.table = table
         self.agreed = self._applier.agreed
         self.kind = FIRST
         self.stamped = False, 0, False  # the newest arguments of `stamp`
         self.timer: int | None = None  # time when Stamps looks at this group again
-        self._barred = False
         self.retrying = {}
         #: The functions for further kinds of messages from other nodes, by the first byte.
         self.receivers: dict[int, Callable[[int, bytes], None]] = {}
@@ -201,10 +199,10 @@ class Group(Proposing):
                 "It votes again after the other nodes have accepted it as a new incarnation and it has caught up",
                 status["damage"], status["quarantined"], path=status["quarantined"],
             )  # fmt: skip
-        self._applier.skips = skips = SkipList(self._engine.files())
+        skips = self._applier.skips
         skips.begin(self._last)
         manager.spoilt = skips.spoils
-        formed, signature, first_kept, chosen = self._engine.found()
+        formed, _, first_kept, chosen = self._engine.found()
         manifest = manager.open(self._last)
         if manifest is not None:
             self._restored(manifest)
@@ -216,7 +214,7 @@ class Group(Proposing):
             self._engine.resign(False)  # this node must not lead until it has a checkpoint from another node
             self.hollow = True
         if self.table is not None:
-            self.versions.begin(formed, signature)
+            self.versions.begin(formed)
         elif self.agreed.timed or self.agreed.known != UNVERSIONED:
             self.stamp(False, 0, True)  # until Versions.add
         checksum = start(self.applied)
@@ -247,12 +245,6 @@ class Group(Proposing):
         if (timed, version, wait) != self.stamped:
             self.stamped = timed, version, wait
             self._engine.stamps(timed, version, wait)
-
-    def bar(self, barred: bool) -> None:
-        """Says whether the state machines that use the time must get no values, because there are no stamps."""
-        self._barred = barred
-        if barred:
-            self.proposes = -1
 
     def _tell_news(self) -> None:
         if self.agreed.news and not self.applying:
@@ -329,8 +321,8 @@ class Group(Proposing):
     def _open_short_way(self) -> None:
         """Lets proposals and chosen values avoid this class, if nothing else has to happen with them; see Receiver."""
         usual = self.error is None and self.changes.outside is None and not self.closed
-        long = not usual or self._barred or self.machine in self._validating
-        self.proposes = -1 if long else min(self.max_value, self.large.limit)
+        long = not usual or self.machine in self._validating
+        self.proposes = -1 if long else min(self.max_value, self.large.above)
         if usual and self.apply_batch is not None and self.agreed.plain:
             self.since = max(self._last.values())
             self.short_way = not (self._events or self._applier.skips.instances or self.reads.ready())

@@ -58,7 +58,7 @@ def status_of(group: Group) -> NodeStatus:
         bytes_received=s["bytes_received"], frames_refused=s["frames_refused"], pending=s["pending_chunks"],
         reads=group.reads.answered, read_rounds=s["read_rounds"],
         peers=s["peers"], state_machine_error=repr(group.error) if group.error is not None else None,
-        alarms=group.alarms.counts, version=group.agreed.in_force, format=group.versions.format,
+        alarms=group.alarms.counts, version=group.agreed.in_force, format=group.versions.first.agreed.format,
         held_back_by=tuple(group.versions.held_back([group.kind] if group.kind else group.versions.known)),
         time=group.agreed.time / 1e9, keys=len(group.agreed.keys), key_lifetime=group.agreed.keys.lifetime / 1e9,
         certificate_expires=s.get("certificate_expires", 0),
@@ -75,4 +75,4 @@ def group_infos(table: GroupTable, here: Mapping[int, Group], voters: Iterable[i
         wanted = staying if row.everywhere else staying.intersection(row.hosts)
         joining = tuple(sorted(wanted.difference(row.voters)))
         leaving = tuple(sorted({*row.voters, *table.joining.get(id_, ())} - wanted))
-        yield GroupInfo(row.name, row.kind, id_, row.voters, master, instance, size, row.alpha, joining, leaving)
+        yield GroupInfo(row.name, row.kind, id_, row.voters, master, instance, size, joining, leaving)

@@ -102,7 +102,7 @@ class InOrder:
             while self._ends and error is None:
                 start, self._proposed = self._proposed, self._ends.popleft()
                 part = Part(self._many, start, self._proposed - start)
-                if part.count == 1 and len(self._values[start]) > self._group.large.limit:
+                if part.count == 1 and len(self._values[start]) > self._group.large.above:
                     self._group.large.add(part, self._values[start], self._deadline, self._machine, self.go_on)
                     return
                 self._group.hand_over(part, self._values[start : self._proposed], self._deadline, self._machine)
@@ -168,18 +168,12 @@ class LargeValues:
         self._queue: deque[_Large] = deque()  # the first one is under way
         # Parts that an earlier process has proposed may still arrive. Their values must have other numbers.
         self._number = int.from_bytes(hashlib.blake2b(start.encode(), digest_size=8).digest(), "little")
+        #: Longer values, in bytes, are cut into parts.
         self.above = LARGE
-        #: Whether all values travel whole, because the cluster may have nodes of a release that knows no parts.
-        self.whole = False
         self.part_size = PART_SIZE
         self.budget = Budget(1 << 27)  # the groups of a node share one
         #: ``later(seconds, call)`` runs ``call`` on the applying thread after ``seconds``.
         self.later: Callable[[float, Callable[[], object]], object] = lambda seconds, call: None
-
-    @property
-    def limit(self) -> int:
-        """Longer values, in bytes, are cut into parts."""
-        return 1 << 30 if self.whole else self.above
 
     def add(
         self,

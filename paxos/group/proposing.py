@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Protocol
 
 from paxos.engine._receiver import Receiver, plain_size
-from paxos.errors import ConfigError, Diverged, NotAvailable, PaxosError, ValueTooLarge, VersionRefused
+from paxos.errors import ConfigError, Diverged, NotAvailable, PaxosError, ValueTooLarge
 from paxos.group.events import SETTLED, UNKNOWN
 from paxos.group.group_status import in_group
 from paxos.group.large_values import InOrder, LargeValues
@@ -38,11 +38,10 @@ class Proposing(Receiver):
     """The base class of :class:`paxos.group.group.Group`, which sets the attributes. Any thread may call its methods."""
 
     __slots__ = (
-        "_barred", "_batch_bytes", "_batch_values", "_engine", "_machines", "_numbers", "_start", "_validating", "agreed",
+        "_batch_bytes", "_batch_values", "_engine", "_machines", "_numbers", "_start", "_validating", "agreed",
         "changes", "closed", "error", "gone", "large", "later", "max_value", "name", "node_id", "retrying", "versions",
     )  # fmt: skip
 
-    _barred: bool
     _batch_bytes: int
     _batch_values: int
     _engine: NodeBase
@@ -88,11 +87,6 @@ class Proposing(Receiver):
         taker = self._machines.get(machine)
         return 1 if taker is None or taker.commands_of is None else max(map(taker.refuse, values), default=1)
 
-    def check_commands(self, values: Sequence[bytes], machine: int) -> None:
-        """Raises an error if a state machine takes only commands, and some node could not apply one of these values."""
-        if self.version_for(values, machine) > 1:
-            self.versions.need_format("a command with since=")
-
     def submit(self, completion: Completion, value: bytes, timeout: float, machine: int) -> None:
         """Hands one value to the engine. ``completion`` receives the result of the value, or an error.
 
@@ -111,7 +105,7 @@ class Proposing(Receiver):
             self.validate((value,), machine)
         if (refusal := self.refusal(machine)) is not None:
             raise self.counted(refusal)
-        if len(value) > self.large.limit:
+        if len(value) > self.large.above:
             self.large.add(completion, bytes(value), engine.now() + nanoseconds(timeout), machine)
         else:
             self.hand_over(completion, (value,), engine.now() + nanoseconds(timeout), machine)
@@ -130,7 +124,7 @@ class Proposing(Receiver):
                 self.counted(error)
                 raise
         values = list(values)  # another thread may change the caller's list
-        count, most = len(values), min(self.max_value, self._batch_bytes - 64, self.large.limit)
+        count, most = len(values), min(self.max_value, self._batch_bytes - 64, self.large.above)
         if (
             count <= self._batch_values and 0 < plain_size(values) <= most
         ):  # one chunk, so no loop over the values is needed
@@ -148,7 +142,7 @@ class Proposing(Receiver):
         if not values:
             completion.set_result([])
             return
-        ends = cuts(values, self._batch_bytes - 64, self._batch_values, self.large.limit)
+        ends = cuts(values, self._batch_bytes - 64, self._batch_values, self.large.above)
         InOrder(self, many, values, ends, self._engine.now() + nanoseconds(timeout), machine).go_on()
 
     def hand_over(self, entry: Completion | Part, values: Sequence[bytes], deadline: int, into: int) -> None:
@@ -179,7 +173,7 @@ class Proposing(Receiver):
         if (refusal := self.refusal(machine)) is not None:
             raise self.counted(refusal)
         deadline = self._engine.now() + nanoseconds(timeout)
-        if into in (SESSIONS, AGREED) and len(record) > self.large.limit:
+        if into in (SESSIONS, AGREED) and len(record) > self.large.above:
             self.large.add(completion, record, deadline, into)
         else:
             self.hand_over(completion, (record,), deadline, into)
@@ -204,11 +198,6 @@ class Proposing(Receiver):
             error = NotAvailable(f"the state machine of this node {why} ({self.error!r}); {do} at another node")
             error.__cause__ = self.error
             return in_group(self, error)
-        if self._barred and do == "propose" and machine in self.agreed.timed:
-            try:
-                self.versions.need_format("a state machine that uses the time")
-            except VersionRefused as refusal:
-                return in_group(self, refusal)
         if machine is None or machine in self._machines:
             return None
         return ConfigError(f"there is no state machine {machine} in this group; it has {sorted(self._machines)}")

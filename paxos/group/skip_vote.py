@@ -36,7 +36,7 @@ from typing import TYPE_CHECKING, Final
 
 from paxos.engine._node_base import NodeBase
 from paxos.errors import ConfigError, Diverged, NodeClosed, NotAvailable, PaxosError, Refused
-from paxos.system.applying import Applier
+from paxos.system.machines import Machines
 from paxos.system.skip_list import SKIPS, UNDECIDED, Runs, ValueId, pack_skip, unpack_skip
 from paxos.tasks.completion import Completion, complete, complete_with, nanoseconds
 
@@ -92,7 +92,7 @@ class _Attempt:
 class Skipping:
     """The requests to skip a value at one node. Use it on the applying thread only, except :meth:`begin`."""
 
-    def __init__(self, group: Group, engine: NodeBase, applier: Applier) -> None:
+    def __init__(self, group: Group, engine: NodeBase, applier: Machines) -> None:
         self._group: Group = weakref.proxy(group)  # a reference cycle would keep the engine alive after its end
         self._engine = engine
         self._applier = applier

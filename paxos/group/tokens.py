@@ -20,10 +20,7 @@ from paxos.errors import (
     ValueTooLarge,
 )
 from paxos.system.sessions import (
-    AGREED,
     MAX_LIFETIME,
-    OLD_WINDOW,
-    SESSIONS,
     VALUE_HEAD,
     WINDOW,
     Answer,
@@ -102,10 +99,8 @@ class Session:
     tokens that are not acknowledged. The methods may be called on any thread, and never wait.
     """
 
-    def __init__(self, id_: SessionId, lifetime: int, window: int = WINDOW) -> None:
+    def __init__(self, id_: SessionId, lifetime: int) -> None:
         self.id = id_
-        self.window = window
-        """The limit for tokens that are not acknowledged. It is 256 while the cluster has format 1."""
         self.lifetime = lifetime
         """The session expires when it has not been used for this many instances."""
         self._lock = threading.Lock()
@@ -116,9 +111,9 @@ class Session:
     def token(self) -> Token:
         """Returns a new token. Raises Overloaded if too many tokens are not acknowledged yet."""
         with self._lock:
-            if self._next - self._acked >= self.window:
+            if self._next - self._acked >= WINDOW:
                 raise Overloaded(
-                    f"the session has given out {self.window} tokens since number {self._acked}, which is not acknowledged "
+                    f"the session has given out {WINDOW} tokens since number {self._acked}, which is not acknowledged "
                     "yet. This is the limit: call acknowledge() for the tokens whose outcome you know"
                 )
             token = Token(self.id, self._next, self._acked)
@@ -226,19 +221,15 @@ def open_session(group: Group, completion: Completion, lifetime: int, timeout: f
     if isinstance(lifetime, bool) or not isinstance(lifetime, int) or not 0 < lifetime <= MAX_LIFETIME:
         raise ConfigError(f"lifetime={lifetime!r} must be a number of instances, from 1 to {MAX_LIFETIME}")
 
-    into, window = (AGREED, WINDOW) if group.versions.format > 1 else (SESSIONS, OLD_WINDOW)
-
     def opened(answer: Answer) -> Session:
         if answer.session is None:
             raise LookupError
-        return Session(answer.session, lifetime, window)
+        return Session(answer.session, lifetime)
 
     if group.mark() == 0:
         # The id of a session contains a part of the cluster's signature, which does not exist yet.
         raise NotAvailable("the cluster has not been formed yet: open a session after wait_ready() has returned")
-    group.submit_record(
-        _Settling(completion, "open_session()", opened), pack_open(group.mark(), lifetime), timeout, into=into
-    )
+    group.submit_record(_Settling(completion, "open_session()", opened), pack_open(group.mark(), lifetime), timeout)
 
 
 def close_session(group: Group, completion: Completion, session: Session | Token, timeout: float) -> None:

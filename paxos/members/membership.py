@@ -39,7 +39,7 @@ Role = Literal["voter", "learner", "follower", "leaving"]
 ROLES: Final[tuple[Role, ...]] = ("voter", "learner", "follower", "leaving")
 VOTER, LEARNER, FOLLOWER, LEAVING = range(4)
 
-#: The alpha of the first group, and the largest one of other groups (rule 7).
+#: A change of the voters is in force after this many instances (rule 7).
 ALPHA: Final = 64
 
 #: The fields of an encoded membership that come before its rows: version, number of places, alpha (0: ALPHA),
@@ -164,10 +164,10 @@ class Table:
             raise ValueError(f"not a table of members: {error}") from error
         return cls(version, in_force, tuple(rows))
 
-    def first(self, alpha: int) -> bytes:
+    def first(self) -> bytes:
         """Encodes this table as the first members of a new group. All members must be voters."""
         voters = (1 << len(self.rows)) - 1
-        return HEAD.pack(self.version, len(self.rows), alpha % ALPHA, 0, 0, 0, 0, 0, 0, voters) + self._encoded()
+        return HEAD.pack(self.version, len(self.rows), 0, 0, 0, 0, 0, 0, 0, voters) + self._encoded()
 
     def change(self) -> bytes:
         """Encodes this table as a change that replaces the chosen table with the number ``version``."""

@@ -123,9 +123,6 @@ class OtherGroups(Protocol):
     def held(self, node: int) -> list[str]:
         """Returns the names of the groups in which a node votes, or may have got a vote."""
 
-    def joining(self, node: int) -> list[str]:
-        """Returns the names of the groups that are giving a running node a vote, and have not announced it."""
-
     def hold(self, node: int) -> bool:
         """Whether a node votes in other groups. If so, asks these groups to do without it."""
 
@@ -424,8 +421,6 @@ class MembershipChanges:
             where += ", and a change is chosen but not in force yet"
         if wish.change.removes and self.groups is not None and (names := self.groups.held(wish.change.node_id)):
             where += f", and the node still votes in {len(names)} groups, such as {', '.join(map(repr, names[:10]))}"
-        if self.groups is not None and (names := self.groups.joining(wish.change.goes)):
-            where += f", and node {wish.change.goes} must first join group {names[0]!r}, or be stopped"
         return OutcomeUnknown(
             f"{wish.change} was not finished within {wish.timeout:g} s, but may still happen ({where}). Check that a "
             "majority of the voters is up, and look at the members before you ask again"

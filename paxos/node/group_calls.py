@@ -5,7 +5,6 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, Final
 
 from paxos.errors import GroupRefused, NotAvailable, OutcomeUnknown, PaxosError, UnknownGroup
-from paxos.members.membership import ALPHA
 from paxos.system.group_table import GroupAnswer, GroupRow, pack_create
 from paxos.tasks.completion import Completion, complete, complete_with
 
@@ -53,14 +52,12 @@ class Creating(Answered):
         kind: str,
         voters: tuple[int, ...] | None,
         until: int,
-        alpha: int = ALPHA,
     ) -> None:
         super().__init__(completion, name)
         self._groups = groups
         self._kind = kind
         self._voters = voters
         self._until = until
-        self._alpha = alpha
         self._pause = FIRST_AGAIN
 
     def attempt(self) -> None:
@@ -76,7 +73,7 @@ class Creating(Answered):
                     )
                 )
             return
-        seen = first.applied if first.versions.format > 1 else None
+        seen = first.applied
         early = self._groups.table.newest == 0 and first.master_id not in self._groups.table.kinds
         members = self._groups.first_voters(self._name, self._voters)
         if goes := self._groups.going(members):
@@ -88,11 +85,7 @@ class Creating(Answered):
             if not self._wait():
                 self.set_exception(NotAvailable("no master has answered in time"))
             return
-        if self._alpha != ALPHA:
-            if first.versions.format == 0 and self._wait():  # this node has not caught up
-                return
-            first.versions.need_format(f"group {self._name!r}: alpha={self._alpha}")
-        record = pack_create(self._name, self._kind, members, self._voters is None, seen, self._alpha)
+        record = pack_create(self._name, self._kind, members, self._voters is None, seen)
         self._groups.propose(self, record, max(self._until - self._groups.now(), 0) / 1e9)
 
     def set_result(self, result: Any, /) -> None:

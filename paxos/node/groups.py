@@ -13,6 +13,7 @@ from collections import deque
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 from pathlib import Path
+from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, Final
 
 from paxos.alarm import ends_process
@@ -21,7 +22,6 @@ from paxos.errors import ConfigError, NotAvailable, UnknownGroup
 from paxos.group.group import Group
 from paxos.group.group_status import group_infos
 from paxos.machine.inspection import Span
-from paxos.members.membership import ALPHA
 from paxos.node.balancing import Spreading
 from paxos.node.checkpoint_turns import Saves
 from paxos.node.dropped_files import DroppedFiles
@@ -32,7 +32,6 @@ from paxos.status import GroupInfo
 from paxos.system.group_table import (
     GroupRow,
     GroupTable,
-    checked_alpha,
     checked_name,
     pack_drop,
     pack_kinds,
@@ -123,8 +122,7 @@ class Groups(MemberSteps):
         self._turns = 0  # counts the questions for the members of groups
         self.versions = Versions(engine, first, background, lambda: (first, *self._groups.values()), kinds, wall)
         first.changes.groups = self
-        self.table.made = self._made
-        self.table.dropped = self._dropped
+        self.table.listener = SimpleNamespace(made=self._made, dropped=self._dropped)
         first.restored = self._align
 
     # -- events
@@ -308,8 +306,8 @@ class Groups(MemberSteps):
         group.halt(error, f"the kind {row.kind!r} of group {row.name!r} has raised {error!r} on this node")
         return group
 
-    def _dropped(self, row: GroupRow, instance: int) -> None:
-        """Ends the group. Called when the record in ``instance`` has removed it from the table."""
+    def _dropped(self, row: GroupRow) -> None:
+        """Ends the group. Called when a record has removed the group from the table."""
         self._unmade.pop(row.id, None)
         with self._lock:
             group = self._groups.pop(row.id, None)
@@ -371,7 +369,7 @@ class Groups(MemberSteps):
     def _untold(self) -> bool:
         """Whether the table needs the kinds of this node.
 
-        A cluster without groups needs none. So ``kinds=`` costs nothing there, and older releases can be in the cluster.
+        A cluster without groups needs none. So ``kinds=`` costs nothing there.
         """
         known = self.table.kinds.get(self.first.node_id) == self._kinds
         # The versions come first, because the first group of a kind begins with the highest one that its nodes know.
@@ -400,21 +398,19 @@ class Groups(MemberSteps):
         kind: str,
         voters: Iterable[int] | None,
         timeout: float,
-        alpha: int = ALPHA,
     ) -> None:
         """Makes a group. ``completion`` gets its row after this node has applied the record. May be called on any thread.
 
         Waits until the cluster is formed, and until all nodes know the kind.
         """
         checked_name("group", name)
-        checked_alpha(name, alpha)
         if kind not in self._kinds:
             raise ConfigError(
                 f"group {name!r}: this node does not know the kind {kind!r}, only {list(self._kinds)}; add it to kinds="
             )
         self._wanted_here = True
         until = self._engine.now() + nanoseconds(timeout)
-        Creating(self, completion, name, kind, None if voters is None else tuple(voters), until, alpha).attempt()
+        Creating(self, completion, name, kind, None if voters is None else tuple(voters), until).attempt()
 
     def first_voters(self, name: str, voters: tuple[int, ...] | None) -> list[tuple[int, str]]:
         """Returns the first members of a new group. Raises ConfigError if they cannot be members."""
@@ -491,7 +487,7 @@ class Groups(MemberSteps):
     def let_go(self) -> None:
         """Breaks the reference cycles between this object and the first group, after a simulated process has ended."""
         self.first.changes.groups = self.first.restored = None
-        self.table.made = self.table.dropped = None
+        self.table.listener = None
         self._groups.clear()
         self.first.receivers = {}
 

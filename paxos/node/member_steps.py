@@ -11,7 +11,6 @@ from paxos.errors import PaxosError
 from paxos.group.group import Group
 from paxos.members.group_members import dispensable, followers, next_members, wanted_hosts, wanted_voters
 from paxos.members.membership import VOTER, Table
-from paxos.node.versions import Versions
 from paxos.system.group_table import (
     GROUPS,
     GroupRow,
@@ -48,7 +47,6 @@ class MemberSteps:
     _wanted_here: bool
     first: Group
     table: GroupTable
-    versions: Versions
 
     def propose(self, completion: Completion, record: bytes, timeout: float) -> None:
         """Proposes a record for the table of groups. May be called on any thread."""
@@ -106,10 +104,7 @@ class MemberSteps:
                 with contextlib.suppress(PaxosError):  # the next call tries again
                     group.change_members(after.change())
             elif frozenset(row.voters) != members.voters or joining.keys() - members.learners:
-                if not self.versions.format:
-                    continue  # the format is not known yet, and a report without learners would erase their announcements
-                learners = members.learners if self.versions.format > 1 else ()
-                self._once(pack_voters(id_, members.version, members.voters, learners))
+                self._once(pack_voters(id_, members.version, members.voters, members.learners))
             elif members.voters == wanted:
                 del self._unfit[id_]
         if self.first.leads():
@@ -123,9 +118,8 @@ class MemberSteps:
     def _announced(self, group: int, members: Table, after: Table) -> bool:
         """Whether the table of groups knows the learner that a change adds. If not, tells the table."""
         for node in after.learners - members.learners:
-            if self.versions.format != 1 and self.table.joining.get(group, {}).get(node) != members.version:
-                if self.versions.format:  # 0: this node does not know the format yet
-                    self._once(pack_joining(group, members.version, node))
+            if self.table.joining.get(group, {}).get(node) != members.version:
+                self._once(pack_joining(group, members.version, node))
                 return False
         return True
 
@@ -181,7 +175,7 @@ class MemberSteps:
         if node in self.table.leaving.values() and node not in self.first.changes.present().voters:
             # Nodes leave one at a time, but this node is to replace the one that is leaving. Each would wait for the other.
             return bool(self.held(node))
-        if (other := self._waiting_for(node)) and not self.joining(node):
+        if other := self._waiting_for(node):
             # The records go together, so that a request to remove the other node cannot take the turn between them.
             self._once(pack_leaving(other, None), pack_leaving(node, 0))
             return True
@@ -201,20 +195,8 @@ class MemberSteps:
         """Notes that ``instead`` takes the place of ``node`` in all groups. Returns whether this is chosen."""
         if self.table.leaving.get(node) == instead:
             return True
-        if not self.joining(node):
-            self._once(pack_leaving(node, instead))
+        self._once(pack_leaving(node, instead))
         return False
-
-    def joining(self, node: int) -> list[str]:
-        """Returns the names of the groups that are giving a running node a vote, and have not announced it.
-
-        The node may have this vote already: a learner that was added in format 1 is never announced.
-        """
-        runs = node == self.first.node_id or self._engine.status()["peers"].get(node)
-        if not runs or node in self.table.leaving or node not in self.first.changes.present().voters:
-            return []
-        rows, announced = self.table.rows.values(), self.table.joining
-        return [row.name for row in rows if row.awaits(node) and node not in announced.get(row.id, ())]
 
     def forgotten(self, node: int) -> bool:
         """Whether the groups have forgotten an earlier member with this id. If not, asks them to forget it."""

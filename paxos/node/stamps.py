@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Final
 
 from paxos.errors import PaxosError
-from paxos.machine.inspection import UNVERSIONED, known_versions
+from paxos.machine.inspection import UNVERSIONED
 from paxos.node.clock import Clock
 from paxos.system.agreed import EMPTY
 from paxos.system.sessions import AGREED
@@ -51,29 +51,22 @@ class Stamps:
         )
 
     def look_at_all(self) -> None:
-        """Call this after the format or the version of a kind has changed."""
+        """Call this after the version of a kind has changed."""
         for number, group in enumerate(self._groups()):
             self.look(group, SOON + number * APART)
 
     def look(self, group: Group, least: float = SOON) -> None:
         """Call this after the agreed state of a group has changed. A timer waits at least for ``least`` seconds."""
-        agreed = group.agreed
-        format_ = self._versions.format if agreed.unused else 2
-        if group.large.whole != (format_ != 2):
-            group.large.whole, group.proposes = format_ != 2, -1  # the short way has the old limit
+        agreed, formed = group.agreed, self._versions.formed
         if agreed.time:
             self.clock.saw(agreed.time)
-        timed = format_ == 2 and bool(agreed.timed or agreed.keyed)
+        timed = formed and bool(agreed.timed or agreed.keyed)
         if timed:
             self.clock.start()
         now = self.clock.now()
         version = self._versions.wanted(group.kind)
-        waits = (bool(agreed.timed) and format_ != 1 and (format_ == 0 or now is None)) or (
-            agreed.known != UNVERSIONED and not self._versions.formed
-        )
+        waits = (bool(agreed.timed) and (not formed or now is None)) or (agreed.known != UNVERSIONED and not formed)
         group.stamp(timed and now is not None, version if version > agreed.in_force else 0, waits)
-        # Code with versions may use the time in its later versions only.
-        group.bar(format_ == 1 and any(known_versions(agreed.classes[id_]) == UNVERSIONED for id_ in agreed.timed))
         if (left := self._left(group)) is not None:
             self._set_timer(group, max(left if left < 1 else left / 2, least))  # the clock may be corrected meanwhile
 

@@ -7,7 +7,6 @@ from collections.abc import Generator
 from concurrent.futures import Future
 from typing import TYPE_CHECKING, Final
 
-from paxos.engine.formats import NEWEST
 from paxos.errors import NotAvailable, OutcomeUnknown, PaxosError, VersionRefused
 from paxos.system.agreed import EMPTY, Raise, pack_change
 from paxos.system.sessions import AGREED
@@ -63,9 +62,10 @@ class Upgrading:
             if first.now() >= self._until:
                 raise NotAvailable("this node has not caught up with a master in time, so nothing was upgraded")
             yield
-        if versions.format < NEWEST:
-            yield from self._ask_for_format()
-        yield from self._choose(EMPTY)  # raises the format. Afterwards this node knows the newest members and rows
+        yield from self._choose(EMPTY)  # afterwards this node knows the newest members, rows and format
+        if first.agreed.format < (newest := first.agreed.newest_format):
+            yield from self._ask_for_format(newest)
+            yield from self._choose(pack_change(Raise([], newest)))
 
         def held_back() -> list[int]:
             return versions.held_back(
@@ -89,11 +89,11 @@ class Upgrading:
                 "was installed. Start them with the new code, or remove them. Then upgrade again"
             )
 
-    def _ask_for_format(self) -> Generator[None]:
+    def _ask_for_format(self, newest: int) -> Generator[None]:
         versions, begun, until = self._versions, self._first.now(), self._patience()
         while True:
             able = {
-                node for node, report in versions.reports.items() if report.asked >= begun and report.format >= NEWEST
+                node for node, report in versions.reports.items() if report.asked >= begun and report.format >= newest
             }
             missing = [node for node, _ in versions.members() if node not in {self._first.node_id, *able}]
             if not missing:

@@ -1,10 +1,10 @@
 """The versions of the rules, and the format of the cluster, as one node sees them (rule 38).
 
 A node reports the versions that its code knows with a chosen record, its *row*. Another record raises the versions, as far as
-the rows allow: see :mod:`paxos.system.agreed`. An older release reports nothing, also after a node has gone back to it. So
+the rows allow: see :mod:`paxos.system.agreed`. A node may have gone back to an older release since its last report. So
 the format is raised only after each member has just said that it knows the new format.
 
-Messages are a byte, ASK or TELL, and a :class:`_Report` in JSON. An older release ignores them.
+Messages are a byte, ASK or TELL, and a :class:`_Report` in JSON.
 """
 
 from __future__ import annotations
@@ -17,8 +17,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from paxos.engine.formats import NEWEST, first_format
-from paxos.errors import NotAvailable, PaxosError, VersionRefused
+from paxos.errors import PaxosError
 from paxos.machine.inspection import UNVERSIONED, Span, fingerprint
 from paxos.node.stamps import Stamps
 from paxos.node.upgrading import Upgrading
@@ -69,8 +68,6 @@ class Versions:
         self._engine = engine
         self.first = first
         self.known = {FIRST: first.agreed.known, **known}
-        #: The format of the cluster. 0: this node must first join the cluster, or apply its log.
-        self.format = 0
         self.formed = False
         #: Whether ``turn`` must be called after the next events.
         self.starting = True
@@ -109,45 +106,28 @@ class Versions:
                 found |= {node for node, high in highs.items() if high < max(own, *highs.values())}
         return sorted(found)
 
-    def need_format(self, what: str) -> None:
-        """Raises an error if the cluster may have nodes of an older release."""
-        if self.format == 1:
-            raise VersionRefused(
-                f"{what} needs format {NEWEST}, but this cluster still has the format of an older release of paxos. When all "
-                "nodes run this release, call upgrade() at one of them, or run `paxos upgrade`"
-            )
-        if self.format == 0 and self.formed:
-            raise NotAvailable(f"{what} is possible only after this node has caught up: try again")
-
     # -- the start
 
-    def begin(self, formed: bool, signature: str) -> None:
+    def begin(self, formed: bool) -> None:
         """Call this with what the log says, before the engine starts."""
         self._founds = not formed
         self._note_code(self.first)
-        if formed:
-            self._formed(signature)
+        self.formed = formed
         self.look(self.first)
         if self.automatic:
             self.first.later(AGAIN, self._upgrade_by_itself)
 
-    def _formed(self, signature: str) -> None:
-        if first_format(signature) == NEWEST:
-            self.format = NEWEST
-        self.formed = True
-
     def turn(self) -> None:
-        """Finds out the format. After this node has caught up, reports its row and compares its code."""
+        """Finds out whether the cluster is formed. After this node has caught up, reports its row and compares its code."""
         first = self.first
-        if not self.formed and first.changes.members.members and (status := self._engine.status())["formed"]:
-            self._formed(status["signature"])
+        if not self.formed and first.changes.members.members and self._engine.status()["formed"]:
+            self.formed = True
             self.look(first)
         if self._goal is None and first.settled:
             status = self._engine.status()
             self._goal = max(status["chosen"], status["heard_chosen"])
         if self.formed and self._goal is not None and (first.applied + 1 >= self._goal or first.error is not None):
             self.starting = False
-            self.format = self.format or 1
             self.look(first)
             if self.compares:
                 self._compare(5)
@@ -175,7 +155,7 @@ class Versions:
 
     def wanted(self, kind: str) -> int:
         """Returns the version that the stamps for groups of a kind must name."""
-        if kind == FIRST and self._founds and self.format == NEWEST and self.known[FIRST] != UNVERSIONED:
+        if kind == FIRST and self._founds and self.formed and self.known[FIRST] != UNVERSIONED:
             # A new cluster has no old state, so it begins with the newest rules.
             status = self._engine.status()
             self._founds = (
@@ -189,9 +169,7 @@ class Versions:
     def look(self, group: Group) -> None:
         """Call this after the agreed state of a group has changed."""
         agreed = self.first.agreed
-        if not agreed.unused:
-            self.format = NEWEST
-        seen = self.format, self.formed, self.starting, agreed.in_force, agreed.kinds, agreed.rows
+        seen = self.formed, self.starting, agreed.in_force, agreed.kinds, agreed.rows
         if seen == self._seen:
             self.stamps.look(group)
             return
@@ -204,7 +182,7 @@ class Versions:
     def reported(self) -> bool:
         """Whether the first group has the row of this node, or needs none."""
         rows = self.first.agreed.rows
-        if self.format == 1 or (not rows and set(self.known.values()) == {UNVERSIONED}):
+        if not rows and set(self.known.values()) == {UNVERSIONED}:
             return True
         return rows.get(self.first.node_id) == Knows(self.first.node_id, self._incarnation, self.known)
 
@@ -242,7 +220,8 @@ class Versions:
     def _upgrade_by_itself(self) -> None:
         self.first.later(AGAIN, self._upgrade_by_itself)
         idle = self.first.leads() and self._upgrading not in self.first.retrying
-        if idle and (self.format == 1 or self.first.agreed.possible(self.members())):
+        agreed = self.first.agreed
+        if idle and (agreed.format < agreed.newest_format or agreed.possible(self.members())):
             self._upgrading = Upgrading(self, NOBODY, 5)
 
     # -- messages
@@ -254,7 +233,7 @@ class Versions:
                 self._send(node, ASK, self._engine.now())
 
     def _send(self, node: int, kind: int, asked: int) -> None:
-        report = _Report(asked, NEWEST, self.first.applied, _PYTHON, self._code)
+        report = _Report(asked, self.first.agreed.newest_format, self.first.applied, _PYTHON, self._code)
         self._engine.send(node, bytes([kind]) + msgspec.json.encode(report))
 
     def _receive(self, node: int, data: bytes) -> None:

@@ -323,7 +323,7 @@ def renewed_groups(
             hosts = cluster.voters if row.everywhere else wanted_hosts(cluster, (), row.hosts, load)
             load.update(hosts)
             members = [(node, incarnation_text(*incarnations[node])) for node in hosts]
-            new = add(pack_create(row.name, row.kind, members, row.everywhere, alpha=row.alpha))
+            new = add(pack_create(row.name, row.kind, members, row.everywhere))
             assert new is not None
             groups.append((new, kept))
     return records, table, groups
@@ -416,7 +416,7 @@ class _Maker:
         """Returns the encoded first membership of another group. Its log has no earlier changes of the members."""
         return membership_bytes(
             1, {node: self.incarnations[node] for node in row.hosts}, mastership=kept.mastership,
-            mastered=kept.end, lease=kept.lease, alpha=row.alpha, settled=0,
+            mastered=kept.end, lease=kept.lease, settled=0,
         )  # fmt: skip
 
     def _group(

@@ -283,7 +283,6 @@ def membership_bytes(
     mastership: int = 0,
     mastered: int = 0,
     lease: int = 0,
-    alpha: int = ALPHA,
     settled: int,
 ) -> bytes:
     """Encodes a membership for a BASE record or for the manifest of a checkpoint.
@@ -294,7 +293,7 @@ def membership_bytes(
     """
     rows = (ROW.pack(node, 0, *incarnation, 0, 0, 0) for node, incarnation in sorted(members.items()))
     before = (1 << len(members)) - 1
-    head = (version, len(members), alpha % ALPHA, mastership, mastered, lease, max(settled - 1, 0), settled, 0, before)
+    head = (version, len(members), 0, mastership, mastered, lease, max(settled - 1, 0), settled, 0, before)
     return HEAD.pack(*head) + b"".join(rows)
 
 

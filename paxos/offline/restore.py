@@ -33,7 +33,7 @@ from paxos.offline.newcluster import Kept, NewCluster, Origin, building, free_pl
 from paxos.offline.records import membership_fields
 from paxos.offline.survivors import Checkpoint
 from paxos.status import BackupInfo
-from paxos.system.group_table import GROUPS, MAX_GROUPS, GroupRow, GroupTable, checked_alpha, checked_name
+from paxos.system.group_table import GROUPS, MAX_GROUPS, GroupRow, GroupTable, checked_name
 
 __all__ = ["restore", "verify_backup"]
 
@@ -241,7 +241,6 @@ def _table(reader: BackupReader, manifest: Manifest, read: Callable[[], GroupTab
             msgspec.convert(asdict(row), GroupRow)
             checked_name("group", row.name)
             checked_name("kind", row.kind)
-            checked_alpha(row.name, row.alpha)
             if not row.hosts or not 0 < row.id <= table.newest:
                 raise ValueError(f"group {row.name!r} has no nodes, or a wrong id")
     except DamagedBackup:

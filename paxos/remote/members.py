@@ -59,7 +59,6 @@ def _group_fields(group: GroupInfo) -> dict[bytes, Any]:
         b"name": group.name.encode(),
         b"kind": group.kind.encode(),
         b"id": group.id,
-        b"alpha": group.alpha,
         b"here": int(group.instance is not None),
         b"master": None if group.master is None else group.master.node_id,
         b"voters": list(group.voters),

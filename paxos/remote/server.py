@@ -294,7 +294,7 @@ def _propose(
 ) -> None:
     into = int(machine)
     _check(group, into, classes)
-    group.check_commands((value,), into)  # the client may run other code
+    group.version_for((value,), into)  # the client may run other code
     if token:
         tokens.propose(group, reply, value, Token.parse(token.decode()), timeout, into)
     else:
@@ -303,7 +303,7 @@ def _propose(
 
 def _propose_many(group: Group, reply: _Reply, timeout: float, machine: bytes, classes: bytes, *values: bytes) -> None:
     _check(group, int(machine), classes)
-    group.check_commands(values, int(machine))
+    group.version_for(values, int(machine))
     group.submit_many(reply, values, timeout, int(machine))
 
 
@@ -343,7 +343,7 @@ def _read(
 
 def _open_session(group: Group, reply: _Reply, timeout: float, lifetime: bytes) -> None:
     def opened(session: Session) -> bytes:
-        return str(Token(session.id, session.window)).encode()
+        return str(Token(session.id, 0)).encode()
 
     reply.form = opened
     tokens.open_session(group, reply, int(lifetime), timeout)

@@ -23,6 +23,7 @@ from typing import Final
 
 import msgspec
 
+from paxos.engine import formats
 from paxos.errors import UnknownVersion
 from paxos.machine.inspection import UNVERSIONED, Span, known_versions, span_text, uses_time
 from paxos.machine.statemachine import SnapshotReader, SnapshotWriter, StateMachine, read_exactly
@@ -55,9 +56,10 @@ class Knows(msgspec.Struct, tag="knows", frozen=True):
 
 
 class Raise(msgspec.Struct, tag="raise", frozen=True):
-    """Raises each version to the highest one that all these members know."""
+    """Raises each version to the highest one that all these members know. Raises the format of the cluster to ``format``."""
 
     members: list[Incarnation]
+    format: int = 0
 
 
 class Lifetime(msgspec.Struct, tag="lifetime", frozen=True):
@@ -67,7 +69,7 @@ class Lifetime(msgspec.Struct, tag="lifetime", frozen=True):
 
 
 _change: Final = msgspec.json.Decoder(Knows | Raise | Lifetime).decode
-_state: Final = msgspec.json.Decoder(tuple[int, int, bool, dict[int, Knows], dict[str, int]]).decode
+_state: Final = msgspec.json.Decoder(tuple[int, int, int, bool, dict[int, Knows], dict[str, int]]).decode
 
 
 def pack_change(change: Knows | Raise | Lifetime) -> bytes:
@@ -104,11 +106,10 @@ class Agreed(StateMachine):
         self.news = False
         #: The earliest time in ns at which a state machine wants to be woken, or None.
         self.due: int | None = None
-        self._reset()
-
-    def _reset(self) -> None:
-        #: Whether the group has had no record of format 2.
-        self.unused = True
+        #: The newest format that this build knows.
+        self.newest_format = formats.NEWEST
+        #: The format of the cluster. It rises only in the first group.
+        self.format = formats.OLDEST
         self.in_force = self._next = 1
         #: The time of the last applied instance, in ns since the epoch.
         self.time = 0
@@ -141,7 +142,7 @@ class Agreed(StateMachine):
         self._instance = instance
         if not any([id_ == AGREED for id_, _ in runs]):
             return
-        self.unused, self.news = False, True
+        self.news = True
         if runs[-1][0] != AGREED or runs[-1][1][-1][:4] != EMPTY[:4]:
             return
         _, _, _, version, time = _STAMP.unpack(runs[-1][1][-1])
@@ -176,12 +177,21 @@ class Agreed(StateMachine):
         if isinstance(change, Knows):
             self.rows = {**self.rows, change.node: change}
         elif isinstance(change, Raise):
+            self._raise_format(change.format)
             raised = self.possible(change.members)
             self._next = max(self._next, raised.pop(FIRST, 1))
             self.kinds = self.kinds | raised
         else:
             self.keys.lifetime = change.ns
         return _DONE
+
+    def _raise_format(self, number: int) -> None:
+        if number > self.newest_format:
+            raise UnknownVersion(
+                f"the cluster has format {number}, but this release of paxos knows only the formats up to "
+                f"{self.newest_format}. Start this node with the release that the other nodes run"
+            )
+        self.format = max(self.format, number)
 
     def check_values(self, machines: Iterable[int]) -> None:
         """Raises UnknownVersion if one of these state machines would get values under rules that it no longer knows."""
@@ -229,10 +239,6 @@ class Agreed(StateMachine):
 
     # -- checkpoints
 
-    def clear(self) -> None:
-        """Restores a checkpoint of format 1."""
-        self._reset()
-
     def check_restored(self, machines: Iterable[int]) -> None:
         """Raises UnknownVersion if these state machines cannot be restored from the same checkpoint as this object."""
         old = self.in_force < self.known[0] and any(id_ in self.classes for id_ in machines)
@@ -240,7 +246,7 @@ class Agreed(StateMachine):
             raise self._unknown("the checkpoint was made under")
 
     def snapshot(self, writer: SnapshotWriter) -> None:
-        text = msgspec.json.encode((self.in_force, self.time, self.keyed, self.rows, self.kinds))
+        text = msgspec.json.encode((self.format, self.in_force, self.time, self.keyed, self.rows, self.kinds))
         writer.write(_HEAD.pack(1, len(text)) + text)
         self.keys.snapshot(writer.write)
 
@@ -253,7 +259,8 @@ class Agreed(StateMachine):
             raise ValueError(
                 f"the versions in the checkpoint have format {version} and {size} bytes; this release knows 1"
             )
-        self.in_force, self.time, self.keyed, self.rows, self.kinds = _state(take(size))
+        number, self.in_force, self.time, self.keyed, self.rows, self.kinds = _state(take(size))
+        self._raise_format(number)
         self.keys = KeyTable.restored(take)
-        self._next, self.unused, self.news = self.in_force, False, True
+        self._next, self.news = self.in_force, True
         self._show()

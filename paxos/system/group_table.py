@@ -14,18 +14,18 @@ import json
 import re
 from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import asdict, dataclass, replace
-from typing import Any, Final
+from typing import Any, Final, Protocol
 
 from paxos.errors import ConfigError
 from paxos.machine.statemachine import SnapshotReader, SnapshotWriter, StateMachine
-from paxos.members.membership import ALPHA, VOTER, Row, Table
+from paxos.members.membership import VOTER, Row, Table
 
 __all__ = [
     "GROUPS",
     "GroupAnswer",
     "GroupRow",
     "GroupTable",
-    "checked_alpha",
+    "TableListener",
     "checked_name",
     "group_of_file",
     "pack_create",
@@ -65,8 +65,6 @@ class GroupRow:
     """The nodes that hold the group, if it is not on all of them."""
     voters: tuple[int, ...]
     """The voters as the master of the group has last reported them."""
-    alpha: int = ALPHA
-    """The number of instances after which a change of the voters is in force (rule 7)."""
 
     def awaits(self, node: int) -> bool:
         """Whether this voter of the cluster should vote in the group, but is not among its reported voters."""
@@ -75,7 +73,7 @@ class GroupRow:
     def first_members(self) -> bytes:
         """Returns the first table of members of the group, as the engine encodes it."""
         rows = [Row(node, VOTER, int(inc[:16], 16), int(inc[16:], 16)) for node, inc in self.members]
-        return Table(1, 0, tuple(rows)).first(self.alpha)
+        return Table(1, 0, tuple(rows)).first()
 
 
 @dataclass(frozen=True, slots=True)
@@ -97,13 +95,6 @@ def checked_name(what: str, name: object) -> str:
     return name
 
 
-def checked_alpha(name: str, alpha: object) -> int:
-    """Checks the alpha of the group ``name``, and returns it. Raises ConfigError if it is not valid."""
-    if type(alpha) is not int or not 1 <= alpha <= ALPHA:
-        raise ConfigError(f"group {name!r}: alpha={alpha!r} must be a whole number from 1 to {ALPHA}")
-    return alpha
-
-
 def group_of_file(name: str) -> int:
     """Returns the id of the group that a file in ``checkpoints/`` belongs to. The names of the first group have no id."""
     match = re.match(r"g([1-9][0-9]{0,9})-", name)
@@ -115,21 +106,10 @@ def _pack(do: str, **fields: object) -> bytes:
 
 
 def pack_create(
-    name: str,
-    kind: str,
-    members: Iterable[tuple[int, str]],
-    everywhere: bool,
-    seen: int | None = None,
-    alpha: int = ALPHA,
+    name: str, kind: str, members: Iterable[tuple[int, str]], everywhere: bool, seen: int | None = None
 ) -> bytes:
-    """Returns the record that makes a group. ``members``: see :class:`GroupRow`.
-
-    ``seen`` is the last instance that the caller has applied. It needs format 2, and so does a smaller ``alpha``.
-    """
-    more = {} if seen is None else {"seen": seen}
-    if alpha != ALPHA:
-        more["alpha"] = alpha
-    return _pack("create", name=name, kind=kind, members=sorted(members), everywhere=everywhere, **more)
+    """Returns the record that makes a group. ``seen`` is the last instance that the caller has applied."""
+    return _pack("create", name=name, kind=kind, members=sorted(members), everywhere=everywhere, seen=seen)
 
 
 def pack_drop(name: str) -> bytes:
@@ -168,14 +148,21 @@ def pack_voters(group: int, version: int, voters: Iterable[int], learners: Colle
     return _pack("voters", group=group, version=version, voters=sorted(voters), **more)
 
 
+class TableListener(Protocol):
+    """Learns the changes of the table of groups while the table applies them. A restored checkpoint causes no calls."""
+
+    def made(self, row: GroupRow, /) -> None:
+        """The group is new, or it has other hosts now."""
+
+    def dropped(self, row: GroupRow, /) -> None:
+        """The group was removed from the table."""
+
+
 class GroupTable(StateMachine):
-    """All groups besides the first one. Use it on the applying thread only.
+    """All groups besides the first one. Use it on the applying thread only."""
 
-    The table calls ``made(row)`` and ``dropped(row, instance)`` when it applies a change. ``instance`` is the instance of
-    the change.
-    """
-
-    def __init__(self) -> None:
+    def __init__(self, listener: TableListener | None = None) -> None:
+        self.listener = listener
         self.rows: dict[int, GroupRow] = {}
         self.names: dict[str, int] = {}
         #: The kinds that each node knows, as the node has last reported them.
@@ -190,8 +177,6 @@ class GroupTable(StateMachine):
         #: which the group may add it.
         self.joining: dict[int, dict[int, int]] = {}
         self._left = -1  # the last instance at which a node has left
-        self.made: Any = lambda row: None
-        self.dropped: Any = lambda row, instance: None
         #: Called before a kind without groups gets one, with the first voters and all nodes that know the kind.
         self.first_of_kind: Any = lambda kind, voters, nodes: None
 
@@ -240,7 +225,6 @@ class GroupTable(StateMachine):
         members: Sequence[Any],
         everywhere: bool,
         seen: int | None = None,
-        alpha: int = ALPHA,
     ) -> GroupAnswer:
         there = self.find(name)
         if there is not None:
@@ -264,13 +248,14 @@ class GroupTable(StateMachine):
             return GroupAnswer(refusal=f"there are {MAX_GROUPS} groups already, which is the limit")
         ids = tuple(node for node, _ in voters)
         row = GroupRow(self.next_id, checked_name("group", name), checked_name("kind", kind), instance, voters,
-                       bool(everywhere), ids, ids, checked_alpha(name, alpha))  # fmt: skip
+                       bool(everywhere), ids, ids)  # fmt: skip
         if not any(other.kind == kind for other in reversed(self.rows.values())):
             self.first_of_kind(kind, voters, [node for node, kinds in self.kinds.items() if kind in kinds])
         self.next_id += 1
         self.rows[row.id] = row
         self.names[name] = row.id
-        self.made(row)
+        if self.listener is not None:
+            self.listener.made(row)
         return GroupAnswer(row)
 
     def _drop(self, instance: int, name: str) -> GroupAnswer:
@@ -280,7 +265,8 @@ class GroupTable(StateMachine):
         del self.rows[row.id], self.names[name]
         self.versions.pop(row.id, None)
         self.joining.pop(row.id, None)
-        self.dropped(row, instance)
+        if self.listener is not None:
+            self.listener.dropped(row)
         return GroupAnswer(row)
 
     def _knows(self, instance: int, node: int, kinds: Sequence[str]) -> GroupAnswer:
@@ -303,7 +289,8 @@ class GroupTable(StateMachine):
         row = self.rows.get(group)
         if row is not None:
             row = self.rows[group] = replace(row, hosts=tuple(map(int, hosts)))
-            self.made(row)
+            if self.listener is not None:
+                self.listener.made(row)
         return GroupAnswer(row)
 
     def _join(self, instance: int, group: int, version: int, node: int) -> GroupAnswer:
@@ -328,11 +315,6 @@ class GroupTable(StateMachine):
 
     # -- checkpoints
 
-    def clear(self) -> None:
-        """Forgets all groups. A checkpoint of an older release has no table, because there were no groups."""
-        self.rows, self.names, self.kinds, self.leaving, self.versions, self.next_id = {}, {}, {}, {}, {}, 1
-        self.joining, self._left = {}, -1
-
     def snapshot(self, writer: SnapshotWriter) -> None:
         state = {
             "next": self.next_id,
@@ -340,13 +322,9 @@ class GroupTable(StateMachine):
             "kinds": sorted(self.kinds.items()),
             "leaving": sorted(self.leaving.items()),
             "versions": sorted(self.versions.items()),
-            # An older release cannot read a row with an alpha.
-            "groups": [
-                dict(item for item in asdict(row).items() if item != ("alpha", ALPHA)) for row in self.rows.values()
-            ],
+            "groups": [asdict(row) for row in self.rows.values()],
+            "joining": sorted((group, sorted(nodes.items())) for group, nodes in self.joining.items()),
         }
-        if self.joining:
-            state["joining"] = sorted((group, sorted(nodes.items())) for group, nodes in self.joining.items())
         writer.write(bytes([VERSION]) + json.dumps(state, sort_keys=True, separators=(",", ":")).encode())
 
     def restore(self, reader: SnapshotReader) -> None:
@@ -354,7 +332,7 @@ class GroupTable(StateMachine):
         if data[:1] != bytes([VERSION]):
             raise ValueError(f"the table of groups has format {data[:1].hex()}; this release knows {VERSION}")
         state = json.loads(data[1:])
-        self.clear()
+        self.rows, self.names = {}, {}
         for row in state["groups"]:
             members = tuple((node, incarnation) for node, incarnation in row.pop("members"))
             hosts, voters = tuple(row.pop("hosts")), tuple(row.pop("voters"))
@@ -363,5 +341,5 @@ class GroupTable(StateMachine):
             self.names[group.name] = group.id
         self.kinds = {node: tuple(kinds) for node, kinds in state["kinds"]}
         self.leaving, self.versions = dict(state["leaving"]), dict(state["versions"])
-        self.joining = {group: dict(nodes) for group, nodes in state.get("joining", ())}
-        self.next_id, self._left = state["next"], state.get("left", -1)
+        self.joining = {group: dict(nodes) for group, nodes in state["joining"]}
+        self.next_id, self._left = state["next"], state["left"]

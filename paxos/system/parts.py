@@ -139,10 +139,6 @@ class PartTable:
         """Returns the node, the number and the indexes of the parts for each waiting value. This is for tests."""
         return [(node, waiting.number, sorted(waiting.parts)) for node, waiting in sorted(self._waiting.items())]
 
-    def clear(self) -> None:
-        """Forgets all parts."""
-        self._waiting.clear()
-
     def snapshot(self, write: Callable[[bytes], object]) -> None:
         """Writes the table to a checkpoint."""
         write(_COUNT.pack(len(self._waiting)))

@@ -41,7 +41,6 @@ from paxos.system.parts import JOIN, JOIN_HEAD, PART, PART_HEAD, PartTable, join
 __all__ = [
     "AGREED",
     "MAX_LIFETIME",
-    "OLD_WINDOW",
     "SESSIONS",
     "VALUE_HEAD",
     "WINDOW",
@@ -64,8 +63,6 @@ AGREED: Final = 0xFFFF_FFFC
 
 #: One session can have at most this many tokens that are not acknowledged yet. Further tokens are refused.
 WINDOW: Final = 4096
-#: The limit until the group has had a record of format 2.
-OLD_WINDOW: Final = 256
 #: The maximum number of sessions, and the maximum number of tokens in all sessions together. Above one of these limits,
 #: the least recently used session is dropped.
 MAX_SESSIONS: Final = 1 << 14
@@ -303,7 +300,6 @@ class SessionTable(StateMachine):
         self._sessions: OrderedDict[SessionId, _Session] = OrderedDict()  # the least recently used session is first
         self._kept = 0  # number of kept tokens in all sessions together
         self.parts = PartTable()
-        self.window = WINDOW
 
     def decided(self) -> list[tuple[SessionId, int, int, int, dict[int, bool]]]:
         """Returns the part of the table that is equal on all nodes at the same instance. This is for tests.
@@ -414,7 +410,7 @@ class SessionTable(StateMachine):
             session.acked = acked
         if seq < session.acked:
             return ACKNOWLEDGED
-        if seq - session.acked >= self.window:
+        if seq - session.acked >= WINDOW:
             return FULL
         kept = session.kept.get(seq)
         if kept is None:
@@ -438,12 +434,6 @@ class SessionTable(StateMachine):
         self._kept -= len(self._sessions.pop(id_).kept)
 
     # -- checkpoints
-
-    def clear(self) -> None:
-        """Forgets all sessions and parts."""
-        self._sessions.clear()
-        self.parts.clear()
-        self._kept = 0
 
     def snapshot(self, writer: SnapshotWriter) -> None:
         writer.write(_TABLE.pack(WITH_PARTS if self.parts else VERSION, len(self._sessions)))

@@ -16,7 +16,6 @@ from typing import Final
 
 from paxos.errors import PaxosError, Refused
 from paxos.group.group import Group
-from paxos.members.membership import ALPHA
 from paxos.system.group_table import GroupRow
 from paxos.testing.cluster import MS, SECOND, Callback, Cluster, Replica, Violation
 from paxos.testing.faults import Faults
@@ -51,7 +50,6 @@ class ManyGroups:
         self, seed: int, cluster: Cluster, faults: Faults, *, count: int, machines: int, leased: bool = False
     ) -> None:
         self.dice = random.Random(f"many groups {seed}")
-        self.alphas = random.Random(f"alphas {seed}")
         self.cluster = cluster
         self.faults = faults
         self.count = count
@@ -97,9 +95,8 @@ class ManyGroups:
             self.asked = [*self.asked[-9:], voters]
         if self.faults.rotten:
             self.shaky_until = self.cluster.now + 3 * SECOND
-        alpha = self.alphas.choice([1, 2, 3, 8, ALPHA, ALPHA])
         try:
-            replica.groups.create(Callback(partial(self._hit, "made")), name, KIND, voters, 2.0, alpha)
+            replica.groups.create(Callback(partial(self._hit, "made")), name, KIND, voters, 2.0)
         except PaxosError:
             self.hits["refused"] += 1
 

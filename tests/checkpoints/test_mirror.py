@@ -32,7 +32,8 @@ from paxos.log._data_dir import DataDir
 from paxos.log._logreader import LogReader
 from paxos.machine.statemachine import make_machines
 from paxos.system.group_table import GROUPS, GroupTable
-from paxos.system.sessions import SESSIONS, SessionTable
+from paxos.system.machines import Machines
+from paxos.system.sessions import SESSIONS
 from paxos.system.skip_list import SkipList
 from ports import free_port
 
@@ -78,7 +79,7 @@ class Checkpoints:
     def restored(self, manifest: Manifest, factory: Any) -> Any:
         made = make_machines(factory)
         there = any(entry.machine == SESSIONS for entry in manifest.entries)  # a node made the checkpoint
-        machines = {**made, SESSIONS: SessionTable(), GROUPS: GroupTable()} if there else made
+        machines = Machines(made, {}, SkipList(), table=GroupTable()).machines if there else made
         restore_machines(self.store, manifest, machines, self.path / "snapshot")
         return made
 
@@ -202,7 +203,7 @@ def test_a_large_group_has_one_mirror_at_a_time(tmp_path: Path, monkeypatch: pyt
                 store = CheckpointStore(folder.files().part(f"g{id_}-"))
                 (manifest,) = store.list()
                 assert manifest.instance == made[id_ - 1]
-                copy: Any = {0: machines.Journal(), SESSIONS: SessionTable(), GROUPS: GroupTable()}
+                copy: Any = Machines({0: machines.Journal()}, {}, SkipList(), table=GroupTable()).machines
                 restore_machines(store, manifest, copy, tmp_path)
                 assert copy[0].values == [b"%d" % number for number in range(20)]
             folder.close()

@@ -28,10 +28,10 @@ def test_groups_with_something_under_way_come_first(
 
     async def story() -> None:
         async with cluster(tmp_path, 1, mirror=False, **options) as nodes:
-            group = await nodes[1].create_group("calm", kind="journal", alpha=2, timeout=DEADLINE)
+            group = await nodes[1].create_group("calm", kind="journal", timeout=DEADLINE)
             await group.propose(b"value", timeout=DEADLINE)
             assert json.loads((await members("--json"))[0])["groups"] == [
-                {"name": "calm", "kind": "journal", "id": 1, "alpha": 2, "here": True, "master": 1, "voters": [1],
+                {"name": "calm", "kind": "journal", "id": 1, "here": True, "master": 1, "voters": [1],
                  "joining": [], "leaving": []}
             ]  # fmt: skip
             (calm,) = nodes[1].groups()

@@ -30,46 +30,19 @@ def inside(cluster: Cluster) -> Members:
     return max((r.sides[GROUP].changes.present() for r in cluster.replicas[:3] if r.up), key=lambda m: m.version)
 
 
-def set_format(cluster: Cluster, number: int) -> None:
-    for replica in cluster.replicas:
-        if replica.up:
-            replica.groups.versions.format = number
-
-
-@pytest.mark.parametrize("then", [1, 2], ids=["format 1", "upgraded"])
-def test_a_removal_waits_for_a_group_that_has_not_announced_the_node(cluster: Cluster, then: int) -> None:
-    set_format(cluster, 1)
-    finish(cluster, ask(cluster, ChangeKind.ADD, 4))
-    assert cluster.run_until(lambda: 4 in inside(cluster).voters, 10)
-    assert not master_of(cluster).groups.held(4)
-    set_format(cluster, then)
-    hasty = ask(cluster, ChangeKind.REMOVE, 4, timeout=0.01)
-    finish(cluster, ask(cluster, ChangeKind.REMOVE, 4))
-    assert inside(cluster).voters == (1, 2, 3)
-    assert "node 4 must first join group 'one'" in str(hasty[0])
-
-
-def test_a_master_that_does_not_know_the_format_erases_no_announcement(cluster: Cluster) -> None:
+def test_a_report_of_the_voters_erases_no_announcement(cluster: Cluster) -> None:
     groups = master_of(cluster).groups
     finish(cluster, ask(cluster, ChangeKind.ADD, 4))
     assert cluster.run_until(lambda: bool(groups.held(4)), 10)
     cluster.crash(cluster.replicas[3])
     finish(cluster, ask(cluster, ChangeKind.ADD, 5))
-    assert cluster.run_until(lambda: 5 in inside(cluster).voters, 10)
-    set_format(cluster, 0)
-    cluster.run(3)
-    set_format(cluster, 2)
-    assert cluster.run_until(lambda: 5 in groups.table.rows[GROUP].voters, 10)
+    assert cluster.run_until(lambda: 5 in groups.table.rows[GROUP].voters, 20)
     assert groups.held(4) == ["one"]
 
 
-@pytest.mark.parametrize("number", [1, 2], ids=["format 1", "format 2"])
 @pytest.mark.parametrize("kind", [ChangeKind.REPLACE, ChangeKind.ADD], ids=["replace", "add and remove"])
-def test_a_stopped_learner_leaves_before_the_node_that_waits_for_it(
-    cluster: Cluster, kind: ChangeKind, number: int
-) -> None:
+def test_a_stopped_learner_leaves_before_the_node_that_waits_for_it(cluster: Cluster, kind: ChangeKind) -> None:
     """Nodes leave one at a time, so each of the two waited for the other."""
-    set_format(cluster, number)
     groups = master_of(cluster).groups
     old = groups.first.node_id % 3 + 1
     ask(cluster, kind, 4, old if kind is ChangeKind.REPLACE else 0)
@@ -78,7 +51,7 @@ def test_a_stopped_learner_leaves_before_the_node_that_waits_for_it(
     removal = ask(cluster, ChangeKind.REMOVE, old) if kind is ChangeKind.ADD else None
     assert cluster.run_until(lambda: old in groups.table.leaving and 4 in inside(cluster).ids, 10)
     finish(cluster, ask(cluster, ChangeKind.REMOVE, 4))
-    assert number == 1 or 4 not in inside(cluster).ids  # in format 1, the table does not know the learner
+    assert 4 not in inside(cluster).ids
     if removal is not None:
         finish(cluster, removal)
     assert cluster.run_until(lambda: not groups.table.leaving and 4 not in inside(cluster).ids, 10)

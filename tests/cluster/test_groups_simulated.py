@@ -12,7 +12,7 @@ import pytest
 from calls import Call, master_of
 from paxos.alarm import Alarm
 from paxos.checkpoints.maker import Maker
-from paxos.errors import ConfigError, NotAvailable, PaxosError
+from paxos.errors import NotAvailable, PaxosError
 from paxos.members.membership import ChangeKind, MembershipChange
 from paxos.testing.campaign import Outcome, Plan, run
 from paxos.testing.cluster import MS, Callback, Cluster
@@ -620,33 +620,6 @@ def test_a_master_that_has_not_started_a_group_proposes_nothing_and_hands_over(c
     assert cluster.run_until(lambda: other.sides[group].master_id == late.id, 5)
     wait(cluster, lambda done: other.submit(done, b"set:k:v:", group=group))
     assert late.status(group)["proposed_values"] == 0
-
-
-@pytest.mark.parametrize("alpha", [1, 5, 64])
-def test_a_group_keeps_its_alpha_after_a_restart(cluster: Cluster, alpha: int) -> None:
-    row = wait(cluster, lambda done: master_of(cluster).groups.create(done, "one", "registers", None, 10, alpha))
-    write(cluster, row.id, b"before")
-    for replica in cluster.replicas:
-        wait(cluster, replica.groups.first.checkpoint)
-    for replica in cluster.replicas:
-        cluster.crash(replica)
-        assert replica.start()
-    cluster.run(2)
-    write(cluster, row.id, b"after")
-    master = cluster.master(row.id)
-    assert master is not None
-    assert master.groups.row("one").alpha == alpha
-    side = master.sides[row.id]
-    members, chosen = side.changes.read()
-    side.change_members(members.without(master.id % 3 + 1).change())
-    assert cluster.run_until(lambda: len(side.changes.members.voters) == 2, 10)
-    assert side.changes.read()[0].in_force == chosen + alpha
-
-
-@pytest.mark.parametrize("alpha", [0, 65, 2.0, True, None])
-def test_a_wrong_alpha_is_refused(cluster: Cluster, alpha: Any) -> None:
-    with pytest.raises(ConfigError, match=f"'one': alpha={alpha} must be a whole number from 1 to 64"):
-        master_of(cluster).groups.create(Callback(), "one", "registers", None, 10, alpha)
 
 
 @pytest.mark.parametrize("step", ["announced", "learner"])

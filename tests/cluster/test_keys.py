@@ -16,8 +16,9 @@ from embedded_cluster import Cluster, run
 from nodes import DEADLINE, Journal, book, until
 from paxos.system import keys
 from paxos.system.agreed import EMPTY
-from paxos.system.applying import Applier
-from paxos.system.sessions import AGREED, Answer, SessionTable, Verdict
+from paxos.system.machines import Machines
+from paxos.system.sessions import AGREED, Answer, Verdict
+from paxos.system.skip_list import SkipList
 from paxos.testing import SimCluster, simulate
 
 
@@ -81,7 +82,7 @@ class Table:
 
     def __init__(self, stored: int = -1) -> None:
         self.journal, self.instance = Journal(), -1
-        self.applier = Applier({0: self.journal}, SessionTable(), {0: stored})
+        self.applier = Machines({0: self.journal}, {0: stored}, SkipList())
         self.applier.agreed.keys.lifetime = 100
 
     def take(self, time: int, key: bytes, expiry: int) -> Any:

@@ -17,7 +17,6 @@ from paxos.cli import main
 from paxos.engine import formats
 from paxos.machine.statemachine import make_machines
 from paxos.recipes import Lock
-from paxos.system.sessions import AGREED
 from paxos.testing import SimCluster, simulate
 
 
@@ -186,48 +185,36 @@ def test_other_code_without_another_version_raises_an_alarm(tmp_path: Path) -> N
     run(tmp_path, story, machine=Bank)
 
 
-def test_an_older_format_stays_until_all_members_answer(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(formats, "marked", lambda high: high)  # as an older release forms a cluster
+def test_the_format_rises_only_when_all_members_know_it(monkeypatch: pytest.MonkeyPatch) -> None:
+    old = formats.NEWEST
+
+    async def install(world: SimCluster, newest: int, *nodes: int) -> None:
+        """Restarts nodes with a build that knows the formats up to ``newest``."""
+        monkeypatch.setattr(formats, "NEWEST", newest)
+        for node in nodes:
+            await world.deploy(node, Bank)
 
     async def story(world: SimCluster) -> None:
-        node = world.node(1)
         await world.sleep(1)
-        world.node(3)._group.receivers.clear()  # an older release ignores these messages
-        session = await node.open_session()
-        assert await node.propose(Bank.deposit(10), token=session.token()) == 10
-        for call in (
-            lambda: node.execute(Bank.deposit(1)),
-            lambda: node.propose(FeeBank.collect()),
-            lambda: node.propose_many([FeeBank.collect().data]),
-            lambda: node.set_key_lifetime(5),
-        ):
-            with pytest.raises(paxos.VersionRefused, match="needs format 2"):
-                await call()
+        await install(world, old + 1, 1, 2, 3)
+        world.node(1)._group.versions.ask()
+        await world.sleep(1)
+        await install(world, old, 3)  # its earlier answer must not count
         with pytest.raises(paxos.VersionRefused, match=r"nodes \[3\] are down, or run an older release"):
-            await node.upgrade()
-        node._group.large.above = node._group.large.part_size = 4  # an older release knows no parts
-        await node.propose_many([Bank.deposit(0)])
-        node._group.large.above = 1000
-        with pytest.raises(paxos.Overloaded):
-            await node.propose(Bank.deposit(1), token=paxos.Token(session.id, 300))
-        await node.checkpoint()
-        assert AGREED not in {entry.machine for entry in node._group.manager._newest.entries}  # type: ignore[union-attr]
-        assert (session.window, node.status().format) == (256, 1)
-        await world.deploy(3, FeeBank)
-        assert await node.upgrade() == 2
-        assert await (await world.deploy(1, FeeBank)).execute(Bank.deposit(10)) == 19
-
-    async def timed(world: SimCluster) -> None:
-        await world.sleep(1)
-        with pytest.raises(paxos.VersionRefused, match="uses the time"):
-            await world.node(1).propose(Lock.acquire("a", 5))
+            await world.node(1).upgrade()
+        assert await world.node(3).execute(Bank.deposit(10)) == 10
+        assert [node.status().format for node in world.nodes] == [old] * 3
+        await install(world, old + 1, 3)
         await world.node(1).upgrade()
-        assert await world.node(1).propose(Lock.acquire("a", 5)) == 1
-        assert world.node(1).status().time > 1e9
+        await world.settle()
+        assert [node.status().format for node in world.nodes] == [old + 1] * 3
+        await world.node(2).checkpoint()
+        await install(world, old + 1, 2)
+        await world.settle()
+        assert world.node(2).status().format == old + 1
 
-    for machine, body in ((FeeBank, story), (Lock, timed)):
-        with SimCluster(machine) as world:
-            world.run(body(world))
+    with SimCluster(Bank) as world:
+        world.run(story(world))
 
 
 @pytest.mark.parametrize(

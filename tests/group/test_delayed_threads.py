@@ -27,7 +27,7 @@ SOON = 5.0  # after close() has returned, all other calls must end within this m
 MISSING = {"SyncNode._each", "Group._call"}
 MODULES = [
     ["api/sync.py", "api/common.py", "alarm.py", "tasks/background.py", "tasks/completion.py", "members/mastership.py"],
-    ["group/group.py", "system/applying.py", "tasks/subscriptions.py", "group/tokens.py"],
+    ["group/group.py", "system/machines.py", "tasks/subscriptions.py", "group/tokens.py"],
     ["group/reads.py", "members/membership_changes.py", "group/skip_vote.py"],
     ["checkpoints/manager.py", "checkpoints/maker.py", "checkpoints/checkpoint.py", "checkpoints/snapshot.py"],
 ]

@@ -14,7 +14,7 @@ from nodes import STATUS, table
 from paxos.alarm import Alarms
 from paxos.checkpoints.manager import CheckpointManager
 from paxos.checkpoints.policy import CheckpointPolicy
-from paxos.errors import ConfigError, NotAvailable, VersionRefused
+from paxos.errors import ConfigError, NotAvailable
 from paxos.group.group import Group
 from paxos.members.mastership import Master
 from paxos.members.membership import Table
@@ -64,7 +64,8 @@ def groups_of(engine: Other, table: GroupTable) -> Groups:
         return side  # type: ignore[no-any-return]
 
     groups = Groups(engine, group(engine, table=table), Threads(engine.poke), {}, make)  # type: ignore[arg-type]
-    groups.versions = Mock(format=1)  # in this format, groups add learners without an announcement
+    groups.versions = Mock()
+    groups._announced = Mock(return_value=True)  # type: ignore[method-assign]
     return groups
 
 
@@ -349,7 +350,7 @@ def test_a_lost_request_for_another_host_is_repeated() -> None:
 def test_a_group_is_made_after_its_voters_were_replaced() -> None:
     """A replacement that began before there were groups ends without them. Two of them left a group without a majority."""
     groups, done = Mock(now=lambda: 0), Mock(done=lambda: False)
-    groups.first.closed, groups.first.versions.format = False, 1
+    groups.first.closed, groups.first.applied = False, 0
     groups.first_voters.return_value = [(1, "01" * 16), (2, "02" * 16)]
     groups.going.return_value = (2,)
     Creating(groups, done, "a", "ledger", None, 10**9).go()
@@ -358,12 +359,3 @@ def test_a_group_is_made_after_its_voters_were_replaced() -> None:
     ((call, _), _) = groups.first.retry.call_args
     call.go()
     groups.propose.assert_called_once()
-
-
-def test_a_small_alpha_needs_the_new_format() -> None:
-    groups, done = Mock(now=lambda: 0), Mock(done=lambda: False)
-    groups.first.versions.format, groups.going.return_value, groups.first_voters.return_value = 1, (), []
-    groups.first.versions.need_format.side_effect = error = VersionRefused("needs format 2")
-    Creating(groups, done, "a", "ledger", None, 10**9, 2).go()
-    done.set_exception.assert_called_once_with(error)
-    groups.propose.assert_not_called()

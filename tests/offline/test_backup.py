@@ -23,7 +23,6 @@ from mirror_machines import Bare, Counted, Filed
 from nodes import DEADLINE, PATIENT, book, cluster, until
 from paxos.checkpoints.checkpoint import CheckpointStore
 from paxos.offline import restore, verify_backup
-from paxos.offline.log import StoppedNode
 
 
 class Listed(Counted):
@@ -85,7 +84,7 @@ def test_a_backup_under_writes_is_restored_with_equal_state(tmp_path: Path) -> N
         writers = [pool.submit(write, *each) for each in (groups | {"": nodes[0]}).items()]
         try:
             wait(lambda: len(acknowledged) == 4, "all groups have values")
-            nodes[0].create_group("empty", kind="listed", alpha=4, timeout=DEADLINE)
+            nodes[0].create_group("empty", kind="listed", timeout=DEADLINE)
             before = dict(acknowledged)
             info = nodes[1].backup(tmp_path / "backup")
         finally:
@@ -99,7 +98,6 @@ def test_a_backup_under_writes_is_restored_with_equal_state(tmp_path: Path) -> N
         new = state(nodes[1])
         assert new == state(nodes[0]) == {name: values[: len(new[name])] for name, values in old.items()}
         assert all(len(new[name]) >= count for name, count in before.items())
-        assert nodes[0]._groups.row("empty").alpha == 4
         nodes[0].group("empty").execute(b"goes on")
         wait(lambda: (now := nodes[0].master()) and now.version > master.version + 1000, "fencing tokens leap")
 
@@ -256,14 +254,11 @@ def test_a_waiting_backup_ends_with_its_task_or_its_node(tmp_path: Path, end: ty
     asyncio.run(main())
 
 
-@pytest.mark.parametrize("alpha", [1, 2])
-def test_a_small_alpha_and_a_large_value_under_way_are_restored(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, alpha: int
-) -> None:
+def test_a_large_value_under_way_is_restored(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     options: dict[str, Any] = {"max_value": 2 << 20, "segment_bytes": 4 << 20}
     whole, half, later = (os.urandom(1_200_000) for _ in range(3))
     with running(tmp_path / "old", **options) as (node,):
-        group = node.create_group("a", kind="listed", alpha=alpha, timeout=DEADLINE)
+        group = node.create_group("a", kind="listed", timeout=DEADLINE)
         group.execute(whole, key="whole", timeout=DEADLINE)
         propose, parts_chosen = group._group.large._propose, threading.Event()
 
@@ -279,5 +274,3 @@ def test_a_small_alpha_and_a_large_value_under_way_are_restored(
         assert state(nodes[1])["a"] == [whole]
         nodes[0].group("a").execute(later, timeout=DEADLINE)
         assert state(nodes[0])["a"] == state(nodes[1])["a"] == [whole, later]
-    with StoppedNode(tmp_path / "new/2") as stopped:
-        assert stopped.system(group=2).alpha == alpha

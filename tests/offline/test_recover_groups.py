@@ -53,7 +53,7 @@ async def everywhere(cluster: Cluster, name: str, expected: list[bytes], nodes: 
 def test_a_new_cluster_has_all_groups_with_their_values(tmp_path: Path) -> None:
     async def live(c: Cluster) -> None:
         for name, voters in (("saved", None), ("logged", None), ("gone", None), ("pair", [1, 2])):
-            await c.nodes[1].create_group(name, kind="journal", voters=voters, alpha=len(name), timeout=DEADLINE)
+            await c.nodes[1].create_group(name, kind="journal", voters=voters, timeout=DEADLINE)
             await write(c, name, b"first", name.encode())
         await c.nodes[1].drop_group("gone", timeout=DEADLINE)
         # The logs of the groups get a change of the members: node 3 returns with an empty disk.
@@ -99,9 +99,6 @@ def test_a_new_cluster_has_all_groups_with_their_values(tmp_path: Path) -> None:
                 assert token(c, name, 3) > 1 << 32
 
     asyncio.run(again())
-    for node in ("1", "3"):
-        with StoppedNode(tmp_path / "new" / node) as stopped:
-            assert [stopped.system(group=group).alpha for group in (0, 5, 6)] == [64, len("saved"), len("logged")]
 
 
 def test_groups_whose_values_are_all_lost_must_be_accepted(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:

@@ -535,7 +535,7 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "replay-ignores-the-other-machine",
         "16: if one of two state machines needs a replay, the other one gets it, too",
-        "system/applying.py:_apply_one",
+        "system/machines.py:_apply_one",
         "        if instance <= self._last[id_]:\n",
         "        if False:\n",
     ),

@@ -69,9 +69,9 @@ AGREED: Final[tuple[Mutant, ...]] = (
         "format-raised-unasked",
         "38: the format rises although a member runs an older release",
         "node/upgrading.py:_run",
-        "versions.format < NEWEST",
-        "False",
-        hunt="test cluster/test_versions.py::test_an_older_format_stays_until_all_members_answer",
+        "yield from self._ask_for_format(newest)",
+        "pass",
+        hunt="test cluster/test_versions.py::test_the_format_rises_only_when_all_members_know_it",
     ),
     Mutant(
         "mirror-runs-other-code",

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import io
+from types import SimpleNamespace
+from typing import Any
 
 import pytest
 
@@ -23,8 +25,8 @@ from paxos.system.group_table import (
 MEMBERS = [(node, f"{node:032x}") for node in (1, 2, 3)]
 
 
-def table_with(*kinds: str) -> GroupTable:
-    table = GroupTable()
+def table_with(*kinds: str, listener: Any = None) -> GroupTable:
+    table = GroupTable(listener)
     for node, _ in MEMBERS:
         table.apply(node, pack_kinds(node, kinds))
     return table
@@ -41,9 +43,8 @@ def copy_of(table: GroupTable) -> GroupTable:
 
 
 def test_a_dropped_group_never_gives_its_id_to_another() -> None:
-    table = table_with("ledger")
     made, dropped = [], []
-    table.made, table.dropped = made.append, lambda row, instance: dropped.append((row.id, instance))
+    table = table_with("ledger", listener=SimpleNamespace(made=made.append, dropped=dropped.append))
     first = table.apply(10, pack_create("orders", "ledger", MEMBERS, True)).group
     assert first is not None
     table.apply(11, pack_drop("orders"))
@@ -52,7 +53,7 @@ def test_a_dropped_group_never_gives_its_id_to_another() -> None:
     assert again is not None
     assert (first.id, again.id) == (1, 2)
     assert [row.name for row in made] == ["orders"]
-    assert dropped == [(1, 11)]
+    assert dropped == [first]
 
 
 def test_creating_an_existing_group_returns_it() -> None:
@@ -135,16 +136,6 @@ def test_a_late_request_makes_no_group_with_a_node_that_has_left_and_come_back()
     table.restore(io.BytesIO(state.getvalue()))
     assert table.apply(3, pack_create("g", "a", [(1, "01" * 16)], True, seen=0)).missing == (1,)
     assert table.apply(4, pack_create("g", "a", [(1, "02" * 16)], True, seen=3)).group is not None
-
-
-def test_the_default_alpha_leaves_records_and_checkpoints_as_older_releases_know_them() -> None:
-    table, record, out = table_with("ledger"), pack_create("a", "ledger", MEMBERS, True), io.BytesIO()
-    table.apply(10, record)
-    table.snapshot(out)
-    assert b"alpha" not in record + out.getvalue()
-    table.apply(11, pack_create("b", "ledger", MEMBERS, True, alpha=2))
-    assert table.apply(12, pack_create("c", "ledger", MEMBERS, True, alpha=0)).refusal
-    assert [row.alpha for row in copy_of(table).rows.values()] == [64, 2]
 
 
 def test_a_node_is_joining_until_newer_members_do_not_have_it_as_a_learner() -> None:

@@ -279,8 +279,8 @@ def test_the_record_and_snapshot_formats_have_not_changed() -> None:
         "01040000" + name + "0800000000000000" "0500000000000000" "02000000" "76"
     )  # fmt: skip
     assert len(s.pack_value(session, 8, 5, 2, b"v")) == s.VALUE_HEAD + 1
-    assert (s.RESERVED, SESSIONS, s.OLD_WINDOW, s.AGREED, s.WINDOW, s.MAX_SESSIONS, s.MAX_KEPT, s.MAX_RESULT) == (
-        0xFFFFFF00, 0xFFFFFFFF, 256, 0xFFFFFFFC, 4096, 16384, 131072, 4096,
+    assert (s.RESERVED, SESSIONS, s.AGREED, s.WINDOW, s.MAX_SESSIONS, s.MAX_KEPT, s.MAX_RESULT) == (
+        0xFFFFFF00, 0xFFFFFFFF, 0xFFFFFFFC, 4096, 16384, 131072, 4096,
     ), "other limits lead to other decisions, so they need another id"  # fmt: skip
     group = Group()
     opened = group.open(lifetime=9, at=2)
@@ -504,7 +504,7 @@ class Saved(Machine):
 
 
 def test_a_checkpoint_shows_whether_it_has_a_session_table(tmp_path: Path) -> None:
-    """An empty table has an entry, too. Only older releases could run without sessions, and wrote no entry then."""
+    """An empty table has an entry, too."""
     folder = DataDir(str(tmp_path))
     store = CheckpointStore(folder.files())
     for instance, table in ((5, filled()), (9, SessionTable()), (12, None)):
@@ -521,8 +521,8 @@ def test_a_checkpoint_shows_whether_it_has_a_session_table(tmp_path: Path) -> No
     restore_machines(store, empty, {0: Saved(), SESSIONS: table}, tmp_path / "work")
     assert table.decided() == []
     restore_machines(store, full, {0: Saved(), SESSIONS: table}, tmp_path / "work")
-    restore_machines(store, without, {0: Saved(), SESSIONS: table}, tmp_path / "work")
-    assert table.decided() == []
+    with pytest.raises(paxos.ConfigError, match="has no stream"):
+        restore_machines(store, without, {0: Saved(), SESSIONS: table}, tmp_path / "work")
     folder.close()
 
 

@@ -14,14 +14,14 @@ from paxos.protocol._codec import checksum
 from paxos.system.agreed import Agreed
 from paxos.system.group_table import GROUPS, GroupTable
 from paxos.system.results import Results
-from paxos.system.sessions import AGREED, OLD_WINDOW, SESSIONS, WINDOW, SessionTable, Step
+from paxos.system.sessions import AGREED, SESSIONS, SessionTable, Step
 from paxos.system.skip_list import SKIPS, Runs, SkipList, ValueId
 
-__all__ = ["Applier"]
+__all__ = ["Machines"]
 
 
-class Applier:
-    """Applies whole instances to the state machines of a node or a mirror.
+class Machines:
+    """All state machines of a group in a node or a mirror, including those of the library. Applies whole instances.
 
     ``last`` has the last instance that each state machine has applied. The state machine gets no earlier instances. Only the
     first group has a ``table`` of groups.
@@ -30,17 +30,18 @@ class Applier:
     def __init__(
         self,
         machines: Mapping[int, StateMachine],
-        sessions: SessionTable,
         last: MutableMapping[int, int],
+        skips: SkipList,
+        results: Results | None = None,
         table: GroupTable | None = None,
     ) -> None:
         self._machines = machines
         #: The id of the state machine, if there is only one.
         self._only = next(iter(machines)) if len(machines) == 1 else None
-        self._sessions = sessions
+        self._sessions = SessionTable()
         self._last = last
         #: Compares the results with those of other nodes. None: the results are not compared.
-        self.results: Results | None = None
+        self.results = results
         #: More state machines of the library, by id. They get only the values that are meant for them.
         self.hidden: Mapping[int, StateMachine] = {} if table is None else {GROUPS: table}
         self.agreed = Agreed(machines, last)
@@ -49,7 +50,7 @@ class Applier:
         for id_ in self.machines:
             last.setdefault(id_, -1)
         #: The values to leave out (rule 33).
-        self.skips = SkipList()
+        self.skips = skips
         #: The value that a state machine could not apply. None: there is none, or it is not known.
         self.failed: ValueId | None = None
         self._failed_at: tuple[int, int] | None = None  # the same value as (state machine, index in its batch)
@@ -75,7 +76,6 @@ class Applier:
                     return self._apply_runs(instance, runs)
             agreed.begin(instance, runs)
             if any([id_ in (SESSIONS, AGREED) for id_, _ in runs]):
-                self._sessions.window = OLD_WINDOW if agreed.unused else WINDOW
                 step = self._sessions.unwrap(instance, runs, agreed.take)
             values = runs if step is None else step.runs
             agreed.check_values([id_ for id_, _ in values])

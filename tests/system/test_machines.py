@@ -9,9 +9,9 @@ import pytest
 
 import paxos
 from paxos.protocol._codec import checksum
-from paxos.system.applying import Applier
-from paxos.system.sessions import SESSIONS, SessionTable, pack_open, pack_value
-from paxos.system.skip_list import ValueId
+from paxos.system.machines import Machines
+from paxos.system.sessions import SESSIONS, SessionId, pack_open, pack_value
+from paxos.system.skip_list import SkipList, ValueId
 
 POISON = b"poison"
 
@@ -38,8 +38,10 @@ class Batches(paxos.StateMachine):
         return list(values)
 
 
-def failure(machine: paxos.StateMachine, runs: Any, sessions: SessionTable | None = None) -> ValueId | None:
-    applier = Applier({0: machine, 5: One()}, sessions, {0: -1, 5: -1})
+def failure(machine: paxos.StateMachine, runs: Any, before: Any = ()) -> ValueId | None:
+    applier = Machines({0: machine, 5: One()}, {0: -1, 5: -1}, SkipList())
+    if before:
+        applier.apply(0, before)
     with pytest.raises(ValueError):  # noqa: PT011
         applier.apply(7, runs)
     return applier.failed
@@ -52,12 +54,10 @@ def test_the_failing_value_is_found_among_others_in_its_instance() -> None:
 
 
 def test_the_failing_value_is_found_among_values_with_tokens() -> None:
-    table = SessionTable()
-    Applier({0: One()}, table, {0: -1}).apply(0, [(SESSIONS, [pack_open(1, 100)])])
-    (session, *_), *_ = table.decided()
+    session = SessionId(0, 0, 1)
     taken, bad = pack_value(session, 0, 0, 0, b"a"), pack_value(session, 1, 0, 0, POISON)
     runs = [(0, [b"a"]), (SESSIONS, [taken, b"?", taken, bad]), (0, [b"b"])]
-    assert failure(One(), runs, table) == ValueId(7, 4, f"{checksum(bad):08x}")
+    assert failure(One(), runs, [(SESSIONS, [pack_open(1, 100)])]) == ValueId(7, 4, f"{checksum(bad):08x}")
 
 
 @pytest.mark.parametrize(
@@ -95,4 +95,4 @@ def test_a_state_machine_without_content_gets_its_values() -> None:
         def __len__(self) -> int:
             return 0
 
-    assert Applier({0: Sized()}, None, {0: -1}).apply(0, [(0, [b"a"])]) == [[b"a"]]
+    assert Machines({0: Sized()}, {0: -1}, SkipList()).apply(0, [(0, [b"a"])]) == [[b"a"]]
