@@ -272,7 +272,7 @@ def test_leased(benchmark: BenchmarkFixture, tmp_path: Path, tiny: bool, batch: 
 
     async def main() -> None:
         async with cluster(tmp_path, machine=Table) as nodes:
-            master = master_of(nodes)
+            master = await master_of(nodes)
             await master.propose(b"k" * SIZE)
             await master.set_lease(LEASE)
 

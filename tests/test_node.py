@@ -71,7 +71,7 @@ def test_a_value_costs_one_round_and_one_log_write_per_node(tmp_path: Path) -> N
 
     async def main() -> None:
         async with cluster(tmp_path) as nodes:
-            node = master_of(nodes)
+            node = await master_of(nodes)
             await node.propose(b"first", timeout=DEADLINE)
             await until(lambda: len({n.status().applied for n in nodes.values()}) == 1, "all nodes have caught up")
             before = {i: n.status() for i, n in nodes.items()}
@@ -236,7 +236,7 @@ def test_a_proposal_without_a_quorum_fails_at_its_timeout(tmp_path: Path) -> Non
 def test_pending_proposals_are_unknown_when_the_master_loses_its_quorum(tmp_path: Path) -> None:
     async def main() -> None:
         async with cluster(tmp_path) as nodes:
-            master = master_of(nodes)
+            master = await master_of(nodes)
             await master.propose(b"x", timeout=DEADLINE)
             for node in nodes.values():
                 if node is not master:
@@ -427,7 +427,7 @@ def test_every_node_reads_all_acknowledged_values(tmp_path: Path) -> None:
 def test_reads_write_no_log_and_share_rounds(tmp_path: Path) -> None:
     async def main() -> None:
         async with cluster(tmp_path, machine=Register) as nodes:
-            await master_of(nodes).propose(b"x", timeout=DEADLINE)
+            await (await master_of(nodes)).propose(b"x", timeout=DEADLINE)
             await until(lambda: len({n.status().applied for n in nodes.values()}) == 1, "all nodes have caught up")
             before = {i: n.status() for i, n in nodes.items()}
             for _ in range(10):
@@ -457,7 +457,7 @@ def test_a_single_node_reads_without_a_round(tmp_path: Path) -> None:
 def test_reads_wait_for_a_new_master_and_need_a_quorum(tmp_path: Path) -> None:
     async def main() -> None:
         async with cluster(tmp_path, machine=Register) as nodes:
-            master = master_of(nodes)
+            master = await master_of(nodes)
             await master.propose(b"x", timeout=DEADLINE)
             gone = master.status().node_id
             left = [node for i, node in nodes.items() if i != gone]

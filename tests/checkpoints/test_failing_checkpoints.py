@@ -12,8 +12,7 @@ import pytest
 
 import mirror_machines as machines
 import paxos
-from embedded_cluster import SMALL, Cluster, run
-from nodes import DEADLINE, book, until
+from nodes import DEADLINE, SMALL, Cluster, book, run, until
 from paxos.alarm import Alarms
 from paxos.checkpoints import manager
 from paxos.checkpoints.progress import HANGS, Failures, Progress
@@ -156,7 +155,7 @@ def test_a_troubled_node_still_leads_if_all_nodes_are_troubled(tmp_path: Path) -
     async def story(c: Cluster) -> None:
         for node in c.nodes.values():
             node._engine.making(False, True)  # type: ignore[attr-defined]
-        await c.stop(c.master())
+        await c.stop(await c.wait_master())
         await until(c.master, "another node leads")
         await c.write(10)
 

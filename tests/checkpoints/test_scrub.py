@@ -14,9 +14,8 @@ from proof._memory_disk import MemoryDisk
 
 import paxos
 from calls import Call, master_of
-from embedded_cluster import Cluster as RealCluster
-from embedded_cluster import flip, run
-from nodes import DEADLINE, until
+from nodes import DEADLINE, flip, run, until
+from nodes import Cluster as RealCluster
 from paxos.alarm import Alarms
 from paxos.checkpoints.manifest import Manifest
 from paxos.checkpoints.scrub import Scrub
@@ -318,7 +317,7 @@ def test_a_damaged_log_on_a_real_disk_is_repaired_in_place(tmp_path: Path, caplo
     async def story(c: RealCluster) -> None:
         await c.write(700)
         await c.level()
-        hurt = next(id_ for id_ in c.nodes if not c.nodes[id_].is_master())
+        hurt = await c.other_than_master()
         node = c.nodes[hurt]
         await until(lambda: node.status().scrubbed_bytes > 1 << 18, "a pass is complete")
         assert node.status().scrub_damage == 0

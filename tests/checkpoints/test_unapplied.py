@@ -10,7 +10,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from embedded_cluster import flip
+from nodes import flip
 from paxos.alarm import Alarms
 from paxos.checkpoints.unapplied import Unapplied
 from paxos.log._data_dir import DataDir

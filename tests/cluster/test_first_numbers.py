@@ -7,11 +7,10 @@ import struct
 from pathlib import Path
 
 import paxos
-from embedded_cluster import Cluster, run
 from engines import HOUR, Engines
 from frames import membership, row
 from leftovers import BASE, Leftovers
-from nodes import DEADLINE
+from nodes import DEADLINE, Cluster, run
 from paxos.checkpoints.checkpoint import CheckpointStore
 
 

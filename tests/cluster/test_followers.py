@@ -8,14 +8,15 @@ from typing import Any
 import pytest
 
 import paxos
-from fleets import fleet, run
-from nodes import DEADLINE, until
+from fleets import Fleet, run
+from nodes import DEADLINE, master_of, until
 from paxos.config import Options
 
 
 def test_a_follower_gets_no_vote_until_it_is_promoted(tmp_path: Path) -> None:
     async def main() -> None:
-        async with fleet(tmp_path) as f:
+        async with Fleet(tmp_path) as f:
+            master = await master_of(f.nodes)
             members = await f.nodes[1].add(4, f.address(4), follower=True, timeout=DEADLINE)
             assert members.followers == (4,)
             node = await f.open(4)
@@ -26,7 +27,7 @@ def test_a_follower_gets_no_vote_until_it_is_promoted(tmp_path: Path) -> None:
             assert (node.members().followers, node.status().member_role) == ((4,), "follower")
             assert not node.status().votes
             with pytest.raises(paxos.ConfigError, match=r"can be handed over to the nodes \["):
-                await f.master.transfer(4)
+                await master.transfer(4)
             # The cluster neither waits for the follower nor needs it.
             await f.nodes.pop(4).close()
             await f.nodes[1].propose(b"x", timeout=DEADLINE)
@@ -41,21 +42,22 @@ def test_a_follower_gets_no_vote_until_it_is_promoted(tmp_path: Path) -> None:
 
 def test_a_follower_changes_its_source_when_that_node_is_gone(tmp_path: Path) -> None:
     async def main() -> None:
-        async with fleet(tmp_path) as f:
+        async with Fleet(tmp_path) as f:
+            master = await master_of(f.nodes)
             await f.nodes[1].add(4, f.address(4), follower=True, timeout=DEADLINE)
-            source = f.other()
+            source = await f.other_than_master()
             node = await f.open(4, follow=[source, 9])
             await node.wait_ready(DEADLINE)
             for turn in range(20):
-                await f.master.propose(b"x", timeout=DEADLINE)
+                await master.propose(b"x", timeout=DEADLINE)
                 assert await node.read(None, timeout=DEADLINE) == turn + 1
             await f.nodes.pop(source).close()
             for turn in range(20, 40):
-                await f.master.propose(b"x", timeout=DEADLINE)
+                await master.propose(b"x", timeout=DEADLINE)
                 assert await node.read(None, timeout=DEADLINE) == turn + 1
-            await f.master.propose(b"x", timeout=DEADLINE)
+            await master.propose(b"x", timeout=DEADLINE)
             await until(
-                lambda: node.status().applied == f.master.status().applied, "the follower learns of the value by itself"
+                lambda: node.status().applied == master.status().applied, "the follower learns of the value by itself"
             )
             assert await node.read(None, consistency="stale") == 41
 

@@ -12,9 +12,8 @@ from typing import Any
 import pytest
 
 import paxos
-from embedded_cluster import Cluster, run
 from mirror_machines import Journal
-from nodes import DEADLINE, until
+from nodes import DEADLINE, Cluster, run, until
 from paxos.cli import main
 from paxos.offline import Recovery
 
@@ -237,7 +236,7 @@ def test_groups_go_on_after_the_death_of_their_masters_node(tmp_path: Path) -> N
         names = [f"g{i}" for i in range(6)]
         for name in names:
             await (await c.nodes[1].create_group(name, kind="sum", timeout=DEADLINE)).propose(b"1", timeout=DEADLINE)
-        gone = c.master()
+        gone = await c.wait_master()
         await c.stop(gone)
         for name in names:
             while True:
@@ -440,7 +439,7 @@ def test_bad_requests_name_the_group(tmp_path: Path) -> None:
 def test_a_follower_reads_and_proposes_in_all_groups(tmp_path: Path) -> None:
     async def story(c: Cluster) -> None:
         await (await c.nodes[1].create_group("a", kind="sum", timeout=DEADLINE)).propose(b"1", timeout=DEADLINE)
-        await c.nodes[1].add(4, c.spare(4), follower=True, timeout=DEADLINE)
+        await c.nodes[1].add(4, c.address(4), follower=True, timeout=DEADLINE)
         await c.start(4)
         await until(lambda: bool(c.nodes[4].groups()), "the follower knows the group")
         await c.nodes[4].group("a").wait_ready(DEADLINE)
@@ -456,7 +455,7 @@ def test_the_members_of_groups_follow_those_of_the_cluster(tmp_path: Path) -> No
         names = ["a", "b", "c"]
         for name in names:
             await (await c.nodes[1].create_group(name, kind="sum", timeout=DEADLINE)).propose(b"1", timeout=DEADLINE)
-        new = c.spare(4)
+        new = c.address(4)
         await c.nodes[1].replace(3, 4, new, timeout=DEADLINE)
         await c.start(4)
 

@@ -12,8 +12,7 @@ import pytest
 
 import paxos
 from banks import Bank
-from embedded_cluster import Cluster, run
-from nodes import DEADLINE, Journal, book, until
+from nodes import DEADLINE, Cluster, Journal, book, run, until
 from paxos.system import keys
 from paxos.system.agreed import EMPTY
 from paxos.system.machines import Machines

@@ -107,8 +107,7 @@ def two(path: Path) -> Engines:
         election_max_ns=2 * 10**9,
     )
     c.start()
-    c.wait_master()
-    if c.master() == 2:
+    if c.wait_master() == 2:
         c.running[2].resign(False)
         c.until(lambda: c.master() == 1)
     return c
@@ -305,7 +304,7 @@ def test_small_values_are_chosen_while_large_ones_are_sent(tmp_path: Path) -> No
         addresses = book()
         options: dict[str, Any] = {"max_value": 40 * MIB, "segment_bytes": 41 * MIB, "election_timeout": 5.0}
         async with cluster(tmp_path, addresses=addresses, **options) as nodes:
-            master = master_of(nodes)
+            master = await master_of(nodes)
             other, away = (node for node in nodes.values() if node is not master)
             number, mastership = away.status().node_id, master.status().mastership
             await away.close()

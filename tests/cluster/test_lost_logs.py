@@ -15,10 +15,9 @@ import pytest
 
 import paxos
 from calls import change, master_of
-from embedded_cluster import SMALL, flip
 from frames import BALLOT, membership
 from leftovers import BASE, Leftovers, digest
-from nodes import DEADLINE, Journal, book, until
+from nodes import DEADLINE, SMALL, Journal, book, flip, until
 from paxos.engine._replay import voters_in
 from paxos.engine.known_members import Others, _copy, decide, keep, newest, others_of, save
 from paxos.log._data_dir import DataDir

@@ -17,17 +17,14 @@ from process_cluster import wait_until
 
 async def known(nodes: dict[int, paxos.Node], version: int) -> paxos.Master:
     """Waits until all nodes know the same master, under this version or a later one, and returns it."""
-    await until(
-        lambda: (
-            len({n.master() for n in nodes.values()}) == 1
-            and (m := next(iter(nodes.values())).master()) is not None
-            and m.version >= version
-        ),
-        f"all nodes know the master of version {version}: {[n.master() for n in nodes.values()]}",
+
+    def agreed() -> paxos.Master | None:
+        master, *others = {node.master() for node in nodes.values()}
+        return master if master is not None and not others and master.version >= version else None
+
+    return await until(
+        agreed, f"all nodes know the master of version {version}: {[n.master() for n in nodes.values()]}"
     )
-    master = next(iter(nodes.values())).master()
-    assert master is not None
-    return master
 
 
 def other(nodes: dict[int, paxos.Node], master: int) -> int:
@@ -420,7 +417,7 @@ def test_a_sync_node_has_the_same_mastership_calls(tmp_path: Path) -> None:
 def test_a_single_node_is_master_and_cannot_resign(tmp_path: Path) -> None:
     async def main() -> None:
         async with cluster(tmp_path, 1) as nodes:
-            assert master_of(nodes) is nodes[1]
+            assert await master_of(nodes) is nodes[1]
             assert await known(nodes, 1) == paxos.Master(1, 1)
             with pytest.raises(paxos.NotAvailable, match="no other voter answers"):
                 await nodes[1].resign(timeout=math.inf)

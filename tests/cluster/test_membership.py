@@ -13,14 +13,14 @@ from typing import Any
 import pytest
 
 import paxos
-from fleets import Kept, fleet, run
-from nodes import DEADLINE, book, until
+from fleets import Fleet, Kept, run
+from nodes import DEADLINE, book, master_of, until
 from ports import free_port
 
 
 def test_a_cluster_grows_to_five_and_shrinks_while_clients_write(tmp_path: Path) -> None:
     async def main() -> None:
-        async with fleet(tmp_path) as f, f.written():
+        async with Fleet(tmp_path) as f, f.written():
             for new in (4, 5):
                 await f.more()
                 members = await f.nodes[1].add(new, f.address(new), timeout=DEADLINE)
@@ -44,7 +44,7 @@ def test_a_cluster_grows_to_five_and_shrinks_while_clients_write(tmp_path: Path)
 
 def test_all_nodes_are_replaced_while_clients_write(tmp_path: Path) -> None:
     async def main() -> None:
-        async with fleet(tmp_path) as f, f.written():
+        async with Fleet(tmp_path) as f, f.written():
             for old, new in ((1, 4), (2, 5), (3, 6)):
                 await f.more()
                 await f.leave(old)
@@ -63,10 +63,11 @@ def test_all_nodes_are_replaced_while_clients_write(tmp_path: Path) -> None:
 
 def test_a_dead_node_is_replaced(tmp_path: Path) -> None:
     async def main() -> None:
-        async with fleet(tmp_path) as f:
-            dead = f.other()
+        async with Fleet(tmp_path) as f:
+            master = await master_of(f.nodes)
+            dead = await f.other_than_master()
             await f.nodes.pop(dead).close()
-            await f.master.replace(dead, 7, f.address(7), timeout=DEADLINE)
+            await master.replace(dead, 7, f.address(7), timeout=DEADLINE)
             await f.open(7)
             await f.votes(*sorted(f.nodes))
             await f.nodes[7].propose(b"x", timeout=DEADLINE)
@@ -76,7 +77,7 @@ def test_a_dead_node_is_replaced(tmp_path: Path) -> None:
 
 def test_a_node_may_start_before_it_is_added(tmp_path: Path) -> None:
     async def main() -> None:
-        async with fleet(tmp_path) as f:
+        async with Fleet(tmp_path) as f:
             early = await f.open(4)
             await until(
                 lambda: sum(n.status().frames_refused["not_member"] for n in f.nodes.values()), "the node asks to join"
@@ -95,7 +96,7 @@ def test_a_cluster_of_one_moves_to_another_node(tmp_path: Path) -> None:
     """At the end no node of those that formed the cluster is left."""
 
     async def main() -> None:
-        async with fleet(tmp_path, 1) as f:
+        async with Fleet(tmp_path, 1) as f:
             await f.nodes[1].propose(b"x", timeout=DEADLINE)
             await f.nodes[1].add(2, f.address(2), timeout=DEADLINE)
             await f.open(2)
@@ -119,17 +120,18 @@ def test_a_cluster_of_one_moves_to_another_node(tmp_path: Path) -> None:
 def test_a_master_hands_over_before_it_is_removed(tmp_path: Path) -> None:
     async def main() -> None:
         # An election by timeout would take longer than this test may.
-        async with fleet(tmp_path, 5, election_timeout=60, heartbeat=0.05) as f, f.written():
+        async with Fleet(tmp_path, 5, election_timeout=60, heartbeat=0.05) as f, f.written():
             for own in (True, False):
-                master = f.master_id
+                master = await f.wait_master()
                 await f.leave(master)
-                version = f.master.status().mastership
-                at = master if own else f.other()
+                version = f.nodes[master].status().mastership
+                at = master if own else await f.other_than_master()
                 members = await f.nodes[at].remove(master, timeout=DEADLINE)
                 assert master not in members.ids
                 await f.nodes.pop(master).close()
                 await f.more()
-                assert f.master.status().mastership == version + 1, "the mastership was handed over once"
+                successor = await master_of(f.nodes)
+                assert successor.status().mastership == version + 1, "the mastership was handed over once"
 
     run(main)
 
@@ -138,8 +140,8 @@ def test_a_removed_node_raises_an_alarm_and_refuses_all_calls(tmp_path: Path) ->
     alarms: list[paxos.Alarm] = []
 
     async def main() -> None:
-        async with fleet(tmp_path, on_alarm=alarms.append) as f:
-            old = f.other()
+        async with Fleet(tmp_path, on_alarm=alarms.append) as f:
+            old = await f.other_than_master()
             await f.nodes[old].propose(b"x", timeout=DEADLINE)
             node = f.nodes[old]
             waiting = node.read(None, timeout=0.001)
@@ -173,10 +175,11 @@ def test_a_removed_node_raises_an_alarm_and_refuses_all_calls(tmp_path: Path) ->
 
 def test_a_node_removed_while_it_was_down_learns_of_it_after_its_start(tmp_path: Path) -> None:
     async def main() -> None:
-        async with fleet(tmp_path) as f:
-            old = f.other()
+        async with Fleet(tmp_path) as f:
+            master = await master_of(f.nodes)
+            old = await f.other_than_master()
             await f.nodes.pop(old).close()
-            members = await f.master.remove(old, timeout=DEADLINE)
+            members = await master.remove(old, timeout=DEADLINE)
             assert old not in members.ids
             back = await f.open(old, known=(1, 2, 3))
             await until(lambda: back.status().alarms == {"removed": 1}, "the node knows that it was removed")
@@ -188,7 +191,7 @@ def test_a_node_removed_while_it_was_down_learns_of_it_after_its_start(tmp_path:
 
 def test_a_removed_learner_frees_its_id_and_address(tmp_path: Path) -> None:
     async def main() -> None:
-        async with fleet(tmp_path) as f:
+        async with Fleet(tmp_path) as f:
             await f.nodes[1].add(4, f.address(4), timeout=DEADLINE)  # this node never starts
             assert (await f.nodes[2].remove(4, timeout=DEADLINE)).ids == (1, 2, 3)
             # Its place, id and address are free again.
@@ -206,7 +209,7 @@ def test_a_removed_learner_frees_its_id_and_address(tmp_path: Path) -> None:
 
 def test_repeated_and_concurrent_changes_take_effect_once(tmp_path: Path) -> None:
     async def main() -> None:
-        async with fleet(tmp_path) as f:
+        async with Fleet(tmp_path) as f:
             wanted = [(f.nodes[1 + i % 3], 4 + i % 3) for i in range(18)]
             for members in await asyncio.gather(
                 *(node.add(i, f.address(i), follower=True, timeout=DEADLINE) for node, i in wanted)
@@ -238,9 +241,10 @@ class Losing:
 
 def test_lost_requests_and_answers_are_sent_again(tmp_path: Path) -> None:
     async def main() -> None:
-        async with fleet(tmp_path) as f:
-            asking = f.nodes[f.other()]
-            for ends in (asking, f.master):  # first the request is lost, then the answer
+        async with Fleet(tmp_path) as f:
+            master = await master_of(f.nodes)
+            asking = f.nodes[await f.other_than_master()]
+            for ends in (asking, master):  # first the request is lost, then the answer
                 changes = ends._group.changes
                 changes._engine = losing = Losing(changes._engine, 2)  # type: ignore[assignment]
                 before = asking.members().version
@@ -251,7 +255,7 @@ def test_lost_requests_and_answers_are_sent_again(tmp_path: Path) -> None:
                 losing.losses = 2
                 assert (await asking.remove(4, timeout=DEADLINE)).followers == ()
                 assert losing.losses == 0
-                assert f.master.members().version == before + 2
+                assert master.members().version == before + 2
                 changes._engine = losing.engine
 
     run(main)
@@ -261,9 +265,10 @@ def test_the_master_removes_a_member_that_the_asking_node_never_saw(tmp_path: Pa
     """The asking node may lag, and may never have heard of the node that it wants to remove."""
 
     async def main() -> None:
-        async with fleet(tmp_path) as f:
-            await f.master.add(4, f.address(4), follower=True, timeout=DEADLINE)
-            changes, other = f.master._group.changes, f.other()
+        async with Fleet(tmp_path) as f:
+            master = await master_of(f.nodes)
+            await master.add(4, f.address(4), follower=True, timeout=DEADLINE)
+            changes, other = master._group.changes, await f.other_than_master()
             sent: list[tuple[int, bytes]] = []
             changes._engine = engine = Losing(changes._engine, 0)  # type: ignore[assignment]
             engine.send = lambda node, data: sent.append((node, bytes(data)))  # type: ignore[method-assign]
@@ -289,8 +294,8 @@ def test_the_master_removes_a_member_that_the_asking_node_never_saw(tmp_path: Pa
 
 def test_a_change_that_times_out_has_an_unknown_outcome(tmp_path: Path) -> None:
     async def main() -> None:
-        async with fleet(tmp_path) as f:
-            asking = f.nodes.pop(f.other())
+        async with Fleet(tmp_path) as f:
+            asking = f.nodes.pop(await f.other_than_master())
             others = dict(f.nodes)
             for node in others.values():
                 await f.nodes.pop(next(i for i, n in f.nodes.items() if n is node)).close()
@@ -312,8 +317,8 @@ def test_a_change_that_times_out_has_an_unknown_outcome(tmp_path: Path) -> None:
 
 def test_impossible_membership_changes_are_refused(tmp_path: Path) -> None:
     async def main() -> None:
-        async with fleet(tmp_path) as f:
-            at = f.nodes[f.other()]
+        async with Fleet(tmp_path) as f:
+            at = f.nodes[await f.other_than_master()]
             addresses = f.addresses
             for call, why in (
                 (at.remove(9), "node 9 is no member; there are nodes 1, 2, 3"),
@@ -355,18 +360,18 @@ def test_impossible_membership_changes_are_refused(tmp_path: Path) -> None:
 
 def test_a_removal_that_would_lose_the_majority_is_refused(tmp_path: Path) -> None:
     async def main() -> None:
-        async with fleet(tmp_path) as f:
-            down = f.other()
-            up = f.other(down)
+        async with Fleet(tmp_path) as f:
+            master = await master_of(f.nodes)
+            down = await f.other_than_master()
+            up = await f.other_than_master(down)
             await f.nodes.pop(down).close()
-            await until(lambda: not f.master.status().peers[down], "the master knows that it is down")
-            for victim in (up, f.master_id):  # of the other two nodes, one is down
+            await until(lambda: not master.status().peers[down], "the master knows that it is down")
+            for victim in (up, await f.wait_master()):  # of the other two nodes, one is down
                 with pytest.raises(paxos.MembershipRefused, match=f"no connection to node {down}"):
                     await f.nodes[up].remove(victim, timeout=DEADLINE)
             # The node that is down may be removed: then two members remain, and both are connected.
-            await f.master.remove(down, timeout=DEADLINE)
+            await master.remove(down, timeout=DEADLINE)
             await f.votes(*sorted(f.nodes))
-            master = f.master
             await f.nodes.pop(up).close()
             await until(lambda: not master.status().peers[up], "the master knows that it is down")
             # Its removal would have to be chosen by two of two voters.
@@ -378,23 +383,22 @@ def test_a_removal_that_would_lose_the_majority_is_refused(tmp_path: Path) -> No
 
 def test_force_removes_a_node_without_a_connected_majority(tmp_path: Path) -> None:
     async def main() -> None:
-        async with fleet(tmp_path, 4) as f:
-            down = f.other()
+        async with Fleet(tmp_path, 4) as f:
+            master = await master_of(f.nodes)
+            down = await f.other_than_master()
             await f.nodes.pop(down).close()
-            await f.master.add(5, f.address(5), timeout=DEADLINE)
+            await master.add(5, f.address(5), timeout=DEADLINE)
             await f.open(5)
-            await until(
-                lambda: len(f.master.members().voters) == 5 and not f.master.members().pending, "node 5 has a vote"
-            )
-            gone = f.other()
+            await until(lambda: len(master.members().voters) == 5 and not master.members().pending, "node 5 has a vote")
+            gone = await f.other_than_master()
             await f.nodes.pop(gone).close()
-            await until(lambda: not f.master.status().peers[gone], "the master knows that it is down")
-            victim = f.other()
+            await until(lambda: not master.status().peers[gone], "the master knows that it is down")
+            victim = await f.other_than_master()
             with pytest.raises(
                 paxos.MembershipRefused, match=f"no connection to nodes {min(down, gone)}, {max(down, gone)}"
             ):
-                await f.master.remove(victim, timeout=DEADLINE)
-            at = f.master
+                await master.remove(victim, timeout=DEADLINE)
+            at = master
             forced = asyncio.create_task(at.remove(victim, force=True, timeout=DEADLINE))
             await until(lambda: at.members().leaving == (victim,), "the removal is chosen by the old voters")
             assert not forced.done(), "it is not in force: only two of the four remaining voters are up"
@@ -408,7 +412,7 @@ def test_force_removes_a_node_without_a_connected_majority(tmp_path: Path) -> No
 
 def test_the_only_voter_cannot_be_removed(tmp_path: Path) -> None:
     async def main() -> None:
-        async with fleet(tmp_path, 1) as f:
+        async with Fleet(tmp_path, 1) as f:
             for force in (False, True):
                 with pytest.raises(paxos.MembershipRefused, match=r"node 1 is the only voter.*Add a node"):
                     await f.nodes[1].remove(1, force=force, timeout=DEADLINE)
@@ -421,10 +425,10 @@ def test_the_only_voter_cannot_be_removed(tmp_path: Path) -> None:
 
 def test_a_move_stores_the_new_address_and_no_other(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     async def main() -> None:
-        async with fleet(tmp_path) as f:
+        async with Fleet(tmp_path) as f:
             assert [m.address for m in f.nodes[1].members().members] == [""] * 3
             moved = f"127.0.0.1:{free_port()}"
-            at = f.other(2)  # no other node reaches node 2 meanwhile
+            at = await f.other_than_master(2)  # no other node reaches node 2 meanwhile
             members = await f.nodes[at].move(2, moved, timeout=DEADLINE)
             assert {m.node_id: m.address for m in members.members} == {1: "", 2: moved, 3: ""}
             assert members.voters == (1, 2, 3)
@@ -439,8 +443,8 @@ def test_a_move_stores_the_new_address_and_no_other(tmp_path: Path, caplog: pyte
 
 def test_membership_changes_are_reported_in_order_and_logged(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     async def main() -> None:
-        async with fleet(tmp_path) as f:
-            watcher = f.nodes[f.other()]
+        async with Fleet(tmp_path) as f:
+            watcher = f.nodes[await f.other_than_master()]
             heard: list[paxos.Members] = []
             iterated: list[paxos.Members] = []
 

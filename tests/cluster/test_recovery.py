@@ -11,9 +11,8 @@ from typing import Any
 import pytest
 
 import paxos
-from embedded_cluster import SMALL, VALUE, Cluster, flip, other_than, run
 from mirror_machines import Bare, Filed, Journal
-from nodes import DEADLINE, book, until
+from nodes import DEADLINE, SMALL, VALUE, Cluster, book, flip, other_than, run, until
 
 
 @pytest.fixture
@@ -53,7 +52,7 @@ def test_a_node_that_missed_deleted_log_installs_a_checkpoint(
     async def story(c: Cluster) -> None:
         await c.write(100)
         await c.level()
-        away = other_than(c.master())
+        away = await c.other_than_master()
         await c.stop(away)
         await c.deleted()
         await c.start(away)
@@ -68,7 +67,7 @@ def test_a_node_that_missed_little_needs_no_checkpoint(tmp_path: Path) -> None:
     async def story(c: Cluster) -> None:
         await c.deleted()
         await c.level()
-        away = other_than(c.master())
+        away = await c.other_than_master()
         await c.stop(away)
         await c.write(100)
         await c.start(away)
@@ -84,7 +83,7 @@ def test_a_node_with_an_empty_disk_recovers_while_clients_write(tmp_path: Path, 
 
     async def story(c: Cluster) -> None:
         await c.deleted()
-        lost = c.master() if was == "master" else other_than(c.master())
+        lost = await c.wait_master() if was == "master" else await c.other_than_master()
         signature = c.nodes[lost]._engine.status()["signature"]  # type: ignore[attr-defined]
         await c.stop(lost)
         shutil.rmtree(tmp_path / str(lost))
@@ -126,7 +125,7 @@ def test_a_damaged_log_is_set_aside_and_the_node_recovers(tmp_path: Path, caplog
     async def story(c: Cluster) -> None:
         await c.write(700)
         await c.level()
-        hurt = other_than(c.master())
+        hurt = await c.other_than_master()
         await c.stop(hurt)
         first = min((tmp_path / str(hurt) / "log").glob("*.seg"))
         flip(first, 9000)
@@ -147,7 +146,7 @@ def test_without_quarantine_a_damaged_log_is_refused_and_kept(tmp_path: Path) ->
     async def story(c: Cluster) -> None:
         await c.write(700)
         await c.level()
-        hurt = other_than(c.master())
+        hurt = await c.other_than_master()
         await c.stop(hurt)
         log = tmp_path / str(hurt) / "log"
         first = min(log.glob("*.seg"))
@@ -172,7 +171,7 @@ def test_a_damaged_checkpoint_is_not_used(tmp_path: Path, how: str, caplog: pyte
         for node in c.nodes.values():
             await node.checkpoint()
         await c.level()
-        hurt = other_than(c.master())
+        hurt = await c.other_than_master()
         await c.stop(hurt)
         data = sorted((tmp_path / str(hurt) / "checkpoints").glob("*-0.data"))
         assert len(data) == 2
@@ -197,7 +196,7 @@ def test_a_fetched_checkpoint_replaces_a_damaged_one_of_the_same_instance(tmp_pa
         await c.level()
         made = [await node.checkpoint() for node in c.nodes.values()]
         assert len(set(made)) == 1
-        hurt = other_than(c.master())
+        hurt = await c.other_than_master()
         await until(lambda: c.nodes[hurt]._engine.status()["first_kept"] == made[0], "its log begins there")  # type: ignore[attr-defined]
         await c.stop(hurt)
         (file,) = (f for f in (tmp_path / str(hurt) / "checkpoints").iterdir() if f.name.endswith(suffix))
@@ -228,7 +227,7 @@ def test_a_state_machine_of_files_is_restored_from_a_checkpoint(tmp_path: Path) 
         await c.write(20)
         for node in c.nodes.values():
             await node.checkpoint()
-        lost = other_than(c.master())
+        lost = await c.other_than_master()
         await c.stop(lost)
         shutil.rmtree(tmp_path / str(lost))
         await c.start(lost)
@@ -242,7 +241,8 @@ def test_a_state_machine_of_files_is_restored_from_a_checkpoint(tmp_path: Path) 
 def test_a_checkpoint_can_be_requested(tmp_path: Path) -> None:
     async def story(c: Cluster) -> None:
         await c.write(100)
-        node = c.nodes[c.master()]
+        master = await c.wait_master()
+        node = c.nodes[master]
         made = await node.checkpoint()
         assert made == node.status().applied == node.status().checkpoint
         assert await node.checkpoint() == made, "nothing has happened since"
@@ -250,7 +250,7 @@ def test_a_checkpoint_can_be_requested(tmp_path: Path) -> None:
         await c.write(100)
         both = await asyncio.gather(node.checkpoint(), node.checkpoint())
         assert both[0] == both[1] > made, "a call during the making of a checkpoint waits for that one"
-        names = sorted(file.name for file in (tmp_path / str(c.master()) / "checkpoints").glob("*.manifest"))
+        names = sorted(file.name for file in (tmp_path / str(master) / "checkpoints").glob("*.manifest"))
         assert len(names) == 2
 
     run(tmp_path, story)
@@ -293,7 +293,7 @@ def test_an_interrupted_transfer_continues_after_a_restart(tmp_path: Path) -> No
         await c.write(10)
         for node in c.nodes.values():
             await node.checkpoint()
-        lost = other_than(c.master())
+        lost = await c.other_than_master()
         await c.stop(lost)
         shutil.rmtree(tmp_path / str(lost))
         await c.start(lost, fetch_rate=2 << 20)
@@ -408,7 +408,8 @@ def test_a_checkpoint_is_made_for_a_node_that_needs_one(tmp_path: Path, with_fol
     async def story(c: Cluster) -> None:
         await c.write(250)
         await c.level()
-        lost, other = (id_ for id_ in (1, 2, 3) if id_ != c.master())
+        master = await c.wait_master()
+        lost, other = (id_ for id_ in (1, 2, 3) if id_ != master)
         made = await c.nodes[lost].checkpoint()
         await until(lambda: c.nodes[lost]._engine.status()["first_kept"] == made, "its log begins there")  # type: ignore[attr-defined]
         await c.stop(lost, *(() if with_follower else (other,)))
@@ -420,7 +421,7 @@ def test_a_checkpoint_is_made_for_a_node_that_needs_one(tmp_path: Path, with_fol
         )
         makers = [id_ for id_, each in c.nodes.items() if id_ != lost and each.status().checkpoint]
         # Even if the follower takes long, the master leaves it to make the checkpoint.
-        assert (other if with_follower else c.master()) in makers
+        assert (other if with_follower else master) in makers
 
     run(tmp_path, story)
 
@@ -429,9 +430,10 @@ def test_a_master_makes_a_checkpoint_only_at_the_third_request(tmp_path: Path) -
     async def story(c: Cluster) -> None:
         await c.write(100)
         await c.level()
-        asker, other = (id_ for id_ in (1, 2, 3) if id_ != c.master())
-        manager = c.nodes[c.master()]._group.manager  # type: ignore[attr-defined]
-        needed = c.nodes[c.master()].status().applied
+        master = await c.wait_master()
+        asker, other = (id_ for id_ in (1, 2, 3) if id_ != master)
+        manager = c.nodes[master]._group.manager  # type: ignore[attr-defined]
+        needed = c.nodes[master].status().applied
         for number, makes in ((1, False), (2, False), (3, True)):
             manager._offer(asker, number, needed)
             assert manager._making == makes, number
@@ -441,7 +443,7 @@ def test_a_master_makes_a_checkpoint_only_at_the_third_request(tmp_path: Path) -
         follower._offer(asker, 1, needed)
         assert follower._making
         await until(
-            lambda: all(c.nodes[id_].status().checkpoint == needed for id_ in (other, c.master())),
+            lambda: all(c.nodes[id_].status().checkpoint == needed for id_ in (other, master)),
             "both have made a checkpoint",
         )
         manager._offer(asker, 3, needed)
@@ -459,7 +461,7 @@ def test_proposals_inside_an_installed_checkpoint_have_an_unknown_outcome(tmp_pa
     async def story(c: Cluster) -> None:
         await c.write(250)
         await c.level()
-        lost = other_than(c.master())
+        lost = await c.other_than_master()
         made = await c.nodes[lost].checkpoint()
         await until(lambda: c.nodes[lost]._engine.status()["first_kept"] == made, "its log begins there")  # type: ignore[attr-defined]
         await c.stop(lost)
@@ -498,7 +500,8 @@ def test_proposals_above_an_installed_checkpoint_are_answered(tmp_path: Path) ->
     async def story(c: Cluster) -> None:
         await c.write(250)
         await c.level()
-        lost, other = (id_ for id_ in (1, 2, 3) if id_ != c.master())
+        master = await c.wait_master()
+        lost, other = (id_ for id_ in (1, 2, 3) if id_ != master)
         made = await c.nodes[lost].checkpoint()
         await until(lambda: c.nodes[lost]._engine.status()["first_kept"] == made, "its log begins there")  # type: ignore[attr-defined]
         await c.stop(lost)
@@ -529,14 +532,15 @@ def test_a_node_that_lacks_deleted_log_counts_its_requests(tmp_path: Path) -> No
     async def story(c: Cluster) -> None:
         await c.write(100)
         await c.level()
-        lost, other = (id_ for id_ in (1, 2, 3) if id_ != c.master())
+        master = await c.wait_master()
+        lost, other = (id_ for id_ in (1, 2, 3) if id_ != master)
         await c.stop(lost)
         await c.write(1500)
-        for id_ in (other, c.master()):
+        for id_ in (other, master):
             made = await c.nodes[id_].checkpoint()
             await until(lambda id_=id_, made=made: c.nodes[id_].status().first_kept == made, "its log begins there")  # type: ignore[misc]
         await c.write(10)
-        for id_ in (other, c.master()):  # removes the checkpoints of both
+        for id_ in (other, master):  # removes the checkpoints of both
             manager = c.nodes[id_]._group.manager  # type: ignore[attr-defined]
             manager.withdraw()
             manager._server._withdrawn = False
@@ -553,7 +557,7 @@ def test_a_failed_state_machine_makes_no_checkpoint(tmp_path: Path) -> None:
 
     async def story(c: Cluster) -> None:
         await c.write(100)
-        node = c.nodes[c.master()]
+        node = c.nodes[await c.wait_master()]
         made = await node.checkpoint()
         with pytest.raises(paxos.PaxosError):
             await node.propose_many([b"good", b"poison"], timeout=DEADLINE)
@@ -597,7 +601,7 @@ def test_a_checkpoint_found_damaged_while_sending_is_made_again(tmp_path: Path) 
         for node in c.nodes.values():
             await node.checkpoint()
         await c.level()
-        lost = other_than(c.master())
+        lost = await c.other_than_master()
         await c.stop(lost)
         shutil.rmtree(tmp_path / str(lost))
         others = [id_ for id_ in (1, 2, 3) if id_ != lost]

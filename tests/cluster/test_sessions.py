@@ -77,7 +77,7 @@ def test_copies_of_a_proposal_at_all_nodes_are_applied_once(tmp_path: Path, mach
 def test_a_token_stays_valid_after_a_change_of_master(tmp_path: Path, machine: type[Counted]) -> None:
     async def main() -> None:
         async with cluster(tmp_path, machine=machine) as nodes:
-            master = master_of(nodes)
+            master = await master_of(nodes)
             session = await master.open_session(timeout=DEADLINE)
             token = session.token()
             assert await master.propose(b"a", token=token, timeout=DEADLINE) == b"0 a"
@@ -178,7 +178,7 @@ def test_asking_for_an_outcome_fences_a_late_proposal(tmp_path: Path, machine: t
 def test_a_session_expires_at_the_same_instance_on_all_nodes(tmp_path: Path, machine: type[Counted]) -> None:
     async def main() -> None:
         async with cluster(tmp_path, machine=machine, window=1) as nodes:
-            node = master_of(nodes)
+            node = await master_of(nodes)
             session = await node.open_session(lifetime=8, timeout=DEADLINE)
             used, unused = session.token(), session.token()
             assert await node.propose(b"a", token=used, timeout=DEADLINE) == b"0 a"
@@ -316,7 +316,7 @@ def test_a_state_machine_ahead_of_the_cluster_fails_with_sessions_too(tmp_path: 
     async def main() -> None:
         addresses = book(3)
         async with cluster(tmp_path, machine=Numbers, addresses=addresses) as nodes:
-            master = master_of(nodes).status().node_id
+            master = (await master_of(nodes)).status().node_id
             other = next(i for i in addresses if i != master)
             await nodes[other].close()
             nodes[other] = await paxos.Node.open(

@@ -11,8 +11,7 @@ from typing import Any
 import pytest
 
 import paxos
-from embedded_cluster import Cluster, run
-from nodes import DEADLINE
+from nodes import DEADLINE, Cluster, run
 from paxos.machine.inspection import uses_time
 from paxos.node.clock import ASK, TELL
 from paxos.recipes import Lock

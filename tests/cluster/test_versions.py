@@ -11,8 +11,7 @@ import pytest
 
 import paxos
 from banks import Bank, FeeBank, OnlyFeeBank
-from embedded_cluster import Cluster, run
-from nodes import DEADLINE, until
+from nodes import DEADLINE, Cluster, run, until
 from paxos.cli import main
 from paxos.engine import formats
 from paxos.machine.statemachine import make_machines
@@ -138,7 +137,7 @@ def test_a_new_member_with_old_code_gets_no_vote(tmp_path: Path) -> None:
     async def story(c: Cluster) -> None:
         await c.nodes[1].execute(Bank.deposit(10))
         for node, c.machine in ((4, Bank), (5, FeeBank)):
-            await c.nodes[1].add(node, c.spare(node), timeout=DEADLINE)
+            await c.nodes[1].add(node, c.address(node), timeout=DEADLINE)
             await c.start(node)
             await until(lambda: "unknown-version" in c.nodes[4].status().alarms, "node 4 has caught up, and stops")
         await until(lambda: 5 in c.nodes[1].members().voters, "the later node votes")

@@ -18,8 +18,7 @@ import pytest
 import paxos
 from calls import master_of
 from diverging import RIGHT, Net, wrong_from
-from embedded_cluster import Cluster, flip, other_than, run
-from nodes import DEADLINE, Journal, book, cluster, table, until
+from nodes import DEADLINE, Cluster, Journal, book, cluster, flip, run, table, until
 from paxos.alarm import Alarms, Kind
 from paxos.checkpoints.scrub import Scrub
 from paxos.errors import DamagedLog
@@ -333,7 +332,7 @@ def test_alarms_during_open_are_raised_before_it_returns(
     async def story(c: Cluster) -> None:
         await c.write(700)
         await c.level()
-        hurt = other_than(c.master())
+        hurt = await c.other_than_master()
         await c.nodes[hurt].checkpoint()
         await c.stop(hurt)
         directory = tmp_path / str(hurt)

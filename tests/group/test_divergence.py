@@ -14,9 +14,9 @@ from proof._memory_disk import MemoryDisk
 
 import paxos
 from diverging import RIGHT, Net, wrong_from
-from embedded_cluster import Cluster as RealCluster
-from embedded_cluster import Journal, other_than, run
-from nodes import until
+from mirror_machines import Journal
+from nodes import Cluster as RealCluster
+from nodes import other_than, run, until
 from paxos.engine._node_base import NodeBase
 from paxos.errors import Diverged
 from paxos.log.quarantine_mark import NONE_WRONG, distrusted, mark, set_aside
@@ -218,11 +218,11 @@ def test_a_log_with_a_wrong_value_is_found_and_set_aside(
     """Rule 28. The record was changed and got a correct checksum, so the log verifies."""
 
     async def story(c: RealCluster) -> None:
-        node = c.nodes[c.master()]
+        node = c.nodes[await c.wait_master()]
         for number in range(20):
             await node.propose(b"value %02d" % number, timeout=10)
         await c.level()
-        wrong = other_than(c.master())
+        wrong = await c.other_than_master()
         index = c.of(wrong).values.index(b"value 11")
         instance = node.status().chosen - (20 - 11)
         assert index == 11

@@ -399,8 +399,7 @@ def test_a_value_too_large_for_an_old_log_does_not_end_the_process(make_engines:
     old_log(c, 3)
     c.start(1, 2)
     c.start(3, max_value=64 << 10, batch_bytes=64 << 10)
-    c.wait_master()
-    master = c.master()
+    master = c.wait_master()
     if master == 3:
         c.running[3].resign(False)
         c.until(lambda: c.master() in (1, 2))

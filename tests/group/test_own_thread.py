@@ -13,8 +13,7 @@ from typing import Any
 import pytest
 
 import paxos
-from embedded_cluster import SMALL, Cluster, run
-from nodes import DEADLINE, book, until
+from nodes import DEADLINE, SMALL, Cluster, book, run, until
 from paxos.group import own_thread, reads
 
 
@@ -237,7 +236,7 @@ def test_a_node_gives_up_a_group_whose_apply_hangs(tmp_path: Path) -> None:
         groups = {id_: node.group("hanging") for id_, node in c.nodes.items()}
         for group in groups.values():
             await group.wait_ready(DEADLINE)
-        stuck = next(id_ for id_, group in groups.items() if group.is_master())
+        stuck = (await until(groups[1].master, "the group has a master")).node_id
         leading.append(groups[stuck]._group.machines[0])
         call = groups[stuck].propose(b"stop", timeout=DEADLINE)
         await stopped(groups[stuck])

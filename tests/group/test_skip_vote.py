@@ -6,6 +6,7 @@ import asyncio
 import os
 import shutil
 import struct
+from collections.abc import Sequence
 from concurrent.futures import Future
 from itertools import product
 from pathlib import Path
@@ -14,8 +15,7 @@ from typing import Any
 import pytest
 
 import paxos
-from embedded_cluster import SMALL
-from nodes import DEADLINE, book, until
+from nodes import DEADLINE, Cluster, book, until
 from paxos.alarm import Alarm
 from paxos.group.group import Group
 from paxos.group.skip_vote import Reply, Skipping
@@ -51,36 +51,22 @@ class Cured(Letters):
     cured = True
 
 
-class Nodes:
+class Nodes(Cluster):
     def __init__(self, path: Path, count: int = 3) -> None:
-        self.path, self.book = path, book(count)
-        self.nodes: dict[int, paxos.Node] = {}
-        self.alarms: dict[int, list[Alarm]] = {id_: [] for id_ in self.book}
+        super().__init__(path, Letters, count, on_alarm=self.alarmed)
+        self.alarms: dict[int, list[Alarm]] = {id_: [] for id_ in self.addresses}
 
     def alarmed(self, alarm: Alarm) -> None:
         if alarm.kind in ("apply-failed", "diverged"):
             self.alarms[alarm.node_id].append(alarm)
 
-    async def start(self, *ids: int, machine: Any = Letters) -> None:
-        for id_ in ids or tuple(self.book):
-            self.alarms[id_].clear()
-            self.nodes[id_] = await paxos.Node.open(
-                self.path / str(id_), node_id=id_, cluster=self.book, state_machine=machine,
-                on_alarm=self.alarmed, **SMALL,
-            )  # fmt: skip
-
-    async def stop(self, *ids: int) -> None:
-        for id_ in ids or tuple(self.nodes):
-            await self.nodes.pop(id_).close()
+    async def open(self, id_: int, known: Sequence[int] = (), **options: Any) -> paxos.Node:
+        self.alarms[id_].clear()
+        return await super().open(id_, known, **options)
 
     async def restart(self, *ids: int, machine: Any = Letters) -> None:
         await self.stop(*ids)
         await self.start(*ids, machine=machine)
-
-    async def ready(self) -> None:
-        """Waits for a master. If the master changed during a proposal, its outcome would be unknown."""
-        for node in self.nodes.values():
-            await node.wait_ready(DEADLINE)
 
     async def poisoned(self) -> tuple[int, int, str]:
         """Proposes the value, and returns what the alarms of all nodes say about it."""
@@ -336,7 +322,7 @@ def test_a_recovered_cluster_leaves_the_value_out(tmp_path: Path) -> None:
         await nodes.stop()
         with Recovery([tmp_path / "1"]) as recovery:
             make_cluster(recovery, tmp_path / "new", nodes=[1])
-        nodes.path, nodes.book = tmp_path / "new", book(1)
+        nodes.path, nodes.addresses = tmp_path / "new", book(1)
         await nodes.start(1)
         assert await nodes.nodes[1].propose(b"e", timeout=DEADLINE) == b"e"
         await nodes.agree(b"a", b"b", b"c", b"d", b"e")
@@ -361,7 +347,7 @@ def test_a_cluster_recovered_from_a_state_with_the_value_keeps_it(tmp_path: Path
         await nodes.stop()
         with Recovery([tmp_path / "3"]) as recovery:
             make_cluster(recovery, tmp_path / "new", nodes=[1])
-        nodes.path, nodes.book = tmp_path / "new", book(1)
+        nodes.path, nodes.addresses = tmp_path / "new", book(1)
         await nodes.start(1, machine=Cured)
         assert await nodes.nodes[1].propose(b"b", timeout=DEADLINE) == b"b"
         await nodes.agree(POISON, b"a", b"b")

@@ -141,8 +141,8 @@ def test_a_reader_finds_values_that_the_node_fetched(tmp_path: Path) -> None:
     engines = Engines(tmp_path)
     try:
         engines.start()
-        engines.wait_master()
-        away = next(node for node in engines.running if node != engines.master())
+        master = engines.wait_master()
+        away = next(node for node in engines.running if node != master)
         engines.stop(away)
         master = engines.wait_master()
         for i in range(20):

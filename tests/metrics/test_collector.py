@@ -102,7 +102,7 @@ def test_proposals_without_results_are_counted_by_outcome(tmp_path: Path) -> Non
 def test_three_nodes_share_a_registry(tmp_path: Path) -> None:
     async def main() -> None:
         async with cluster(tmp_path) as nodes:
-            master = master_of(nodes)
+            master = await master_of(nodes)
             at = str(master.status().node_id)
             registry = CollectorRegistry()
             registry.register(collector := Collector(*nodes.values()))

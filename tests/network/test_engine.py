@@ -105,7 +105,7 @@ def test_a_stopped_node_restarts_from_disk_and_catches_up(make_engines: MakeEngi
     c.wait_level()
     c.stop(master)
     left = next(iter(c.running))
-    c.until(lambda: c.master() not in (0, master))
+    c.wait_master(but=master)
     for i in range(100):
         c.propose(left, b"%d" % i)
     c.start(master)
@@ -329,8 +329,7 @@ def test_resign_moves_the_mastership(make_engines: MakeEngines) -> None:
     c.start()
     old = c.wait_master()
     c.running[old].resign(False)
-    c.until(lambda: c.master() not in (0, old))
-    new = c.master()
+    new = c.wait_master(but=old)
     c.propose(old, b"from below")
     others = [n for n in c.running if n not in (old, new)]
     # The node may lead again, and must when no other node may.
@@ -346,9 +345,8 @@ def test_a_node_with_stuck_python_code_loses_the_mastership(make_engines: MakeEn
     c.wait_master()
     # The limit holds for all nodes, so only one is left alone. It does not matter which one is the master by then.
     old = c.wait_master()
-    c.until(lambda: c.master() not in (0, old), silent=[old])
-    assert old not in (c.master(), 0)
-    c.propose(c.master(), b"goes on", silent=[old])
+    new = c.wait_master(silent=[old], but=old)
+    c.propose(new, b"goes on", silent=[old])
     c.until(lambda: "takes chosen values again" in c.logs(old))
     assert "stuck_limit" in c.logs(old)
     c.until(lambda: b"goes on" in c.values(old))

@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
-from embedded_cluster import flip
 from engines import HOUR, Engines, MakeEngines
+from nodes import flip
 from paxos.errors import ConfigError, DamagedLog, NodeClosed, NotAvailable
 from paxos.members.membership import LEAVING, Table
 from paxos.offline.log import StoppedNode
@@ -58,14 +58,11 @@ def test_groups_return_from_the_log_after_a_restart(make_engines: MakeEngines) -
 def test_each_group_has_its_own_master(make_engines: MakeEngines) -> None:
     c = started(make_engines, 1, 2, 3)
     for group in (1, 2, 3):
-        c.until(lambda group=group: c.master(group=group) != 0)  # type: ignore[misc]
-        if c.master(group=group) != group:
-            c.running[c.master(group=group)].group(group).transfer(group)
-        c.until(lambda group=group: c.master(group=group) == group)  # type: ignore[misc]
+        c.lead(group, group)
     c.running[2].group(2).resign(False)
     c.until(lambda: c.master(group=2) in (1, 3))
-    assert c.master(group=1) == 1
-    assert c.master(group=3) == 3
+    assert c.wait_master(group=1) == 1
+    assert c.wait_master(group=3) == 3
     c.propose(2, b"2 must not lead", group=2)
 
 
@@ -185,10 +182,7 @@ def test_sleeping_groups_replace_a_lost_master(make_engines: MakeEngines) -> Non
     c = started(make_engines, *groups)
     for group in groups:
         c.propose(1, b"before", group=group)
-        c.until(lambda group=group: c.master(group=group) != 0)  # type: ignore[misc]
-        if c.master(group=group) != group % 3 + 1:
-            c.running[c.master(group=group)].group(group).transfer(group % 3 + 1)
-        c.until(lambda group=group: c.master(group=group) == group % 3 + 1)  # type: ignore[misc]
+        c.lead(group % 3 + 1, group)
     wait_quiet(c)
     c.running.pop(3).stop()
     for group in groups:
@@ -248,18 +242,9 @@ def test_idle_groups_do_not_hold_the_log_back(make_engines: MakeEngines) -> None
         assert all(c.values(node, group)[-1] == b"after" for node in c.running)
 
 
-def lead(c: Engines, node: int, *groups: int) -> None:
-    """Makes a node the master of these groups."""
-    for group in groups:
-        c.until(lambda group=group: c.master(group=group) != 0)  # type: ignore[misc]
-        if c.master(group=group) != node:
-            c.running[c.master(group=group)].group(group).transfer(node)
-        c.until(lambda group=group: c.master(group=group) == node)  # type: ignore[misc]
-
-
 def test_accepted_values_outlive_the_segment_that_held_them(make_engines: MakeEngines) -> None:
     c = started(make_engines, 2, log_budget=2 << 20, log_hold=1000)
-    lead(c, 1, 0, 2)
+    c.lead(1, 0, 2)
     for group in (0, 2):
         c.propose(1, b"before", group=group)
         c.wait_level(group=group)
@@ -333,7 +318,7 @@ def test_the_end_of_a_group_is_proven_durable(make_engines: MakeEngines) -> None
 
 def remove(c: Engines, node: int, group: int) -> None:
     """Removes a voter from one group."""
-    master = c.running[c.master(group=group)].group(group)
+    master = c.running[c.wait_master(group=group)].group(group)
     table = Table.decode(master.membership())
     rows = tuple(dataclasses.replace(row, role=LEAVING) if row.node == node else row for row in table.rows)
     master.change(dataclasses.replace(table, rows=rows).change())
@@ -343,7 +328,7 @@ def remove(c: Engines, node: int, group: int) -> None:
 def test_a_change_of_voters_concerns_only_its_group(make_engines: MakeEngines) -> None:
     """Rule 7."""
     c = started(make_engines, 1, 2)
-    lead(c, 1, 0, 1, 2)
+    c.lead(1, 0, 1, 2)
     remove(c, 3, group=1)
     c.wait_level(1, 2, group=1)
     c.stop(2)
@@ -358,8 +343,8 @@ def test_a_change_of_voters_concerns_only_its_group(make_engines: MakeEngines) -
 
 def test_a_group_replaces_a_master_that_left_the_cluster(make_engines: MakeEngines) -> None:
     c = started(make_engines, 1)
-    lead(c, 1, 0)
-    lead(c, 3, 1)
+    c.lead(1, 0)
+    c.lead(3, 1)
     wait_quiet(c)
     remove(c, 3, group=0)
     c.until(lambda: c.master((1, 2), group=1) in (1, 2))

@@ -40,10 +40,10 @@ def lease(clock: Clock, directory: Path) -> None:
     clock.jump(10 * DAY)
     c = Engines(directory, heartbeat_ns=SECOND // 20, election_min_ns=10 * SECOND, election_max_ns=20 * SECOND)
     c.start()
-    while not c.master():
+    while not (elected := c.master()):
         clock.jump(SECOND // 10)  # the election timeout is long, so that the master below does not step down early
         c.pump(0.005)
-    master = c.running[c.master()]
+    master = c.running[elected]
     master.set_lease(20 * SECOND)
     c.until(lambda: master.lease() >= 0)
     c.stop(*(node for node, engine in list(c.running.items()) if engine is not master))

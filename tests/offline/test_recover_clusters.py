@@ -125,7 +125,7 @@ def test_a_checkpoint_is_recovered_after_a_member_was_replaced(tmp_path: Path) -
                 **options,
             )
             await until(lambda: nodes[lost].status().votes, "the node was taken in again")
-            master = master_of(nodes)
+            master = await master_of(nodes)
             await master.checkpoint()
             await until(lambda: master.status().first_kept > 0, "the log begins at the checkpoint")
             await put(master, *range(10, 15))
@@ -165,7 +165,7 @@ def test_an_old_membership_change_has_no_effect_in_the_new_cluster(tmp_path: Pat
                 tmp_path / "old" / f"{lost}again", node_id=lost, cluster=addresses, state_machine=Journal, **options
             )
             await until(lambda: nodes[lost].status().votes, "the node was taken in again")
-            left = master_of(nodes).status().node_id
+            left = (await master_of(nodes)).status().node_id
             await nodes[left].propose(b"last")
         with StoppedNode(tmp_path / "old" / str(left)) as node:
             assert node.system().membership_version == 1

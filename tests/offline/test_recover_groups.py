@@ -11,10 +11,9 @@ import pytest
 
 import paxos
 from backups import SMALL
-from embedded_cluster import Cluster, run
 from leftovers import BASE, LEARN, Leftovers, digest, refused
 from mirror_machines import Journal
-from nodes import DEADLINE, book, until
+from nodes import DEADLINE, Cluster, book, run, until
 from paxos.cli import main
 from paxos.offline import Recovery, make_cluster
 from paxos.offline.log import StoppedNode
@@ -161,7 +160,7 @@ def test_problems_of_a_group_are_reported_with_its_name(tmp_path: Path) -> None:
 
 def test_a_node_that_joined_later_knows_the_members_of_its_groups(tmp_path: Path) -> None:
     async def live(c: Cluster) -> None:
-        await c.nodes[1].add(4, c.spare(4), timeout=DEADLINE)
+        await c.nodes[1].add(4, c.address(4), timeout=DEADLINE)
         await c.start(4)
         await c.level()
         await c.nodes[4].create_group("pair", kind="journal", voters=[2, 4], timeout=DEADLINE)

@@ -49,7 +49,7 @@ def test_a_job_moves_to_the_next_master(tmp_path: Path) -> None:
         async with cluster(tmp_path, machine=Counter) as nodes:
             jobs = Jobs(nodes)
             await until(lambda: jobs.running, "the job begins")
-            first = master_of(nodes)
+            first = await master_of(nodes)
             assert list(jobs.running) == [first.status().node_id]
             second = await first.resign(timeout=DEADLINE)
             await until(lambda: list(jobs.running) == [second.node_id], "the job moves")

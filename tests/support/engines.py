@@ -6,7 +6,7 @@ import select
 import time
 from collections.abc import Callable, Iterable
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from paxos.members.membership import HEAD, ROW, VOTER
 from paxos.network._engine import Engine
@@ -14,6 +14,8 @@ from ports import free_ports
 
 if TYPE_CHECKING:
     from paxos.engine._node_base import _Event
+
+T = TypeVar("T")
 
 # Seconds until a test stops waiting. No result depends on it.
 PATIENCE = 30.0
@@ -55,12 +57,14 @@ class Engines:
             node = nodes[fd]
             self.events[node] += self.running[node].drain(10000)
 
-    def until(self, what: Callable[[], bool], silent: Iterable[int] = ()) -> None:
+    def until(self, what: Callable[[], T], silent: Iterable[int] = ()) -> T:
+        """Takes events until ``what`` returns a true value, and returns that value."""
         end = time.monotonic() + PATIENCE
-        while not what():
+        while not (result := what()):
             if time.monotonic() > end:
                 raise AssertionError(f"not within {PATIENCE} s; {[e.status() for e in self.running.values()]}")
             self.pump(silent=silent)
+        return result
 
     # -- groups
     def members(self, *nodes: int) -> bytes:
@@ -81,16 +85,29 @@ class Engines:
 
     # -- conditions to wait for
     def master(self, among: Iterable[int] | None = None, group: int = 0) -> int:
-        """The established master on which all running nodes, or the named ones, agree, or 0."""
+        """The established master on which all running nodes, or the named ones, agree, or 0.
+
+        The engines run on their own threads, so a second call may give another answer. Use this method only in the
+        conditions of ``until``.
+        """
         seen = {self.running[n].group(group).status()["master_id"] for n in (among or self.running)}
         node = seen.pop()
         if seen or node not in self.running or not self.running[node].group(group).status()["established"]:
             return 0
         return node
 
-    def wait_master(self, among: Iterable[int] | None = None, silent: Iterable[int] = ()) -> int:
-        self.until(lambda: self.master(among) != 0, silent)
-        return self.master(among)
+    def wait_master(
+        self, among: Iterable[int] | None = None, silent: Iterable[int] = (), *, group: int = 0, but: int = 0
+    ) -> int:
+        """Waits for a master that is not the node ``but``, and returns the master that ended the wait."""
+        return self.until(lambda: master if (master := self.master(among, group)) != but else 0, silent)
+
+    def lead(self, node: int, *groups: int) -> None:
+        """Makes a node the master of these groups."""
+        for group in groups:
+            if (master := self.wait_master(group=group)) != node:
+                self.running[master].group(group).transfer(node)
+            self.until(lambda group=group: self.master(group=group) == node)  # type: ignore[misc]
 
     def chosen(self, node: int, group: int = 0) -> list[tuple[int, list[tuple[int, list[bytes]]]]]:
         return [(e[2], e[4]) for e in self.events[node] if e[0] == 0 and e[1] == group]

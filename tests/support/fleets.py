@@ -4,13 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Callable
 from pathlib import Path
 from typing import Any
 
 import paxos
-from nodes import DEADLINE, Journal, book, cluster, until
-from ports import free_port
+from nodes import DEADLINE, Cluster, Journal, until
 
 
 class Kept(Journal):
@@ -29,39 +28,16 @@ class Kept(Journal):
         self.values = data.split(b"\n") if data else []
 
 
-class Fleet:
+class Fleet(Cluster):
     """A cluster that grows and shrinks, and clients that write to it all the time."""
 
-    def __init__(self, path: Path, nodes: dict[int, paxos.Node], addresses: dict[int, str], **options: Any) -> None:
-        self.path, self.nodes, self.addresses, self.options = path, nodes, addresses, options
-        self.usable = set(nodes)
+    def __init__(self, path: Path, count: int = 3, **options: Any) -> None:
+        super().__init__(path, Kept, count, limits={}, **options)
+        self.usable = set(self.addresses)
         self.under_way: dict[int, int] = {}
         self.results: list[int] = []
         self.going = True
         self.clients: list[asyncio.Task[None]] = []
-
-    @property
-    def master(self) -> paxos.Node:
-        return next(node for node in self.nodes.values() if node.is_master())
-
-    @property
-    def master_id(self) -> int:
-        return next(i for i, node in self.nodes.items() if node.is_master())
-
-    def other(self, *but: int) -> int:
-        return next(i for i in self.nodes if i not in (self.master_id, *but))
-
-    def address(self, node_id: int) -> str:
-        return self.addresses.setdefault(node_id, f"127.0.0.1:{free_port()}")
-
-    async def open(self, node_id: int, known: Sequence[int] = (), **options: Any) -> paxos.Node:
-        """Starts a new node with an empty directory. It knows the present members and itself."""
-        told = {i: self.address(i) for i in [*(known or self.nodes), node_id]}
-        options = {"machine": Kept} | self.options | options
-        self.nodes[node_id] = node = await paxos.Node.open(
-            self.path / str(node_id), node_id=node_id, cluster=told, state_machine=options.pop("machine"), **options
-        )
-        return node
 
     async def votes(self, *voters: int) -> None:
         """Waits until these nodes know exactly each other as voters, and every change is in force."""
@@ -79,7 +55,7 @@ class Fleet:
 
     async def remove(self, node_id: int) -> paxos.Members:
         await self.leave(node_id)
-        at = self.other(node_id)
+        at = await self.other_than_master(node_id)
         return await self.nodes[at].remove(node_id, timeout=DEADLINE)
 
     async def write(self, name: bytes) -> None:
@@ -117,13 +93,6 @@ class Fleet:
             lambda: len(self.results) >= have + count or any(client.done() for client in self.clients),
             "values are chosen",
         )
-
-
-@contextlib.asynccontextmanager
-async def fleet(path: Path, count: int = 3, **options: Any) -> AsyncIterator[Fleet]:
-    addresses = book(count)
-    async with cluster(path, machine=Kept, addresses=addresses, **options) as nodes:
-        yield Fleet(path, nodes, dict(addresses), **options)
 
 
 def run(main: Callable[[], Any]) -> None:

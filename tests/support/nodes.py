@@ -1,4 +1,7 @@
-"""Clusters of nodes inside the process of the test, for tests of the API."""
+"""Clusters of real nodes inside the process of the test, which can stop them, delete their disks and start them again.
+
+The master can change at any time. So a test gets it from ``wait_master`` or ``master_of``, once, and keeps the answer.
+"""
 
 from __future__ import annotations
 
@@ -7,14 +10,22 @@ import contextlib
 import struct
 from collections.abc import AsyncIterator, Callable, Sequence
 from pathlib import Path
-from typing import Any
+from typing import Any, Self, TypeVar
 
+import mirror_machines
 import paxos
 from ports import free_port
+
+T = TypeVar("T")
 
 DEADLINE = 30.0
 #: With the default timeout, a disk that stands still for 0.3 s causes an election, and proposals end with OutcomeUnknown.
 PATIENT: dict[str, Any] = {"election_timeout": 1.5}
+#: Limits with which a node soon makes checkpoints and deletes log.
+SMALL: dict[str, Any] = {
+    "segment_bytes": 1 << 18, "max_value": 1 << 16, "batch_bytes": 1 << 16, "log_budget": 1 << 20, "log_hold": 0,
+}  # fmt: skip
+VALUE = b"x" * 500
 
 
 class Journal(paxos.StateMachine):
@@ -49,34 +60,151 @@ def book(count: int = 3) -> dict[int, str]:
     return {i: f"127.0.0.1:{free_port()}" for i in range(1, count + 1)}
 
 
-async def until(condition: Callable[[], Any], what: str, deadline: float = DEADLINE) -> None:
-    """Waits until the condition holds. Raises AssertionError after the deadline."""
+async def until(condition: Callable[[], T | None], what: str, deadline: float = DEADLINE) -> T:
+    """Waits until the condition returns a true value, and returns that. Raises AssertionError after the deadline."""
     loop = asyncio.get_running_loop()
     end = loop.time() + deadline
-    while not condition():
+    while not (result := condition()):
         assert loop.time() < end, f"not within {deadline:.0f} s: {what}"
         await asyncio.sleep(0.01)
+    return result
+
+
+def _only_master(nodes: dict[int, paxos.Node]) -> int:
+    masters = [id_ for id_, node in nodes.items() if node.is_master()]
+    return masters[0] if len(masters) == 1 else 0
+
+
+async def master_of(nodes: dict[int, paxos.Node]) -> paxos.Node:
+    """Waits until exactly one of these nodes is the master, and returns that node."""
+    return nodes[await until(lambda: _only_master(nodes), "one node is the master")]
+
+
+class Cluster:
+    """Nodes that the test can stop and start. Inside ``async with``, the cluster is formed and all nodes know the master.
+
+    ``limits`` and ``options`` are options of the nodes.
+    """
+
+    def __init__(
+        self,
+        path: Path,
+        machine: Any = mirror_machines.Journal,
+        count: int = 3,
+        *,
+        addresses: dict[int, str] | None = None,
+        limits: dict[str, Any] = SMALL,
+        **options: Any,
+    ) -> None:
+        self.path = path
+        self.machine = machine
+        self.options = limits | PATIENT | options
+        self.addresses = addresses or book(count)
+        self.nodes: dict[int, paxos.Node] = {}
+
+    def address(self, id_: int) -> str:
+        """Returns the address of a node. A new node gets a free address."""
+        if id_ not in self.addresses:
+            self.addresses[id_] = book(1)[1]
+        return self.addresses[id_]
+
+    async def open(self, id_: int, known: Sequence[int] = (), **options: Any) -> paxos.Node:
+        """Starts a node that knows its own address, and those of ``known`` or else of the running nodes."""
+        told = {i: self.address(i) for i in [*(known or self.nodes), id_]}
+        options = {"machine": self.machine} | self.options | options
+        self.nodes[id_] = node = await paxos.Node.open(
+            self.path / str(id_), node_id=id_, cluster=told, state_machine=options.pop("machine"), **options
+        )
+        return node
+
+    async def start(self, *ids: int, **options: Any) -> None:
+        """Starts these nodes, or all nodes. Each of them knows all addresses."""
+        for id_ in ids or tuple(self.addresses):
+            await self.open(id_, tuple(self.addresses), **options)
+
+    async def ready(self) -> None:
+        """Waits until all running nodes know the master."""
+        for node in self.nodes.values():
+            await node.wait_ready(DEADLINE)
+
+    async def stop(self, *ids: int) -> None:
+        for id_ in ids or tuple(self.nodes):
+            await self.nodes.pop(id_).close()
+
+    async def __aenter__(self) -> Self:
+        try:
+            await self.start()
+            await self.ready()
+        except BaseException:
+            await self.stop()
+            raise
+        return self
+
+    async def __aexit__(self, *exception: object) -> None:
+        await self.stop()
+
+    def master(self) -> int:
+        """The id of the only master at this moment, or 0. This is for the conditions of ``until``."""
+        return _only_master(self.nodes)
+
+    async def wait_master(self) -> int:
+        return await until(self.master, "one node is the master")
+
+    async def other_than_master(self, *but: int) -> int:
+        """Waits for a master, and returns the id of another running node that is not in ``but``."""
+        master = await self.wait_master()
+        return min(id_ for id_ in self.nodes if id_ not in (master, *but))
+
+    async def write(self, count: int, at: int | None = None) -> None:
+        """Writes this many values of 500 bytes, and waits for all answers, also while the master changes."""
+        left = count
+        while left:
+            node = self.nodes[at or self.master() or min(self.nodes)]
+            with contextlib.suppress(paxos.PaxosError):  # during an election the outcome of a proposal may be unknown
+                await node.propose_many([VALUE] * min(left, 500), timeout=2)
+                left -= min(left, 500)
+
+    def of(self, id_: int) -> mirror_machines.Journal:
+        machine = self.nodes[id_]._group.machines[0]
+        assert isinstance(machine, mirror_machines.Journal)
+        return machine
+
+    async def deleted(self, *ids: int) -> None:
+        """Writes until all these nodes have deleted log."""
+        while not all(self.nodes[id_].status().first_kept for id_ in ids or self.nodes):
+            await self.write(500)
+
+    async def level(self, what: str = "all nodes have caught up and have a vote") -> None:
+        def there() -> bool:
+            seen = {(s.chosen, s.applied, s.checksum, s.votes) for s in (n.status() for n in self.nodes.values())}
+            return len(seen) == 1 and next(iter(seen))[3]
+
+        await until(there, what)
+        assert len({tuple(self.of(id_).values) for id_ in self.nodes}) == 1
 
 
 @contextlib.asynccontextmanager
 async def cluster(
-    path: Path, count: int = 3, *, machine: Any = Journal, addresses: dict[int, str] | None = None, **options: Any
+    path: Path, count: int = 3, *, machine: Any = Journal, **options: Any
 ) -> AsyncIterator[dict[int, paxos.Node]]:
-    """A formed cluster in which all nodes know the master."""
-    addresses = addresses or book(count)
-    nodes: dict[int, paxos.Node] = {}
-    try:
-        for i in addresses:
-            nodes[i] = await paxos.Node.open(
-                path / str(i), node_id=i, cluster=addresses, state_machine=machine, **(PATIENT | options)
-            )
-        for node in nodes.values():
-            await node.wait_ready(DEADLINE)
-        yield nodes
-    finally:
-        for node in nodes.values():
-            await node.close()
+    """The nodes of a formed ``Cluster`` with the default limits."""
+    async with Cluster(path, machine, count, limits={}, **options) as made:
+        yield made.nodes
 
 
-def master_of(nodes: dict[int, paxos.Node]) -> paxos.Node:
-    return next(node for node in nodes.values() if node.is_master())
+def run(path: Path, story: Callable[[Cluster], Any], **options: Any) -> None:
+    async def main() -> None:
+        async with Cluster(path, **options) as cluster:
+            await story(cluster)
+
+    asyncio.run(main())
+
+
+def other_than(*ids: int) -> int:
+    return next(id_ for id_ in (1, 2, 3) if id_ not in ids)
+
+
+def flip(file: Path, offset: int) -> None:
+    data = bytearray(file.read_bytes())
+    data[offset] ^= 0x10
+    file.write_bytes(data)
