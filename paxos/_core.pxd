@@ -61,7 +61,7 @@ cdef void replica_peer(Replica *r, int64_t now, uint32_t index, bint up) noexcep
 # Tells the followers of this master, or the master of this follower, that this node is alive. Confirms nothing.
 cdef void replica_show(Replica *r) noexcept nogil
 # Allows or forbids this node to lead. If leading is forbidden, the node stops being master or candidate at once.
-cdef void replica_resign(Replica *r, int64_t now, bint may_lead) noexcept nogil
+cdef void replica_allow_leading(Replica *r, int64_t now, bint may_lead) noexcept nogil
 
 # ---- steps: membership ----
 

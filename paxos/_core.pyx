@@ -82,7 +82,8 @@ from paxos.protocol._mastership cimport (
     mastership_hand, mastership_now, mastership_leave, mastership_tell,
 )
 from paxos.protocol._membership cimport (
-    membership_advance, membership_first, membership_has, membership_install, membership_place, membership_self, votes,
+    membership_advance, membership_first, membership_has, membership_install, membership_place, membership_self,
+    remote_master, votes,
 )
 from paxos.protocol._proposer cimport (
     proposer_accepted, proposer_deadline, proposer_durable, proposer_elected, proposer_forward_again,
@@ -95,8 +96,8 @@ from paxos.protocol._read_index cimport (
 )
 from paxos.protocol._sleep cimport sleep_asked, sleep_asks, sleep_disturbed, sleep_due, sleep_end, sleep_ends
 from paxos.protocol._replica cimport (
-    Chunk, LITTLE_ROOM, Options, Pending, ROLE_FOLLOWER, ROLE_MASTER, ROLE_PREPARING, ROOM, Replica, Slot, frame_begin, frame_end,
-    in_ring, others, remote_master, send_reject, set_master, slot_free, slot_take,
+    Chunk, LITTLE_ROOM, Options, Pending, ROLE_FOLLOWER, ROLE_MASTER, ROLE_PREPARING, ROOM, Replica, Slot, frame_begin,
+    frame_end, in_ring, others, send_reject, set_master, slot_free, slot_take,
 )
 from paxos.protocol._types cimport (
     ALPHA, Accept, Accepted, Ballot, FRAME_ACCEPT, FRAME_ACCEPTED, FRAME_FORWARD, FRAME_FORWARD_REFUSED,
@@ -536,7 +537,7 @@ cdef void replica_show(Replica *r) noexcept nogil:
         _answer_heartbeat(r, bit(remote_master(r)), &r.master_ballot, 0)
 
 
-cdef void replica_resign(Replica *r, int64_t now, bint may_lead) noexcept nogil:
+cdef void replica_allow_leading(Replica *r, int64_t now, bint may_lead) noexcept nogil:
     _wake(r, now)
     r.may_lead = may_lead
     if not may_lead and r.role != ROLE_FOLLOWER:

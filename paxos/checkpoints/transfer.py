@@ -44,7 +44,7 @@ _PART: Final = struct.Struct("<BQIII")
 _PIECE: Final = struct.Struct("<BQII")
 
 #: Size of the parts of a manifest in bytes. The last part may be shorter. A part and its header must fit into one
-#: message between two nodes (at most CARRY_MAX bytes).
+#: message between two nodes (at most PEER_MESSAGE_MAX bytes).
 PART: Final = 1 << 20
 #: Largest number of pieces that the receiver fetches at the same time.
 WINDOW: Final = 8

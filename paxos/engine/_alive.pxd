@@ -6,9 +6,8 @@ from paxos.protocol._types cimport Frame
 
 # Handles an ALIVE frame.
 cdef void alive_heard(Host *h, const Frame *frame) noexcept nogil
-# Call this in every round. Tells the others that this node is alive, and looks for silent nodes.
-cdef void alive_tick(Host *h) noexcept nogil
-cdef void alive_tell(Host *h) noexcept nogil
-# Reports that this node has not listened to the others for `time` ns.
-cdef void alive_deaf(Host *h, int64_t time) noexcept nogil
+# Call this in every round. Tells the other nodes that this node is alive, and finds silent nodes.
+cdef void alive_check(Host *h) noexcept nogil
 cdef int64_t alive_deadline(const Host *h) noexcept nogil
+# The log calls this function between the pieces of a long write. `host` points to the Host.
+cdef void long_write_pause(void *host) noexcept nogil

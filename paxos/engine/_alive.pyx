@@ -1,5 +1,5 @@
 # cython: language_level=3
-"""Finds nodes that have failed without notice, for all groups together.
+"""Shows the other nodes that this node is alive, and finds nodes that have failed without notice.
 
 The first group notices such a failure by itself, because its master sends frequent heartbeats. The masters of the other
 groups send few heartbeats, and none while their group sleeps (protocol/_sleep). Instead, each node with such groups
@@ -7,19 +7,31 @@ sends ALIVE to all other nodes. If a node falls silent, the others treat this li
 has led elects a new master.
 
 ALIVE only says that the process lives, and not that it still leads a certain group. If another node has taken over a
-group, that node sends heartbeats, and they end the sleep of the group.
+group, that node sends heartbeats, and these heartbeats end the sleep of the group.
+
+**Long log writes.** On a slow disk, the log write of a large value takes longer than an election timeout. During the
+write, the engine's thread neither reads nor handles frames. The other nodes would elect another master, and the new
+master would have to write the same value again.
+
+So the log divides a long write into pieces, and calls long_write_pause after each piece. This function
+
+- sends the frames that wait, and tells the other nodes that this node is alive. These messages confirm nothing, and
+  depend on no record that is not durable (rule 2).
+- does not blame the other nodes for their silence, because this node does not listen to them during the write.
 """
 from libc.stdint cimport INT64_MAX, int64_t, uint8_t, uint32_t, uint64_t
-from libc.string cimport memcpy
+from libc.string cimport memcpy, memset
 
-from paxos._core cimport replica_peer
+from paxos._core cimport replica_peer, replica_show
 from paxos.engine._chosen_cache cimport frame_head
-from paxos.engine._effects cimport execute_effects, group_place
-from paxos.engine._state cimport Group
-from paxos.protocol._codec cimport crc32c
+from paxos.engine._effects cimport execute_effects, group_place, node_places
+from paxos.engine._queues cimport clock_now
+from paxos.engine._state cimport Group, Host
+from paxos.protocol._codec cimport crc32c, out_free
+from paxos.protocol._election cimport election_deaf
 from paxos.protocol._formation cimport formation_admits
 from paxos.protocol._membership cimport membership_place
-from paxos.protocol._types cimport Alive, FRAME_ALIVE, HEARTBEAT_MAX, NOWHERE, bit
+from paxos.protocol._types cimport Alive, EFFECT_SEND, Effect, FRAME_ALIVE, HEARTBEAT_MAX, NOWHERE, Outbox, bit
 
 
 cdef void alive_heard(Host *h, const Frame *frame) noexcept nogil:
@@ -35,7 +47,7 @@ cdef void alive_tell(Host *h) noexcept nogil:
     cdef uint8_t out[72]
     cdef Frame f
     cdef Alive body
-    if h.group_count < 2 or h.left:
+    if h.group_count < 2 or h.stopped_voting:
         return
     body.every = <uint64_t>h.options.heartbeat
     frame_head(h, &f, FRAME_ALIVE, sizeof(out))
@@ -57,7 +69,7 @@ cdef void _lost(Host *h, uint32_t index) noexcept nogil:
             execute_effects(h, &g.replica.out, g)
 
 
-cdef void alive_tick(Host *h) noexcept nogil:
+cdef void alive_check(Host *h) noexcept nogil:
     cdef uint32_t i
     if h.now >= h.alive_due:
         h.alive_due = h.now + h.options.heartbeat
@@ -69,6 +81,7 @@ cdef void alive_tick(Host *h) noexcept nogil:
 
 
 cdef void alive_deaf(Host *h, int64_t time) noexcept nogil:
+    """Call this after this node has not listened to the other nodes for `time` ns."""
     cdef uint32_t i
     for i in range(h.formation.members.count):
         if h.alive[i] != 0:
@@ -82,3 +95,39 @@ cdef int64_t alive_deadline(const Host *h) noexcept nogil:
         if h.alive[i] != 0:
             when = min(when, h.alive[i])
     return when
+
+
+# ---- long log writes ----
+
+cdef void _show(Host *h, Group *g) noexcept nogil:
+    # The log may also write while the host carries out the effects of a step. So these effects must stay as they are.
+    cdef Outbox out = g.replica.out
+    cdef Effect *e
+    cdef size_t i
+    memset(&g.replica.out, 0, sizeof(Outbox))
+    replica_show(g.replica)
+    for i in range(g.replica.out.count):
+        e = &g.replica.out.effects[i]
+        if e.type == EFFECT_SEND and e.after <= g.replica.durable:
+            h.link.send(h.link.context, node_places(g, e.peers), g.replica.out.arena + e.head, e.head_size, e.value)
+    out_free(&g.replica.out)
+    g.replica.out = out
+
+
+cdef void long_write_pause(void *host) noexcept nogil:
+    cdef Host *h = <Host *>host
+    cdef int64_t now = clock_now(&h.queues.clock)
+    cdef int64_t deaf = now - max(h.now, h.paused_at)
+    cdef bint show = now - h.shown_at >= h.options.heartbeat
+    cdef uint32_t i
+    h.paused_at = now
+    if show:
+        h.shown_at = now
+        alive_tell(h)
+    alive_deaf(h, deaf)
+    for i in range(h.group_count):
+        if h.groups[i].replica != NULL and not h.groups[i].replica.asleep:
+            election_deaf(h.groups[i].replica, deaf)
+            if show:
+                _show(h, h.groups[i])
+    h.link.flush(h.link.context, now)

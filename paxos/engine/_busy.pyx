@@ -55,7 +55,7 @@ cdef void busy_add(Host *h, Group *g) noexcept nogil:
         h.timers = <Group **>xrealloc(h.timers, h.group_room * sizeof(Group *))
     h.groups[h.group_count] = g
     h.group_count += 1
-    g.news = True
+    g.status_changed = True
     if g.id != 0:
         ids_put(&h.ids, g.id, g)
     busy_wake(h, g)
@@ -90,7 +90,7 @@ cdef void busy_wake(Host *h, Group *g) noexcept nogil:
         h.busy_count += 1
     if g.period != h.period:
         g.period = h.period
-        h.stirred += 1
+        h.active += 1
 
 
 cdef void busy_due(Host *h) noexcept nogil:
@@ -98,8 +98,8 @@ cdef void busy_due(Host *h) noexcept nogil:
     if h.now >= h.period_end:
         h.period_end = h.now + h.options.heartbeat
         h.period += 1
-        h.crowd = h.stirred
-        h.stirred = 0
+        h.active_before = h.active
+        h.active = 0
     while h.timer_count and h.timers[0].due <= h.now:
         g = h.timers[0]
         _stop_timer(h, g)
@@ -111,7 +111,7 @@ cdef void busy_rest(Host *h, uint32_t at, int64_t due) noexcept nogil:
     h.busy_count -= 1
     h.busy[at] = h.busy[h.busy_count]
     g.busy = False
-    # Most groups rest until a later time than before. An old timer then stays: it only wakes the group once too early.
+    # Most groups rest until a later time than before. The old timer then stays, and wakes the group once too early.
     if g.timer != 0 and g.due <= due:
         return
     g.due = due
@@ -128,11 +128,11 @@ cdef void busy_unsealed(Host *h, Group *g) noexcept nogil:
         h.unsealed = g
 
 
-cdef void busy_turn(Host *h, Group *g) noexcept nogil:
+cdef void busy_delay_election(Host *h, Group *g) noexcept nogil:
     cdef Replica *r = g.replica
     if g.id == 0 or r.asleep or r.role == ROLE_MASTER or h.now < r.election_deadline:
         return
-    if g.turn + h.options.election_min < h.now:     # the group has no turn, or has not needed it
+    if g.turn + h.options.election_min < h.now:     # the group has no time for its election, or has not used that time
         g.turn = h.next_turn = max(h.next_turn, h.now)
         h.next_turn += TURN
     if h.now < g.turn:

@@ -204,7 +204,7 @@ cdef void cache_refill(Host *h, Group *g) noexcept nogil:
         value_unref(value)
         read += head.size
         g.cursor += 1
-        g.news = True
+        g.status_changed = True
     deliver(h, g)
 
 

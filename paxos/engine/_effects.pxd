@@ -10,7 +10,7 @@ from paxos.protocol._types cimport Membership, Outbox, Value
 
 # Carries out the effects in `out`. g is the group whose step returned them, or NULL for a step of the formation.
 cdef void execute_effects(Host *h, Outbox *out, Group *g) noexcept nogil
-# Sends a frame to members of the first group, and completes its header. A node that has left sends nothing.
+# Sends a frame to members of the first group, and completes its header. After groups_stop_voting, sends nothing.
 cdef void send(Host *h, uint32_t peers, uint8_t *head, size_t size, Value *value) noexcept nogil
 # Sends the frames that have waited for log records with numbers up to `durable`.
 cdef void held_release(Host *h, HeldQueue *q, uint64_t durable) noexcept nogil
@@ -25,7 +25,7 @@ cdef uint32_t group_place(const Group *g, uint32_t index) noexcept nogil
 cdef void tell_lease(Host *h, Group *g) noexcept nogil          # tells Python whether this node holds the lease
 cdef void make_replica(Host *h, Group *g, const Membership *members) noexcept nogil
 cdef void begin(Host *h, Group *g) noexcept nogil               # starts a replica; a second call does nothing
-# Begins the delivery of chosen values to Python, from `instance` on. Tells Python what it must know before.
+# Begins the delivery of chosen values to Python, from `instance` on. First sends Python the state of the group.
 cdef void begin_delivery(Host *h, Group *g, uint64_t instance) noexcept nogil
 # Restores a record of the log in the replica of group g. If the record contains a value, stores the position of the
 # record in the index of instances. Returns 0, or -1 if the record contradicts earlier records.

@@ -11,7 +11,9 @@ from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 from libc.stdlib cimport free
 from libc.string cimport memcmp, memcpy, memset
 from paxos.protocol._codec cimport crc32c, out_clear
-from paxos._core cimport replica_new, replica_peer, replica_resign, replica_restore, replica_start, replica_submit
+from paxos._core cimport (
+    replica_allow_leading, replica_new, replica_peer, replica_restore, replica_start, replica_submit,
+)
 from paxos.engine._busy cimport busy_wake
 from paxos.engine._queues cimport (
     EVENT_BEHIND, EVENT_DIVERGED, EVENT_FORMED, EVENT_MASTER, EVENT_MASTERSHIP, EVENT_MEMBERSHIP, EVENT_READ_INDEX,
@@ -38,10 +40,10 @@ from paxos.engine._step_log cimport step_log
 cdef void send(Host *h, uint32_t peers, uint8_t *head, size_t size, Value *value) noexcept nogil:
     """Sends a frame. If it has no value, its header also names the position up to which the log is durable (rule 31).
 
-    The records that the frame depends on are durable now, so this position is behind them.
+    The records that the frame depends on are durable now, so this position is after these records.
     """
     cdef uint32_t position = <uint32_t>(h.store.told // BLOCK), crc
-    if h.left:
+    if h.stopped_voting:
         return
     if value == NULL:
         memcpy(head + sizeof(Frame) - 4, &position, 4)     # the last field of the header
@@ -141,7 +143,7 @@ cdef void execute_effects(Host *h, Outbox *out, Group *g) noexcept nogil:
             if e.code != RECORD_BASE:
                 continue
         if g != NULL:
-            g.news = True           # Python must not get the event of this effect before the status
+            g.status_changed = True  # Python must not get the event of this effect before the status
         if e.type == EFFECT_CHOSEN:
             index_set_chain(&g.index, e.instance, <uint32_t>e.after)
             cache_chosen(h, g, e.instance, e.value)
@@ -301,14 +303,14 @@ cdef void begin(Host *h, Group *g) noexcept nogil:
     cdef uint32_t up = h.link.connected(h.link.context)
     if g.begun:
         return
-    g.begun = g.news = True
+    g.begun = g.status_changed = True
     members_changed(h, g)
     if g.delivers:
         begin_delivery(h, g, g.cursor)
     replica_start(g.replica, h.now)
     execute_effects(h, &g.replica.out, g)
     if not may_stand(h, g):
-        replica_resign(g.replica, h.now, False)
+        replica_allow_leading(g.replica, h.now, False)
         execute_effects(h, &g.replica.out, g)
     for i in range(h.formation.members.count):
         place = group_place(g, i)

@@ -24,4 +24,4 @@ cdef bint group_stamp(Host *h, Group *g) noexcept nogil
 cdef void group_stand(Host *h, Group *g) noexcept nogil
 cdef void groups_stand(Host *h) noexcept nogil
 # From now on, this node neither votes nor leads, because its log is wrong or old (rules 28 and 31).
-cdef void groups_leave(Host *h) noexcept nogil
+cdef void groups_stop_voting(Host *h) noexcept nogil

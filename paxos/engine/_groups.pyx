@@ -5,8 +5,8 @@
 come later in the log. So a restart that finds a vote also finds the group, without the table of groups in Python.
 
 A new group on this node is safe, although its replica has promised nothing. Either this incarnation of the node never
-had a replica of the group. Or the node has lost its log. Then it is a new incarnation, and the group does not know it
-yet. It votes only after the group has accepted it as a member (rule 10).
+had a replica of the group. Or the node has lost its log. Then the node is a new incarnation, which the group does not
+know yet. The node votes only after the group has accepted the new incarnation as a member (rule 10).
 
 **A dropped group** leaves its id in the log for good (rule 35).
 """
@@ -14,7 +14,7 @@ from libc.stdint cimport uint8_t, uint32_t, uint64_t
 from libc.stdlib cimport free
 from libc.string cimport memcpy, memmove, memset
 
-from paxos._core cimport replica_base_again, replica_free, replica_resign
+from paxos._core cimport replica_base_again, replica_free, replica_allow_leading
 from paxos.engine._busy cimport busy_add, busy_remove, busy_unsealed
 from paxos.engine._chosen_cache cimport cache_free, frame_head
 from paxos.engine._effects cimport begin, execute_effects, held_free, make_replica, node_places, send
@@ -32,7 +32,7 @@ cdef enum:
     ROWS = 1024                     # maximum number of rows in one RECORD_DROPPED
     ASK_EVERY = 100000000           # ns between two calls of groups_ask that send something
     ASK_FOR = 8                     # number of groups for which this node asks at a time
-    ASK_FIRST = 6                   # so many of them may be endangered groups that need not wait for their turn
+    ASK_FIRST = 6                   # maximum number of endangered groups among those, which are asked out of order
 
 
 cdef Group *groups_add(Host *h, uint32_t id) noexcept nogil:
@@ -61,7 +61,7 @@ cdef void groups_free(Host *h) noexcept nogil:
     free(h.busy)
     free(h.timers)
     h.groups = h.busy = h.timers = NULL
-    h.group_count = h.busy_count = h.timer_count = h.group_room = h.outside = h.making = 0
+    h.group_count = h.busy_count = h.timer_count = h.group_room = h.outside = h.awaits_checkpoint = 0
     h.unsealed = NULL
     ids_free(&h.ids)
     free(h.dropped)
@@ -87,7 +87,8 @@ cdef void groups_make(Host *h, uint32_t id, const Value *members) noexcept nogil
     g.base_segment = segment
     begin(h, g)
     # All nodes make the group at the same moment. If two of them stood for election, the first winner would soon lose the
-    # mastership, and the outcome of its first values would be unknown. So they take turns, in another order for each group.
+    # mastership, and the outcome of its first values would be unknown. So the nodes stand one after the other,
+    # in another order for each group.
     g.replica.election_deadline += (<uint64_t>g.replica.self + id) % m.count * h.options.election_min
 
 
@@ -98,8 +99,8 @@ cdef bint group_stamp(Host *h, Group *g) noexcept nogil:
     r.stamp.kind = STAMP_KIND if g.stamps & STAMPS_TIME or g.version else 0
     r.stamp.version = g.version
     r.stamp.time = h.now + h.epoch if g.stamps & STAMPS_TIME else 0
-    # Only Python knows which stamps a group needs. It may never start the group, for example after the state machine of
-    # the first group has failed. Then another node must lead.
+    # Only Python knows which stamps a group needs. Python may never start the group, for example after the state machine
+    # of the first group has failed. Then another node must lead.
     if not g.served and h.now - r.elected_at > h.options.election_max:
         g.unserved = True
         group_stand(h, g)
@@ -166,12 +167,12 @@ cdef void groups_drop(Host *h, uint32_t id) noexcept nogil:
     row.first = row.last = id
     if not _log(h, &row, 1):
         h.dropped_unlogged = True
-    if h.holder == id:
-        h.held = False
+    if h.oldest_log_user == id:
+        h.log_pinned = False
     h.pruning = True                    # the log may have been this long only because of this group
     if g != NULL:
         h.outside -= g.outside
-        h.making -= g.making
+        h.awaits_checkpoint -= g.awaits_checkpoint
         busy_remove(h, g)
         _free(g)
 
@@ -225,9 +226,9 @@ cdef bint _endangered(const Group *g, uint32_t connected) noexcept nogil:
 
 
 cdef void groups_ask(Host *h) noexcept nogil:
-    """Sends a JOIN for some groups. Most of them are endangered ones, and the rest goes to all groups in turn.
+    """Sends a JOIN for some groups: first for endangered groups, and then for the next groups in Host.groups.
 
-    A group without a majority cannot answer. So it must not keep the others from getting their turn.
+    A group without a majority cannot answer. So such a group must not use up the JOINs of the other groups.
     """
     cdef uint32_t i, connected, sent = 0
     cdef const Group *g
@@ -253,7 +254,7 @@ cdef void group_stand(Host *h, Group *g) noexcept nogil:
     if g.replica != NULL:
         g.replica.disk_full = h.disk_full
         if g.replica.may_lead != may_stand(h, g):
-            replica_resign(g.replica, h.now, may_stand(h, g))
+            replica_allow_leading(g.replica, h.now, may_stand(h, g))
             execute_effects(h, &g.replica.out, g)
 
 
@@ -263,8 +264,8 @@ cdef void groups_stand(Host *h) noexcept nogil:
         group_stand(h, h.groups[i])
 
 
-cdef void groups_leave(Host *h) noexcept nogil:
+cdef void groups_stop_voting(Host *h) noexcept nogil:
     h.may_lead = False
     groups_stand(h)
     h.link.flush(h.link.context, h.now)
-    h.left = True
+    h.stopped_voting = True

@@ -35,7 +35,7 @@ cdef void members_join(Host *h, const Frame *frame) noexcept nogil:
 cdef bint _is_alone(const Host *h, const Replica *r) noexcept nogil:
     """Whether this node has known no master for some time. The members that it knows may all have been removed.
 
-    An only voter has chosen its members itself, so it believes nobody else.
+    A node that is the only voter has chosen its members itself, so that node believes no other node.
     """
     cdef int64_t since = max(h.awake, max(h.met_at, r.heard_master))
     cdef int64_t patience = max(ALONE * <int64_t>1000000000, max(2 * h.options.election_max, 3 * r.master_every))
@@ -43,7 +43,7 @@ cdef bint _is_alone(const Host *h, const Replica *r) noexcept nogil:
 
 
 cdef void members_met(Host *h) noexcept nogil:
-    """Notes when this node reached a member after a long time without one. That member may soon bring a master.
+    """Notes when this node reached a member after a long time without one. That member may soon name a master.
 
     A short break counts for nothing: a node that was removed accepts each connection, and ends it at once.
     """
@@ -75,8 +75,8 @@ cdef void members_told(Host *h, const Frame *frame, bint answers) noexcept nogil
 
     Without this message, a node could not learn the present members if all members that it knows were removed while the
     node was stopped. But the sender may also be a copy that runs elsewhere, and may have chosen other members together with
-    other copies (rule 31). So this node believes a node that it does not know only if it finds no master, and a
-    member only if it answers at its address.
+    other copies (rule 31). So this node believes an unknown sender only while this node finds no master. This node
+    believes a member only if that member answers at its address.
     """
     cdef Membership members
     cdef Group *g = h.groups[0]     # the sender's membership is that of the first group

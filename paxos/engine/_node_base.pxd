@@ -38,7 +38,7 @@ cdef class NodeBase:
     # - Otherwise the function raises DamagedLog.
     cdef int recover(self, object directory, object segment_size, bint direct, bint quarantine, uint64_t seed,
                      uint64_t fresh_hi, uint64_t fresh_lo) except -1
-    cdef int forsake(self) except -1
+    cdef int close_old_copy(self) except -1
     cdef int refuse_outgrown(self) except -1
     cdef int put_aside(self, DataDir folder, str why) except -1
     cdef int open_log(self, object directory, object segment_size, bint direct) except -1

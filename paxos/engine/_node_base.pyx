@@ -11,11 +11,11 @@ from libc.string cimport memcpy, memset
 from paxos.engine._groups cimport groups_add
 from paxos.engine._ids cimport Ids
 from paxos.engine._queues cimport (
-    GroupQueue, GroupStatus, ORDER_BASE, ORDER_CARRY, ORDER_CHAIN, ORDER_CHANGE, ORDER_DELIVER, ORDER_DROP, ORDER_EPOCH,
-    ORDER_ADMIT, ORDER_STAMPS, ORDER_GROUP_DROP, ORDER_GROUP_MAKE, ORDER_INSTALL, ORDER_LEASE, ORDER_LEAVE, ORDER_MAKING,
-    ORDER_MEMBERS, ORDER_READ, ORDER_STAND, ORDER_TRANSFER, REASONS, Status, clock_now, queues_add, queues_alive,
-    queues_disk_full, queues_forget, queues_group, queues_leased, queues_members, queues_membership, queues_order,
-    queues_gather, queues_poke, queues_remove, queues_status,
+    GroupQueue, GroupStatus, ORDER_ALLOW_LEADING, ORDER_CHAIN, ORDER_CHANGE, ORDER_CHECKPOINT, ORDER_DAMAGED_SEGMENT,
+    ORDER_DELIVER, ORDER_EPOCH, ORDER_GROUP_DROP, ORDER_GROUP_MAKE, ORDER_INSTALL, ORDER_LEASE, ORDER_MEMBERS,
+    ORDER_PEER_MESSAGE, ORDER_PROMOTE_ONLY, ORDER_READ, ORDER_STAMPS, ORDER_STOP_VOTING, ORDER_TRANSFER, ORDER_TRIM_LOG,
+    REASONS, Status, clock_now, queues_add, queues_alive, queues_disk_full, queues_forget, queues_gather, queues_group,
+    queues_leased, queues_members, queues_membership, queues_order, queues_poke, queues_remove, queues_status,
 )
 from paxos.protocol._formation cimport STATE_EMPTY, STATE_FORMED, formation_init
 from paxos.log._log cimport SEGMENT_FOR_ANY, SEGMENT_MAX, SEGMENT_MIN, RecordRef
@@ -31,8 +31,8 @@ from paxos.engine._pending_proposals cimport (
     proposals_admit, proposals_drain, proposals_queue, proposals_submit, proposals_submit_one,
 )
 from paxos.protocol._types cimport (
-    ALPHA, CHUNK_WINDOW, GROUP_MAX, MAX_MEMBERS, NOWHERE, ROUND_MAX, ChunkHead, Membership, MembershipHead, Value, popcount,
-    value_new, xalloc,
+    ALPHA, CHUNK_WINDOW, ChunkHead, GROUP_MAX, MAX_MEMBERS, Membership, MembershipHead, NOWHERE, ROUND_MAX, Value,
+    popcount, value_new, xalloc,
 )
 
 from paxos.engine._replay import voters_in
@@ -56,7 +56,7 @@ if len(REASON_NAMES) != REASONS:
 cdef enum:
     VALUE_MAX = 67108864            # maximum bytes of a value. The option max_value of a node may be lower
     FRAME_ROOM = 1114112            # a frame may exceed the largest value by this much: 1 MiB of values, and headers
-    CARRY_MAX = 1110016             # maximum bytes in one call of send(). Every node accepts a frame of this size
+    PEER_MESSAGE_MAX = 1110016      # maximum bytes in one call of send(). Every node accepts a frame of this size
     RECORD_ROOM = 65536             # a segment is larger than the largest record by at least this many bytes
 
 
@@ -180,12 +180,12 @@ cdef class NodeBase:
         self.replay(seed, fresh_hi, fresh_lo)
         return 0
 
-    cdef int forsake(self) except -1:
+    cdef int close_old_copy(self) except -1:
         """Marks the log as an old copy and closes it (rule 31). The next call of recover() sets the log aside."""
         cdef Host *h = self.host
-        self.distrust(NONE_WRONG, h.copied.decode())    # all its values were chosen, so its checkpoints are right
+        self.distrust(NONE_WRONG, h.old_copy_reason.decode())  # all its values were chosen, so its checkpoints are right
         self.release()
-        h.copied[0] = 0
+        h.old_copy_reason[0] = 0
         h.greeted_by = 0
         h.pruning = False
         h.formation_segment = h.starts_segment = 0
@@ -517,7 +517,7 @@ cdef class NodeBase:
     def base(self, uint64_t instance):
         """Reports that a checkpoint of all instances below ``instance`` is durable here."""
         self.ensure_open()
-        self.order(ORDER_BASE, 0, instance, 0, NULL)
+        self.order(ORDER_TRIM_LOG, 0, instance, 0, NULL)
 
     def log_span(self):
         """Returns (oldest segment, newest segment, offset up to which the newest segment is durable)."""
@@ -534,7 +534,7 @@ cdef class NodeBase:
         """Reports that a segment is damaged. The engine deletes the segment as soon as a checkpoint covers its
         content."""
         if not self.node().stopped:
-            self.order(ORDER_DROP, 0, segment, 0, NULL)
+            self.order(ORDER_DAMAGED_SEGMENT, 0, segment, 0, NULL)
 
     def ask_chain(self, uint64_t instance):
         """Asks for the chain checksum after an instance. An event reports the checksum (0: not known here)."""
@@ -566,7 +566,7 @@ cdef class NodeBase:
     def part(self):
         """Until this node restarts, it takes no part in the decisions of the cluster (rule 28)."""
         if not self.node().stopped:
-            self.order(ORDER_LEAVE, 0, 0, 0, NULL)
+            self.order(ORDER_STOP_VOTING, 0, 0, 0, NULL)
 
     def distrust(self, uint64_t first, str why not None):
         """Writes a durable mark, which says that this group is wrong from instance ``first`` on (rule 28)."""
@@ -577,7 +577,7 @@ cdef class NodeBase:
     def making(self, bint wait, bint troubled, uint64_t budget=0):
         """Reports on the checkpoints of this node."""
         if not self.node().stopped:
-            self.order(ORDER_MAKING, troubled, budget, wait, NULL)
+            self.order(ORDER_CHECKPOINT, troubled, budget, wait, NULL)
 
     def stamps(self, bint timed, uint32_t version, bint wait):
         if not self.node().stopped:
@@ -589,7 +589,7 @@ cdef class NodeBase:
 
     def promote_only(self, uint32_t node):
         if not self.node().stopped:
-            self.order(ORDER_ADMIT, node, 0, 0, NULL)
+            self.order(ORDER_PROMOTE_ONLY, node, 0, 0, NULL)
 
     def install(self, uint64_t instance, uint32_t chain, bytes membership not None):
         """Reports that a checkpoint from another node is durable here, and that the state machines have restored it."""
@@ -640,12 +640,12 @@ cdef class NodeBase:
         cdef Value *value
         cdef size_t size = data.shape[0]
         self.ensure_open()
-        if size > CARRY_MAX:
-            raise ValueError(f"{size} bytes are too many for one call: at most {CARRY_MAX} can be sent at once")
+        if size > PEER_MESSAGE_MAX:
+            raise ValueError(f"{size} bytes are too many for one call: at most {PEER_MESSAGE_MAX} can be sent at once")
         value = value_new(0, 0, <uint32_t>size)
         if size:
             memcpy(value.data, &data[0], size)
-        return bool(self.order(ORDER_CARRY, node, 0, 0, value))
+        return bool(self.order(ORDER_PEER_MESSAGE, node, 0, 0, value))
 
     def poke(self):
         """Makes fileno() readable, so that drain() is called soon. May be called on any thread."""
@@ -654,7 +654,7 @@ cdef class NodeBase:
 
     def resign(self, bint may_lead):
         self.ensure_open()
-        self.order(ORDER_STAND, may_lead, 0, 0, NULL)
+        self.order(ORDER_ALLOW_LEADING, may_lead, 0, 0, NULL)
 
     def status(self):
         cdef Status s
@@ -676,7 +676,7 @@ cdef class NodeBase:
             "established": bool(g.established), "chosen": g.chosen, "heard_chosen": g.heard_chosen,
             "chain": g.chain, "delivered": g.delivered,
             "first_kept": g.first_kept, "log_segments": s.segments, "log_size": s.log_size,
-            "disk_full": bool(s.disk_full), "holder": s.holder if s.held else None,
+            "disk_full": bool(s.disk_full), "holder": s.oldest_log_user if s.log_pinned else None,
             "segment_bytes": node.segment_bytes, "outsider": bool(g.outsider), "votes": bool(g.votes),
             "replaced": bool(g.replaced),
             "membership_version": m.version, "mastership": (m.master, m.mastership), "lease_ns": m.lease,

@@ -1,6 +1,6 @@
 # cython: language_level=3
 """Finds data directories that are old copies (rule 31): after a snapshot or a backup was restored, or after a directory
-was copied while its node went on. _starts has the rules."""
+was copied while its node was running. _starts has the rules."""
 from libc.stdint cimport uint8_t, uint32_t, uint64_t
 from paxos.engine._state cimport Host
 from paxos.protocol._types cimport Frame

@@ -2,13 +2,13 @@
 """Finds data directories that are old copies (rule 31). The .pxd file describes the functions.
 
 Each frame without a value names the position up to which the sender's log is durable (_effects.send). Each node keeps
-the highest position of every other node, and the start that has named it. It writes this knowledge to its own log with
-its next write, and tells it to the other members. In a HELLO, it tells the receiver what it knows about the receiver.
+the highest position of every other node, and the start that has named this position. The node adds these positions to its
+next log write, and sends them to the other members. A HELLO contains what the sender knows about the receiver.
 
 So a node learns from others how far its log once reached. If the log was shorter when the node started, the directory
 is an old copy. While a node starts, it first waits for the HELLO of all other members (native_ask in network/_host). If
-it finds out then, it sets its log aside at once. If it finds out later, it stops voting, and does the same at its next
-start.
+a HELLO proves that the directory is an old copy, the node sets its log aside at once. If the proof comes later, the node
+stops voting, and sets its log aside at its next start.
 """
 from libc.stdint cimport uint8_t, uint32_t, uint64_t
 from libc.stdio cimport snprintf
@@ -22,8 +22,8 @@ from paxos.protocol._formation cimport REFUSE_NONE, REFUSE_OLD_COPY, STATE_FORME
 from paxos.protocol._membership cimport membership_place
 from paxos.protocol._replica cimport Replica
 from paxos.protocol._starts cimport (
-    STARTS_FRAME, STARTS_MAX, Starts, start_follows, starts_copied, starts_find, starts_greeted, starts_learn, starts_met,
-    starts_own, starts_proved, starts_write,
+    STARTS_FRAME, STARTS_MAX, Starts, start_follows, starts_copied, starts_find, starts_greeted, starts_learn,
+    starts_met, starts_own, starts_proved, starts_write,
 )
 from paxos.protocol._types cimport FRAME_STARTS, Frame, Hello, NOWHERE, RECORD_STARTS, Start, bit
 
@@ -37,10 +37,11 @@ cdef void _claimed(Host *h, uint32_t node, const Start *claim) noexcept nogil:
     if not starts_proved(&h.formation.starts, node):
         return
     h.greeted_by |= bit(membership_place(&h.formation.members, node))
-    if h.copied[0] or not starts_copied(&h.formation.starts, claim):
+    if h.old_copy_reason[0] or not starts_copied(&h.formation.starts, claim):
         return
     own = &h.formation.starts.own[h.formation.starts.own_count - 1]
-    snprintf(h.copied, sizeof(h.copied), "the data directory is an old copy: node %u knows that this node wrote its "
+    snprintf(h.old_copy_reason, sizeof(h.old_copy_reason),
+             "the data directory is an old copy: node %u knows that this node wrote its "
              "log up to position %llu in its start number %u, but the log ended at position %llu when start number %u "
              "began. A snapshot or a backup was restored, or another process runs on a copy of the directory",
              node, <unsigned long long>claim.position, claim.restart_count, <unsigned long long>own.began,
@@ -48,7 +49,7 @@ cdef void _claimed(Host *h, uint32_t node, const Start *claim) noexcept nogil:
 
 
 cdef void _proved(Host *h, uint32_t node, const Start *claim) noexcept nogil:
-    """Handles a HELLO. Together with an earlier one, it may prove that this start of the node answers at its address."""
+    """Handles a HELLO. This HELLO and an earlier one may prove that this start of the node answers at its address."""
     _claimed(h, node, claim)
     if (h.formation.members.present & ~bit(h.formation.self) & ~h.link.connected(h.link.context)) == 0:
         formation_try(&h.formation)
@@ -56,7 +57,7 @@ cdef void _proved(Host *h, uint32_t node, const Start *claim) noexcept nogil:
 
 
 cdef bint _lives(Host *h, const Start *next) noexcept nogil:
-    """Whether another start of the sender is alive. It then keeps its connections."""
+    """Whether another start of the sender is alive. That start then keeps its connections."""
     cdef const Replica *r = h.groups[0].replica
     cdef const Starts *s = &h.formation.starts
     cdef uint32_t place = membership_place(&h.formation.members, next.node), at = 0
@@ -91,7 +92,7 @@ cdef void copies_answer(Host *h, const Frame *frame) noexcept nogil:
     cdef Hello hello
     memcpy(&hello, frame + 1, sizeof(Hello))
     if membership_place(&h.formation.members, frame.sender) == NOWHERE:
-        # Only cluster= names this node. It may run on a copy itself, so nothing else that it says may have an effect.
+        # Only cluster= names the sender. The sender may run on a copy itself, so the rest of its HELLO has no effect.
         if hello.state == STATE_FORMED and hello.config > h.formation.members.version:
             h.outgrown = frame.sender
         return
@@ -119,7 +120,7 @@ cdef void copies_tell(Host *h) noexcept nogil:
     cdef uint8_t out[STARTS_FRAME]
     cdef Frame f
     cdef size_t size
-    if not h.formation.starts.untold or h.now < h.tell_due or h.left or h.formation.durable < h.formation.record:
+    if not h.formation.starts.untold or h.now < h.tell_due or h.stopped_voting or h.formation.durable < h.formation.record:
         return                      # the frame names the cluster, so the formation record must be durable (rule 9)
     h.formation.starts.untold = False
     h.tell_due = h.now + EVERY

@@ -7,13 +7,14 @@ from paxos._core cimport replica_lease, replica_members, replica_read, replica_t
 from paxos.engine._busy cimport busy_wake
 from paxos.engine._chosen_cache cimport cache_free, frame_head
 from paxos.engine._effects cimport begin_delivery, execute_effects
-from paxos.engine._groups cimport group_stand, groups_drop, groups_leave, groups_make
+from paxos.engine._groups cimport group_stand, groups_drop, groups_stop_voting, groups_make
 from paxos.engine._member_gossip cimport members_change
 from paxos.engine._prune cimport prune_base, prune_install
 from paxos.engine._queues cimport (
-    EVENT_CHAIN, ORDER_BASE, ORDER_CARRY, ORDER_CHAIN, ORDER_CHANGE, ORDER_DELIVER, ORDER_DROP, ORDER_GROUP_DROP,
-    ORDER_GROUP_MAKE, ORDER_INSTALL, ORDER_LEASE, ORDER_LEAVE, ORDER_MAKING, ORDER_MEMBERS, ORDER_READ, ORDER_STAND,
-    ORDER_ADMIT, ORDER_EPOCH, ORDER_STAMPS, ORDER_STEP_LOG, ORDER_TRANSFER, Event, Order, queues_event, queues_orders,
+    EVENT_CHAIN, Event, ORDER_ALLOW_LEADING, ORDER_CHAIN, ORDER_CHANGE, ORDER_CHECKPOINT, ORDER_DAMAGED_SEGMENT,
+    ORDER_DELIVER, ORDER_EPOCH, ORDER_GROUP_DROP, ORDER_GROUP_MAKE, ORDER_INSTALL, ORDER_LEASE, ORDER_MEMBERS,
+    ORDER_PEER_MESSAGE, ORDER_PROMOTE_ONLY, ORDER_READ, ORDER_STAMPS, ORDER_STEP_LOG, ORDER_STOP_VOTING, ORDER_TRANSFER,
+    ORDER_TRIM_LOG, Order, queues_event, queues_orders,
 )
 from paxos.engine._state cimport PEER_BACKLOG, Group, group_of
 from paxos.engine._step_log cimport step_log_switch
@@ -21,15 +22,15 @@ from paxos.log._store cimport index_chain
 from paxos.protocol._codec cimport crc32c
 from paxos.protocol._formation cimport STATE_FORMED
 from paxos.protocol._membership cimport membership_place, membership_read
-from paxos.protocol._types cimport FRAME_CARRY, NOWHERE, Frame, Membership, Value, bit, value_unref
+from paxos.protocol._types cimport FRAME_PEER_MESSAGE, NOWHERE, Frame, Membership, Value, bit, value_unref
 
 
-cdef void carry(Host *h, uint32_t group, uint32_t node, Value *bytes) noexcept nogil:
+cdef void send_peer_message(Host *h, uint32_t group, uint32_t node, Value *bytes) noexcept nogil:
     cdef uint8_t out[72]
     cdef Frame f
     cdef uint32_t i
     cdef int64_t waiting
-    frame_head(h, &f, FRAME_CARRY, sizeof(out) + bytes.size)
+    frame_head(h, &f, FRAME_PEER_MESSAGE, sizeof(out) + bytes.size)
     f.group = group
     memset(out, 0, sizeof(out))
     memcpy(out, &f, sizeof(Frame))
@@ -50,16 +51,16 @@ cdef void tell_chain(Host *h, const Group *g, uint64_t instance) noexcept nogil:
 
 cdef bint _for_node(Host *h, const Order *o) noexcept nogil:
     """Carries out an order that concerns the whole node. Returns False if the order concerns a group."""
-    if o.type == ORDER_CARRY:
+    if o.type == ORDER_PEER_MESSAGE:
         if h.formation.state == STATE_FORMED:
-            carry(h, o.group, o.node, o.value)
-    elif o.type == ORDER_DROP:
-        h.drop = max(h.drop, o.instance)
+            send_peer_message(h, o.group, o.node, o.value)
+    elif o.type == ORDER_DAMAGED_SEGMENT:
+        h.damaged_segment = max(h.damaged_segment, o.instance)
         h.pruning = h.pruning or h.group_count > 1
     elif o.type == ORDER_EPOCH:
         h.epoch = <int64_t>o.instance
-    elif o.type == ORDER_LEAVE:
-        groups_leave(h)
+    elif o.type == ORDER_STOP_VOTING:
+        groups_stop_voting(h)
     elif o.type == ORDER_STEP_LOG:
         step_log_switch(h, o.instance != 0)
     elif o.type == ORDER_GROUP_MAKE:
@@ -79,7 +80,7 @@ cdef void _for_group(Host *h, Group *g, const Order *o) noexcept nogil:
     """
     cdef Membership members
     cdef uint32_t place
-    if o.type == ORDER_STAND:
+    if o.type == ORDER_ALLOW_LEADING:
         g.may_lead = o.node != 0
         group_stand(h, g)
     elif o.type == ORDER_STAMPS:
@@ -87,9 +88,9 @@ cdef void _for_group(Host *h, Group *g, const Order *o) noexcept nogil:
         g.version = o.chain
     elif o.type == ORDER_CHAIN:
         tell_chain(h, g, o.instance)
-    elif o.type == ORDER_MAKING:
-        h.making = h.making + (o.chain != 0) - g.making
-        g.making = o.chain != 0
+    elif o.type == ORDER_CHECKPOINT:
+        h.awaits_checkpoint = h.awaits_checkpoint + (o.chain != 0) - g.awaits_checkpoint
+        g.awaits_checkpoint = o.chain != 0
         if o.instance:
             h.budget = o.instance
         if g.replica != NULL:
@@ -104,17 +105,17 @@ cdef void _for_group(Host *h, Group *g, const Order *o) noexcept nogil:
         begin_delivery(h, g, o.instance)
         g.served, g.unserved = True, False
         group_stand(h, g)
-    elif o.type == ORDER_BASE:
+    elif o.type == ORDER_TRIM_LOG:
         prune_base(h, g, o.instance)
     elif o.type == ORDER_READ:
         replica_read(g.replica, h.now, o.instance)
     elif o.type == ORDER_TRANSFER:
         # If the handover cannot begin, nothing changes, and the call in Python ends with a timeout.
-        # With chain 0, a node with a lower priority is left out, because it would hand the mastership back.
+        # With chain 0, a node with a lower priority is left out, because that node would hand the mastership back.
         place = membership_place(&g.replica.members, o.node)
         if o.chain or (place != NOWHERE and g.replica.priority[place] >= g.replica.options.priority):
             replica_transfer(g.replica, h.now, o.node)
-    elif o.type == ORDER_ADMIT:
+    elif o.type == ORDER_PROMOTE_ONLY:
         g.replica.admitted = o.node
     elif o.type == ORDER_LEASE:
         replica_lease(g.replica, h.now, o.instance)
@@ -132,7 +133,7 @@ cdef void _for_group(Host *h, Group *g, const Order *o) noexcept nogil:
         if membership_read(&members, o.value.data, o.value.size) == 0:      # NodeBase.install() checked the bytes
             prune_install(h, g, o.instance, o.chain, &members)
     busy_wake(h, g)
-    g.news = True
+    g.status_changed = True
 
 
 cdef void handle_orders(Host *h) noexcept nogil:

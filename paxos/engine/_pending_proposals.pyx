@@ -16,9 +16,9 @@ from paxos.engine._admission cimport (
     admission_begin, admission_done, admission_refuses, admission_settled, admission_take,
 )
 from paxos.engine._queues cimport (
-    GroupQueue, Queues, EVENT_AHEAD, EVENT_BEHIND, EVENT_CARRY, EVENT_CHAIN, EVENT_CHOSEN, EVENT_DIVERGED, EVENT_FORMED,
-    EVENT_LOG, EVENT_MASTER, EVENT_MASTERSHIP, EVENT_MEMBERSHIP, EVENT_READ_INDEX, EVENT_SETTLED, EVENT_STEP, Event,
-    PendingProposal, Step, clock_now, queues_group, queues_pop, queues_put,
+    EVENT_AHEAD, EVENT_BEHIND, EVENT_CHAIN, EVENT_CHOSEN, EVENT_DIVERGED, EVENT_FORMED, EVENT_LOG, EVENT_MASTER,
+    EVENT_MASTERSHIP, EVENT_MEMBERSHIP, EVENT_PEER_MESSAGE, EVENT_READ_INDEX, EVENT_SETTLED, EVENT_STEP, Event,
+    GroupQueue, PendingProposal, Queues, Step, clock_now, queues_group, queues_pop, queues_put,
 )
 from paxos.engine._step_log cimport step_text
 from paxos.protocol._types cimport (
@@ -241,8 +241,8 @@ cdef object to_python(Queues *d, const Event *e):
         return (EVENT_AHEAD, e.group, e.instance)
     if e.type == EVENT_BEHIND:
         return (EVENT_BEHIND, e.group, e.instance, e.a)
-    if e.type == EVENT_CARRY:
-        return (EVENT_CARRY, e.group, e.a, PyBytes_FromStringAndSize(<const char *>e.value.data, e.value.size))
+    if e.type == EVENT_PEER_MESSAGE:
+        return (EVENT_PEER_MESSAGE, e.group, e.a, PyBytes_FromStringAndSize(<const char *>e.value.data, e.value.size))
     if e.type == EVENT_MEMBERSHIP:
         return (EVENT_MEMBERSHIP, e.group, e.a)
     if e.type == EVENT_CHAIN:

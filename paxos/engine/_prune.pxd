@@ -13,8 +13,8 @@ cdef void prune_install(Host *h, Group *g, uint64_t instance, uint32_t chain, co
 cdef bint prune_full(const Host *h) noexcept nogil
 # Returns whether the segment that is being written is damaged. The log must then continue in a new segment.
 cdef bint prune_rotates(const Host *h) noexcept nogil
-# Lets groups without work make room. If the oldest segment holds only records that other records can replace, logs them
-# again. Otherwise sets Host.holder to a group that must make a checkpoint first.
-cdef void prune_look(Host *h) noexcept nogil
+# Frees the oldest segment from groups without work. If new records can replace all records of that segment, logs the new
+# records. Otherwise sets Host.oldest_log_user to a group that must make a checkpoint first.
+cdef void prune_idle_groups(Host *h) noexcept nogil
 # Returns the number of the oldest segment if this segment can be deleted, else 0.
 cdef uint64_t prune_next(Host *h) noexcept nogil

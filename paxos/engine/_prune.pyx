@@ -12,14 +12,14 @@ A segment is deleted if all these conditions hold:
 - The log itself has durably recorded that it now begins after this segment (store_recycle).
 
 While the log is within its budget and the disk is not full, the log keeps some instances below the checkpoint for nodes
-that have fallen behind.
-These are the `hold` newest instances below the checkpoint, and the instances that a peer is reading at the moment.
+that have fallen behind: the `hold` newest instances, and the instances that a peer is reading at the moment.
 
 A damaged segment is not kept for other nodes. It is deleted as soon as a checkpoint covers its content. Afterwards, the
 log is intact again. If the damaged segment is still being written, the log first continues in a new segment.
 
 **Many groups.** The oldest segment may hold the newest records of a group that has had no work since. If a checkpoint
-covers all instances of this group, prune_look writes these records again. Otherwise the group must make a checkpoint.
+covers all instances of this group, prune_idle_groups writes these records again. Otherwise the group must make a
+checkpoint.
 
 The log of a master may reach its budget while a checkpoint is being made. If the disk has little room beyond the budget,
 the master then proposes no new values until the checkpoint is complete.
@@ -50,11 +50,11 @@ cdef bint _over_budget(const Host *h) noexcept nogil:
 
 
 cdef bint _damaged(const Host *h) noexcept nogil:
-    return h.drop >= h.store.writer.oldest
+    return h.damaged_segment >= h.store.writer.oldest
 
 
 cdef bint prune_rotates(const Host *h) noexcept nogil:
-    return h.drop >= h.store.writer.segment and not h.disk_full
+    return h.damaged_segment >= h.store.writer.segment and not h.disk_full
 
 
 cdef void _rewritten(Host *h, Group *g, uint64_t segment) noexcept nogil:
@@ -83,7 +83,7 @@ cdef void prune_base(Host *h, Group *g, uint64_t instance) noexcept nogil:
     if g.replica == NULL:
         return
     g.covered = max(g.covered, min(instance, g.replica.chosen))
-    h.pruning = h.pruning or h.held     # perhaps this group does not hold the log back any more
+    h.pruning = h.pruning or h.log_pinned  # perhaps this group does not hold the log back any more
     if not _over_budget(h) and not _damaged(h) and not h.disk_full:
         first = first - h.hold if first > h.hold else 0
         # The instances kept for other nodes may fill at most a quarter of the log budget. If they filled more, the next
@@ -95,7 +95,7 @@ cdef void prune_base(Host *h, Group *g, uint64_t instance) noexcept nogil:
             if g.reading & bit(i) and g.reads[i].next < first:
                 first = g.reads[i].next
     first = min(first, g.cursor)    # Python still has to get the instances from g.cursor on
-    if first == g.replica.first_kept and _damaged(h) and g.base_segment <= h.drop < segment:
+    if first == g.replica.first_kept and _damaged(h) and g.base_segment <= h.damaged_segment < segment:
         if not replica_base_again(g.replica, h.now):
             return                  # the checkpoint does not cover all chosen instances; wait for a later checkpoint
     elif first <= g.replica.first_kept or first > g.replica.chosen or index_get(&g.index, first - 1) == 0:
@@ -162,31 +162,31 @@ cdef void _move(Host *h, Group *g) noexcept nogil:
     highs_below(&g.highs, segment, 0)           # forget the older copies of the accepted values
 
 
-cdef void prune_look(Host *h) noexcept nogil:
+cdef void prune_idle_groups(Host *h) noexcept nogil:
     cdef uint64_t oldest = h.store.writer.oldest, segment = h.store.writer.segment
     cdef uint32_t i, moved = 0
     h.moving = False
     if h.group_count < 2 or h.backlog.count or not (h.store.size > h.budget // 4 or h.disk_full or _damaged(h)):
         return
-    if h.looked_segment != segment:
-        h.looked_segment = segment
+    if h.searched_segment != segment:
+        h.searched_segment = segment
         h.pruning = True
     if not h.pruning or oldest == segment:
         return
-    # A node that has heard nobody yet may have an old copy of its log. It must not get longer by itself (rule 31).
+    # A node that has heard nobody yet may have an old copy of its log. Such a log must not grow by itself (rule 31).
     if not is_majority(h.formation.members.voters, h.greeted_by | bit(h.formation.self)):
         return
-    h.held = False
+    h.log_pinned = False
     for i in range(h.group_count):
         if _pins(h.groups[i], oldest) and not _can_move(h.groups[i]):
-            h.holder = h.groups[i].id
-            h.held = True
+            h.oldest_log_user = h.groups[i].id
+            h.log_pinned = True
             return
     for i in range(h.group_count):
         if not _pins(h.groups[i], oldest):
             continue
         if moved == MOVES:
-            h.moving = True         # the next round goes on
+            h.moving = True         # the next round moves more groups
             return
         moved += 1
         _move(h, h.groups[i])

@@ -18,7 +18,7 @@ cdef extern from "<pthread.h>" nogil:
     ctypedef struct pthread_mutex_t:
         pass
 
-cdef enum EventType:                # the first item of the tuples that drain() returns
+cdef enum EventType:                # the kinds of events for Python
     EVENT_CHOSEN = 0
     EVENT_SETTLED = 1
     EVENT_MASTER = 2
@@ -27,7 +27,7 @@ cdef enum EventType:                # the first item of the tuples that drain() 
     EVENT_DIVERGED = 5
     EVENT_AHEAD = 6                 # the state machine claimed `instance` as applied before the cluster chose it
     EVENT_BEHIND = 7                # this node needs instances that node `a` has deleted; a = 0: this node deleted them
-    EVENT_CARRY = 8                 # value: bytes that the Python side of node `a` has sent
+    EVENT_PEER_MESSAGE = 8          # value: bytes that the Python side of node `a` has sent
     EVENT_MEMBERSHIP = 9            # the membership has changed. a: the new version
     EVENT_CHAIN = 10                # a: the chain checksum after `instance`; 0: this node does not know it
     EVENT_MASTERSHIP = 12           # a mastership was chosen. a: master; b: version; instance: length of leases in ns
@@ -68,29 +68,29 @@ cdef struct Submission:
     Value *chunk
 
 cdef enum OrderType:
-    ORDER_BASE = 1                  # a checkpoint of all instances below `instance` is durable here
+    ORDER_TRIM_LOG = 1              # a checkpoint of all instances below `instance` is durable here
     ORDER_INSTALL = 2               # a checkpoint of another node is installed. value: the membership in the checkpoint
+    ORDER_PEER_MESSAGE = 3          # send `value` to the Python side of node `node`
     # chain 1: new values must wait for a checkpoint if the log is at its budget. node 1: this node should not lead.
     # instance: the new budget of the log; 0: unchanged
-    ORDER_MAKING = 4
-    ORDER_CARRY = 3                 # send `value` to the Python side of node `node`
-    ORDER_DROP = 5                  # segment `instance` is damaged: delete it as soon as a checkpoint covers it
+    ORDER_CHECKPOINT = 4
+    ORDER_DAMAGED_SEGMENT = 5       # segment `instance` is damaged: delete it as soon as a checkpoint covers it
     ORDER_CHAIN = 6                 # report the chain checksum after `instance`, with EVENT_CHAIN
-    ORDER_LEAVE = 7                 # stop voting, and stop answering other nodes
+    ORDER_STOP_VOTING = 7           # stop voting, and stop answering other nodes
     ORDER_READ = 8                  # get the read index for the read with token `instance`
     ORDER_TRANSFER = 9              # hand the mastership over to node `node`; 0: to the most suitable node
     ORDER_LEASE = 10                # propose `instance` ns as the new length of leases
     ORDER_CHANGE = 11               # propose a new table of members. value: the table
     ORDER_STEP_LOG = 12             # switch the debug log on (instance: 1) or off (0)
-    ORDER_STAND = 13                # the replica of this group may lead (node: 1), or must not lead (0)
-    # Python wants the chosen values of this group from `instance` on. node 1: it wants none until the next order
+    ORDER_ALLOW_LEADING = 13        # the replica of this group may lead (node: 1), or must not lead (0)
+    # Python wants the chosen values of this group from `instance` on. node 1: Python wants no values until the next order
     ORDER_DELIVER = 14
     ORDER_GROUP_MAKE = 15           # make the replica of a new group. value: its first membership
     ORDER_GROUP_DROP = 16           # drop the group
     ORDER_MEMBERS = 17              # another node has sent the membership of this group. value: the membership
     ORDER_STAMPS = 18               # the stamps of new batches of this group. node: Group.stamps; chain: Group.version
     ORDER_EPOCH = 19                # instance: Host.epoch
-    ORDER_ADMIT = 20                # node: Replica.admitted
+    ORDER_PROMOTE_ONLY = 20         # node: Replica.admitted
 
 cdef struct Order:
     int type
@@ -131,8 +131,8 @@ cdef struct Status:                 # the state of the node; the engine updates 
     GroupStatus group               # the state of the first group
     bint formed
     bint disk_full
-    bint held                       # true if the log can get shorter only after group `holder` has made a checkpoint
-    uint32_t holder
+    bint log_pinned                 # true if the log can get shorter only after a checkpoint of `oldest_log_user`
+    uint32_t oldest_log_user
     uint64_t segments               # number of log segments in use
     uint64_t log_size               # length of these segments together, in bytes
     uint64_t segment                # number of the segment that is being written
@@ -281,7 +281,7 @@ cdef size_t queues_take(Queues *d, Submission **taken, bint *stop) noexcept nogi
 # valid until the next call. The caller takes over the references to the values of the orders.
 cdef size_t queues_orders(Queues *d, Order **taken) noexcept nogil
 # Queues bytes from the Python side of another node. The queue takes an additional reference to the bytes.
-cdef void queues_carry(Queues *d, uint32_t group, uint32_t node, Value *bytes) noexcept nogil
+cdef void queues_peer_message(Queues *d, uint32_t group, uint32_t node, Value *bytes) noexcept nogil
 # Stores the state of a group other than the first one. Call this before queues_publish().
 cdef void queues_tell(Queues *d, uint32_t group, const GroupStatus *status) noexcept nogil
 # Tells Python the chosen watermark, and the time at which the lease of this node ends (0: no lease). Call this before

@@ -56,7 +56,7 @@ cdef enum:
 cdef int64_t boottime() noexcept nogil:
     cdef timespec t
     if clock_gettime(CLOCK_BOOTTIME, &t) != 0:
-        # Leases and elections depend on this clock, so the process must not go on without it.
+        # Leases and elections depend on this clock, so the process must not continue without the clock.
         fprintf(stderr, "paxos: clock_gettime(CLOCK_BOOTTIME) failed (errno %d)\n", errno)
         abort()
     return <int64_t>t.tv_sec * 1000000000 + t.tv_nsec
@@ -224,8 +224,8 @@ cdef void queues_chosen(Queues *d, uint32_t group, uint64_t instance, uint32_t c
     d.fresh_bytes += EVENT_WEIGHT + (value.size if value != NULL else 0)
 
 
-cdef void queues_carry(Queues *d, uint32_t group, uint32_t node, Value *bytes) noexcept nogil:
-    cdef Event *e = queues_event(d, EVENT_CARRY, group)
+cdef void queues_peer_message(Queues *d, uint32_t group, uint32_t node, Value *bytes) noexcept nogil:
+    cdef Event *e = queues_event(d, EVENT_PEER_MESSAGE, group)
     e.a = node
     e.value = value_ref(bytes)
     d.fresh_bytes += EVENT_WEIGHT + bytes.size
@@ -305,7 +305,7 @@ cdef void handed_over(Queues *d) noexcept nogil:
         signal(d.wake_engine)
 
 
-cdef void look(Queues *d) noexcept nogil:
+cdef void copy_for_engine(Queues *d) noexcept nogil:
     """Copies the fields that the engine reads without the mutex."""
     d.seen_bytes = d.bytes
     d.seen_orders = d.order_count > 0
@@ -332,7 +332,7 @@ cdef void queues_publish(Queues *d, const Status *status, bint blocked) noexcept
     d.bytes += d.fresh_bytes
     d.blocked = blocked
     d.status = status[0]
-    look(d)
+    copy_for_engine(d)
     unlock(d)
     d.fresh_count = 0
     d.fresh_bytes = 0
@@ -348,7 +348,7 @@ cdef void queues_ping(Queues *d) noexcept nogil:
     if wake:
         d.signalled = True
         d.signalled_at = clock_now(&d.clock)
-    look(d)
+    copy_for_engine(d)
     unlock(d)
     if wake:
         signal(d.wake_python)
@@ -364,7 +364,7 @@ cdef size_t queues_take(Queues *d, Submission **taken, bint *stop) noexcept nogi
     cdef size_t count = 0
     lock(d)
     d.sleeping = False
-    # An order must not overtake the submissions before it.
+    # An order must not overtake earlier submissions.
     if d.inbox_due == 0 or d.order_count or d.stop or clock_now(&d.clock) >= d.inbox_due:
         count = d.inbox_count
         d.inbox, d.taken = d.taken, d.inbox
@@ -375,7 +375,7 @@ cdef size_t queues_take(Queues *d, Submission **taken, bint *stop) noexcept nogi
     d.seen_due = d.inbox_due
     stop[0] = d.stop
     d.stop = False
-    look(d)
+    copy_for_engine(d)
     unlock(d)
     taken[0] = d.taken
     return count
@@ -402,8 +402,8 @@ cdef size_t queues_orders(Queues *d, Order **taken) noexcept nogil:
 cdef bint queues_sleep(Queues *d) noexcept nogil:
     cdef bint idle
     lock(d)
-    # Python may have made room in its queue after the engine last called look(). Then Python will not wake the engine
-    # for the values that are still in the log. So the engine must stay awake to deliver them.
+    # Python may have made room in its queue after the engine last called copy_for_engine(). Then Python will not wake
+    # the engine for the values that are still in the log. So the engine must stay awake to deliver them.
     idle = ((d.inbox_count == 0 or d.inbox_due == d.seen_due != 0) and d.order_count == 0 and not d.stop
             and (d.seen_bytes < QUEUE_BYTES or d.bytes >= QUEUE_BYTES / 2))
     d.sleeping = idle
@@ -453,7 +453,7 @@ cdef bint queues_order(Queues *d, uint32_t group, int type, uint32_t node, uint6
                        Value *value) noexcept nogil:
     cdef Order *o
     lock(d)
-    if type == ORDER_CARRY and d.order_bytes + value.size > ORDER_BYTES:
+    if type == ORDER_PEER_MESSAGE and d.order_bytes + value.size > ORDER_BYTES:
         unlock(d)
         value_unref(value)
         return False
@@ -592,7 +592,7 @@ cdef size_t queues_pop(Queues *d, int64_t now, size_t most, Event **events) noex
         if e.type == EVENT_CHOSEN:
             d.bytes -= EVENT_WEIGHT + (e.value.size if e.value != NULL else 0)
             values += e.value.count if e.value != NULL and e.value.count else 1
-        elif e.type == EVENT_CARRY:
+        elif e.type == EVENT_PEER_MESSAGE:
             d.bytes -= EVENT_WEIGHT + e.value.size
             values += 1
         else:

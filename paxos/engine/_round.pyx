@@ -29,18 +29,19 @@ from paxos._core cimport (
     replica_arriving, replica_deadline, replica_durable, replica_peer, replica_pump, replica_receive,
     replica_restore_base, replica_seal, replica_tick,
 )
-from paxos.engine._alive cimport alive_deadline, alive_heard, alive_tick
-from paxos.engine._busy cimport busy_due, busy_rest, busy_turn, busy_unsealed
+from paxos.engine._alive cimport alive_deadline, alive_heard, alive_check
+from paxos.engine._busy cimport busy_due, busy_rest, busy_delay_election, busy_unsealed
 from paxos.engine._queues cimport (
-    ALARM_DISK_FULL, ALARM_LOG_LOST, ALARM_OLD_COPY, Submission, clock_now, queues_add, queues_alarm, queues_carry,
-    queues_log, queues_oldest, queues_ping, queues_room, queues_take,
+    ALARM_DISK_FULL, ALARM_LOG_LOST, ALARM_OLD_COPY, GroupStatus, Status, Submission, clock_now, queues_add,
+    queues_alarm, queues_peer_message, queues_log, queues_oldest, queues_ping, queues_publish, queues_room, queues_take,
+    queues_tell,
 )
 from paxos.engine._effects cimport (
     begin, execute_effects, expire, group_place, held_free, held_release, make_replica, members_changed, restore_record,
     submit, tell_lease,
 )
 from paxos.engine._groups cimport (
-    group_stamp, groups_add, groups_ask, groups_dropped, groups_free, groups_leave, groups_log, groups_restore,
+    group_stamp, groups_add, groups_ask, groups_dropped, groups_free, groups_stop_voting, groups_log, groups_restore,
     groups_stand,
 )
 from paxos.engine._histogram cimport histogram_add, shared_set
@@ -54,7 +55,7 @@ from paxos.protocol._mastership cimport mastership_best
 from paxos.engine._member_gossip cimport members_heard, members_join, members_met, members_told
 from paxos.protocol._proposer cimport proposer_crowded
 from paxos.engine._old_copies cimport copies_hello, copies_log, copies_restore, copies_tell, copies_told
-from paxos.engine._prune cimport prune_full, prune_look, prune_next, prune_rotates
+from paxos.engine._prune cimport prune_full, prune_idle_groups, prune_next, prune_rotates
 from paxos.engine._state cimport PEER_BACKLOG, Group, Host, arrays_ahead, busy_ahead, group_ahead, group_of
 from paxos.protocol._replica cimport ROLE_MASTER, Replica
 from paxos.protocol._starts cimport starts_heard, starts_newest
@@ -62,15 +63,15 @@ from paxos.log._store cimport (
     STORE_NO_ROOM, store_flush, store_full, store_pending, store_recycle, store_rotate,
 )
 from paxos.protocol._types cimport (
-    FRAME_ALIVE, FRAME_CARRY, FRAME_JOIN, FRAME_LEARN, FRAME_MEMBERS, FRAME_PREVOTE, FRAME_READ_INDEX_REPLY,
+    FRAME_ALIVE, FRAME_PEER_MESSAGE, FRAME_JOIN, FRAME_LEARN, FRAME_MEMBERS, FRAME_PREVOTE, FRAME_READ_INDEX_REPLY,
     FRAME_STARTS, GROUP_MAX, RECORD_BASE, RECORD_DROPPED, RECORD_FORMATION, RECORD_FORMED, RECORD_IDENTITY,
-    RECORD_STARTS, Carry, Frame, Membership, NOWHERE, Value, bit, value_new,
+    RECORD_STARTS, PeerMessage, Frame, Membership, NOWHERE, Value, bit, value_new,
     value_unref,
 )
 from paxos.engine._log_backlog cimport (
     backlog_free, fits_log, log_backlog, log_takes, log_takes_queue, log_too_small,
 )
-from paxos.engine._status cimport publish, publish_restored
+from paxos.protocol._membership cimport votes
 
 cdef enum:
     SECOND = 1000000000
@@ -86,37 +87,37 @@ cdef enum:
 
 # ---- frames and connections ----
 
-cdef void carried(Host *h, const Frame *frame) noexcept nogil:
+cdef void receive_peer_message(Host *h, const Frame *frame) noexcept nogil:
     """Queues bytes from another node for Python.
 
     While the queue is full, the bytes are dropped. The other node repeats its message if it needs an answer.
     """
-    cdef size_t before = sizeof(Frame) + sizeof(Carry)
+    cdef size_t before = sizeof(Frame) + sizeof(PeerMessage)
     cdef Value *bytes
     if not queues_room(&h.queues):
         return
     bytes = value_new(0, 0, <uint32_t>(frame.length - before))
     memcpy(bytes.data, <const uint8_t *>frame + before, frame.length - before)
-    queues_carry(&h.queues, frame.group, frame.sender, bytes)
+    queues_peer_message(&h.queues, frame.group, frame.sender, bytes)
     value_unref(bytes)
 
 
 cdef void leave_old_copy(Host *h) noexcept nogil:
-    """Leaves if the data directory has turned out to be an old copy.
+    """Stops voting if the data directory has turned out to be an old copy.
 
-    New votes of this round wait for their log write. So they are not sent any more.
+    New votes of this round wait for their log write. So these votes are never sent.
     """
     cdef char text[768]
-    if h.copied[0] and not h.left:
+    if h.old_copy_reason[0] and not h.stopped_voting:
         snprintf(text, sizeof(text), "%s. This node has lost promises, so it stops voting. Restart it: it then sets "
-                 "its log aside, and fetches its data from the other nodes", h.copied)
+                 "its log aside, and fetches its data from the other nodes", h.old_copy_reason)
         queues_alarm(&h.queues, ALARM_OLD_COPY, 50, text)
-        groups_leave(h)
+        groups_stop_voting(h)
 
 
 cdef int round_frame(Host *h, const Frame *frame) noexcept nogil:
     cdef Group *g
-    if h.left and frame.type != FRAME_CARRY:
+    if h.stopped_voting and frame.type != FRAME_PEER_MESSAGE:
         return ROUND_TAKEN
     if frame.type == FRAME_MEMBERS:
         members_told(h, frame, False)
@@ -148,13 +149,13 @@ cdef int round_frame(Host *h, const Frame *frame) noexcept nogil:
     if not starts_newest(&h.formation.starts, frame):
         return ROUND_TAKEN          # ignore the frame until this start answers at the address of the member (rule 31)
     starts_heard(&h.formation.starts, &h.formation.members, frame)
-    if frame.type == FRAME_CARRY:
-        carried(h, frame)
+    if frame.type == FRAME_PEER_MESSAGE:
+        receive_peer_message(h, frame)
         return ROUND_TAKEN
     if (frame.type != FRAME_LEARN and frame.type != FRAME_READ_INDEX_REPLY
             and not log_takes(h, frame.length)):
-        # Without room in the log, this node must not promise or accept anything. It still sends chosen values to nodes
-        # that ask for them, and still handles the answers to its own reads.
+        # Without room in the log, this node must not promise or accept anything. The node still sends chosen values to
+        # nodes that ask for them, and still handles the answers to its own reads.
         return ROUND_TAKEN
     replica_receive(g.replica, h.now, frame)
     execute_effects(h, &g.replica.out, g)
@@ -238,13 +239,13 @@ cdef void watch_disk(Host *h) noexcept nogil:
     """Checks that the disk has room for the next segment. A node whose disk has no room must not lead.
 
     Such a node still votes and writes its log until its spare segments are nearly full. After that, it ignores frames
-    that need log records, until the disk has room again. The rest is for the records that delete old segments.
+    that need log records, until the disk has room again. The rest of the room is for records that delete old segments.
     """
     cdef char text[768]
     cdef int error
     cdef bint silent
-    if h.store.disk.directory >= 0 and h.now - h.looked_at >= SECOND:
-        h.looked_at = h.now
+    if h.store.disk.directory >= 0 and h.now - h.log_checked_at >= SECOND:
+        h.log_checked_at = h.now
         # A write of no bytes only shows whether the file still exists.
         if h.store.disk.write(h.store.disk, h.store.current, h.store.block, 0, 0, False) == ENOENT:
             log_failed(h, ENOENT)
@@ -274,6 +275,83 @@ cdef void watch_disk(Host *h) noexcept nogil:
     h.silent = silent
 
 
+# ---- the status for Python ----
+
+cdef void fill_group(const Host *h, const Group *g, GroupStatus *s) noexcept nogil:
+    memset(s, 0, sizeof(GroupStatus))
+    s.delivered = g.cursor
+    if g.replica != NULL:
+        s.role = g.replica.role
+        s.master = g.replica.master
+        s.master_round = g.replica.master_ballot.round
+        s.established = g.replica.master_settled
+        s.chosen = g.replica.chosen
+        s.heard_chosen = max(g.replica.heard_chosen, g.replica.chosen)
+        s.chain = g.replica.chain
+        s.chosen_values = g.replica.counters.chosen_values
+        s.rounds = g.replica.counters.rounds
+        s.proposed_values = g.replica.counters.proposed_values
+        s.elections = g.replica.counters.elections
+        s.core_refused = g.replica.counters.refused_frames
+        s.read_rounds = g.replica.counters.read_rounds
+        s.first_kept = g.replica.first_kept
+        s.outsider = g.replica.outsider
+        s.votes = votes(g.replica) and not h.stopped_voting
+        s.replaced = g.replica.outsider and g.replica.was_member
+        s.others_full = proposer_crowded(g.replica)
+
+
+cdef void fill_node(Host *h, Status *s) noexcept nogil:
+    cdef uint32_t i
+    memset(s, 0, sizeof(Status))
+    s.formed = h.formation.state == STATE_FORMED
+    s.sig_hi = h.formation.sig_hi
+    s.sig_lo = h.formation.sig_lo
+    s.writes = h.store.writes
+    s.log_bytes = h.store.bytes
+    s.log_records = h.store.records
+    s.log_time = h.store.time
+    s.segments = h.store.writer.segment - h.store.writer.oldest + 1
+    s.log_size = h.store.size
+    s.segment = h.store.writer.segment
+    s.segment_used = h.store.writer.offset
+    s.disk_full = h.disk_full
+    s.log_pinned = h.log_pinned
+    s.oldest_log_user = h.oldest_log_user
+    s.members = h.formation.members.count         # a free place has node id 0
+    for i in range(s.members):
+        s.nodes[i] = h.formation.members.members[i].node
+    s.connected = h.link.connected(h.link.context)
+    h.link.report(h.link.context, s)
+
+
+cdef void tell_groups(Host *h) noexcept nogil:
+    cdef GroupStatus s
+    cdef uint32_t i
+    for i in range(h.busy_count):
+        if h.busy[i].id != 0 and h.busy[i].status_changed:
+            h.busy[i].status_changed = False
+            fill_group(h, h.busy[i], &s)
+            queues_tell(&h.queues, h.busy[i].id, &s)
+
+
+cdef void publish_restored(Host *h) noexcept nogil:
+    """Call this at the end of recovery. Python may ask for the state of a group before the first round ends."""
+    h.queues.status.formed = h.formation.state == STATE_FORMED
+    h.queues.status.sig_hi = h.formation.sig_hi
+    h.queues.status.sig_lo = h.formation.sig_lo
+    tell_groups(h)
+
+
+cdef void publish(Host *h, bint blocked) noexcept nogil:
+    """Gives Python the events of this round, and the present state of the node and of all busy groups."""
+    cdef Status s
+    tell_groups(h)
+    fill_node(h, &s)
+    fill_group(h, h.groups[0], &s.group)
+    queues_publish(&h.queues, &s, blocked)
+
+
 # ---- the log ----
 
 cdef void time_trip(Host *h, Group *g, uint64_t before) noexcept nogil:
@@ -294,12 +372,12 @@ cdef void pump(Host *h) noexcept nogil:
     cdef uint32_t i
     cdef uint64_t before
     cdef Group *g
-    cdef int64_t wait = min(h.crowd * <int64_t>NOTICE_SHARE, 4 * h.options.heartbeat)
+    cdef int64_t wait = min(h.active_before * <int64_t>NOTICE_SHARE, 4 * h.options.heartbeat)
     for i in range(h.busy_count):
         busy_ahead(h, i)
         g = h.busy[i]
         if g.replica != NULL:
-            g.replica.throttled = ((h.making and prune_full(h)) or proposer_crowded(g.replica)
+            g.replica.throttled = ((h.awaits_checkpoint and prune_full(h)) or proposer_crowded(g.replica)
                                    or not log_takes_queue(h, g.replica) or not group_stamp(h, g))
             g.replica.notice_wait = wait if g.id != 0 else 0
             before = g.replica.next_instance
@@ -367,7 +445,7 @@ cdef void seal(Host *h) noexcept nogil:
 
 
 cdef bint round_writes(Host *h) noexcept nogil:
-    prune_look(h)
+    prune_idle_groups(h)
     # Before a segment is deleted, the new beginning of the log must be written, even if there are no other records.
     if not store_pending(h.store) and not prune_next(h) and not prune_rotates(h):
         return False
@@ -379,7 +457,7 @@ cdef bint round_writes(Host *h) noexcept nogil:
 
 cdef void round_write(Host *h) noexcept nogil:
     flush(h)
-    # After seal(), other records may have come into the same write. They need a seal of their own.
+    # After seal(), other records may have come into the same write. Those records need a seal of their own.
     if not h.sealing or h.unsealed != NULL:
         h.seal_due = h.now + SEAL_AFTER * <int64_t>MILLISECOND
     h.sealing = False
@@ -465,15 +543,15 @@ cdef bint round_steps(Host *h) noexcept nogil:
         g = h.busy[k]
         if g.replica == NULL:
             continue
-        busy_turn(h, g)
+        busy_delay_election(h, g)
         if h.now >= replica_deadline(g.replica):
             replica_tick(g.replica, h.now)
             execute_effects(h, &g.replica.out, g)
-            g.news = True           # heartbeats also change figures that no event reports
+            g.status_changed = True  # heartbeats also change figures that no event reports
     pump(h)
     copies_tell(h)
     groups_ask(h)
-    alive_tick(h)
+    alive_check(h)
     h.link.flush(h.link.context, h.now)
     if h.seal_due != 0 and h.now >= h.seal_due and not store_pending(h.store):
         seal(h)
@@ -541,7 +619,7 @@ cdef int64_t round_deadline(Host *h) noexcept nogil:
         return h.now
     if h.seal_due:
         when = min(when, h.seal_due)
-    if h.formation.starts.untold and not h.left:
+    if h.formation.starts.untold and not h.stopped_voting:
         when = min(when, h.tell_due)
     if h.queues.seen_due:
         when = min(when, h.queues.seen_due)

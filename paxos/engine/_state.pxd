@@ -71,8 +71,8 @@ cdef struct Group:
     bint may_lead                   # true if Python allows this replica to lead
     bint leased                     # true if Python was told that this node holds the lease
     bint outside                    # true while this node must still ask for its place in this group (rule 10)
-    bint making                     # true while new values must wait for its checkpoint if the log is at its budget
-    bint news                       # true if Python must get the status of this group in the next round
+    bint awaits_checkpoint          # true while new values must wait for a checkpoint if the log is at its budget
+    bint status_changed             # true if Python must get the status of this group in the next round
     # see group_stamp
     bint served                     # true after Python has started this group
     bint unserved                   # true if this replica must not lead until Python has started the group
@@ -153,14 +153,14 @@ cdef struct Host:
     Ids ids                         # the other groups by id
     Group **busy                    # the groups that may have something to do in this round: see _busy
     uint32_t busy_count
-    Group **timers                  # the other groups, as a heap: the one with the earliest timer comes first
+    Group **timers                  # the groups that are not busy, as a heap with the earliest timer first
     uint32_t timer_count
-    int64_t next_turn               # time at which the next group that gets a turn may begin an election
-    uint32_t turns                  # number of elections of these groups that have begun in this round
+    int64_t next_turn               # earliest time for the next election that busy_delay_election delays
+    uint32_t turns                  # number of delayed elections that have begun in this round
     uint32_t period                 # number of the present period of one heartbeat
     int64_t period_end
-    uint32_t stirred                # number of groups that were busy in this period
-    uint32_t crowd                  # the same for the period before
+    uint32_t active                 # number of groups that were busy in this period
+    uint32_t active_before          # number of groups that were busy in the period before
     uint32_t group_room             # room in `groups`, `busy` and `timers`
     Group *unsealed                 # the groups with records after the last seal
     Dropped *dropped                # the ids of all dropped groups, in order
@@ -170,13 +170,13 @@ cdef struct Host:
     uint64_t dropped_segment        # the log has these ids in this segment or in newer ones; 0: there are none
     int64_t alive[32]               # per member of the first group: time until which it counts as alive; 0: unknown
     int64_t alive_due               # time when this node tells the others again that it is alive
-    uint32_t holder                 # id of the group that must make a checkpoint before the log can get shorter
-    bint held                       # true if there is such a group
+    uint32_t oldest_log_user        # id of the group that must make a checkpoint before the log can get shorter
+    bint log_pinned                 # true if there is such a group
     bint moving                     # true while more groups must be logged again before the log can get shorter
-    uint64_t looked_segment         # newest segment when this node last looked for such groups
+    uint64_t searched_segment       # newest segment when this node last searched for such groups
     uint32_t outside                # number of groups that this node must ask for its place
-    uint32_t asked                  # index of the group that it has asked last
-    int64_t ask_due                 # time when it asks the next groups
+    uint32_t asked                  # index of the group that this node has asked last
+    int64_t ask_due                 # time when this node asks the next groups
     Options options
     Membership configured           # the nodes in cluster=; after the start, the members in the log replace them
     Store *store
@@ -188,12 +188,12 @@ cdef struct Host:
     int64_t seal_due                # time at which to seal the log, unless a write happens before; 0: nothing to seal
     bint sealing                    # true if the pending write is a seal
     uint64_t formation_segment      # the newest records of the formation are in this segment or a newer one
-    uint32_t making                 # number of groups with `making`
+    uint32_t awaits_checkpoint      # number of groups with `awaits_checkpoint`
     bint pruning                    # true if there may be segments that can be deleted
-    uint64_t drop                   # number of the newest segment that is damaged on the disk; 0: none
+    uint64_t damaged_segment        # number of the newest segment that is damaged on the disk; 0: none
     bint too_large                  # true after another node has sent a value that fits into no segment of this log
-    bint left                       # true if the log of this node is wrong. The node then neither votes nor leads
-    char copied[512]                # why the data directory is known to be an old copy (rule 31); "": it is not known
+    bint stopped_voting             # true if the log of this node is wrong. The node then neither votes nor leads
+    char old_copy_reason[512]       # why the data directory is known to be an old copy (rule 31); "": it is not known
     uint32_t outgrown               # a node with newer members, while this node is the only voter that it knows; 0: none
     uint32_t greeted_by             # bits of the members whose HELLO has arrived since the process began
     int64_t tell_due                # time from which on the others may be told again which starts this node knows
@@ -204,9 +204,9 @@ cdef struct Host:
     int64_t contact_at              # time when a connection to a member was last opened
     int64_t met_at                  # time when this node last reached a member after a long time, or last changed its master
     int64_t awake                   # time when the node started, or continued after its last long pause
-    int64_t paused_at               # time of the last pause in a long log write; see _long_write
+    int64_t paused_at               # time of the last pause in a long log write; see _alive
     int64_t shown_at                # time when this node last told the others, during a long write, that it is alive
-    int64_t looked_at               # time when this node last checked that its log was not deleted
+    int64_t log_checked_at          # time when this node last checked that its log was not deleted
     int64_t stuck_limit             # Python counts as stuck after this many ns without a drain()
     int64_t stuck_since             # time when the engine noticed that Python is stuck; 0: Python is not stuck
     bint may_lead                   # false if no replica of this node may lead any more, because the node stops
@@ -266,4 +266,4 @@ cdef inline void busy_ahead(const Host *h, uint32_t i) noexcept nogil:
 
 cdef inline bint may_stand(const Host *h, const Group *g) noexcept nogil:
     """Returns whether the replica of a group may lead."""
-    return h.may_lead and g.may_lead and not g.unserved and h.stuck_since == 0 and not h.disk_full and not h.left
+    return h.may_lead and g.may_lead and not g.unserved and h.stuck_since == 0 and not h.disk_full and not h.stopped_voting

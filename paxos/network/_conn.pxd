@@ -91,7 +91,7 @@ cdef struct Peer:
     uint32_t node
     bint known                      # true if the peer is another node and has an address
     Place places[3]
-    uint32_t at                     # index of the place where this node looks for the peer now
+    uint32_t at                     # index of the place that this node dials now
     int64_t asked                   # time when this node stops waiting for the lookup; 0: the node is not waiting
     Address address                 # the IP address that this node dialled last
     Address source                  # the IP address from which the peer has connected last
@@ -129,7 +129,7 @@ cdef struct Net:
     Configured configured[31]
     Conn *accepted[64]
     uint32_t accepted_count
-    int64_t accept_again            # time when this node accepts connections again; 0: it accepts them
+    int64_t accept_again            # time when this node accepts connections again; 0: the node accepts connections
     int64_t filter_until            # until this time, only the addresses of members reach the listening socket; or 0
     int64_t limited_at              # time of the last log message about a budget that is used up
     int64_t paid_at[2]              # time when a budget has paid for all work so far, by Conn.familiar

@@ -74,8 +74,9 @@ cdef void dial_to(Net *net, uint32_t index, const char *in_members, const char *
 
 cdef void dial_named(Net *net, uint32_t index, const char *text) noexcept nogil:
     cdef Peer *p = &net.peers[index]
-    # A copy of the peer's data directory, started elsewhere, names its own address. If it got votes and values while the
-    # peer is down, acknowledged writes could be lost. So an address that an operator has given to this node excludes it.
+    # A copy of the peer's data directory, started elsewhere, names its own address. If the copy got votes and values
+    # while the peer is down, acknowledged writes could be lost. So the named address is not used if an operator has given
+    # this node an address of the peer.
     if p.places[PLACE_MEMBERS].text[0] or p.places[PLACE_CLUSTER].text[0]:
         snprintf(p.claimed, sizeof(p.claimed), "%s", text)
         return

@@ -129,8 +129,8 @@ cdef class Engine(NodeBase):
             with nogil:
                 native_ask(self.native)
             self.refuse_outgrown()
-            if self.host.copied[0]:
-                self.forsake()
+            if self.host.old_copy_reason[0]:
+                self.close_old_copy()
                 self.host.configured = configured
                 self.recover(directory, segment_size, bool(direct), bool(quarantine), seed, fresh_hi, fresh_lo)
                 sock = listen(node_id, where, named)

@@ -4,9 +4,10 @@
 A TLS handshake costs as much as hundreds of values, and anybody can ask for one. So such connections have a budget of
 processor time. Strangers must not use up the budget that a member needs after its restart. So there are two budgets:
 
-- One is for the IP addresses of members. If it is used up, new connections wait in the queue of the listening socket.
-- One is for all other addresses. If it is used up, a filter in the kernel drops their packets to the listening socket.
-  So strangers cannot fill its queue, either.
+- One is for the IP addresses of members. If this budget is used up, new connections wait in the queue of the listening
+  socket.
+- One is for all other addresses. If this budget is used up, a filter in the kernel drops packets from these addresses
+  to the listening socket. So strangers cannot fill the queue of that socket, either.
 
 An address proves nothing. It only decides which budget pays.
 """

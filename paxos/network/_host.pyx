@@ -29,7 +29,7 @@ from paxos.protocol._membership cimport membership_alone, membership_place
 from paxos.network._pieces cimport transfer_under_way
 from paxos.engine._member_gossip cimport members_told
 from paxos.engine._old_copies cimport copies_answer
-from paxos.engine._long_write cimport long_write_pause
+from paxos.engine._alive cimport long_write_pause
 from paxos.engine._prefetch cimport prefetch
 from paxos.engine._round cimport (
     ROUND_NOT_ADMITTED, ROUND_NO_GROUP, ROUND_TOO_LARGE, round_arriving, round_begin, round_deadline, round_end,
@@ -180,7 +180,7 @@ cdef void dial_back(Native *n, uint32_t index) noexcept nogil:
         p.backoff = BACKOFF_LOW * <int64_t>MILLISECOND
         p.next_dial = n.net.now
         return
-    # If the process at the other end of this connection has ended without notice, this frame makes its machine close
+    # If the process at the other end of this connection has ended without notice, this frame makes that machine close
     # the connection. This node then dials again.
     formation_hello(&n.host.formation, p.node, hello)
     net_send(&n.net, bit(index), hello, HELLO_FRAME, NULL)
@@ -455,7 +455,7 @@ cdef void native_ask(Native *n) noexcept nogil:
     if h.restart_count == 1:
         return                          # a new log: no copy of it has made promises
     strangers = _strangers(n)
-    while not h.copied[0] and not h.outgrown and (strangers & ~net.came_up or not _heard_all(h)):
+    while not h.old_copy_reason[0] and not h.outgrown and (strangers & ~net.came_up or not _heard_all(h)):
         net_poll(net, 0)
         h.now = net.now
         if h.now >= until:
@@ -506,7 +506,7 @@ cdef int wait_time(Native *n) noexcept nogil:
 
 
 cdef void wait(Native *n, int timeout, int64_t spin_until) noexcept nogil:
-    """Waits for work, for at most `timeout` ms. Until the time `spin_until`, it polls and does not sleep."""
+    """Waits for work, for at most `timeout` ms. Polls without sleeping until the time `spin_until`."""
     if timeout == 0 or n.net.now >= spin_until:
         net_poll(&n.net, timeout)
         return
@@ -534,7 +534,7 @@ cdef void native_run(Native *n) noexcept nogil:
         i = n.net.accepted_count
         while i:
             i -= 1
-            if i < n.net.accepted_count:        # a connection that ends leaves its place to the last one
+            if i < n.net.accepted_count:        # the last connection moves to the place of one that ends
                 read_connection(n, n.net.accepted[i])
         net_tick(&n.net)
         greet(n)

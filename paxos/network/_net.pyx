@@ -251,7 +251,7 @@ cdef void net_opened(Net *net, Conn *conn, uint32_t peer) noexcept nogil:
     p.accepted = conn
     p.source = conn.address
     if p.dialled != NULL and p.dialled.state == CONN_OPEN and not net_same(conn, p.dialled):
-        drop(net, p.dialled)        # it leads to another process with the id of the peer
+        drop(net, p.dialled)        # the connection leads to another process with the id of the peer
     conn.peer = peer
     conn.node = p.node
     conn.state = CONN_OPEN

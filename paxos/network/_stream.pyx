@@ -121,7 +121,7 @@ cdef void stream_flush(Net *net, Peer *p) noexcept nogil:
             n = sendmsg(conn.fd, &message, MSG_NOSIGNAL)
             error = errno if n < 0 else 0
         else:
-            # A heartbeat cannot overtake bytes that are encrypted already. So the earlier ones must leave first.
+            # A heartbeat cannot overtake bytes that are encrypted already. So those bytes must be sent first.
             n = 0 if conn.tls.size else <ssize_t>tls_write(conn.tls, parts, <size_t>out_iovecs(&p.out, parts, IOVECS))
             error = tls_flush(conn.tls)
         if n > 0:
@@ -154,7 +154,7 @@ cdef void stream_take_renewed(Net *net) noexcept nogil:
     context_free(net.tls)
     net.tls = renewed
     while i:
-        i -= 1                      # a connection that ends leaves its place to the last one
+        i -= 1                      # the last connection moves to the place of one that ends
         _check_again(net, net.accepted[i])
     for i in range(net.peer_count):
         _check_again(net, net.peers[i].dialled)

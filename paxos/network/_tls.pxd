@@ -12,9 +12,9 @@ cdef struct TlsContext:             # how this node proves itself, and whom it t
     uint32_t references
     char cluster[256]               # "paxos://CLUSTER/node/", as in the certificate of this node; "": it has none
     int64_t issued                  # when the certificate that expires first became valid, in seconds since the epoch
-    int64_t expires                 # when it expires. It may be that of an authority
+    int64_t expires                 # when the first certificate expires: that of this node, or that of an authority
     uint32_t secret_count
-    Secret secrets[4]               # this node dials with the first one, and accepts all
+    Secret secrets[4]               # this node dials with the first secret, and accepts all secrets
 
 cdef struct Tls:                    # the session of one connection
     void *ssl                       # the SSL

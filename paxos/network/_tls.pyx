@@ -134,7 +134,7 @@ cdef bint _cheap(const uint8_t *message, size_t size) noexcept nogil:
 
 
 cdef void _screen(int sent, int version, int type, const void *data, size_t size, o.SSL *ssl, void *unused) noexcept nogil:
-    """Sees each message before OpenSSL parses it, and refuses certificates that may take long to decode.
+    """Checks each message before OpenSSL parses the message, and refuses certificates that may take long to decode.
 
     OpenSSL decodes all keys before it checks any signature. A key with a curve of its own can take 0.2 s.
     """
@@ -214,7 +214,7 @@ cdef bint tls_trusted(const Tls *t, const TlsContext *c) noexcept nogil:
     cdef o.X509_STORE_CTX *check
     cdef bint trusted = False
     if not t.ready:
-        return False                # its handshake would end with the old context
+        return False                # this session would finish its handshake with the old context
     if t.node == 0:
         return _secret_named(c, t.secret.name, sizeof(t.secret.name)) != NULL
     enter()
@@ -404,7 +404,7 @@ cdef void context_free(TlsContext *c) noexcept nogil:
         free(c)
 
 
-# ---- OpenSSL's way to the socket. Its own way makes a system call for each record, and may raise SIGPIPE ----
+# ---- socket I/O for OpenSSL. The I/O of OpenSSL itself makes a system call for each record, and may raise SIGPIPE ----
 
 cdef int _receive(o.BIO *bio, char *out, int room) noexcept nogil:
     cdef Tls *t = <Tls *>o.BIO_get_data(bio)

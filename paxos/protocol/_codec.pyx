@@ -14,18 +14,18 @@ from libc.stdlib cimport free
 from libc.string cimport memcpy, memset
 
 from paxos.protocol._types cimport (
-    ALPHA, ADDRESS_MAX, Accept, Accepted, Ballot, ChunkHead, Effect, FRAME_ACCEPT, FRAME_ACCEPTED, FRAME_FORM, FRAME_FORM_OK,
-    FRAME_FORMED, FRAME_FORWARD, FRAME_FORWARD_REFUSED, FRAME_HEARTBEAT, FRAME_HEARTBEAT_REPLY, FRAME_HELLO,
-    FRAME_ALIVE, FRAME_CARRY, FRAME_JOIN, FRAME_LOG_TRUNCATED, FRAME_LEARN, FRAME_LEARNED, FRAME_MAGIC, FRAME_MEMBERS,
-    FRAME_PREPARE, FRAME_PREVOTE, FRAME_PREVOTE_REPLY, FRAME_PROMISE, FRAME_PIECE, FRAME_PROMISE_VALUE,
-    FRAME_READ_INDEX, FRAME_READ_INDEX_REPLY, FRAME_REFUSE, FRAME_REJECT, FRAME_RELIEVE, FRAME_SLEEP, FRAME_STARTS,
-    FRAME_TRANSFER, FRAME_WELCOME, FRAME_WHOLE, Start, Alive, Carry, Change, Dropped, Join, LogTruncated,
-    MEMBER_LEAVING, MEMBER_VOTER, Member, MembershipHead, MembershipRow, RecordBase, VALUE_CHANGE, Form, Forward,
-    ForwardRefused, Frame, Heartbeat, HeartbeatReply, Hello, Learn, Learned, LEASE_MAX, MAX_MEMBERS, Outbox, Piece,
-    Prepare, Prevote, PrevoteReply, Promise, PromiseValue, ReadIndex, ReadIndexReply, Record, RecordAccept,
-    RecordIdentity, RecordLearn, RecordPromise, RecordWatermark, RecordWrite, Refuse, Reject, INSTANCE_MAX, ROUND_MAX,
-    VERSION_MAX, SETTLE_FULL, SETTLE_NOT_AVAILABLE, SETTLE_OVERLOADED, Mastership, Relieve, Sleep, Stamp, Transfer,
-    VALUE_BATCH, VALUE_MASTER, VALUE_NOOP, Value, ValueHead, value_new, value_unref, xrealloc,
+    ADDRESS_MAX, ALPHA, Accept, Accepted, Alive, Ballot, Change, ChunkHead, Dropped, Effect, FRAME_ACCEPT,
+    FRAME_ACCEPTED, FRAME_ALIVE, FRAME_FORM, FRAME_FORMED, FRAME_FORM_OK, FRAME_FORWARD, FRAME_FORWARD_REFUSED,
+    FRAME_HEARTBEAT, FRAME_HEARTBEAT_REPLY, FRAME_HELLO, FRAME_JOIN, FRAME_LEARN, FRAME_LEARNED, FRAME_LOG_TRUNCATED,
+    FRAME_MAGIC, FRAME_MEMBERS, FRAME_PEER_MESSAGE, FRAME_PIECE, FRAME_PREPARE, FRAME_PREVOTE, FRAME_PREVOTE_REPLY,
+    FRAME_PROMISE, FRAME_PROMISE_VALUE, FRAME_READ_INDEX, FRAME_READ_INDEX_REPLY, FRAME_REFUSE, FRAME_REJECT,
+    FRAME_RELIEVE, FRAME_SLEEP, FRAME_STARTS, FRAME_TRANSFER, FRAME_WELCOME, FRAME_WHOLE, Form, Forward, ForwardRefused,
+    Frame, Heartbeat, HeartbeatReply, Hello, INSTANCE_MAX, Join, LEASE_MAX, Learn, Learned, LogTruncated, MAX_MEMBERS,
+    MEMBER_LEAVING, MEMBER_VOTER, Mastership, Member, MembershipHead, MembershipRow, Outbox, PeerMessage, Piece,
+    Prepare, Prevote, PrevoteReply, Promise, PromiseValue, ROUND_MAX, ReadIndex, ReadIndexReply, Record, RecordAccept,
+    RecordBase, RecordIdentity, RecordLearn, RecordPromise, RecordWatermark, RecordWrite, Refuse, Reject, Relieve,
+    SETTLE_FULL, SETTLE_NOT_AVAILABLE, SETTLE_OVERLOADED, Sleep, Stamp, Start, Transfer, VALUE_BATCH, VALUE_CHANGE,
+    VALUE_MASTER, VALUE_NOOP, VERSION_MAX, Value, ValueHead, value_new, value_unref, xrealloc,
 )
 
 cdef enum:
@@ -81,7 +81,7 @@ _SIZES = {
     "RecordPromise": (sizeof(RecordPromise), 32), "RecordAccept": (sizeof(RecordAccept), 64),
     "RecordLearn": (sizeof(RecordLearn), 32), "RecordWatermark": (sizeof(RecordWatermark), 16),
     "RecordWrite": (sizeof(RecordWrite), 24), "RecordIdentity": (sizeof(RecordIdentity), 24),
-    "LogTruncated": (sizeof(LogTruncated), 16), "Carry": (sizeof(Carry), 8), "Join": (sizeof(Join), 16),
+    "LogTruncated": (sizeof(LogTruncated), 16), "PeerMessage": (sizeof(PeerMessage), 8), "Join": (sizeof(Join), 16),
     "Change": (sizeof(Change), 8), "MembershipHead": (sizeof(MembershipHead), 56),
     "Mastership": (sizeof(Mastership), 32), "MembershipRow": (sizeof(MembershipRow), 40),
     "RecordBase": (sizeof(RecordBase), 40), "Start": (sizeof(Start), 48),
@@ -159,7 +159,7 @@ for _type, _size in {
     FRAME_REJECT: sizeof(Reject), FRAME_ACCEPT: sizeof(Accept), FRAME_ACCEPTED: sizeof(Accepted),
     FRAME_HEARTBEAT: sizeof(Heartbeat), FRAME_HEARTBEAT_REPLY: sizeof(HeartbeatReply), FRAME_LEARN: sizeof(Learn),
     FRAME_LEARNED: sizeof(Learned), FRAME_FORWARD: sizeof(Forward), FRAME_FORWARD_REFUSED: sizeof(ForwardRefused),
-    FRAME_LOG_TRUNCATED: sizeof(LogTruncated), FRAME_CARRY: sizeof(Carry), FRAME_READ_INDEX: sizeof(ReadIndex),
+    FRAME_LOG_TRUNCATED: sizeof(LogTruncated), FRAME_PEER_MESSAGE: sizeof(PeerMessage), FRAME_READ_INDEX: sizeof(ReadIndex),
     FRAME_READ_INDEX_REPLY: sizeof(ReadIndexReply), FRAME_TRANSFER: sizeof(Transfer), FRAME_RELIEVE: sizeof(Relieve),
     FRAME_SLEEP: sizeof(Sleep), FRAME_ALIVE: sizeof(Alive),
 }.items():
@@ -377,7 +377,7 @@ cdef int _check_body(uint8_t type, const uint8_t *body, size_t size) noexcept no
         return 0 if (size - fixed) % 8 == 0 and (size - fixed) // 8 == refused.count else -1
     if type == FRAME_STARTS:
         return 0 if size % sizeof(Start) == 0 else -1
-    if type == FRAME_CARRY:
+    if type == FRAME_PEER_MESSAGE:
         return 0                    # the Python code checks these messages
     if type == FRAME_WELCOME or type == FRAME_MEMBERS:
         return members_check(body + fixed, size - fixed)

@@ -27,10 +27,10 @@ from libc.string cimport memset
 
 from paxos.protocol._codec cimport frame_round
 from paxos.protocol._mastership cimport mastership_bound, mastership_fit
-from paxos.protocol._membership cimport electors, votes
+from paxos.protocol._membership cimport electors, remote_master, votes
 from paxos.protocol._replica cimport (
     ROLE_ASKING, ROLE_FOLLOWER, ROLE_MASTER, ROLE_PREPARING, Replica, Slot, draw, frame_begin, frame_end, in_ring,
-    others, patience, promise_here, remote_master, set_master, slot_of, slot_take,
+    others, patience, promise_here, set_master, slot_of, slot_take,
 )
 from paxos.protocol._types cimport (
     Ballot, FRAME_PREPARE, FRAME_PREVOTE, FRAME_PREVOTE_REPLY, FRAME_RELIEVE, Frame, NOWHERE, Prepare, Prevote,

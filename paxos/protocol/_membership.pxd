@@ -15,6 +15,8 @@ cdef bint votes(const Replica *r) noexcept nogil
 # Returns the bits of all nodes that vote at the next instance, and of all nodes that will vote after a pending change.
 # The result does not include this node.
 cdef uint32_t electors(const Replica *r) noexcept nogil
+# Returns the place of the master. Returns NOWHERE if this node cannot send to the master, or if this node is the master.
+cdef uint32_t remote_master(const Replica *r) noexcept nogil
 # Returns the first instance where this master must not propose yet. This is the instance where the newest change of the
 # voters comes into force. The master may propose there after all earlier instances are chosen (rule 23), and after a
 # quorum of the new voters has promised its ballot (rule 8).

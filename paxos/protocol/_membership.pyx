@@ -38,7 +38,7 @@ from libc.stdint cimport uint8_t, uint16_t, uint32_t, uint64_t
 from libc.string cimport memcpy, memset, strcmp, strlen
 
 from paxos.protocol._codec cimport members_check, out_effect, rows_check
-from paxos.protocol._replica cimport Replica, Slot, slot_of
+from paxos.protocol._replica cimport ROLE_MASTER, Replica, Slot, slot_of
 from paxos.protocol._types cimport (
     CHUNK_WINDOW, Change, EFFECT_MASTERSHIP, EFFECT_MEMBERSHIP, Effect, MEMBER_LEAVING, MEMBER_VOTER, Member,
     Membership, MembershipHead, MembershipRow, NOWHERE, VALUE_CHANGE, Value, bit, is_majority, value_new, voters_at,
@@ -52,6 +52,13 @@ cdef bint votes(const Replica *r) noexcept nogil:
 
 cdef uint32_t electors(const Replica *r) noexcept nogil:
     return (r.members.voters | voters_at(&r.members, r.chosen)) & ~bit(r.self)
+
+
+cdef uint32_t remote_master(const Replica *r) noexcept nogil:
+    cdef uint32_t place = membership_place(&r.members, r.master)
+    if r.outsider or r.role == ROLE_MASTER or place == r.self or r.down & bit(place):
+        return NOWHERE
+    return place
 
 
 cdef uint64_t membership_covers(const Replica *r) noexcept nogil:

@@ -28,11 +28,13 @@ from libc.string cimport memcpy, memset
 from paxos.protocol._membership_changes cimport changes_due, changes_forget, changes_tick
 from paxos.protocol._codec cimport out_effect, value_head
 from paxos.protocol._mastership cimport mastership_begin, mastership_tell, mastership_tick, mastership_value
-from paxos.protocol._membership cimport membership_covers, membership_place, membership_settled, membership_value
+from paxos.protocol._membership cimport (
+    membership_covers, membership_place, membership_settled, membership_value, remote_master,
+)
 from paxos.protocol._replica cimport (
     CHUNK_FORWARDED, CHUNK_FREE, CHUNK_PROPOSED, CHUNK_QUEUED, Chunk, Origin, Pending, ROLE_MASTER, Replica, Slot,
-    accept_here, frame_begin, frame_end, others, patience, pending_at, pending_take, remote_master, set_master, slot_of,
-    goes_alone, slot_take,
+    accept_here, frame_begin, frame_end, goes_alone, others, patience, pending_at, pending_take, set_master, slot_of,
+    slot_take,
 )
 from paxos.protocol._stamps cimport STAMP_SIZE, stamp_write
 from paxos.protocol._types cimport (

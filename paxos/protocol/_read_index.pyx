@@ -29,8 +29,8 @@ from libc.stdint cimport int64_t, uint32_t, uint64_t
 from libc.string cimport memset
 
 from paxos.protocol._codec cimport out_effect
-from paxos.protocol._membership cimport membership_led
-from paxos.protocol._replica cimport Asked, ROLE_MASTER, Replica, frame_begin, frame_end, remote_master
+from paxos.protocol._membership cimport membership_led, remote_master
+from paxos.protocol._replica cimport Asked, ROLE_MASTER, Replica, frame_begin, frame_end
 from paxos.protocol._types cimport (
     EFFECT_READ_INDEX, Effect, FRAME_READ_INDEX, FRAME_READ_INDEX_REPLY, HeartbeatReply, NOWHERE, ReadIndex,
     ReadIndexReply, bit, is_quorum_of_all, incarnation_tag_of,

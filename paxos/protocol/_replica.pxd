@@ -257,8 +257,6 @@ cdef Pending *pending_take(Replica *r, uint64_t seq) noexcept nogil
 cdef int64_t draw(Replica *r, int64_t low, int64_t high) noexcept nogil
 # Returns the bits of all members except this node.
 cdef uint32_t others(const Replica *r) noexcept nogil
-# Returns the place of the master. Returns NOWHERE if this node cannot send to the master, or if this node is the master.
-cdef uint32_t remote_master(const Replica *r) noexcept nogil
 # frame_begin adds a frame to the effects and returns its body, which is all zeros. `after` is the number of the log
 # record that the frame depends on (rule 2), or 0. The caller fills in the body and calls frame_end. frame_end adds the
 # value, if there is one, and writes length and crc.

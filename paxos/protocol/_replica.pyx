@@ -7,10 +7,9 @@ from libc.stdlib cimport free
 from libc.string cimport memset
 
 from paxos.protocol._codec cimport crc32c, crc_with_value, out_effect, out_head, value_head
-from paxos.protocol._membership cimport membership_place
 from paxos.protocol._types cimport (
     Ballot, CHUNK_WINDOW, EFFECT_LOG, EFFECT_MASTER, EFFECT_SEND, Effect, FRAME_LEARN, FRAME_LEARNED,
-    FRAME_LOG_TRUNCATED, FRAME_MAGIC, FRAME_REJECT, Frame, NOWHERE, RECORD_ACCEPT, RECORD_PROMISE, RING, RecordAccept,
+    FRAME_LOG_TRUNCATED, FRAME_MAGIC, FRAME_REJECT, Frame, RECORD_ACCEPT, RECORD_PROMISE, RING, RecordAccept,
     RecordPromise, Reject, Value, WIRE_VERSION, ballot_compare, bit, value_ref, value_unref, xzalloc,
 )
 
@@ -71,13 +70,6 @@ cdef int64_t draw(Replica *r, int64_t low, int64_t high) noexcept nogil:
 
 cdef uint32_t others(const Replica *r) noexcept nogil:
     return r.members.present & ~bit(r.self)
-
-
-cdef uint32_t remote_master(const Replica *r) noexcept nogil:
-    cdef uint32_t place = membership_place(&r.members, r.master)
-    if r.outsider or r.role == ROLE_MASTER or place == r.self or r.down & bit(place):
-        return NOWHERE
-    return place
 
 
 cdef void *frame_begin(Replica *r, uint8_t type, uint32_t peers, uint64_t after, size_t body) noexcept nogil:

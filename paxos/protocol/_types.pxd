@@ -220,7 +220,7 @@ cdef struct LogTruncated:           # answer to a Learn if the asked node has de
     uint64_t asked                  # the field `first` of the Learn
     uint64_t first_kept             # first instance that is still in the log of the asked node
 
-cdef struct Carry:                  # followed by a message that the Python code of one node sends to another node
+cdef struct PeerMessage:            # followed by a message that the Python code of one node sends to another node
     uint64_t zero
 
 cdef struct Join:
@@ -430,7 +430,7 @@ cdef enum FrameType:
     FRAME_FORWARD = 28
     FRAME_FORWARD_REFUSED = 29
     FRAME_LOG_TRUNCATED = 30        # answers a LEARN if the asked node has deleted the instances
-    FRAME_CARRY = 31                # a message from the Python code of one node to another; the core never gets it
+    FRAME_PEER_MESSAGE = 31         # a message from the Python code of one node to another; the core never gets it
     FRAME_READ_INDEX = 32           # asks the master for a read index: see _read_index
     FRAME_READ_INDEX_REPLY = 33
     FRAME_TRANSFER = 34             # the master asks the receiver to take over

@@ -22,7 +22,7 @@
 - The master, the version of the mastership and the length of leases that a node reports are the chosen ones, even after
   the node has restarted or installed a checkpoint (rule 27).
 - Two nodes never hold a lease at the same time (rule 21). Each node measures its lease with its own clock. A node that
-  holds a lease knows all values that any node knows to be chosen. The module _judge_leases contains these checks.
+  holds a lease knows all values that any node knows to be chosen. The module _world contains these checks.
 - While a node holds a lease, it makes no promise and does not hand over the mastership. Its own readers see a chosen
   instance before the node tells other nodes that the instance is chosen (rule 21).
 - A node names its incarnation, its cluster and the position up to which its log is durable only after its disk has them
@@ -45,18 +45,18 @@ from paxos.protocol._codec cimport crc32c
 from paxos.log._log cimport LOG_END, RECORD_HEAD, log_aligned
 from paxos.protocol._membership cimport membership_read
 from paxos.engine._state cimport Group, group_of
+from paxos.protocol._formation cimport STATE_FORMED
 from paxos.protocol._replica cimport Replica, Slot, slot_of
 from paxos.protocol._types cimport (
-    ALPHA, Accept, Accepted, Ballot, FRAME_ACCEPT, FRAME_ACCEPTED, Change, FRAME_HEARTBEAT, FRAME_PREPARE,
-    FRAME_PROMISE, FRAME_REJECT, Form, Frame, Heartbeat, Mastership, Prepare,
-    Promise, MEMBER_VOTER, MembershipRow, RECORD_BASE, RECORD_FORMATION, RecordBase, VALUE_CHANGE, VALUE_MASTER,
-    RECORD_ACCEPT, RECORD_LEARN, RECORD_PROMISE, RECORD_STARTS, RECORD_WATERMARK, RECORD_WRITE, Record, RecordAccept,
-    RecordLearn, RecordPromise, RecordWrite, Reject, Value, ballot_compare, bit, popcount, value_ref, value_unref,
-    BLOCK, FRAME_PREVOTE, Membership, RECORD_FORMED, RECORD_IDENTITY, RecordIdentity, Dropped, FRAME_CARRY,
-    FRAME_SLEEP, RECORD_DROPPED, Sleep, xalloc,
+    ALPHA, Accept, Accepted, BLOCK, Ballot, Change, Dropped, FRAME_ACCEPT, FRAME_ACCEPTED, FRAME_FORMED,
+    FRAME_HEARTBEAT, FRAME_HELLO, FRAME_MEMBERS, FRAME_PEER_MESSAGE, FRAME_PREPARE, FRAME_PREVOTE, FRAME_PROMISE,
+    FRAME_REJECT, FRAME_SLEEP, FRAME_STARTS, FRAME_WELCOME, Form, Frame, Heartbeat, Hello, MEMBER_VOTER, Mastership,
+    Member, Membership, MembershipRow, Prepare, Promise, RECORD_ACCEPT, RECORD_BASE, RECORD_DROPPED, RECORD_FORMATION,
+    RECORD_FORMED, RECORD_IDENTITY, RECORD_LEARN, RECORD_PROMISE, RECORD_STARTS, RECORD_WATERMARK, RECORD_WRITE, Record,
+    RecordAccept, RecordBase, RecordIdentity, RecordLearn, RecordPromise, RecordWrite, Reject, Sleep, Start,
+    VALUE_CHANGE, VALUE_MASTER, Value, ballot_compare, bit, popcount, value_ref, value_unref, xalloc,
 )
 from paxos.testing._array cimport array_reach
-from paxos.testing._judge_nodes cimport nodes_formation, nodes_formed, nodes_identified, nodes_introduced
 
 
 cdef void judge_init(Judge *j, uint32_t nodes, uint32_t voters) noexcept nogil:
@@ -121,6 +121,118 @@ cdef Vote *vote_at(Ledger *l, uint64_t instance) noexcept nogil:
 
 cdef uint32_t fingerprint(uint32_t kind, const uint8_t *data, size_t size) noexcept nogil:
     return crc32c(kind, data, size)
+
+
+# ---- the nodes themselves: their incarnations and logs, and the one cluster that they form ----
+# These rules do not depend on a group, so only the judge of the first group checks them.
+
+cdef bint nodes_formed(const Judge *j) noexcept nogil:
+    """Whether all first members durably hold the formation record."""
+    return j.first != 0 and j.first & ~j.holders == 0
+
+
+cdef void nodes_identified(Judge *j, uint32_t index, const RecordIdentity *identity) noexcept nogil:
+    """Call this when the log of a node durably names its incarnation."""
+    cdef Ledger *l = &j.ledgers[index]
+    if l.own_hi == identity.inc_hi and l.own_lo == identity.inc_lo:
+        l.restart_count = max(l.restart_count, identity.restart_count)
+        return
+    l.own_hi = identity.inc_hi
+    l.own_lo = identity.inc_lo
+    l.restart_count = identity.restart_count
+    l.durable = l.sig_hi = l.sig_lo = 0
+    if not nodes_formed(j):
+        j.holders &= ~bit(index)    # the others wait for this node, and may form another cluster with it
+
+
+cdef void nodes_formation(Judge *j, uint32_t index, const Form *form, const uint8_t *members) noexcept nogil:
+    """Call this when the log of a node durably names the cluster and its first members."""
+    cdef Ledger *l = &j.ledgers[index]
+    cdef Member member
+    cdef uint32_t i
+    cdef bint begins = j.holders == 0       # or begins anew, because no node has the earlier record any more
+    if begins:
+        j.sig_hi = form.sig_hi
+        j.sig_lo = form.sig_lo
+        j.first = 0
+    elif form.sig_hi != j.sig_hi or form.sig_lo != j.sig_lo:
+        judge_found(j, "a second cluster was formed (rule 9)", index, 0)
+    l.sig_hi = form.sig_hi
+    l.sig_lo = form.sig_lo
+    j.holders |= bit(index)
+    for i in range(form.count):
+        memcpy(&member, members + i * sizeof(member), sizeof(member))
+        j.first |= bit(member.node - 1)
+        if begins:
+            j.ledgers[member.node - 1].lost = False     # a log that was lost earlier contained no vote
+        if begins or not j.ledgers[member.node - 1].named:
+            j.ledgers[member.node - 1].named = True
+            j.ledgers[member.node - 1].inc_hi = member.inc_hi
+            j.ledgers[member.node - 1].inc_lo = member.inc_lo
+
+
+cdef void starts_told(Judge *j, uint32_t index, const uint8_t *rows, size_t count) noexcept nogil:
+    """Checks what a node tells about the starts of nodes. A node whose log ends below a position that others have heard
+    would give up its log."""
+    cdef const Ledger *l
+    cdef Start row
+    cdef size_t i
+    for i in range(count):
+        memcpy(&row, rows + i * sizeof(Start), sizeof(Start))
+        if row.node == 0 or row.node > j.nodes:
+            continue
+        l = &j.ledgers[row.node - 1]
+        if row.inc_hi == l.own_hi and row.inc_lo == l.own_lo and (
+                row.position > l.durable or row.began > l.durable or row.restart_count > l.restart_count):
+            judge_found(j, "a start, or a position in a log, was told before it was durable (rule 31)", index, 0)
+
+
+cdef void members_told(Judge *j, uint32_t index, const uint8_t *table, size_t size) noexcept nogil:
+    cdef const Ledger *l
+    cdef const Member *member
+    cdef Membership m
+    cdef uint32_t i
+    memset(&m, 0, sizeof(m))
+    if membership_read(&m, table, size) != 0 or m.version > j.changes:
+        judge_found(j, "a node told others of members that were not chosen", index, 0)
+        return
+    for i in range(m.count if m.version == j.changes else 0):
+        member = &m.members[i]
+        if member.node == 0 or member.node > j.nodes or (member.inc_hi == 0 and member.inc_lo == 0):
+            continue                # changed() reports nodes that do not exist; a removed node has no incarnation
+        l = &j.ledgers[member.node - 1]
+        if member.inc_hi != l.inc_hi or member.inc_lo != l.inc_lo:
+            judge_found(j, "a node told others of an incarnation that is not the chosen one (rule 10)", index, 0)
+
+
+cdef void nodes_introduced(Judge *j, uint32_t index, const Frame *f, const uint8_t *body) noexcept nogil:
+    """Checks what a frame says about its sender and its cluster.
+
+    Checks what a frame says about its sender and its cluster."""
+    cdef const Ledger *l = &j.ledgers[index]
+    cdef uint64_t sig_lo = f.signature
+    cdef bint calls_formed = f.type >= FRAME_PREVOTE or f.type == FRAME_FORMED
+    cdef Hello hello
+    if f.inc_hi != l.own_hi or f.inc_lo != l.own_lo:
+        judge_found(j, "an incarnation was used before it was durable (rule 10)", index, 0)
+    if f.position > l.durable // BLOCK:
+        judge_found(j, "a position in a log was told before it was durable (rule 31)", index, 0)
+    if f.type == FRAME_HELLO:
+        memcpy(&hello, body, sizeof(hello))
+        sig_lo = hello.sig_lo
+        calls_formed = hello.state == STATE_FORMED
+        starts_told(j, index, <const uint8_t *>&hello.own, 1)
+        starts_told(j, index, <const uint8_t *>&hello.known, 1)
+    elif f.type == FRAME_STARTS:
+        starts_told(j, index, body, (f.length - sizeof(Frame)) // sizeof(Start))
+    elif f.type == FRAME_WELCOME or f.type == FRAME_MEMBERS:
+        calls_formed = True
+        members_told(j, index, body + sizeof(Form), f.length - sizeof(Frame) - sizeof(Form))
+    if sig_lo != l.sig_lo:
+        judge_found(j, "a node with a formation record called itself empty (rule 9)" if sig_lo == 0
+                    else "a cluster was named before its formation was durable (rule 9)", index, 0)
+    if calls_formed and not nodes_formed(j):
+        judge_found(j, "a cluster was called formed before all members held its formation (rule 9)", index, 0)
 
 
 # ---- records that become durable ----
@@ -371,7 +483,7 @@ cdef void judge_sent(Judge *main, uint32_t index, uint32_t life, const uint8_t *
     cdef const Accepted *accepted
     cdef uint64_t i
     nodes_introduced(main, index, f, body)
-    if l.dropped and f.type >= FRAME_PREVOTE and f.type != FRAME_CARRY:
+    if l.dropped and f.type >= FRAME_PREVOTE and f.type != FRAME_PEER_MESSAGE:
         judge_found(j, "a node took part in a group that it had dropped (rule 35)", index, f.chosen)
     if f.chosen > j.chosen_count:
         judge_found(j, "a frame names a chosen watermark above all chosen instances", index, f.chosen)

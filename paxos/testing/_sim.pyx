@@ -16,17 +16,15 @@ from paxos.log._store cimport store_length
 from paxos.engine._state cimport Host
 from paxos.protocol._starts cimport starts_find
 from paxos.protocol._types cimport FRAME_MAGIC, Forward, Frame, Hello, NOWHERE, Start, WIRE_VERSION, bit, xzalloc
-from paxos.testing._heap cimport heap_push
-from paxos.testing._judge cimport Ledger, judge_acknowledged, judge_free, judge_init, judge_lost, judge_of
+from paxos.testing._judge cimport Ledger, judge_acknowledged, judge_lost, judge_of
 from paxos.testing._random cimport random_between, random_next
 from paxos.testing._simdisk cimport (
-    SimDataDir, TROUBLE_CRASH, TROUBLE_FULL, TROUBLE_READ, TROUBLE_SYNC, simdisk_flip, simdisk_free, simdisk_init,
-    simdisk_process_ended, simdisk_put, simdisk_wipe,
+    SimDataDir, TROUBLE_CRASH, TROUBLE_FULL, TROUBLE_READ, TROUBLE_SYNC, simdisk_flip, simdisk_put, simdisk_wipe,
 )
 from paxos.testing._world cimport (
     EVENT_CALL, EVENT_DOWN, EVENT_FRAME, EVENT_RESUME, RUN_CALL, RUN_ENDED, RUN_FAILED, RUN_PYTHON, RUN_UNTIL, SimNode,
-    World as CWorld, world_clear, world_hello, world_host, world_leads, world_local, world_run, world_stand,
-    world_start, world_wake, world_woken,
+    World as CWorld, heap_push, world_addresses, world_ended, world_free, world_hello, world_host, world_init,
+    world_local, world_run, world_stand, world_start, world_wake, world_woken,
 )
 
 from paxos.errors import NodeClosed
@@ -35,7 +33,7 @@ FRAME_NAMES = {
     1: "HELLO", 2: "REFUSE", 3: "FORM", 4: "FORM_OK", 5: "FORMED", 16: "PREVOTE", 17: "PREVOTE_REPLY", 18: "PREPARE",
     19: "PROMISE_VALUE", 20: "PROMISE", 21: "REJECT", 22: "ACCEPT", 23: "ACCEPTED", 24: "HEARTBEAT",
     25: "HEARTBEAT_REPLY",
-    26: "LEARN", 27: "LEARNED", 28: "FORWARD", 29: "FORWARD_REFUSED", 30: "LOG_TRUNCATED", 31: "CARRY", 7: "JOIN",
+    26: "LEARN", 27: "LEARNED", 28: "FORWARD", 29: "FORWARD_REFUSED", 30: "LOG_TRUNCATED", 31: "PEER_MESSAGE", 7: "JOIN",
     8: "WELCOME", 9: "MEMBERS", 10: "STARTS", 11: "ALIVE", 36: "SLEEP",
 }
 
@@ -46,80 +44,6 @@ TROUBLES = (
 
 class Violation(AssertionError):
     """A node has broken a rule that must always hold."""
-
-
-# ---- creation and end of a world ----
-
-cdef void world_init(CWorld *w, uint32_t nodes, uint64_t seed, uint32_t first) noexcept nogil:
-    cdef uint32_t i
-    cdef SimNode *n
-    memset(w, 0, sizeof(CWorld))
-    w.random = seed
-    w.hash = seed
-    w.node_count = nodes
-    w.now = 1000000000000
-    w.delay_low = 50_000            # ns
-    w.delay_high = 300_000
-    w.first = first
-    judge_init(&w.judge, nodes, bit(first) - 1)
-    w.process_count = 2 * nodes if 2 * nodes <= 31 else nodes
-    for i in range(w.process_count):
-        n = &w.nodes[i]
-        n.world = w
-        n.index = i
-        n.copy = i >= nodes
-        n.id = i - nodes + 1 if n.copy else i + 1
-        world_addresses(n)
-        memset(n.places, 0xFF, sizeof(n.places))
-        n.clock_base = 1000000000 * <int64_t>(i + 1) * 1000
-        n.clock_since = w.now
-        n.disk_low = 100_000
-        n.disk_high = 400_000
-        simdisk_init(&n.disk, seed + i if n.copy else random_next(&w.random), &w.now)
-
-
-cdef void world_addresses(SimNode *n) noexcept nogil:
-    """Gives a node the right addresses of all members."""
-    cdef uint32_t i
-    for i in range(n.world.node_count):
-        n.book[0][i] = n.book[1][i] = i
-
-
-cdef void world_free(CWorld *w) noexcept nogil:
-    cdef uint32_t i
-    cdef size_t k
-    for k in range(w.heap_count):
-        free(w.heap[k].data)
-    free(w.heap)
-    free(w.marks)
-    for i in range(w.process_count):
-        world_clear(&w.nodes[i])
-        free(w.nodes[i].inbox.items)
-        simdisk_free(&w.nodes[i].disk)
-    judge_free(&w.judge)
-    memset(w, 0, sizeof(CWorld))
-
-
-cdef void world_ended(SimNode *n, bint power) noexcept nogil:
-    """Cleans up after a process has ended."""
-    cdef CWorld *w = n.world
-    cdef uint32_t i
-    world_clear(n)
-    n.host = NULL
-    n.writing = n.paused = n.python_paused = n.python_due = n.round_due = n.write_came = n.spare_due = n.was_silent = False
-    n.short_since = 0
-    n.timer_at = 0
-    n.connected = 0
-    n.accepted = 0
-    memset(n.places, 0xFF, sizeof(n.places))
-    simdisk_process_ended(&n.disk, power)
-    for i in range(w.process_count):
-        if i == n.index:
-            continue
-        w.nodes[i].accepted &= ~bit(n.index)
-        if world_leads(&w.nodes[i], n):
-            heap_push(w, w.now + random_between(&w.random, 1000, 5_000_000), EVENT_DOWN, i, n.id - 1,
-                      w.nodes[i].life, NULL, 0)
 
 
 cdef bint linked(CWorld *w, uint32_t index, uint32_t other) noexcept nogil:
@@ -525,8 +449,8 @@ cdef class SimNodeBase(NodeBase):
                          random_next(&world.w.random), random_next(&world.w.random))
             self.ask(n)
             self.refuse_outgrown()
-            if self.host.copied[0]:
-                self.forsake()
+            if self.host.old_copy_reason[0]:
+                self.close_old_copy()
                 self.recover(folder, segment_size, True, bool(quarantine), random_next(&world.w.random),
                              random_next(&world.w.random), random_next(&world.w.random))
             if n.inc_hi != self.log.incarnation_hi or n.inc_lo != self.log.incarnation_lo:

@@ -153,7 +153,14 @@ cdef struct World:
     Mark *marks
     size_t mark_count
 
-cdef void world_clear(SimNode *n) noexcept nogil                # frees the events that wait for the next round
+cdef void world_init(World *w, uint32_t nodes, uint64_t seed, uint32_t first) noexcept nogil
+cdef void world_free(World *w) noexcept nogil
+cdef void world_addresses(SimNode *n) noexcept nogil            # gives a node the right addresses of all members
+cdef void world_ended(SimNode *n, bint power) noexcept nogil    # cleans up after a process has ended
+# Schedules an event for the time `at`, or for now if `at` is in the past. After this call, the caller must neither use
+# nor free `data`.
+cdef void heap_push(World *w, int64_t at, int kind, uint32_t node, uint32_t other, uint32_t life, uint8_t *data,
+                    size_t size) noexcept nogil
 # Runs events up to the time `until` (ns), or until an event needs Python. Returns why it has stopped (a RunEnd). Stores
 # the index of the node, or the number of the callback, in `which`.
 cdef int world_run(World *w, int64_t until, uint64_t *which) noexcept nogil
@@ -166,8 +173,6 @@ cdef void world_woken(World *w) noexcept nogil
 # Makes the node stand for election in a group now, as if all other nodes had agreed. Safety must not depend on their
 # agreement. Returns a RunEnd.
 cdef int world_stand(SimNode *n, uint32_t group) noexcept nogil
-# Whether a node is connected to this process, and not to another one with the same node id.
-cdef bint world_leads(const SimNode *n, const SimNode *to) noexcept nogil
 # Writes a HELLO of a node for the node with another id.
 cdef void world_hello(SimNode *n, uint32_t node, uint8_t *out) noexcept nogil
 

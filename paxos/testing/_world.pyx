@@ -16,7 +16,7 @@ from libc.stdlib cimport free, strtoull
 from libc.string cimport memcpy, memset, strstr
 
 from paxos.protocol._codec cimport FRAME_OK, crc32c, frame_check
-from paxos.engine._queues cimport Status, queues_sleep, queues_wanted
+from paxos.engine._queues cimport GroupQueue, Status, queues_group, queues_sleep, queues_wanted
 from paxos.protocol._formation cimport (
     HELLO_FRAME, HELLO_NEWER, MEMBERS_FRAME, REFUSE_NONE, REFUSE_NOT_FOR_ME, REFUSE_OLD_COPY, formation_answered,
     formation_hello, formation_members,
@@ -34,18 +34,17 @@ from paxos.engine._round cimport (
 from paxos.log._segment_pool cimport POOL_RETRY, SegmentPool, pool_full, pool_make, pool_wanted
 from paxos.engine._state cimport Group, Host, group_of
 from paxos.protocol._types cimport (
-    EFFECT_CHOSEN, EFFECT_INSTALLED, EFFECT_LOG, EFFECT_MASTER, EFFECT_MASTERSHIP, Effect, WIRE_VERSION, FRAME_HELLO,
-    FRAME_MAGIC, FRAME_PREVOTE_REPLY, Frame, Hello, Membership, NOWHERE, PrevoteReply, RECORD_LEARN, RECORD_PROMISE, Value,
-    bit, xalloc, xzalloc,
+    EFFECT_CHOSEN, EFFECT_INSTALLED, EFFECT_LOG, EFFECT_MASTER, EFFECT_MASTERSHIP, Effect, FRAME_HELLO, FRAME_MAGIC,
+    FRAME_PREVOTE_REPLY, FRAME_PROMISE, FRAME_PROMISE_VALUE, FRAME_TRANSFER, Frame, Hello, Membership, NOWHERE,
+    PrevoteReply, RECORD_LEARN, RECORD_PROMISE, Value, WIRE_VERSION, bit, xalloc, xzalloc,
 )
 from paxos.testing._array cimport array_reach
-from paxos.testing._heap cimport heap_pop, heap_push
 from paxos.testing._judge cimport (
-    Judge, judge_chosen, judge_found, judge_installed, judge_mastership, judge_of, judge_persisted, judge_restored,
-    judge_sent,
+    Judge, judge_chosen, judge_found, judge_free, judge_init, judge_installed, judge_mastership, judge_of,
+    judge_persisted, judge_restored, judge_sent,
 )
-from paxos.testing._judge_leases cimport leases_look, leases_sent
 from paxos.testing._random cimport random_between, random_chance, random_next
+from paxos.testing._simdisk cimport simdisk_free, simdisk_init, simdisk_process_ended
 
 cdef enum:
     MICROSECOND = 1000
@@ -74,10 +73,115 @@ cdef inline void note(World *w, uint64_t what) noexcept nogil:
     w.hash ^= w.hash >> 29
 
 
+# ---- the heap of future events. Events with the same time happen in the order in which they were added ----
+
+cdef inline bint earlier(const Event *a, const Event *b) noexcept nogil:
+    return a.at < b.at or (a.at == b.at and a.order < b.order)
+
+
+cdef void heap_push(World *w, int64_t at, int kind, uint32_t node, uint32_t other, uint32_t life, uint8_t *data,
+                    size_t size) noexcept nogil:
+    cdef size_t i, parent
+    cdef Event e
+    e.at = at if at > w.now else w.now
+    e.order = w.order
+    w.order += 1
+    e.kind = kind
+    e.node = node
+    e.other = other
+    e.life = life
+    e.since = w.now
+    e.data = data
+    e.size = size
+    i = w.heap_count
+    w.heap = <Event *>array_reach(w.heap, &w.heap_count, i, sizeof(Event))
+    while i > 0:
+        parent = (i - 1) // 2
+        if not earlier(&e, &w.heap[parent]):
+            break
+        w.heap[i] = w.heap[parent]
+        i = parent
+    w.heap[i] = e
+
+
+cdef Event heap_pop(World *w) noexcept nogil:
+    cdef Event top = w.heap[0]
+    cdef Event last
+    cdef size_t i = 0, child
+    w.heap_count -= 1
+    last = w.heap[w.heap_count]
+    while True:
+        child = 2 * i + 1
+        if child >= w.heap_count:
+            break
+        if child + 1 < w.heap_count and earlier(&w.heap[child + 1], &w.heap[child]):
+            child += 1
+        if not earlier(&w.heap[child], &last):
+            break
+        w.heap[i] = w.heap[child]
+        i = child
+    w.heap[i] = last
+    return top
+
+
 # ---- clocks ----
 
 cdef int64_t local_now(void *context) noexcept nogil:
     return world_local(<SimNode *>context)
+
+
+# ---- the rules about leases (rule 21), which need the clocks of all nodes ----
+
+cdef const GroupQueue *_leased(const SimNode *n, uint32_t group) noexcept nogil:
+    """Returns NULL if the node could not answer a read under its lease now. queues_leased makes this test with a lock."""
+    cdef const GroupQueue *q = NULL if n.host == NULL else queues_group(&n.host.queues, group)
+    return q if q != NULL and q.leased_until != 0 and world_local(n) < q.leased_until else NULL
+
+
+cdef bint _check_lease(World *w, Judge *j) noexcept nogil:
+    """Returns whether a node holds the lease of a group."""
+    cdef const GroupQueue *q
+    cdef uint32_t i
+    cdef bint one = False
+    for i in range(w.node_count):
+        q = _leased(&w.nodes[i], j.group)
+        if q == NULL:
+            continue
+        if one:
+            judge_found(j, "two nodes hold a lease at the same time (rule 21)", i, 0)
+        elif q.leased_chosen < j.chosen_count:
+            judge_found(j, "a node holds a lease, but does not know all chosen values (rule 21)", i, q.leased_chosen)
+        one = True
+    return one
+
+
+cdef void leases_check(World *w) noexcept nogil:
+    """Checks that at most one node holds the lease of each group, and that this node knows all chosen values.
+
+    A lease begins only in an event, so a check after each event is enough.
+    """
+    cdef uint32_t id
+    cdef bint one = _check_lease(w, &w.judge)
+    for id in range(1, w.judge.other_count):
+        if w.judge.others[id] != NULL and w.judge.others[id].leases:
+            one = _check_lease(w, w.judge.others[id]) or one
+    if one:
+        w.leased += 1
+
+
+cdef void leases_sent(SimNode *n, const Frame *frame) noexcept nogil:
+    """Checks a frame of a node that may hold the lease of the group."""
+    cdef const GroupQueue *q = _leased(n, frame.group)
+    cdef Judge *j
+    if q == NULL:
+        return
+    j = judge_of(&n.world.judge, frame.group)
+    if frame.type == FRAME_PROMISE or frame.type == FRAME_PROMISE_VALUE or frame.type == FRAME_TRANSFER:
+        judge_found(j, "a node made a promise or handed over before it gave up its lease (rule 21)", n.index,
+                    frame.chosen)
+    elif frame.chosen > q.leased_chosen:
+        judge_found(j, "a node told others of an instance before its own readers could see it (rule 21)", n.index,
+                    frame.chosen)
 
 
 # ---- the network ----
@@ -121,6 +225,7 @@ cdef inline uint32_t place_of(const SimNode *n, uint32_t peer) noexcept nogil:
 
 
 cdef bint world_leads(const SimNode *n, const SimNode *to) noexcept nogil:
+    """Whether a node is connected to the process `to`, and not to another process with the same node id."""
     return n.connected & bit(to.id - 1) and n.lines[to.id - 1] == to.index
 
 
@@ -386,6 +491,7 @@ cdef void world_host(SimNode *n, Host *h) noexcept nogil:
 # ---- rounds ----
 
 cdef void world_clear(SimNode *n) noexcept nogil:
+    """Frees the events that wait for the next round."""
     cdef size_t i
     for i in range(n.inbox.count):
         free(n.inbox.items[i].data)
@@ -397,7 +503,7 @@ cdef void keep(SimNode *n, const Event *e) noexcept nogil:
     n.inbox.items[n.inbox.count - 1] = e[0]
 
 
-cdef void look_for_python(SimNode *n) noexcept nogil:
+cdef void schedule_python(SimNode *n) noexcept nogil:
     cdef World *w = n.world
     if queues_wanted(&n.host.queues) and not n.python_due and not n.python_paused:
         n.python_due = True
@@ -409,7 +515,7 @@ cdef inline SegmentPool *spares(SimNode *n) noexcept nogil:
     return &n.host.store.spares
 
 
-cdef void look_for_spares(SimNode *n, bint failed) noexcept nogil:
+cdef void schedule_spares(SimNode *n, bint failed) noexcept nogil:
     cdef World *w = n.world
     cdef int64_t wait
     if n.spare_due or not pool_wanted(spares(n)):
@@ -435,11 +541,11 @@ cdef int prepare(SimNode *n) noexcept nogil:
         n.short_since = 0
     elif n.short_since == 0:
         n.short_since = world_local(n)
-    look_for_spares(n, pool_full(spares(n)) != 0)
+    schedule_spares(n, pool_full(spares(n)) != 0)
     return RUN_UNTIL
 
 
-cdef void look_at_disk(SimNode *n) noexcept nogil:
+cdef void check_full_disk(SimNode *n) noexcept nogil:
     """Checks that a master resigns within one second after its disk ran out of room for another segment.
 
     The clock of the master measures this second.
@@ -455,8 +561,8 @@ cdef void after(SimNode *n) noexcept nogil:
     """Schedules the next round."""
     cdef World *w = n.world
     cdef int64_t due = round_deadline(n.host), wait
-    look_for_python(n)
-    look_for_spares(n, False)
+    schedule_python(n)
+    schedule_spares(n, False)
     if n.host.silent and not n.was_silent:
         w.silenced += 1
     wait = due - n.host.now
@@ -495,7 +601,7 @@ cdef void step_round(void *context) noexcept nogil:
     if round_steps(n.host):
         n.stopped = True
         return
-    look_at_disk(n)
+    check_full_disk(n)
     if round_writes(n.host):
         n.writing = True
         n.write_since = w.now
@@ -503,7 +609,7 @@ cdef void step_round(void *context) noexcept nogil:
         if n.disk_hangs_until > w.now:
             time += n.disk_hangs_until - w.now
         heap_push(w, w.now + time, EVENT_WRITTEN, n.index, 0, n.life, NULL, 0)
-        look_for_python(n)
+        schedule_python(n)
         return
     round_end(n.host)
     after(n)
@@ -554,7 +660,7 @@ cdef void world_wake(SimNode *n) noexcept nogil:
     cdef World *w = n.world
     if n.host == NULL:
         return
-    look_for_python(n)
+    schedule_python(n)
     if not n.round_due and not n.writing:
         n.round_due = True
         heap_push(w, w.now + MICROSECOND, EVENT_ROUND, n.index, 0, n.life, NULL, 0)
@@ -568,7 +674,7 @@ cdef void world_woken(World *w) noexcept nogil:
         if n.host == NULL or n.paused:
             continue
         if n.host.queues.sleeping:
-            look_for_python(n)
+            schedule_python(n)
         else:
             world_wake(n)
 
@@ -682,6 +788,78 @@ cdef int world_run(World *w, int64_t until, uint64_t *which) noexcept nogil:
         if e.kind == EVENT_FRAME and e.size >= sizeof(Frame):
             note(w, (<const Frame *>e.data).crc)
         end = happen(w, &e, which)
-        leases_look(w)
+        leases_check(w)
         if end != RUN_UNTIL:
             return end
+
+
+# ---- creation and end of a world ----
+
+cdef void world_init(World *w, uint32_t nodes, uint64_t seed, uint32_t first) noexcept nogil:
+    cdef uint32_t i
+    cdef SimNode *n
+    memset(w, 0, sizeof(World))
+    w.random = seed
+    w.hash = seed
+    w.node_count = nodes
+    w.now = 1000000000000
+    w.delay_low = 50_000            # ns
+    w.delay_high = 300_000
+    w.first = first
+    judge_init(&w.judge, nodes, bit(first) - 1)
+    w.process_count = 2 * nodes if 2 * nodes <= 31 else nodes
+    for i in range(w.process_count):
+        n = &w.nodes[i]
+        n.world = w
+        n.index = i
+        n.copy = i >= nodes
+        n.id = i - nodes + 1 if n.copy else i + 1
+        world_addresses(n)
+        memset(n.places, 0xFF, sizeof(n.places))
+        n.clock_base = 1000000000 * <int64_t>(i + 1) * 1000
+        n.clock_since = w.now
+        n.disk_low = 100_000
+        n.disk_high = 400_000
+        simdisk_init(&n.disk, seed + i if n.copy else random_next(&w.random), &w.now)
+
+
+cdef void world_addresses(SimNode *n) noexcept nogil:
+    cdef uint32_t i
+    for i in range(n.world.node_count):
+        n.book[0][i] = n.book[1][i] = i
+
+
+cdef void world_free(World *w) noexcept nogil:
+    cdef uint32_t i
+    cdef size_t k
+    for k in range(w.heap_count):
+        free(w.heap[k].data)
+    free(w.heap)
+    free(w.marks)
+    for i in range(w.process_count):
+        world_clear(&w.nodes[i])
+        free(w.nodes[i].inbox.items)
+        simdisk_free(&w.nodes[i].disk)
+    judge_free(&w.judge)
+    memset(w, 0, sizeof(World))
+
+
+cdef void world_ended(SimNode *n, bint power) noexcept nogil:
+    cdef World *w = n.world
+    cdef uint32_t i
+    world_clear(n)
+    n.host = NULL
+    n.writing = n.paused = n.python_paused = n.python_due = n.round_due = n.write_came = n.spare_due = n.was_silent = False
+    n.short_since = 0
+    n.timer_at = 0
+    n.connected = 0
+    n.accepted = 0
+    memset(n.places, 0xFF, sizeof(n.places))
+    simdisk_process_ended(&n.disk, power)
+    for i in range(w.process_count):
+        if i == n.index:
+            continue
+        w.nodes[i].accepted &= ~bit(n.index)
+        if world_leads(&w.nodes[i], n):
+            heap_push(w, w.now + random_between(&w.random, 1000, 5_000_000), EVENT_DOWN, i, n.id - 1,
+                      w.nodes[i].life, NULL, 0)

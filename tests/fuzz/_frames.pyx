@@ -12,8 +12,8 @@ from paxos.network._pieces cimport (
 from paxos.protocol._codec cimport FRAME_OK, FRAME_SHORT, frame_check, frame_round, value_at
 from paxos.protocol._membership cimport MEMBERSHIP_MAX, membership_read, membership_size, membership_write
 from paxos.protocol._types cimport (
-    FRAME_CARRY, FRAME_MAGIC, FRAME_MEMBERS, FRAME_PIECE, FRAME_WELCOME, FRAME_WHOLE, Form, Frame, Membership, Piece,
-    ROUND_MAX, ValueHead, WIRE_VERSION, xalloc,
+    FRAME_MAGIC, FRAME_MEMBERS, FRAME_PEER_MESSAGE, FRAME_PIECE, FRAME_WELCOME, FRAME_WHOLE, Form, Frame, Membership,
+    Piece, ROUND_MAX, ValueHead, WIRE_VERSION, xalloc,
 )
 
 cdef Membership members
@@ -74,7 +74,7 @@ cdef int _send_large(Input *i, Transfer *t) noexcept nogil:
     cdef bint damaged = False
     cdef Frame *frame
     total += FRAME_WHOLE * max(<int>take(i, 1) - 239, 0)       # most frames are short, because long ones take time
-    _header(<Frame *>large, FRAME_CARRY)
+    _header(<Frame *>large, FRAME_PEER_MESSAGE)
     seal(<Frame *>large, total)
     while state == TRANSFER_MORE and sent < total:
         size = FRAME_WHOLE - heads - take(i, 3) % (FRAME_WHOLE - heads)

@@ -13,10 +13,10 @@ from libc.string cimport memcpy, memset
 from fuzz._harness cimport Input, MAX_FRAME, require, seal, take, take_block
 from fuzz._wire cimport NODES, Parcel, Wire, effect_bytes, first_members, wire_clear, wire_disturb, wire_next, wire_send
 from paxos._core cimport (
-    replica_arriving, replica_base, replica_change, replica_deadline, replica_durable, replica_free, replica_install,
-    replica_lease, replica_members, replica_new, replica_peer, replica_pump, replica_read, replica_receive,
-    replica_replace, replica_resign, replica_restore, replica_restore_base, replica_seal, replica_show, replica_start,
-    replica_submit, replica_tick, replica_transfer,
+    replica_allow_leading, replica_arriving, replica_base, replica_change, replica_deadline, replica_durable,
+    replica_free, replica_install, replica_lease, replica_members, replica_new, replica_peer, replica_pump,
+    replica_read, replica_receive, replica_replace, replica_restore, replica_restore_base, replica_seal, replica_show,
+    replica_start, replica_submit, replica_tick, replica_transfer,
 )
 from paxos.protocol._codec cimport chain_next, out_clear, value_head
 from paxos.protocol._formation cimport Formation, formation_init, formation_restore
@@ -24,10 +24,10 @@ from paxos.protocol._mastership cimport mastership_lease
 from paxos.protocol._membership cimport membership_alone, membership_derive, membership_read
 from paxos.protocol._replica cimport Options, Replica, Slot, slot_of
 from paxos.protocol._types cimport (
-    Ballot, ChunkHead, EFFECT_CHOSEN, EFFECT_DIVERGED, EFFECT_READ, EFFECT_SEND, Effect, FRAME_CARRY, FRAME_LEARNED,
-    FRAME_MAGIC, FRAME_MEMBERS, FRAME_PREVOTE, Form, Frame, Learned, Membership, PromiseValue, RECORD_ACCEPT, RECORD_BASE,
-    RECORD_FORMATION, RECORD_FORMED, RECORD_LEARN, RECORD_WATERMARK, RecordWatermark, VALUE_BATCH, Value, ValueHead,
-    WIRE_VERSION, bit, incarnation_tag_of, value_new, value_ref, value_unref, xzalloc,
+    Ballot, ChunkHead, EFFECT_CHOSEN, EFFECT_DIVERGED, EFFECT_READ, EFFECT_SEND, Effect, FRAME_LEARNED, FRAME_MAGIC,
+    FRAME_MEMBERS, FRAME_PEER_MESSAGE, FRAME_PREVOTE, Form, Frame, Learned, Membership, PromiseValue, RECORD_ACCEPT,
+    RECORD_BASE, RECORD_FORMATION, RECORD_FORMED, RECORD_LEARN, RECORD_WATERMARK, RecordWatermark, VALUE_BATCH, Value,
+    ValueHead, WIRE_VERSION, bit, incarnation_tag_of, value_new, value_ref, value_unref, xzalloc,
 )
 
 cdef enum Event:
@@ -105,7 +105,7 @@ cdef void _deliver() noexcept nogil:
     if p.frame.type == FRAME_MEMBERS:
         membership_read(&members, <uint8_t *>p.frame + heads, p.frame.length - heads)
         replica_members(nodes[p.to], now, &members)
-    elif p.frame.type >= FRAME_PREVOTE and p.frame.type != FRAME_CARRY:
+    elif p.frame.type >= FRAME_PREVOTE and p.frame.type != FRAME_PEER_MESSAGE:
         if p.frame.position and p.frame.length >= sizeof(Frame) + sizeof(PromiseValue):
             replica_arriving(nodes[p.to], now, p.frame)     # the core ignores `position`, so it serves as a switch
         replica_receive(nodes[p.to], now, p.frame)
@@ -175,7 +175,7 @@ cdef void _step(Input *i, uint32_t index, uint32_t event) noexcept nogil:
     elif event == LEASE:
         replica_lease(r, now, <uint64_t>byte * 10 * MS)
     elif event == RESIGN:
-        replica_resign(r, now, byte & 1)
+        replica_allow_leading(r, now, byte & 1)
     elif event == CHANGE and r.members.present & bit(other):
         members = r.members
         members.members[other].role = byte // NODES % 4

@@ -12,10 +12,10 @@ from paxos.protocol._formation cimport (
     formation_restore, formation_start, formation_tick, formation_try,
 )
 from paxos._core cimport (
-    replica_arriving, replica_base, replica_change, replica_deadline, replica_durable, replica_free, replica_install,
-    replica_new, replica_peer, replica_lease, replica_members, replica_pump, replica_read, replica_receive,
-    replica_replace, replica_resign, replica_restore, replica_restore_base, replica_seal, replica_start, replica_submit,
-    replica_tick, replica_transfer,
+    replica_allow_leading, replica_arriving, replica_base, replica_change, replica_deadline, replica_durable,
+    replica_free, replica_install, replica_lease, replica_members, replica_new, replica_peer, replica_pump,
+    replica_read, replica_receive, replica_replace, replica_restore, replica_restore_base, replica_seal, replica_start,
+    replica_submit, replica_tick, replica_transfer,
 )
 from paxos.protocol._mastership cimport mastership_lease
 from paxos.protocol._membership cimport (
@@ -264,7 +264,7 @@ cdef class Core:
         return bool(begun), _effects(&self.replica.out)
 
     def resign(self, int64_t now, bint may_lead):
-        replica_resign(self.replica, now, may_lead)
+        replica_allow_leading(self.replica, now, may_lead)
         return _effects(&self.replica.out)
 
     def replace(self, int64_t now, uint32_t node, incarnation):

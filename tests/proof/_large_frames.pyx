@@ -2,7 +2,7 @@
 """Parts of the engine that handle large values, for tests in Python. See _large_frames.pyi."""
 from libc.stdint cimport int64_t, uint8_t, uint32_t
 from libc.string cimport memcpy
-from paxos.engine._long_write cimport long_write_pause
+from paxos.engine._alive cimport long_write_pause
 from paxos.engine._node_base cimport NodeBase
 from paxos.engine._queues cimport Clock
 from paxos.network._outqueue cimport (

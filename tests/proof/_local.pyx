@@ -10,7 +10,7 @@ from libc.string cimport memcpy, memset
 from paxos.protocol._codec cimport chain_next, out_clear, value_head
 from paxos._core cimport (
     replica_change, replica_durable, replica_free, replica_members, replica_new, replica_pump, replica_receive,
-    replica_resign, replica_restore, replica_start, replica_submit, replica_tick,
+    replica_allow_leading, replica_restore, replica_start, replica_submit, replica_tick,
 )
 from paxos.protocol._membership cimport (
     membership_derive, membership_read, membership_remove, membership_size, membership_write, votes,
@@ -464,9 +464,9 @@ cdef void _stand(Host *h) noexcept nogil:
     cdef uint32_t i
     h.elections += 1
     if r.role == ROLE_MASTER:           # a master must resign before it can stand for election
-        replica_resign(r, NOW, False)
+        replica_allow_leading(r, NOW, False)
         _take(h)
-        replica_resign(r, NOW, True)
+        replica_allow_leading(r, NOW, True)
     r.election_deadline = NOW
     replica_tick(r, NOW)
     _take(h)

@@ -45,7 +45,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
         "dropped-group-holds-up-others",
         "liveness: a dropped group was making a checkpoint, and new values of all other groups wait for it for ever",
         "engine/_groups.pyx:groups_drop",
-        "h.making -= g.making",
+        "h.awaits_checkpoint -= g.awaits_checkpoint",
         "pass",
         hunt="test network/test_groups.py::test_the_checkpoint_of_a_dropped_group_holds_up_no_other_group",
     ),

@@ -119,7 +119,7 @@ RUNNING: Final[tuple[Mutant, ...]] = (
     Mutant(
         "silence-counted-again",
         "liveness: each pause of a long log write excuses the master's silence since the beginning of the write",
-        "engine/_long_write.pyx:long_write_pause",
+        "engine/_alive.pyx:long_write_pause",
         "now - max(h.now, h.paused_at)",
         "now - h.now",
         hunt="test cluster/test_large_values.py::test_time_without_listening_counts_once_during_a_long_write",

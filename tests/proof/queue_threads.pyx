@@ -19,13 +19,12 @@ from libc.string cimport memset
 from paxos.engine._admission cimport admission_done, admission_refuses
 from paxos.engine._pending_proposals cimport pend, settle
 from paxos.engine._queues cimport (
-    EVENT_CHOSEN, EVENT_MASTER, EVENT_SETTLED, Event, GroupQueue, GroupStatus, ORDER_CARRY, ORDER_READ, ORDER_STAND,
-    Order, Queues, Status, Submission, clock_now, pthread_mutex_t, queues_add, queues_carry, queues_chosen,
-    queues_disk_full, queues_event, queues_free, queues_group, queues_init, queues_lease, queues_leased, queues_log,
-    queues_gather,
-    queues_members, queues_membership, queues_oldest, queues_order, queues_orders, queues_ping, queues_poke, queues_pop,
-    queues_publish, queues_put, queues_remove, queues_room, queues_sleep, queues_status, queues_stop, queues_take,
-    queues_tell,
+    EVENT_CHOSEN, EVENT_MASTER, EVENT_SETTLED, Event, GroupQueue, GroupStatus, ORDER_ALLOW_LEADING, ORDER_PEER_MESSAGE,
+    ORDER_READ, Order, Queues, Status, Submission, clock_now, pthread_mutex_t, queues_add, queues_chosen,
+    queues_disk_full, queues_event, queues_free, queues_gather, queues_group, queues_init, queues_lease, queues_leased,
+    queues_log, queues_members, queues_membership, queues_oldest, queues_order, queues_orders, queues_peer_message,
+    queues_ping, queues_poke, queues_pop, queues_publish, queues_put, queues_remove, queues_room, queues_sleep,
+    queues_status, queues_stop, queues_take, queues_tell,
 )
 from paxos.protocol._membership cimport MEMBERSHIP_MAX
 from paxos.protocol._types cimport VALUE_BATCH, ChunkHead, Value, value_new, value_unref, xzalloc
@@ -110,9 +109,9 @@ cdef void *engine(void *context) noexcept nogil:
             last += 1
         if queues.seen_orders:
             for i in range(queues_orders(q(&calls), &orders)):
-                if orders[i].type == ORDER_CARRY and queues_room(&queues):
-                    queues_carry(&queues, orders[i].group, orders[i].node, orders[i].value)
-                elif orders[i].type == ORDER_STAND:
+                if orders[i].type == ORDER_PEER_MESSAGE and queues_room(&queues):
+                    queues_peer_message(&queues, orders[i].group, orders[i].node, orders[i].value)
+                elif orders[i].type == ORDER_ALLOW_LEADING:
                     queues_event(&queues, EVENT_MASTER, orders[i].group).a = orders[i].node
                     queues_log(&queues, 30, "resigned")
                 value_unref(orders[i].value)
@@ -205,8 +204,8 @@ cdef void *reader(void *context) noexcept nogil:
         queues_leased(q(&calls), group)
         queues_disk_full(q(&calls), group, &others)
         queues_order(q(&calls), group, ORDER_READ, 0, calls, 0, NULL)
-        queues_order(q(&calls), group, ORDER_CARRY, 1, 0, 0, value_new(0, 0, 1000))
-        queues_order(q(&calls), group, ORDER_STAND, 1, 0, 0, NULL)
+        queues_order(q(&calls), group, ORDER_PEER_MESSAGE, 1, 0, 0, value_new(0, 0, 1000))
+        queues_order(q(&calls), group, ORDER_ALLOW_LEADING, 1, 0, 0, NULL)
         queues_poke(q(&calls))
         pthread_mutex_lock(&gil)
         queues_add(q(&calls), <uint32_t>(SUBMITTERS + calls % 50))
