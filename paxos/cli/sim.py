@@ -33,6 +33,7 @@ class SimOptions:
     rate: float
     spares: int
     groups: str
+    workload: str
     faults: tuple[str, ...]
     keep: tuple[int, ...] | None
     jobs: int | None
@@ -53,6 +54,7 @@ class SimOptions:
             rate=self.rate,
             spares=self.spares,
             groups=None if self.groups == "mixed" else int(self.groups),
+            workload=self.workload,
         )
 
 
@@ -199,6 +201,8 @@ def _command(options: SimOptions, seed: int, keep: list[int]) -> str:
         words.append(f"--spares {plan.spares}")
     if plan.groups is not None:
         words.append(f"--groups {plan.groups}")
+    if plan.workload != "mixed":
+        words.append(f"--workload {plan.workload}")
     words.append(f"--keep {','.join(map(str, keep)) or 'none'}")
     return " ".join(words)
 

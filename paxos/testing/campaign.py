@@ -7,6 +7,9 @@
 last fault, each node must get a value chosen and all nodes must catch up, both within a limited time. At the end,
 ``Workload.judge`` checks all answers to clients.
 
+There are two workloads. ``registers`` proposes bytes below the public API, and checks the protocol and its time limits.
+``service`` uses the features above the protocol together, through the public API: see :mod:`paxos.testing.service`.
+
 A run in which nothing happens proves nothing, so an outcome also reports what happened.
 """
 
@@ -16,11 +19,11 @@ import gc
 import random
 import traceback
 from collections import Counter
-from collections.abc import Callable, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from time import perf_counter
-from typing import Any, Final
+from typing import Any, Final, TypeAlias
 
 from paxos.alarm import Alarm
 from paxos.checkpoints.manager import MAKE_AGAIN
@@ -32,12 +35,16 @@ from paxos.log._recovery import recover
 from paxos.testing.cluster import MS, SECOND, Callback, Cluster, Replica, Violation, quiet
 from paxos.testing.faults import KINDS, Fault, Faults, draw, fewest
 from paxos.testing.grouped import KIND, ManyGroups, groups_of
-from paxos.testing.leases import lease_of
+from paxos.testing.leases import Leases, lease_of
 from paxos.testing.moves import Moves, Operator
+from paxos.testing.service import Service, ServiceCluster
 from paxos.testing.tokened import TokenClient, judge_sessions
 from paxos.testing.workload import Probe, Registers, Workload, machine_for
 
-__all__ = ["Outcome", "Plan", "run", "schedule_of", "shrink"]
+__all__ = ["Outcome", "Plan", "run", "schedule_of", "shrink", "workload_of"]
+
+#: A function that gets the cluster and its faults at the end of a run.
+Look: TypeAlias = Callable[[Cluster, Faults], None]
 
 #: Time limits in simulated seconds. CHOSEN_WITHIN: after the last fault, each node must get a value chosen within this
 #: time. LEVEL_WITHIN: then, all nodes must catch up within this time.
@@ -79,7 +86,10 @@ class Plan:
     """The number of additional nodes that are not members at first. With such nodes, ``moves`` changes the membership
     often."""
     groups: int | None = 0
-    """The number of groups besides the first one. None: a part of the seeds has 2 to 20."""
+    """The number of groups besides the first one. None: a part of the seeds has 2 to 20, and a service has 1
+    to 3."""
+    workload: str = "registers"
+    """What the clients do: "registers", "service", or "mixed" for one of the two, depending on the seed."""
 
 
 @dataclass(slots=True)
@@ -213,6 +223,13 @@ def _own(seed: int, nodes: int, one_never_leads: bool) -> dict[int, dict[str, An
     return own
 
 
+def workload_of(plan: Plan, seed: int) -> str:
+    """The workload of a seed: "registers" or "service"."""
+    if plan.workload != "mixed":
+        return plan.workload
+    return random.Random(f"workload {seed}").choice(["registers", "service"])
+
+
 def schedule_of(plan: Plan, seed: int) -> list[Fault]:
     """The faults of a seed."""
     dice = random.Random(seed)
@@ -228,7 +245,7 @@ def run(
     plan: Plan,
     seed: int,
     schedule: Sequence[Fault] | None = None,
-    look: Callable[[Cluster, Faults], None] | None = None,
+    look: Look | None = None,
 ) -> Outcome:
     """Runs one seed. ``schedule`` replaces the faults that follow from the seed.
 
@@ -236,16 +253,84 @@ def run(
     ``look`` can write a timeline.
     """
     begun = perf_counter()
-    dice = random.Random(seed)
-    life = _life(plan, dice)
-    if schedule is None:
-        schedule = schedule_of(plan, seed)
-    outcome = Outcome(seed, schedule=list(schedule))
-    machines = random.Random(seed * 2 + 2)
+    outcome = Outcome(seed, schedule=list(schedule_of(plan, seed) if schedule is None else schedule))
     collecting = gc.isenabled()
     if collecting:
         gc.collect(1)  # frees the previous run, whose objects have reached generation 1 of the collector
     gc.disable()  # during a run the collector would find little, because the cluster still needs nearly all objects
+    try:
+        with quiet():
+            (_run_service if workload_of(plan, seed) == "service" else _run_registers)(plan, outcome, look)
+    finally:
+        if collecting:
+            gc.enable()
+    outcome.wall = perf_counter() - begun
+    return outcome
+
+
+@contextmanager
+def _recorded(outcome: Outcome, cluster: Cluster, faults: Faults, look: Look | None) -> Iterator[None]:
+    """Writes the counts of a run into ``outcome``, and also the error that ends the run."""
+    start = cluster.now
+    try:
+        if look is not None:
+            cluster.world.record()
+        yield
+    except Violation as error:
+        outcome.violation = str(error)
+    except Exception as error:
+        # Report the error as a finding. If it ended the campaign, the findings of other seeds would be lost.
+        at = traceback.extract_tb(error.__traceback__)[-1]
+        outcome.violation = (
+            f"unexpected error: {type(error).__name__} at {at.name} ({at.filename}:{at.lineno}): {error}"
+        )
+    outcome.world = Counter(cluster.world.counts())
+    outcome.seconds = (cluster.now - start) / SECOND
+    outcome.events = outcome.world["events"]
+    outcome.chosen = cluster.world.chosen
+    outcome.elections = cluster.world.ballots
+    outcome.hash = cluster.world.hash
+    outcome.faults = faults.hits
+    if look is not None:
+        look(cluster, faults)
+
+
+def _count_changes(outcome: Outcome, moves: Moves | None, leases: Leases | None) -> None:
+    """Adds the changes of the members and of the leases to the operations of a run."""
+    if moves is not None:
+        outcome.operations.update({f"membership: {what}": count for what, count in moves.hits.items()})
+        outcome.operations["memberships"] += moves.versions()
+    if leases is not None:
+        outcome.operations["lengths of leases chosen"] += leases.chosen
+
+
+def _run_service(plan: Plan, outcome: Outcome, look: Look | None) -> None:
+    seed = outcome.seed
+    first = _life(plan, random.Random(seed)).nodes
+    with ServiceCluster(seed, first + plan.spares, first, plan.seconds, outcome.schedule) as sim:
+        leases = lease_of(seed)
+        moves = Operator(seed, sim.cluster, sim.faults) if plan.spares else None
+        tenants = sim.random.choice([1, 2, 3]) if plan.groups is None else plan.groups
+        service = Service(sim, tenants=tenants, rate=plan.rate, changing=moves is not None, leased=leases is not None)
+
+        async def live() -> None:
+            if leases is not None:
+                leases.begin(sim.cluster, plan.seconds, changing=moves is not None)
+            if moves is not None:
+                moves.begin(plan.seconds)
+            await service.run()
+
+        with _recorded(outcome, sim.cluster, sim.faults, look):
+            sim.run(live())
+        outcome.operations.update(service.hits)
+        _count_changes(outcome, moves, leases)
+
+
+def _run_registers(plan: Plan, outcome: Outcome, look: Look | None) -> None:
+    seed = outcome.seed
+    dice = random.Random(seed)
+    life = _life(plan, dice)
+    machines = random.Random(seed * 2 + 2)
 
     def factory(node: int, before: Any) -> dict[int, Registers]:
         return {
@@ -259,60 +344,55 @@ def run(
             cluster.world.call_at(cluster.now + 10 * MS, lambda: faults.reopen(cluster.replicas[alarm.node_id - 1]))
 
     count = groups_of(seed) if plan.groups is None else plan.groups
-    with quiet():
-        cluster = Cluster(
-            factory,
-            kinds={KIND: factory} if count else None,
-            nodes=len(life.modes),
-            first=life.nodes,
-            seed=seed * 0x9E3779B1 + 1,
-            direct=life.direct,
-            policy=life.policy,
-            scrub_rate=life.scrub_rate,
-            own=_own(seed, len(life.modes), plan.spares == 0),
-            on_alarm=alarmed,
-            parts=random.Random(f"parts {seed}").choice([None, (600, 300)]),
-            **life.options,
-        )
-        faults = Faults(cluster)
-        workload = Workload(
-            cluster, dice, clients=life.clients, keys=life.keys, rate=life.rate, machines=len(life.modes[0])
-        )
-        if seed % 2 == 0:
-            chance = random.Random(seed * 2 + 3)
-            workload.clients += [TokenClient(workload, number, chance) for number in range(chance.choice([1, 2, 3]))]
-        leases = lease_of(seed)
-        if leases is not None:
-            leases.begin(cluster, plan.seconds, changing=plan.spares > 0)
-            workload.leases = leases.dice
-            workload.read_share = max(workload.read_share, 0.5)
-        moves = (Operator if count else Moves)(seed, cluster, faults) if plan.spares else None
-        if moves is not None:
-            moves.begin(plan.seconds)
-        groups = None
-        if count:
-            groups = ManyGroups(
-                seed, cluster, faults, count=count, machines=len(life.modes[0]), leased=leases is not None
-            )
-            groups.begin(plan.seconds)
-        start = cluster.now
+    cluster = Cluster(
+        factory,
+        kinds={KIND: factory} if count else None,
+        nodes=len(life.modes),
+        first=life.nodes,
+        seed=seed * 0x9E3779B1 + 1,
+        direct=life.direct,
+        policy=life.policy,
+        scrub_rate=life.scrub_rate,
+        own=_own(seed, len(life.modes), plan.spares == 0),
+        on_alarm=alarmed,
+        parts=random.Random(f"parts {seed}").choice([None, (600, 300)]),
+        **life.options,
+    )
+    faults = Faults(cluster)
+    workload = Workload(
+        cluster, dice, clients=life.clients, keys=life.keys, rate=life.rate, machines=len(life.modes[0])
+    )
+    if seed % 2 == 0:
+        chance = random.Random(seed * 2 + 3)
+        workload.clients += [TokenClient(workload, number, chance) for number in range(chance.choice([1, 2, 3]))]
+    leases = lease_of(seed)
+    if leases is not None:
+        leases.begin(cluster, plan.seconds, changing=plan.spares > 0)
+        workload.leases = leases.dice
+        workload.read_share = max(workload.read_share, 0.5)
+    moves = (Operator if count else Moves)(seed, cluster, faults) if plan.spares else None
+    if moves is not None:
+        moves.begin(plan.seconds)
+    groups = None
+    if count:
+        groups = ManyGroups(seed, cluster, faults, count=count, machines=len(life.modes[0]), leased=leases is not None)
+        groups.begin(plan.seconds)
 
-        def ended(replica: Replica) -> None:
-            workload.process_ended(replica)
-            if groups is not None:
-                groups.process_ended(replica)
-            faults.ended(replica)
+    def ended(replica: Replica) -> None:
+        workload.process_ended(replica)
+        if groups is not None:
+            groups.process_ended(replica)
+        faults.ended(replica)
 
-        cluster.on_ended = ended
-        try:
-            if look is not None:
-                cluster.world.record()
+    cluster.on_ended = ended
+    with closing(cluster):
+        with _recorded(outcome, cluster, faults, look):
             drifts = life.drifts if leases is None else leases.drifts(len(life.modes))
             for replica, drift in zip(cluster.replicas, drifts, strict=True):
                 cluster.world.clock(replica.index, ppm=drift)
                 if not replica.up:
                     faults.revive(replica)
-            faults.play(schedule)
+            faults.play(outcome.schedule)
             workload.start()
             cluster.run(plan.seconds)
             members = _peace(cluster, faults, workload, moves, groups)
@@ -320,40 +400,12 @@ def run(
             judge_sessions(members)
             if groups is not None:
                 groups.judge(members)
-        except Violation as error:
-            outcome.violation = str(error)
-        except Exception as error:
-            # Report the error as a finding. If it ended the campaign, the findings of other seeds would be lost.
-            at = traceback.extract_tb(error.__traceback__)[-1]
-            outcome.violation = (
-                f"unexpected error: {type(error).__name__} at {at.name} ({at.filename}:{at.lineno}): {error}"
-            )
-        finally:
-            counts = cluster.world.counts()
-            outcome.seconds = (cluster.now - start) / SECOND
-            outcome.events = counts["events"]
-            outcome.chosen = cluster.world.chosen
-            outcome.elections = cluster.world.ballots
-            outcome.hash = cluster.world.hash
-            outcome.faults = faults.hits
-            outcome.operations.update(workload.outcomes)
-            if moves is not None:
-                outcome.operations.update({f"membership: {what}": count for what, count in moves.hits.items()})
-                outcome.operations["memberships"] += moves.versions()
-            if leases is not None:
-                outcome.operations["lengths of leases chosen"] += leases.chosen
-            if groups is not None:
-                outcome.operations.update({f"groups {what}": number for what, number in groups.hits.items()})
-                for load in groups.loads.values():
-                    outcome.operations.update({f"in groups: {what}": n for what, n in load.outcomes.items()})
-            outcome.world = Counter(counts)
-            if look is not None:
-                look(cluster, faults)
-            cluster.close()
-            if collecting:
-                gc.enable()
-    outcome.wall = perf_counter() - begun
-    return outcome
+        outcome.operations.update(workload.outcomes)
+        _count_changes(outcome, moves, leases)
+        if groups is not None:
+            outcome.operations.update({f"groups {what}": number for what, number in groups.hits.items()})
+            for load in groups.loads.values():
+                outcome.operations.update({f"in groups: {what}": n for what, n in load.outcomes.items()})
 
 
 def _peace(

@@ -23,7 +23,7 @@ from paxos.testing.moves import ASKED_FOR
 from paxos.testing.tokened import TokenClient, judge_sessions
 from paxos.testing.workload import Probe, Workload
 
-__all__ = ["KIND", "ManyGroups", "groups_of"]
+__all__ = ["KIND", "Majorities", "ManyGroups", "groups_of"]
 
 #: The only kind of groups in campaigns.
 KIND: Final = "registers"
@@ -43,6 +43,50 @@ def groups_of(seed: int) -> int:
     return dice.choice([2, 3, 5, 10, 20]) if dice.random() < 0.3 else 0
 
 
+class Majorities:
+    """Keeps faults from destroying the logs of a majority of any group."""
+
+    def __init__(self, cluster: Cluster, faults: Faults) -> None:
+        self.cluster = cluster
+        self.faults = faults
+        self.asked: list[tuple[int, ...]] = []  # the voters of the newest groups that are not on all nodes
+        self.shaky_until = 0  # until then, a group may come whose members include a log that is lost
+        self.may_rot = faults.may_rot or faults.is_minority
+        faults.may_rot = self._may_rot
+
+    def note_new_group(self, voters: tuple[int, ...] | None) -> None:
+        """Call this before a node is asked to make a group."""
+        if voters is not None:
+            self.asked = [*self.asked[-9:], voters]
+        if self.faults.rotten:
+            self.shaky_until = self.cluster.now + 3 * SECOND
+
+    def _may_rot(self, replica: Replica) -> bool:
+        """Whether this node may lose its log now. Afterwards, a majority of each group must still have theirs."""
+        lost = {*self.faults.rotten, replica.id}
+        sets = [*self.asked, *(row.voters for row in self.cluster.rows().values())]
+        if (newest := self.cluster.newest()) is not None:  # the voters after the next node has left
+            sets.append(tuple(set(newest.groups.first.changes.members.voters) - newest.groups.table.leaving.keys()))
+        return (
+            self.may_rot(replica)
+            and self.cluster.now >= self.shaky_until
+            and all(2 * len(lost.intersection(voters)) < len(voters) for voters in sets)
+            and all(self._survives(side, lost) for each in self.cluster.replicas for side in each.sides.values())
+        )
+
+    def _survives(self, side: Group, lost: Collection[int]) -> bool:
+        """Whether a majority of a group still have their logs. While voters are replaced, the table of groups does not say
+        who they are."""
+        voters = [member for member in side.changes.members.members if member.role == "voter"]
+        here = [
+            member
+            for member in voters
+            if member.node_id not in lost
+            and member.incarnation == "{:016x}{:016x}".format(*self.cluster.world.incarnation(member.node_id - 1))
+        ]
+        return 2 * len(here) > len(voters) or not voters
+
+
 class ManyGroups:
     """Makes and drops groups during one simulated run, and runs their clients. ``hits`` counts what happened."""
 
@@ -60,11 +104,8 @@ class ManyGroups:
         self.rate = self.dice.choice([1.0, 10.0, 50.0]) / count  # operations of a busy group per second
         self.loads: dict[int, Workload] = {}  # by the id of the group
         self.end = 0
-        self.asked: list[tuple[int, ...]] = []  # the voters of the newest groups that are not on all nodes
-        self.shaky_until = 0  # until then, a group may come whose members include a log that is lost
-        self.spread = self.dice.choice([0.0, 0.5])  # the share of such groups
-        self.may_rot = faults.may_rot or faults.is_minority
-        faults.may_rot = self._may_rot
+        self.spread = self.dice.choice([0.0, 0.5])  # the share of groups that are not on all nodes
+        self.majorities = Majorities(cluster, faults)
 
     def begin(self, seconds: float) -> None:
         """Makes the groups as soon as there is a master. Drops some of them and makes new ones, until the faults end."""
@@ -92,9 +133,7 @@ class ManyGroups:
         members = sorted(set(replica.group.changes.members.voters).difference(self.faults.rotten))
         if self.dice.random() < self.spread and len(members) > 1:
             voters = tuple(self.dice.sample(members, min(len(members), self.dice.choice([2, 3, 3]))))
-            self.asked = [*self.asked[-9:], voters]
-        if self.faults.rotten:
-            self.shaky_until = self.cluster.now + 3 * SECOND
+        self.majorities.note_new_group(voters)
         try:
             replica.groups.create(Callback(partial(self._hit, "made")), name, KIND, voters, 2.0)
         except PaxosError:
@@ -108,31 +147,6 @@ class ManyGroups:
 
     def _hit(self, what: str, result: object) -> None:
         self.hits[what] += 1
-
-    def _may_rot(self, replica: Replica) -> bool:
-        """Whether this node may lose its log now. Afterwards, a majority of each group must still have theirs."""
-        lost = {*self.faults.rotten, replica.id}
-        sets = [*self.asked, *(row.voters for row in self.cluster.rows().values())]
-        if (newest := self.cluster.newest()) is not None:  # the voters after the next node has left
-            sets.append(tuple(set(newest.groups.first.changes.members.voters) - newest.groups.table.leaving.keys()))
-        return (
-            self.may_rot(replica)
-            and self.cluster.now >= self.shaky_until
-            and all(2 * len(lost.intersection(voters)) < len(voters) for voters in sets)
-            and all(self._survives(side, lost) for each in self.cluster.replicas for side in each.sides.values())
-        )
-
-    def _survives(self, side: Group, lost: Collection[int]) -> bool:
-        """Whether a majority of a group still have their logs. While voters are replaced, the table of groups does not say
-        who they are."""
-        voters = [member for member in side.changes.members.members if member.role == "voter"]
-        here = [
-            member
-            for member in voters
-            if member.node_id not in lost
-            and member.incarnation == "{:016x}{:016x}".format(*self.cluster.world.incarnation(member.node_id - 1))
-        ]
-        return 2 * len(here) > len(voters) or not voters
 
     def _look(self) -> None:
         """Starts the clients of new groups, and stops those of dropped groups."""

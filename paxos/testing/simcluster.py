@@ -163,6 +163,7 @@ class _Cluster(Cluster):
             return
         replica = self.replicas[index]
         self.owner._look_at(replica)
+        self.owner._cut_off(replica)  # first, because the replica forgets its groups and their waiting reads
         super()._on_ended(index)
 
     def compare(self, machine: _Watched, instance: int, values: Sequence[bytes], results: Sequence[object]) -> None:

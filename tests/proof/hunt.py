@@ -4,8 +4,8 @@
     python -m proof.hunt explore SCOPE 0 0       # explores a scope
     python -m proof.hunt test FILE::NAME 0 0     # runs one test of the project
 
-KIND is cluster, groups, leases, moves, idle or log; see ``Mutant.hunt``. One line on stdout has the result. The exit status is
-CAUGHT if something was found. The variable PAXOS_LIKELY_SEED names a seed of the range that is played first.
+KIND is cluster, groups, leases, moves, service, idle or log; see ``Mutant.hunt``. One line on stdout has the result. The
+exit status is CAUGHT if something was found. The variable PAXOS_LIKELY_SEED names a seed of the range that is played first.
 """
 
 from __future__ import annotations
@@ -45,6 +45,12 @@ def _groups(seed: int) -> str | None:
     from paxos.testing.campaign import Plan, run
 
     return run(Plan(nodes=0, seconds=10, groups=3), seed).violation
+
+
+def _service(seed: int) -> str | None:
+    from paxos.testing.campaign import Plan, run
+
+    return run(Plan(nodes=0, seconds=6, groups=None, workload="service"), seed).violation
 
 
 def _idle(seed: int) -> str | None:
@@ -90,6 +96,7 @@ def main(arguments: Sequence[str]) -> int:
         return _test(scope[0])
     plays = {
         "cluster": _cluster, "groups": _groups, "idle": _idle, "leases": _leases, "log": _log, "moves": _moves,
+        "service": _service,
     }  # fmt: skip
     play = plays[kind]
     likely = int(os.environ.get("PAXOS_LIKELY_SEED", first))

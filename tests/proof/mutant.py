@@ -34,6 +34,7 @@ class Mutant:
     - ``groups``: campaigns of clusters with many groups;
     - ``leases``: campaigns of clusters with leases;
     - ``moves``: campaigns of clusters whose membership changes;
+    - ``service``: campaigns with typed state machines, ``execute``, timers, tenants and a rolling upgrade;
     - ``idle``: idle clusters whose master is paused, cut off or killed;
     - ``log``: random tests of a log on its disk (see ``logs``);
     - ``explore SCOPE``: every order of events in a small scope of the bare core. Some bugs of the core appear only

@@ -98,6 +98,22 @@ AGREED: Final[tuple[Mutant, ...]] = (
         hunt="test cluster/test_keys.py::test_a_late_copy_does_not_look_like_a_new_key",
     ),
     Mutant(
+        "keys-not-in-checkpoints",
+        "39: a node that starts from a checkpoint has forgotten the keys",
+        "system/keys.py:restored",
+        "return table",
+        "return cls()",
+        hunt="service",
+    ),
+    Mutant(
+        "key-takes-another-value",
+        "39: a call with a used key gets the result of another value",
+        "system/keys.py:take",
+        "entry.value != value",
+        "False",
+        hunt="service",
+    ),
+    Mutant(
         "new-key-for-each-attempt",
         "39: each attempt of a client has another key",
         "remote/executing.py:set_exception",

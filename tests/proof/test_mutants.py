@@ -59,6 +59,18 @@ EXPLORED = {
 }
 
 
+#: The workload "service" must find these mutants as well.
+FOUND_BY_THE_SERVICE = ("parts-not-in-checkpoints",)
+
+
+@pytest.mark.mutants
+@pytest.mark.parametrize("name", FOUND_BY_THE_SERVICE)
+def test_mutant_is_caught_by_the_service(name: str, tmp_path: Path) -> None:
+    mutant = replace(find(name), hunt="service", seeds=300)
+    status, words = hunt(mutant, build(mutant, tmp_path))
+    assert status == CAUGHT, words
+
+
 @pytest.mark.mutants
 @pytest.mark.parametrize("name", [mutant.name for mutant in sorted(MUTANTS, key=lambda mutant: -mutant.seeds)])
 def test_mutant_is_caught(name: str, tmp_path: Path, record_property: Callable[[str, object], None]) -> None:

@@ -1,0 +1,469 @@
+"""The workload ``service``: a service with tenants that uses only :class:`paxos.Node` and :class:`paxos.NodeGroup`.
+
+All features run together. Clients call ``execute`` with and without keys, with small values and with values that travel
+in parts. Each group has a typed state machine that uses the agreed time and timers. Tenants come and go. New code
+reaches one node after the other, and then an upgrade puts its rules in force.
+
+Each state machine lists all that it has applied. At the end, ``judge`` compares this list with the answers to clients.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import random
+from collections import Counter, defaultdict
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import Any, Final, NamedTuple, TypeVar
+from zlib import crc32
+
+from paxos.alarm import Alarm
+from paxos.api.node import Node
+from paxos.api.node_group import NodeGroup
+from paxos.config import NodeOptions
+from paxos.errors import KeyReused, NotAvailable, OutcomeUnknown, PaxosError, Refused, VersionRefused
+from paxos.machine.commands import command, query
+from paxos.machine.replicated import Replicated
+from paxos.system.keys import LIFETIME
+from paxos.testing.cluster import EPOCH, SECOND, Machines, Replica, Violation
+from paxos.testing.faults import Fault
+from paxos.testing.grouped import Majorities
+from paxos.testing.moves import ASKED_FOR
+from paxos.testing.simcluster import SimCluster
+
+__all__ = ["Answers", "Entry", "Ledger", "NewLedger", "Service", "ServiceCluster", "judge"]
+
+T = TypeVar("T")
+
+KIND: Final = "ledger"
+#: The name by which this workload knows the first group.
+FIRST: Final = ""
+#: Each call must succeed within this many simulated seconds after the last fault.
+SERVED_WITHIN: Final = 90
+#: Seconds from a command until its timer is due.
+TIMER: Final = 0.3
+#: Faults set wall clocks wrong by an hour. The agreed time must stay within this many seconds of the right time.
+TIME_ERROR: Final = 2 * 3600
+
+
+class Entry(NamedTuple):
+    """The trace that one command, or one timer, leaves in a ledger."""
+
+    place: int
+    request: str
+    """The name of the request. A timer has an empty name."""
+    checksum: int
+    """The checksum of the payload."""
+    version: int
+    time: float
+
+
+class Ledger(Replicated):
+    """The old code, which knows only version 1 of the rules."""
+
+    entries: list[Entry]
+    timers: list[float]
+
+    def __init__(self) -> None:
+        self.entries, self.timers = [], []
+
+    def rules(self) -> int:
+        """Returns the version of the rules in force."""
+        return 1
+
+    def note(self, request: str, payload: bytes) -> Entry:
+        self.entries.append(Entry(len(self.entries), request, crc32(payload), self.rules(), self.now))
+        return self.entries[-1]
+
+    @command
+    def enter(self, request: str, payload: bytes, timer: bool) -> Entry:
+        if timer:
+            self.timers.append(self.now + TIMER)
+        return self.note(request, payload)
+
+    @query
+    def length(self) -> int:
+        return len(self.entries)
+
+    @query
+    def state(self) -> tuple[list[Entry], list[float]]:
+        return self.entries, self.timers
+
+    def wake_at(self) -> float | None:
+        return self.timers[0] if self.timers else None
+
+    def wake(self) -> None:
+        self.timers = [at for at in self.timers if at > self.now]
+        self.note("", b"")
+
+
+class NewLedger(Ledger):
+    """The new code. Version 2 of the rules has one more command."""
+
+    versions = (1, 2)
+
+    def rules(self) -> int:
+        return self.version
+
+    @command(since=2)
+    def enter_new(self, request: str, payload: bytes) -> Entry:
+        return self.note(request, payload)
+
+
+@dataclass(slots=True)
+class Answers:
+    """What the clients of one group were told."""
+
+    results: list[Entry] = field(default_factory=list)
+    refused: list[str] = field(default_factory=list)
+    """The requests that were reported as not executed."""
+    length: int = 0
+    """The largest number of entries that any answer has shown."""
+
+
+def judge(group: str, answers: Answers, entries: Sequence[Entry]) -> None:
+    """Checks the final entries of a group, and checks that they explain all answers."""
+    applied: dict[str, Entry] = {}
+    for entry in entries:
+        first = applied.get(entry.request)
+        # Wrong wall clocks can move the agreed time so far that a key is rightly forgotten.
+        if entry.request and first is not None and entry.time - first.time < LIFETIME / SECOND:
+            raise Violation(f"group {group!r} has applied a request twice: {first} and {entry}")
+        applied[entry.request] = entry
+        if abs(entry.time - EPOCH / SECOND) > TIME_ERROR:
+            raise Violation(f"the agreed time of group {group!r} is far from all wall clocks: {entry}")
+    for before, after in itertools.pairwise(entries):
+        if after.time < before.time or after.version < before.version:
+            raise Violation(f"the time or the version of group {group!r} goes back from {before} to {after}")
+    for result in answers.results:
+        if result.place >= len(entries) or entries[result.place] != result:
+            raise Violation(f"a client got {result}, but group {group!r} has no such entry")
+    for request in answers.refused:
+        if request in applied:
+            raise Violation(f"a client was refused, but group {group!r} has {applied[request]}")
+
+
+class ServiceCluster(SimCluster):
+    """The cluster of the service. The ``first`` nodes form it. ``code`` has the class that each node runs."""
+
+    def __init__(self, seed: int, nodes: int, first: int, seconds: float, schedule: Sequence[Fault]) -> None:
+        dice = random.Random(f"service options {seed}")
+        self.code: dict[int, type[Ledger]] = dict.fromkeys(range(1, nodes + 1), Ledger)
+        self._first = first
+        super().__init__(
+            Ledger, nodes=nodes, seed=seed, seconds=seconds, schedule=schedule, on_alarm=self._reopen_if_asked,
+            log_budget=1 << 20, segment_bytes=1 << 17, max_value=1 << 15, batch_bytes=dice.choice([1 << 10, 1 << 14]),
+            log_hold=dice.choice([0, 1000]), checkpoint_instances=dice.choice([0, 15, 40]),
+        )  # fmt: skip
+
+    def _reopen_if_asked(self, alarm: Alarm) -> None:
+        """Opens a node again if its alarm asks for it, as ``paxos serve`` does."""
+        if alarm.kind == "place-taken":
+            self.faults.reopen(self.cluster.replicas[alarm.node_id - 1])
+
+    def _below(self, nodes: int, options: NodeOptions) -> tuple[list[bool], list[int], dict[str, Any]]:
+        def tenant(node: int, before: Any) -> Machines:
+            return self.code[node]()
+
+        self._tenant: Any = tenant
+        direct, drifts, below = super()._below(nodes, options)
+        return direct, drifts, below | {"kinds": {KIND: tenant}, "parts": (600, 300), "first": self._first}
+
+    def _make(self, node: int, before: Any) -> Machines:
+        self._tenant.versions = getattr(self.code[node], "versions", None)
+        return self.code[node]()
+
+    # SimCluster knows only the first group. The next two methods do for the other groups what a real node does.
+
+    def _started(self, replica: Replica) -> None:
+        super()._started(replica)
+        handle = replica.handle
+
+        def each_second() -> None:
+            if handle is not None and replica.handle is handle:
+                self.loop.call_later(1, each_second)
+                replica.groups.tick()
+
+        self.loop.call_later(1, each_second)
+
+    def _look_at(self, replica: Replica) -> None:
+        super()._look_at(replica)
+        for side in replica.sides.values():
+            if side.error is not None and self._failure is None:
+                self._failure = Violation(f"node {replica.id} stopped applying in group {side.name!r}: {side.error!r}")
+
+
+class Service:
+    """Runs the service on a cluster with ``tenants`` groups besides the first one. ``hits`` counts what happened.
+
+    The clients make about ``rate`` calls per second. ``changing`` says whether the members change during the run. With
+    ``leased``, some reads use leases.
+    """
+
+    def __init__(self, sim: ServiceCluster, *, tenants: int, rate: float, changing: bool, leased: bool) -> None:
+        self.hits: Counter[str] = Counter()
+        self._sim = sim
+        self._dice = sim.random
+        self._tenants = tenants
+        self._rate = rate
+        self._changing = changing
+        self._leased = leased
+        self._majorities = Majorities(sim.cluster, sim.faults)
+        self._groups = [FIRST]  # the groups that were made, and that no client has tried to drop
+        self._answers: defaultdict[str, Answers] = defaultdict(Answers)
+        self._requests = itertools.count()
+
+    async def run(self) -> None:
+        """Runs the workload until the faults end, and judges all groups. Raises Violation."""
+        clients = self._dice.choice([2, 3, 5])
+        await asyncio.gather(
+            self._end_faults(), self._change_tenants(), self._roll_out(), self._set_clocks(),
+            *(self._client(clients / self._rate) for _ in range(clients)),
+        )  # fmt: skip
+        if self._changing:
+            await asyncio.sleep(ASKED_FOR + 1)  # until then, the last requests may still change the members
+        await asyncio.gather(*map(self._judge, self._groups))
+
+    async def _end_faults(self) -> None:
+        await asyncio.sleep(self._sim.seconds)
+        self._sim.faults.stop()
+
+    # -- calls
+
+    def _any_node(self) -> int:
+        """Returns the id of a random running node."""
+        running = [replica.id for replica in self._sim.cluster.replicas if replica.up]
+        if not running:
+            raise NotAvailable("all nodes are down")
+        return self._dice.choice(running)
+
+    def _handle(self, node: int, group: str) -> NodeGroup:
+        return self._sim.node(node) if group == FIRST else self._sim.node(node).group(group)
+
+    async def _repeat(self, group: str, what: str, attempt: Callable[[], Awaitable[T]]) -> T | None:
+        """Repeats a call until it succeeds. Returns None if the group is dropped first."""
+        pause = 0.02
+        while group in self._groups:
+            try:
+                return await attempt()
+            except KeyReused as error:
+                raise Violation(f"{what} in group {group!r} has a key of its own, but: {error}") from error
+            except (Refused, OutcomeUnknown) as error:
+                self.hits["refused" if isinstance(error, Refused) else "unknown"] += 1
+                if self._sim.now > self._sim.seconds + SERVED_WITHIN:
+                    raise Violation(
+                        f"{what} in group {group!r} still fails {SERVED_WITHIN} s after the last fault: {error!r}"
+                    ) from error
+            await asyncio.sleep(pause)
+            pause = min(2 * pause, 0.5)
+        return None
+
+    async def _execute(self, group: str, request: str, payload: bytes, key: str | None, timer: bool = False) -> Entry:
+        """Makes one call of ``execute`` at a random node, and notes its result."""
+        node = self._any_node()
+        call = self._sim.code[node].enter(request, payload, timer)
+        timeout = self._dice.choice([0.05, 1.0, 3.0])
+        entry = await self._handle(node, group).execute(call, key=key, timeout=timeout)
+        self._note(group, request, payload, entry)
+        return entry
+
+    def _note(self, group: str, request: str, payload: bytes, entry: Entry) -> None:
+        if (entry.request, entry.checksum) != (request, crc32(payload)):
+            raise Violation(f"request {request} in group {group!r} got the result of another value: {entry}")
+        answers = self._answers[group]
+        answers.results.append(entry)
+        answers.length = max(answers.length, entry.place + 1)
+        self.hits["answered"] += 1
+        self.hits[f"answered under version {entry.version}"] += 1
+
+    # -- the clients
+
+    async def _client(self, pause: float) -> None:
+        operations = (self._with_key, self._without_key, self._new_command, self._read)
+        while self._sim.now < self._sim.seconds:
+            (operation,) = self._dice.choices(operations, (4, 2, 1, 2))
+            await operation(self._dice.choice(self._groups))
+            await asyncio.sleep(self._dice.expovariate(1 / pause))
+
+    def _new_request(self) -> tuple[str, bytes]:
+        """Returns the name and the payload of a new request. The larger payloads travel in parts."""
+        size = self._dice.choice([0, 0, 20, 20, 700, 2000])
+        self.hits["values in parts"] += size > 600
+        return f"r{next(self._requests)}", self._dice.randbytes(size)
+
+    async def _with_key(self, group: str) -> None:
+        """Repeats a request until it has a result. Some requests run at two nodes at once, or are sent again later."""
+        request, payload = self._new_request()
+        timer, chance = self._dice.random() < 0.2, self._dice.random()
+
+        def call() -> Awaitable[Entry | None]:
+            return self._repeat(group, request, lambda: self._execute(group, request, payload, request, timer))
+
+        if chance < 0.15:
+            await asyncio.gather(call(), call())
+        elif await call() is None:
+            return
+        elif chance < 0.3:
+            await asyncio.sleep(self._dice.expovariate(5))
+            await call()
+            self.hits["keys repeated"] += 1
+        elif chance < 0.4:
+            try:
+                await self._execute(group, request, payload + b"other", request)  # ``judge`` finds it if it is applied
+            except KeyReused:
+                self.hits["keys reused"] += 1
+            except (Refused, OutcomeUnknown):
+                self.hits["unknown"] += 1
+
+    async def _without_key(self, group: str) -> None:
+        """Makes a single call. The node may propose the value several times, but must apply it at most once."""
+        request, payload = self._new_request()
+        try:
+            await self._execute(group, request, payload, None)
+        except Refused:
+            self._answers[group].refused.append(request)
+            self.hits["refused"] += 1
+        except OutcomeUnknown:
+            self.hits["unknown"] += 1
+
+    async def _new_command(self, group: str) -> None:
+        """Calls the command of version 2. Before the upgrade, the command must be refused and have no effect."""
+        request, payload = self._new_request()
+        try:
+            if self._sim.code[node := self._any_node()] is not NewLedger:
+                return
+            entry = await self._handle(node, group).execute(NewLedger.enter_new(request, payload), timeout=1)
+        except Refused as error:
+            self._answers[group].refused.append(request)
+            self.hits["too early" if isinstance(error, VersionRefused) else "refused"] += 1
+        except OutcomeUnknown:
+            self.hits["unknown"] += 1
+        else:
+            if entry.version != 2:
+                raise Violation(f"group {group!r} has applied a command of version 2 too early: {entry}")
+            self._note(group, request, payload, entry)
+
+    async def _read(self, group: str) -> None:
+        answers = self._answers[group]
+        known = answers.length
+        try:
+            node = self._any_node()
+            length = await self._handle(node, group).read(
+                self._sim.code[node].length(), consistency="lease" if self._leased else "linearizable", timeout=1
+            )
+        except Refused:
+            self.hits["refused"] += 1
+            return
+        if length < known:
+            raise Violation(
+                f"a read at node {node} shows {length} entries of group {group!r}, but a client had seen {known} before"
+            )
+        answers.length = max(answers.length, length)
+        self.hits["read"] += 1
+
+    # -- the operator
+
+    async def _change_tenants(self) -> None:
+        """Makes the groups of the tenants. From time to time, drops one group and makes another one."""
+        names = (f"t{number}" for number in itertools.count())
+        while self._tenants and self._sim.now < self._sim.seconds:
+            name = next(names)
+            try:
+                node = self._sim.node(self._any_node())
+                await node.create_group(name, kind=KIND, voters=self._voters_for_tenant(node), timeout=1)
+            except PaxosError:
+                await asyncio.sleep(0.1)
+                continue
+            self._groups.append(name)
+            self.hits["groups made"] += 1
+            if len(self._groups) > self._tenants + 1:
+                self._groups.remove(name := self._dice.choice(self._groups[1:]))
+                with suppress(PaxosError):
+                    await self._sim.node(self._any_node()).drop_group(name, timeout=1)
+                    self.hits["groups dropped"] += 1
+            if len(self._groups) > self._tenants:
+                await asyncio.sleep(min(self._dice.expovariate(0.3), max(self._sim.seconds - self._sim.now, 0)))
+
+    def _voters_for_tenant(self, node: Node) -> tuple[int, ...] | None:
+        """Returns the voters of a new group. None: all voters of the cluster."""
+        sound = sorted(set(node.members().voters).difference(self._sim.faults.rotten))
+        voters = tuple(self._dice.sample(sound, 3)) if len(sound) > 3 and self._dice.random() < 0.5 else None
+        self._majorities.note_new_group(voters)
+        return voters
+
+    async def _set_clocks(self) -> None:
+        """Sets the wall clocks of all nodes wrong once, as a bad time server would."""
+        await asyncio.sleep(self._dice.uniform(0, self._sim.seconds / 2))
+        error = self._dice.choice([0, -30, -30, 30])
+        for replica in self._sim.cluster.replicas:
+            self._sim.set_clock(replica.id, error + self._dice.uniform(-1, 1))
+
+    async def _roll_out(self) -> None:
+        """Restarts one node after the other with the new code, and then upgrades the cluster."""
+        sim = self._sim
+        # A kind begins with the newest rules that the members know. A spare node with the old code could then not join.
+        while self._tenants and len(self._groups) == 1 and sim.now < sim.seconds:
+            await asyncio.sleep(0.1)
+        replicas = self._dice.sample(sim.cluster.replicas, len(sim.cluster.replicas))
+        for replica in replicas:
+            await asyncio.sleep(self._dice.uniform(0.1, 1) * sim.seconds / len(replicas))
+            if replica is replicas[-1] and not self._changing and self._dice.random() < 0.5:
+                await self._upgrade_too_early(replica.id)
+            sim.code[replica.id] = NewLedger
+            sim.faults.reopen(replica)
+        version = await self._repeat(FIRST, "upgrade()", lambda: sim.node(self._any_node()).upgrade(timeout=2))
+        if version != 2:
+            raise Violation(f"all nodes have the new code, but upgrade() has returned version {version}")
+        self.hits["upgrades"] += 1
+
+    async def _upgrade_too_early(self, old_node: int) -> None:
+        try:
+            version = await self._sim.node(self._any_node()).upgrade(timeout=0.5)
+        except (Refused, OutcomeUnknown) as error:
+            self.hits["upgrades refused"] += isinstance(error, VersionRefused)
+            return
+        if version != 1:
+            raise Violation(f"upgrade() has returned version {version}, but node {old_node} has the old code")
+
+    # -- after the last fault
+
+    def _hosts(self, group: str) -> list[int]:
+        """Returns the ids of the voters of a group, except those that cannot start because their log is damaged."""
+        newest = self._sim.cluster.newest()
+        if newest is None:
+            raise NotAvailable("all nodes are down")
+        node = self._sim.node(newest.id)
+        found = [node.members().voters] if group == FIRST else [g.voters for g in node.groups() if g.name == group]
+        if not found or not found[0]:
+            raise NotAvailable(f"node {newest.id} does not know the voters of the group")
+        return [id_ for id_ in found[0] if self._sim.cluster.replicas[id_ - 1].damaged is None]
+
+    async def _judge(self, group: str) -> None:
+        """Checks that each voter of a group serves the new rules, and that all voters have the same correct state."""
+
+        async def execute_everywhere() -> None:
+            for node in self._hosts(group):
+                request = f"last at node {node}"
+                entry = await self._handle(node, group).execute(NewLedger.enter_new(request, b""), key=request)
+                self._note(group, request, b"", entry)
+
+        async def read_everywhere() -> dict[int, list[Entry]]:
+            states = {}
+            for node in self._hosts(group):
+                states[node], timers = await self._handle(node, group).read(NewLedger.state())
+                if timers:
+                    raise NotAvailable(f"node {node} still has the timers {timers}")
+            return states
+
+        await self._repeat(group, "a command of version 2", execute_everywhere)
+        states = await self._repeat(group, "the last read", read_everywhere)
+        assert states
+        (first, entries), *others = states.items()
+        for node, other in others:
+            if other != entries:
+                ours, theirs = next(pair for pair in itertools.zip_longest(entries, other) if pair[0] != pair[1])
+                raise Violation(f"group {group!r} has {ours} on node {first}, but {theirs} on node {node}")
+        judge(group, self._answers[group], entries)
+        self.hits["timers"] += sum(not entry.request for entry in entries)

@@ -1,0 +1,72 @@
+"""The workload ``service`` of campaigns: all features above the protocol together, and the checks of its answers."""
+
+from __future__ import annotations
+
+import pytest
+
+from paxos.testing.campaign import Outcome, Plan, run, workload_of
+from paxos.testing.cluster import EPOCH, SECOND, Violation
+from paxos.testing.service import Answers, Entry, judge
+
+NOW = EPOCH / SECOND
+#: A campaign in which one of these never happens has not tested it.
+FEATURES = (
+    "answered under version 1", "answered under version 2", "too early", "keys repeated", "keys reused", "timers",
+    "values in parts", "groups made", "groups dropped", "read", "unknown",
+)  # fmt: skip
+
+
+@pytest.mark.parametrize(
+    ("spares", "first", "seeds"),
+    [
+        (0, 0, 6),
+        (2, 6, 3),
+        pytest.param(0, 100, 120, marks=pytest.mark.proof),
+        pytest.param(2, 300, 50, marks=pytest.mark.proof),
+    ],
+)
+def test_all_features_together_keep_their_promises_under_faults(spares: int, first: int, seeds: int) -> None:
+    plan = Plan(nodes=0, seconds=6, spares=spares, groups=None, workload="service")
+    total = Outcome()
+    for seed in range(first, first + seeds):
+        outcome = run(plan, seed)
+        command = f"paxos sim --seeds {seed} --nodes mixed --minutes 0.1 --spares {spares} --workload service"
+        assert outcome.violation is None, f"{command}: {outcome.violation}"
+        total.add(outcome)
+    assert total.operations["upgrades"] == seeds
+    assert total.faults.total() > seeds
+    if spares:
+        assert total.operations["memberships"] > seeds
+    else:
+        assert [name for name in FEATURES if not total.operations[name]] == []
+
+
+def test_a_seed_of_the_service_gives_the_same_run_twice() -> None:
+    plan = Plan(seconds=2, groups=2, workload="service")
+    assert run(plan, 1).hash == run(plan, 1).hash != run(plan, 2).hash
+
+
+def test_a_mixed_campaign_has_both_workloads() -> None:
+    assert {workload_of(Plan(workload="mixed"), seed) for seed in range(10)} == {"registers", "service"}
+
+
+FIRST = Entry(0, "a", 7, 2, NOW)
+SECOND_ENTRY = Entry(1, "b", 8, 2, NOW + 1)
+
+
+@pytest.mark.parametrize(
+    ("answers", "last", "words"),
+    [
+        (Answers(), SECOND_ENTRY._replace(request="a"), "twice"),
+        (Answers(), SECOND_ENTRY._replace(time=NOW - 0.001), "goes back"),
+        (Answers(), SECOND_ENTRY._replace(version=1), "goes back"),
+        (Answers(), SECOND_ENTRY._replace(time=NOW + 86400), "far from all wall clocks"),
+        (Answers(results=[SECOND_ENTRY._replace(place=2)]), SECOND_ENTRY, "no such entry"),
+        (Answers(results=[SECOND_ENTRY._replace(time=NOW + 2)]), SECOND_ENTRY, "no such entry"),
+        (Answers(refused=["b"]), SECOND_ENTRY, "was refused"),
+    ],
+)
+def test_wrong_entries_and_answers_are_found(answers: Answers, last: Entry, words: str) -> None:
+    judge("shop", Answers(results=[FIRST, SECOND_ENTRY, FIRST], refused=["c"]), [FIRST, SECOND_ENTRY])
+    with pytest.raises(Violation, match=words):
+        judge("shop", answers, [FIRST, last])
