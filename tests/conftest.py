@@ -1,13 +1,19 @@
-"""Fixtures shared by the tests: the power-loss library, and clusters of real processes that are always ended."""
+"""Fixtures shared by the tests: checks that a test leaves nothing behind, the power-loss library, and clusters that are
+always ended."""
 
 from __future__ import annotations
 
+import contextlib
 import ctypes
+import fcntl
+import gc
 import os
 import resource
 import runpy
 import signal
-from collections.abc import Iterator
+import threading
+import time
+from collections.abc import Generator, Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -21,12 +27,41 @@ if TYPE_CHECKING:
     from engines import Engines, MakeEngines
 
 LARGE = 150 << 20  # bytes; the tests alone, without what they do, take 120 MiB
+ENDING = 20.0  # seconds for the threads and processes of a test to end after it
 SMALL_LOGS = Path(__file__).resolve().parent / "support" / "small_logs"
 
 # An example may take any time. The checked build is several times slower, so it runs fewer examples of the same kinds.
 settings.register_profile("paxos", deadline=None)
 settings.register_profile("paxos-debug", deadline=None, max_examples=8)
 settings.load_profile("paxos-debug" if os.environ.get("PAXOS_DEBUG") else "paxos")
+
+
+@contextlib.contextmanager
+def _locked(path: Path) -> Iterator[None]:
+    """Keeps the other workers of pytest-xdist waiting, if they lock the same file or directory."""
+    descriptor = os.open(path, os.O_RDONLY)
+    try:
+        fcntl.flock(descriptor, fcntl.LOCK_EX)
+        yield
+    finally:
+        os.close(descriptor)
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_make_collect_report(collector: pytest.Collector) -> Generator[None, object, object]:
+    """Lets only the first worker compile a test file. The other workers wait, and then find its bytecode."""
+    with _locked(collector.path) if isinstance(collector, pytest.Module) else contextlib.nullcontext():
+        return (yield)
+
+
+def pytest_collectstart() -> None:
+    gc.disable()  # nearly all objects that the collection makes live until the end
+
+
+def pytest_collection_finish() -> None:
+    """Hides the collected tests from the garbage collector. A full pass over them would stop all threads for 0.2 s."""
+    gc.freeze()
+    gc.enable()
 
 
 @pytest.fixture(scope="session", autouse=True)
@@ -51,6 +86,32 @@ def same_signals() -> Iterator[None]:
     assert not changed, f"the test has left handlers for {changed} behind"
 
 
+def _children() -> dict[int, str]:
+    """The command lines of the child processes, without the servers that ``multiprocessing`` keeps until the end."""
+    found = {}
+    for thread in os.listdir("/proc/self/task"):
+        with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # the thread or the child has just ended
+            for pid in Path(f"/proc/self/task/{thread}/children").read_text().split():
+                found[int(pid)] = Path(f"/proc/{pid}/cmdline").read_text(errors="replace").replace("\0", " ")
+    servers = ("multiprocessing.resource_tracker", "multiprocessing.forkserver")
+    return {pid: command for pid, command in found.items() if not any(server in command for server in servers)}
+
+
+@pytest.fixture(autouse=True)
+def same_threads_and_processes() -> Iterator[None]:
+    """Fails the test that leaves a thread or a child process behind. Otherwise some later test would fail."""
+    threads, children = set(threading.enumerate()), _children()
+    yield
+    end = time.monotonic() + ENDING
+    while True:
+        left = [f"thread {thread.name}" for thread in threading.enumerate() if thread not in threads]
+        left += [f"process {pid}: {command}" for pid, command in _children().items() if pid not in children]
+        if not left:
+            return
+        assert time.monotonic() < end, f"the test has left behind: {left}"
+        time.sleep(0.005)
+
+
 @pytest.fixture(autouse=True)
 def free_memory() -> Iterator[None]:
     """Gives memory that a test has freed back to the system. The C library keeps it, and the next tests add to that."""
@@ -64,7 +125,11 @@ def free_memory() -> Iterator[None]:
 @pytest.fixture(scope="session")
 def shim_library(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """The compiled LD_PRELOAD library (see tests/support/shim/shim.h)."""
-    return shim.build(tmp_path_factory.mktemp("shim"))
+    folder = tmp_path_factory.getbasetemp()
+    if "PYTEST_XDIST_WORKER" in os.environ:
+        folder = folder.parent  # all workers of a run share one library
+    with _locked(folder):
+        return folder / shim.LIBRARY if (folder / shim.LIBRARY).exists() else shim.build(folder)
 
 
 @pytest.fixture

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import re
 from collections import defaultdict
 
@@ -22,13 +23,11 @@ def rules() -> dict[int, str]:
 
 def citations(text: str) -> set[int]:
     """The numbers of the rules that a text cites."""
-    return {
-        int(number)
-        for found in CITED.finditer(re.sub(r"\s*\n[#\s]*", " ", text))
-        for number in re.findall(r"\d+", found[1])
-    }
+    joined = " ".join(line.lstrip("# \t").rstrip() for line in text.splitlines() if line.strip("# \t"))
+    return {int(number) for found in CITED.finditer(joined) for number in re.findall(r"\d+", found[1])}
 
 
+@functools.cache
 def cited() -> dict[int, set[str]]:
     """For each number, the files that cite it."""
     found: dict[int, set[str]] = defaultdict(set)
@@ -38,7 +37,7 @@ def cited() -> dict[int, set[str]]:
             if path.suffix in (".py", ".pyx", ".pxd", ".pyi", ".md") and path != PAGE and name not in OTHER:
                 for number in citations(path.read_text()):
                     found[number].add(name)
-    return found
+    return dict(found)
 
 
 def test_rules_are_numbered_without_gaps() -> None:
@@ -57,7 +56,7 @@ def test_every_rule_is_cited_by_code_and_by_a_test() -> None:
         f"rule {number} is cited by no file below {folder}/"
         for number in rules()
         for folder in ("paxos", "tests")
-        if not any(name.startswith(f"{folder}/") for name in found[number])
+        if not any(name.startswith(f"{folder}/") for name in found.get(number, ()))
     ]
     assert not without, "\n".join(without)
 
@@ -72,6 +71,7 @@ def test_all_names_on_the_page_exist() -> None:
         if path.suffix != ".so"
     }
     sources = "\n".join(path.read_text() for path in code.values() if path.suffix in (".py", ".pyx", ".pxd"))
+    words = set(re.findall(r"\w+", sources))
     tests = "\n".join(path.read_text() for path in (TOP / "tests").rglob("test_*.py"))
     mutants = {mutant.name for mutant in MUTANTS}
     missing = []
@@ -84,7 +84,7 @@ def test_all_names_on_the_page_exist() -> None:
             elif re.fullmatch(r"[a-z]+(-[a-z]+)+", name):
                 known = name in mutants
             elif re.fullmatch(r"_?[a-z]\w*_\w+(\(\))?", name):
-                known = re.search(rf"\b{name.removesuffix('()')}\b", sources) is not None
+                known = name.removesuffix("()") in words
             else:
                 continue
             if not known:

@@ -68,7 +68,8 @@ def swallowing(tree: ast.AST) -> Iterator[int]:
 def test_no_error_is_swallowed() -> None:
     found = []
     for path in files(".py"):
-        found += [f"{name_of(path)}:{line}" for line in swallowing(ast.parse(path.read_text()))]
+        if re.search(r"except\W*(:|(Base)?Exception)", text := path.read_text()):  # parsing all files takes seconds
+            found += [f"{name_of(path)}:{line}" for line in swallowing(ast.parse(text))]
     for path in files(".pyx", ".pxd"):
         lines = path.read_text().splitlines()
         for number, line in enumerate(lines, 1):

@@ -137,17 +137,22 @@ class Node(NodeGroup, AnyNode):
                 open_group(path, node_id, cluster, bind, state_machine, checked, loop.call_soon_threadsafe, kinds)
             )
 
+        def abandon(engine: Engine, groups: Groups) -> None:
+            groups.stop()
+            engine.stop()
+            groups.close()
+
         try:
             await asyncio.to_thread(opening)
         except asyncio.CancelledError:
             # The thread continues to open the node. The node must not keep running, because no caller could close it.
-            opened.add_done_callback(lambda late: late.result()[0].stop())
+            opened.add_done_callback(lambda late: abandon(*late.result()))
             raise
         engine, groups = opened.result()
         try:
             node = cls(engine, groups, loop)
         except BaseException:
-            engine.stop()  # for example if the event loop cannot watch file descriptors
+            abandon(engine, groups)  # for example if the event loop cannot watch file descriptors
             raise
         try:
             while node._has_old_groups():

@@ -28,7 +28,7 @@ class Output(logging.Handler):
 
     def __init__(self) -> None:
         super().__init__()
-        self._waiting: queue.Queue[tuple[int, str]] = queue.Queue(_MOST)
+        self._waiting: queue.Queue[tuple[int, str] | None] = queue.Queue(_MOST)  # None ends the thread
         self._lost = 0
         threading.Thread(target=self._run, name="paxos-output", daemon=True).start()
 
@@ -41,9 +41,11 @@ class Output(logging.Handler):
         self._put(1, line)
 
     def end(self) -> None:
-        """Waits until everything is written, but not long."""
+        """Waits until everything is written, but not long. Then the thread ends."""
         with self._waiting.all_tasks_done:
             self._waiting.all_tasks_done.wait_for(lambda: not self._waiting.unfinished_tasks, _PATIENCE)
+        with suppress(queue.Full):  # nobody reads, so the thread is blocked anyway
+            self._waiting.put_nowait(None)
 
     def _put(self, stream: int, line: str) -> None:
         try:
@@ -52,8 +54,7 @@ class Output(logging.Handler):
             self._lost += 1
 
     def _run(self) -> None:
-        while True:
-            stream, line = self._waiting.get()
+        for stream, line in iter(self._waiting.get, None):
             if self._lost:
                 lost, self._lost = self._lost, 0
                 _write(2, f"paxos: {lost} messages are missing here, because nothing could be written for some time")

@@ -63,7 +63,7 @@ def groups_of(engine: Other, table: GroupTable) -> Groups:
         side.manager.under_way = False
         return side  # type: ignore[no-any-return]
 
-    groups = Groups(engine, group(engine, table=table), Threads(engine.poke), {}, make)  # type: ignore[arg-type]
+    groups = Groups(engine, group(engine, table=table), Mock(), {}, make)  # type: ignore[arg-type]
     groups.versions = Mock()
     groups._announced = Mock(return_value=True)  # type: ignore[method-assign]
     return groups

@@ -19,6 +19,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 SOURCES = Path(__file__).resolve().parent / "shim"
+LIBRARY = "libpaxosshim.so"
 SECTOR = 512
 MAGIC = 0x4F444E55
 HEADER = struct.Struct("<II9Q4I")
@@ -27,7 +28,7 @@ DATA, CREATE, REMOVE, RENAME, MKDIR, RMDIR, DONE, CANCELLED, SYNCED = range(1, 1
 
 def build(folder: Path) -> Path:
     """Compiles the library into ``folder`` and returns its path. Raises AssertionError if the compiler fails."""
-    library = folder / "libpaxosshim.so"
+    library = folder / LIBRARY
     sources = sorted(str(path) for path in SOURCES.glob("*.c"))
     command = ["cc", "-shared", "-fPIC", "-O1", "-g", "-Wall", "-Wextra", "-Werror", "-o", str(library), *sources]
     run = subprocess.run([*command, "-ldl", "-lpthread"], capture_output=True, text=True, check=False)
