@@ -30,7 +30,7 @@ from paxos.engine._node_base import NodeBase
 from paxos.engine._readings import dropped_up_to
 from paxos.engine._receiver import plain_size
 from paxos.errors import ConfigError, NodeClosed
-from paxos.group.divergence import Reconcile
+from paxos.group.divergence import Divergence
 from paxos.group.executing import Executing, checked_key
 from paxos.group.group import Group
 from paxos.group.large_values import BESIDE_OTHERS, Budget
@@ -45,7 +45,7 @@ from paxos.mounts import check_mount, warn_of_volume
 from paxos.network._engine import Engine
 from paxos.network.credentials import Sources
 from paxos.node.backup import CATCH_UP, BackupStream
-from paxos.node.certificates import Renewal
+from paxos.node.certificates import Certificates
 from paxos.node.groups import Groups
 from paxos.remote.server import Server
 from paxos.status import NodeStatus
@@ -53,6 +53,7 @@ from paxos.system.group_table import GroupRow, GroupTable, checked_name
 from paxos.system.results import Results
 from paxos.tasks.background import Background, Shared, Threads
 from paxos.tasks.completion import Completion
+from paxos.tasks.runner import Tasks
 
 if TYPE_CHECKING:
     from paxos.metrics.server import MetricsServer
@@ -174,6 +175,9 @@ def open_group(
         group.large.budget = budget
         if row is not None:
             budget.at_once = BESIDE_OTHERS
+        tasks = Tasks(background, view.now, group.report)
+        if row is None:
+            first_tasks.append(tasks)
         store = CheckpointStore(view.files())
         place = directory if row is None else directory / f"group-{row.id}"
         maker = Maker(
@@ -181,19 +185,26 @@ def open_group(
             rate=options.checkpoint_rate or None, group=0 if row is None else row.id, mirrored=mirrored, code=code,
         )  # fmt: skip
         manager = CheckpointManager(
-            view, store, background, group.machines, checkpoint_policy(options), maker, place, alarms,
+            view, store, group.peers, tasks, group.machines, checkpoint_policy(options), maker, place, alarms,
             free=lambda: shutil.disk_usage(directory).free,
         )  # fmt: skip
-        results = Results(view, group.machines) if options.check_results else None
-        reconcile = Reconcile(
-            view, background, alarms, results=results, heal=options.heal_divergence, timed=row is None
+        results = Results(group.machines) if options.check_results else None
+        divergence = Divergence(
+            view,
+            group.peers,
+            tasks,
+            alarms,
+            group.diverged,
+            results=results,
+            heal=options.heal_divergence,
+            timed=row is None,
         )
         scrub = None
         if row is None:
-            groups.append(Groups(engine, group, background, known, make_more, directory, workers))
+            groups.append(Groups(engine, group, tasks, known, make_more, directory, workers))
             group.versions.automatic, group.versions.compares = options.auto_upgrade, True
             scrub = Scrub(view, store, background, manager, options.scrub_rate, alarms, holder=groups[0].holder)
-        group.start(manager, scrub, reconcile, background, start)
+        group.start(manager, scrub, divergence, tasks, start)
         if isinstance(group, OwnThreadGroup) and isinstance(background, Shared):
             group.use(workers, background, options.stuck_limit)
             maker.apart = group.apart
@@ -211,6 +222,7 @@ def open_group(
 
     budget = Budget(options.max_pending_bytes)
     groups: list[Groups] = []
+    first_tasks: list[Tasks] = []
     mirrored: set[int] = set()
     try:
         first = NoMachine if state_machine is None else state_machine
@@ -219,12 +231,15 @@ def open_group(
         if groups[0].table.outdated(dropped):
             groups[0].old_below = chosen
         if credentials is not None:
-            Renewal(engine, sources, credentials, background, alarms).look()
+            tasks = groups[0].first.tasks
+            tasks.start(Certificates(engine, sources, credentials, tasks, alarms).watch())
             if options.insecure:
                 danger = "this node has TLS, but insecure=True still lets anybody in. Remove it when all nodes have TLS"
         if danger is not None:
             alarms.sound("insecure", "%s", danger, level=logging.ERROR)
     except BaseException:
+        for tasks in first_tasks:
+            tasks.close(lambda: NodeClosed("the node could not be opened"))
         background.close()
         engine.stop()
         raise

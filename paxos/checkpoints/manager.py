@@ -28,7 +28,7 @@ from paxos.checkpoints.mirror import OtherCode
 from paxos.checkpoints.policy import CheckpointPolicy
 from paxos.checkpoints.progress import HANGS, STALLS, Failures, Progress
 from paxos.checkpoints.snapshot import Cut, has_checkpoints, restore_machines
-from paxos.checkpoints.transfer import ASK, WANT_MANIFEST, WANT_PIECE, Fetch, Server, pack_offer
+from paxos.checkpoints.transfer import Fetch, Server
 from paxos.checkpoints.unapplied import Unapplied
 from paxos.engine._node_base import NodeBase
 from paxos.errors import (
@@ -40,14 +40,15 @@ from paxos.errors import (
 )
 from paxos.machine.statemachine import StateMachine, has_files, has_snapshot
 from paxos.members.membership import true_from
-from paxos.tasks.background import Background
+from paxos.tasks.messages import AskOffer, Offer
+from paxos.tasks.peers import Peers
+from paxos.tasks.runner import Task, Tasks
 
 __all__ = ["CheckpointManager"]
 
 logger = logging.getLogger("paxos")
 
 DAMAGED: Final = "the checkpoint of instance %d does not verify, so the node uses or fetches another one: %s"
-QUESTIONS: Final = (ASK, WANT_MANIFEST, WANT_PIECE)
 #: Seconds between two checks whether a checkpoint is due.
 LOOK_EVERY: Final = 0.05
 #: Seconds until the node tries again to fetch a checkpoint, if no other node had a useful one.
@@ -78,7 +79,8 @@ class CheckpointManager:
         self,
         engine: NodeBase,
         store: CheckpointStore,
-        background: Background,
+        peers: Peers,
+        tasks: Tasks,
         machines: Mapping[int, StateMachine],
         policy: CheckpointPolicy,
         maker: Maker,
@@ -89,14 +91,16 @@ class CheckpointManager:
         self._engine = engine
         self._free = free
         self.store = store
-        self._background = background
+        self._peers = peers
+        self._tasks = tasks
+        self._background = background = tasks.background
         self._machines = machines
         self._policy = policy
         self._maker = maker
         self._alarms = alarms
         self._directory = directory
-        self._server = Server(engine, background, store, engine.now, self.spoiled)
-        self._fetch: Fetch | None = None
+        self._server = Server(peers, background, store, engine.now, self.spoiled)
+        self._fetch: Task | None = None
         #: The values that no checkpoint covers, because the state machine has failed.
         self.unapplied = Unapplied(engine, store.files, background, alarms)
         self._foreign: Manifest | None = None  # checkpoint that was restored before the cluster was formed
@@ -121,6 +125,7 @@ class CheckpointManager:
         self._told_small = False
         self._newest: Manifest | None = None
         self.installed = 0
+        peers.on(AskOffer, self._offer)
         self._unhook()
 
     def _unhook(self) -> None:
@@ -582,10 +587,11 @@ class CheckpointManager:
         def free() -> int:
             return self._engine.log_room() - self._engine.log_used()
 
-        self._fetch = Fetch(
-            self._engine, self._background, self.store, sorted(self._engine.status()["peers"]), self._engine.now,
-            needed, self._fetched, free, rate=self._policy.fetch_rate, asked=self._in_vain,
-        )  # fmt: skip
+        async def fetch() -> None:
+            transfer = Fetch(self._peers, self._tasks, self.store, needed, free, self._policy.fetch_rate)
+            self._fetched(await transfer.run(sorted(self._engine.status()["peers"]), self._in_vain))
+
+        self._fetch = self._tasks.start(fetch())
 
     def _hollow(self) -> bool:
         """Returns whether the next instance that the state machines need is missing in the log of this node."""
@@ -650,40 +656,31 @@ class CheckpointManager:
 
     # -- messages of other nodes
 
-    def receive(self, node: int, data: bytes) -> None:
-        """Handles a message from the checkpoint manager of another node."""
-        if not data or self._closed:
-            return
-        if data[0] in QUESTIONS:
-            self._server.answer(node, data, partial(self._offer, node))
-        elif self._fetch is not None:
-            self._fetch.receive(node, data)
-
     def withdraw(self) -> None:
         """Stops offering checkpoints to other nodes, because the values of this node are wrong."""
         self._server.withdraw()
 
-    def _offer(self, node: int, number: int, needed: int) -> bytes:
+    def _offer(self, node: int, question: AskOffer) -> None:
         status = self._engine.status()
         master = status["master_id"] == status["node_id"]
         others = master and any(up for peer, up in status["peers"].items() if peer != node)
         if (
-            self._server.newest < needed <= self.applied()[0] + 1
-            and (not others or number > MASTER_WAITS)
+            self._server.newest < question.needed <= self.applied()[0] + 1
+            and (not others or question.number > MASTER_WAITS)
             and self.able
             and self.may_make()
         ):
             # Perhaps no node has a useful checkpoint. In an idle cluster no checkpoint becomes due, so the asking node
             # would wait forever. So this node makes a checkpoint now.
             self.make(lambda manifest, error: None)
-        return pack_offer(number, master, status["chosen"], status["first_kept"], self._server.newest)
+        self._peers.send(node, Offer(question, master, self._server.newest))
 
     def close(self) -> None:
         """Stops making checkpoints, fetching them, and sending them to other nodes."""
         self._closed = True
         self._maker.break_off("the node was closed")
         if self._fetch is not None:
-            self._fetch.close()
+            self._fetch.cancel()
             self._fetch = None
         self._server.close()
         self._unhook()

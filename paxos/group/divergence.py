@@ -16,32 +16,24 @@ not count for the majority. A node that differs from the majority takes these st
 
 If no majority agrees, all nodes stop applying, because it is not known which nodes are right. If missing answers could
 still lead to a majority, a node first waits for them, for at most 10 comparisons.
-
-The messages are little-endian like those in checkpoints/transfer.py: type u8, then
-
-    CHAIN?    number u32, instance u64
-    CHAIN     number u32, instance u64, chain u32 (0: not known there), chosen u64, first_kept u64 (not used)
 """
 
 from __future__ import annotations
 
-import struct
 from collections.abc import Callable
+from functools import partial
 from typing import Final
 
 from paxos.alarm import Alarms
 from paxos.engine._node_base import NodeBase
 from paxos.errors import Diverged
 from paxos.members.membership import voters as voters_of
-from paxos.system.results import RESULTS, UNDECIDED, Results, Verdict, decide
-from paxos.tasks.background import Background
+from paxos.system.results import UNDECIDED, Results, Verdict, decide
+from paxos.tasks.messages import AskChain, Chain, ResultChecksums
+from paxos.tasks.peers import Peers
+from paxos.tasks.runner import Future, Tasks
 
-__all__ = ["MESSAGES", "Reconcile"]
-
-ASK_CHAIN, CHAIN = 16, 17
-MESSAGES: Final = (ASK_CHAIN, CHAIN, RESULTS)
-_ASK: Final = struct.Struct("<BIQ")
-_CHAIN: Final = struct.Struct("<BIQIQQ")
+__all__ = ["Divergence"]
 
 #: Seconds between two comparisons. Each comparison waits this long for answers.
 EVERY: Final = 1.0
@@ -49,26 +41,31 @@ EVERY: Final = 1.0
 MARK_AGAIN: Final = 10
 
 
-class Reconcile:
+class Divergence:
     """Compares this node's values in one group with the values of the other nodes. Use it on the applying thread only.
 
-    If ``results`` is given, the results of the state machines are compared as well. If this node turns out to be wrong
-    and ``heal`` is True, it writes a mark into its data directory. Because of this mark, the next start sets the log
-    aside. Without ``timed``, the owner calls ``turn``.
+    ``stop(instance, error)`` must make this node stop applying values. If ``results`` is given, the results of the state
+    machines are compared as well. If this node turns out to be wrong and ``heal`` is True, it writes a mark into its data
+    directory. Because of this mark, the next start sets the log aside. With ``timed``, a task compares once a second.
+    Otherwise the owner calls ``catch_up``, so that an idle group needs no timer.
     """
 
     def __init__(
         self,
         engine: NodeBase,
-        background: Background,
+        peers: Peers,
+        tasks: Tasks,
         alarms: Alarms,
+        stop: Callable[[int, Diverged], object],
         *,
         results: Results | None = None,
         heal: bool = True,
         timed: bool = True,
     ) -> None:
         self._engine = engine
-        self._background = background
+        self._peers = peers
+        self._tasks = tasks
+        self._stop = stop
         self._alarms = alarms
         self._heal = heal
         self.results = results
@@ -78,34 +75,38 @@ class Reconcile:
         self._answers: dict[int, int] = {}  # chain checksums of the other nodes, by node
         self._chosen: dict[int, int] = {}  # chosen watermarks from the answers to the previous comparison, by node
         self._heard: dict[int, int] = {}  # chosen watermarks from the answers to the present comparison, by node
-        # Callbacks that wait for a chain checksum from this node's engine, by instance.
-        self._wanted: dict[int, list[Callable[[int], object]]] = {}
+        # By instance: the questions that wait for a chain checksum from this node's engine, with their senders.
+        self._questions: dict[int, list[tuple[int, AskChain]]] = {}
         self._undecided = 0
-        self._closed = False
-        #: A function that makes this node stop applying values. The group sets this function.
-        self.stop: Callable[[int, Diverged], object] = lambda instance, error: None
         #: This node and a majority have the same values in all instances below this one.
         self.compared = 0
         #: The reason why this node has stopped applying. None: no difference was found.
         self.diverged: Diverged | None = None
+        peers.on(AskChain, self._on_question)
+        peers.on(Chain, self._on_answer)
+        if results is not None:
+            peers.on(ResultChecksums, lambda node, message: results.receive(node, message.windows))
         if timed:
-            background.later(EVERY, self._tick)
+            tasks.start(self._compare_regularly())
 
     def close(self) -> None:
-        """Ends the comparisons."""
-        self._closed = True
-        self.stop = lambda instance, error: None
+        """Breaks the reference cycle with the group. The comparisons end with the tasks of the group."""
+        self._stop = lambda instance, error: None
 
     # -- comparing
 
-    def _tick(self) -> None:
-        self.turn()
-        if not self._closed and self.diverged is None:
-            self._background.later(EVERY, self._tick)
+    @property
+    def _ended(self) -> bool:
+        return self._tasks.closed or self.diverged is not None
 
-    def turn(self) -> None:
-        """Ends the present comparison, and begins the next one. Without ``timed``, call this about once a second."""
-        if self._closed or self.diverged is not None:
+    async def _compare_regularly(self) -> None:
+        while not self._ended:
+            await self._tasks.sleep(EVERY)
+            self._next_comparison()
+
+    def _next_comparison(self) -> None:
+        """Ends the present comparison, and begins the next one."""
+        if self._ended:
             return
         if self._instance >= 0:
             self._conclude()
@@ -117,19 +118,19 @@ class Reconcile:
 
         Begins none if all instances below ``chosen`` were compared. Returns whether another step must follow.
         """
-        if self._closed or self.diverged is not None:
+        if self._ended:
             return False
         if self._instance >= 0:
             self._conclude()
         elif self.compared < chosen:
-            self.turn()
+            self._next_comparison()
             return True
         return self.compared < chosen
 
     def compare(self) -> None:
         """Starts a comparison now. Asks all other nodes for their chain checksum at one instance."""
         status = self._engine.status()
-        if not status["formed"] or self.diverged is not None or self._closed:
+        if not status["formed"] or self._ended:
             return
         voters, votes = self._electorate()
         known = [chosen for node, chosen in self._chosen.items() if node in voters]
@@ -143,26 +144,23 @@ class Reconcile:
         self._own = 0
         self._answers, self._heard = {}, {}
         for node in status["peers"]:
-            self._engine.send(node, _ASK.pack(ASK_CHAIN, self._number, self._instance))
-        number = self._number
-        self._want(self._instance, lambda chain: self._have_own(number, chain))
+            self._peers.send(node, AskChain(self._number, self._instance))
+        self._ask_engine(self._instance)
 
     def _compare_results(self) -> None:
         if self.results is None or self.diverged is not None:
             return
-        self.results.tell(self._engine.status()["peers"])
+        if windows := self.results.newest():
+            for node in self._engine.status()["peers"]:
+                self._peers.send(node, ResultChecksums(windows))
         if (found := self.results.compare(*self._electorate())) is not None:
             instance, self.diverged = found
-            self.stop(instance, self.diverged)
+            self._stop(instance, self.diverged)
 
     def _electorate(self) -> tuple[frozenset[int], bool]:
         """Returns the other voters, and whether this node votes."""
         own, all_ = self._engine.status()["node_id"], voters_of(self._engine.membership())
         return all_ - {own}, own in all_
-
-    def _have_own(self, number: int, chain: int) -> None:
-        if number == self._number:
-            self._own = chain
 
     def _conclude(self) -> None:
         """Ends the present comparison, and acts on its answers."""
@@ -194,7 +192,7 @@ class Reconcile:
             f"the values of this node are not those of the majority: the first difference is between instances "
             f"{self.compared} and {instance}. This node stops applying and voting; {todo}"
         )
-        self.stop(instance, error)
+        self._stop(instance, error)
         self._engine.part()
         if self._heal:
             self._distrust(self.compared, str(error))
@@ -206,10 +204,12 @@ class Reconcile:
 
     def _distrust(self, first: int, why: str) -> None:
         """Marks the log as wrong from instance ``first`` on. If the disk refuses the mark, tries again later."""
+        mark = partial(self._engine.distrust, first, why)
+        # The first write begins now, and not in a later step, because the program may close the node after the alarm.
+        self._tasks.start(self._repeat_until_marked(self._tasks.submit(mark), mark))
 
-        def marked(_: None, error: BaseException | None) -> None:
-            if error is None or self._closed:
-                return
+    async def _repeat_until_marked(self, writing: Future[None], mark: Callable[[], None]) -> None:
+        while (error := await writing.error()) is not None:
             self._alarms.sound(
                 "heal-failed",
                 "this node cannot mark its log as wrong: %s. It tries again every %d seconds. Do not restart the node "
@@ -217,9 +217,8 @@ class Reconcile:
                 error,
                 MARK_AGAIN,
             )
-            self._background.later(MARK_AGAIN, lambda: self._distrust(first, why))
-
-        self._background.run(lambda: self._engine.distrust(first, why), marked)
+            await self._tasks.sleep(MARK_AGAIN)
+            writing = self._tasks.submit(mark)
 
     def _nobody_is_right(self, instance: int, answers: dict[int, int]) -> None:
         said = ", ".join(f"node {node}: {chain:08x}" for node, chain in sorted(answers.items()))
@@ -228,41 +227,30 @@ class Reconcile:
             f"{self._own:08x} here, {said}. All nodes stop applying, because it is not known which nodes are right. "
             "Keep all data directories, compare the logs, and restore a backup into new directories"
         )
-        self.stop(instance, self.diverged)
+        self._stop(instance, self.diverged)
 
     # -- messages
 
-    def receive(self, node: int, data: bytes) -> None:
-        """Handles a message from another node that begins with one of ``MESSAGES``."""
-        if self._closed:
-            return
-        if data[0] == RESULTS:
-            if self.results is not None:
-                self.results.receive(node, data)
-        elif data[0] == ASK_CHAIN and len(data) == _ASK.size:
-            _, number, instance = _ASK.unpack(data)
-            self._want(instance, lambda chain: self._answer(node, number, instance, chain))
-        elif data[0] == CHAIN and len(data) == _CHAIN.size:
-            _, number, instance, chain, chosen, _ = _CHAIN.unpack(data)
-            if number == self._number:
-                self._heard[node] = chosen
-                if chain and instance == self._instance:
-                    self._answers[node] = chain
+    def _on_question(self, node: int, question: AskChain) -> None:
+        self._ask_engine(question.instance, (node, question))
 
-    def _answer(self, node: int, number: int, instance: int, chain: int) -> None:
-        status = self._engine.status()
-        data = _CHAIN.pack(CHAIN, number, instance, chain, status["chosen"], status["first_kept"])
-        self._engine.send(node, data)
+    def _on_answer(self, node: int, answer: Chain) -> None:
+        if answer.number == self._number:
+            self._heard[node] = answer.chosen
+            if answer.chain and answer.instance == self._instance:
+                self._answers[node] = answer.chain
 
     # -- checksums from the engine
 
-    def _want(self, instance: int, call: Callable[[int], object]) -> None:
-        waiting = self._wanted.setdefault(instance, [])
-        waiting.append(call)
-        if len(waiting) == 1:
+    def _ask_engine(self, instance: int, *questions: tuple[int, AskChain]) -> None:
+        if instance not in self._questions:
+            self._questions[instance] = []
             self._engine.ask_chain(instance)
+        self._questions[instance] += questions
 
     def known(self, instance: int, chain: int) -> None:
         """Handles the engine's answer to ``ask_chain``. ``chain`` is 0 if the engine does not know the checksum."""
-        for call in self._wanted.pop(instance, ()):
-            call(chain)
+        if instance == self._instance:
+            self._own = chain
+        for node, question in self._questions.pop(instance, ()):
+            self._peers.send(node, Chain(question.number, question.instance, chain, self._engine.status()["chosen"]))

@@ -25,19 +25,17 @@ from paxos.errors import (
     StateMachineFailed,
     UnknownVersion,
 )
-from paxos.group.divergence import MESSAGES, Reconcile
+from paxos.group.divergence import Divergence
 from paxos.group.events import UNKNOWN, Event, Settled
 from paxos.group.group_status import in_group, status_of
 from paxos.group.large_values import LargeValues
 from paxos.group.proposing import LATE, Proposing
 from paxos.group.reads import Reads
-from paxos.group.skip_vote import MESSAGES as SKIPPING
 from paxos.group.skip_vote import Skipping
 from paxos.machine.inspection import UNVERSIONED
 from paxos.machine.statemachine import StateMachine, StateMachineFactory, make_machines, validates
 from paxos.members.mastership import Master, Mastership
 from paxos.members.members_copy import keep_copy
-from paxos.members.membership_changes import MESSAGES as CHANGES
 from paxos.members.membership_changes import MembershipChanges
 from paxos.status import NodeStatus
 from paxos.system.agreed import FIRST
@@ -45,6 +43,8 @@ from paxos.system.group_table import GroupTable
 from paxos.system.machines import Machines
 from paxos.system.skip_list import SKIPS, Runs, SkipList, ValueId, advice
 from paxos.tasks.completion import Completion, complete, complete_with
+from paxos.tasks.peers import Peers
+from paxos.tasks.runner import Tasks
 
 if TYPE_CHECKING:
     from paxos.checkpoints.manager import CheckpointManager
@@ -76,9 +76,34 @@ class Group(Proposing):
 
     # A node may have thousands of groups. With slots, the attributes of a group share few cache lines.
     __slots__ = (
-        "__weakref__", "_applier", "_background", "_claimed", "_events", "_last", "_late_at", "_reconcile", "_scrub",
-        "_unready", "_wanted", "alarms", "hollow", "kind", "manager", "master_id", "mastership", "reads", "receivers",
-        "restored", "settled", "skipping", "stamped", "strict", "table", "thread", "timer",
+        "__weakref__",
+        "_applier",
+        "_background",
+        "_claimed",
+        "_divergence",
+        "_events",
+        "_last",
+        "_late_at",
+        "_scrub",
+        "_unready",
+        "_wanted",
+        "alarms",
+        "hollow",
+        "kind",
+        "manager",
+        "master_id",
+        "mastership",
+        "peers",
+        "reads",
+        "restored",
+        "settled",
+        "skipping",
+        "stamped",
+        "strict",
+        "table",
+        "tasks",
+        "thread",
+        "timer",
     )  # fmt: skip
 
     def __init__(
@@ -109,8 +134,7 @@ class Group(Proposing):
         self.stamped = False, 0, False  # the newest arguments of `stamp`
         self.timer: int | None = None  # time when Stamps looks at this group again
         self.retrying = {}
-        #: The functions for further kinds of messages from other nodes, by the first byte.
-        self.receivers: dict[int, Callable[[int, bytes], None]] = {}
+        self.peers = Peers(engine)
         self._engine = engine
         self.alarms = alarms
         self.max_value = max_value
@@ -139,13 +163,14 @@ class Group(Proposing):
         self.node_id = status["node_id"]
         self._start, self._numbers = f"{status['incarnation']} {status['restart_count']}", itertools.count()
         self.large = LargeValues(self, engine, self._start)
-        self.changes = MembershipChanges(engine, alarms, self.mastership, addresses or {}, self.reads.end)
-        self.skipping = Skipping(self, engine, self._applier)
-        # `start` sets these four.
+        self.changes = MembershipChanges(engine, self.peers, alarms, self.mastership, addresses or {}, self.reads.end)
+        self.skipping = Skipping(self, engine, self.peers, self._applier)
+        # `start` sets these five.
+        self.tasks: Tasks
         self.manager: CheckpointManager
         self._background: Background
         self._scrub: Scrub | None
-        self._reconcile: Reconcile
+        self._divergence: Divergence
         self._unready: list[Completion] = []  # callers that wait for a master
         self._wanted: list[Completion] = []  # callers that wait for a checkpoint
         #: Called with the last instance in a checkpoint after the state machines were restored from it.
@@ -166,8 +191,8 @@ class Group(Proposing):
         self,
         manager: CheckpointManager,
         scrub: Scrub | None,
-        reconcile: Reconcile,
-        background: Background,
+        divergence: Divergence,
+        tasks: Tasks,
         start: Callable[[int], int],
     ) -> None:
         """Restores a checkpoint if the log no longer holds all needed instances. Then starts the engine.
@@ -175,16 +200,16 @@ class Group(Proposing):
         ``start(applied)`` must start the engine, and return the chain checksum after instance ``applied``. It returns 0
         if this checksum is not known.
         """
-        self.manager, self._scrub, self._reconcile, self._background = manager, scrub, reconcile, background
-        reconcile.stop = self.diverged
-        self._applier.results = reconcile.results
-        if len(self._machines) == 1 and reconcile.results is None:
+        self.tasks, background = tasks, tasks.background
+        self.manager, self._scrub, self._divergence, self._background = manager, scrub, divergence, background
+        self._applier.results = divergence.results
+        if len(self._machines) == 1 and divergence.results is None:
             self.apply_batch = self._machines[self.machine].apply_batch
         self.later = background.later
         self.reads.later = self.changes.later = self.skipping.later = self.large.later = background.later
         self.changes.begin()
         if self.table is not None:
-            keep_copy(self._engine, self.changes, background)
+            tasks.start(keep_copy(self._engine, self.changes, tasks))
         manager.applied = lambda: (self.applied, self.checksum if self.chained else None)
         manager.last = lambda: {id_: max(instance, self.applied) for id_, instance in self._last.items()}
         manager.stopped = lambda: self.error is not None
@@ -359,7 +384,7 @@ class Group(Proposing):
                 if event[3] is not None:
                     self.alarms.sound(event[3], "%s", event[2], level=event[1])
                     if event[3] == "old-copy":
-                        self._reconcile.old_copy(event[2])
+                        self._divergence.old_copy(event[2])
                 else:
                     logger.log(event[1], "%s", event[2])
             elif event[0] == Event.FORMED:
@@ -373,7 +398,8 @@ class Group(Proposing):
                 if self.error is None:
                     self._guarded(self.manager.behind)
             elif event[0] == Event.CARRY:
-                self._guarded(self._receive, event[2], event[3])
+                self._tell_news()  # an answer must not report instances whose stamps the engine does not know
+                self._guarded(self.peers.receive, event[2], event[3])
             elif event[0] == Event.MEMBERSHIP:
                 self.changes.changed()
             elif event[0] == Event.DIVERGED:
@@ -382,7 +408,7 @@ class Group(Proposing):
                     "values differ between nodes: the chain checksum at instance %d is not that of node %d",
                     event[2], event[3], instance=event[2],
                 )  # fmt: skip
-                self._reconcile.compare()
+                self._divergence.compare()
             elif event[0] == Event.MASTERSHIP:
                 self.mastership.chosen(Master(event[2], event[3]), event[4])
             elif event[0] == Event.READ_INDEX:
@@ -390,7 +416,7 @@ class Group(Proposing):
                     self._ahead(event[2])  # this new read index proves that the claimed instance was not chosen
                 self.reads.readable(event[2], event[3])
             elif event[0] == Event.CHAIN:
-                self._reconcile.known(event[2], event[3])
+                self._divergence.known(event[2], event[3])
         return more
 
     def _go_on(self) -> None:
@@ -428,7 +454,7 @@ class Group(Proposing):
 
     def compare(self) -> bool:
         """Compares the newest values with those of other nodes. Returns False if nothing is new."""
-        return self._reconcile.catch_up(self.applied + 1)
+        return self._divergence.catch_up(self.applied + 1)
 
     def waits(self) -> bool:
         """Returns whether calls wait, so that time limits must be watched although there are no events."""
@@ -443,19 +469,11 @@ class Group(Proposing):
                 raise
             self.alarms.sound("bug", "a bug, please report it: %s raised %r", call.__name__, error, error=error)
 
-    def _receive(self, node: int, data: bytes) -> None:
-        """Handles a message from the Python side of another node."""
-        if data and data[0] in MESSAGES:
-            self._reconcile.receive(node, data)
-        elif data and data[0] in CHANGES:
-            self.changes.receive(node, data)
-        elif data and data[0] in SKIPPING:
-            self.skipping.receive(node, data)
-        elif data and data[0] in self.receivers:
-            self._tell_news()  # an answer must not report instances whose stamps the engine does not know
-            self.receivers[data[0]](node, data)
-        else:
-            self.manager.receive(node, data)
+    def report(self, error: BaseException) -> None:
+        """Reports an unexpected exception of a task."""
+        if self.strict:
+            raise error
+        self.alarms.sound("bug", "a bug, please report it: a task raised %r", error, error=error)
 
     def _apply(self, instance: int, chain: int, runs: Runs, settled: Settled) -> None:
         if instance <= self.applied:
@@ -613,8 +631,10 @@ class Group(Proposing):
         """Ends all background work, and waits until it has ended. A second call does nothing."""
         if self._scrub is not None:
             self._scrub.close()
-        self._reconcile.close()
+        self._divergence.close()
         self.manager.close()
+        self.peers.close()
+        self.tasks.close(self.gone)
         self._background.close()
 
     def close(self) -> None:

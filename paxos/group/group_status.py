@@ -51,7 +51,7 @@ def status_of(group: Group) -> NodeStatus:
         disk_full=s["disk_full"], groups=len(group.table.rows) if group.table is not None else 0,
         checkpoint=group.manager.newest, checkpoint_error=group.manager.failures.last,
         installed=group.manager.installed, votes=s["votes"],
-        compared=group._reconcile.compared, scrubbed_bytes=group._scrub.scrubbed_bytes if group._scrub else 0,
+        compared=group._divergence.compared, scrubbed_bytes=group._scrub.scrubbed_bytes if group._scrub else 0,
         scrub_damage=group._scrub.damage if group._scrub else 0,
         elections=s["elections"], rounds=s["rounds"], proposed_values=s["proposed_values"],
         frames_sent=s["frames_sent"], frames_received=s["frames_received"], bytes_sent=s["bytes_sent"],

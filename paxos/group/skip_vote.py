@@ -16,18 +16,12 @@ nodes must be opened again.
 
 A node with a failed state machine does not lead. But if all nodes have failed, one of them must lead, because otherwise
 the record could not be chosen. So a node that agrees may lead again. It still refuses all other proposals.
-
-The messages are little-endian: type u8, then
-
-    ASK       agree u8, instance u64, place u32, checksum u32, 0 u8
-    ANSWER    agree u8, instance u64, place u32, checksum u32, reply u8
 """
 
 from __future__ import annotations
 
 import enum
 import logging
-import struct
 import weakref
 from collections import deque
 from collections.abc import Callable
@@ -39,17 +33,16 @@ from paxos.errors import ConfigError, Diverged, NodeClosed, NotAvailable, PaxosE
 from paxos.system.machines import Machines
 from paxos.system.skip_list import SKIPS, UNDECIDED, Runs, ValueId, pack_skip, unpack_skip
 from paxos.tasks.completion import Completion, complete, complete_with, nanoseconds
+from paxos.tasks.messages import AskSkip, SkipReply
+from paxos.tasks.peers import Peers
 
 if TYPE_CHECKING:
     from paxos.group.group import Group
 
-__all__ = ["MESSAGES", "Skipping"]
+__all__ = ["Skipping"]
 
 logger = logging.getLogger("paxos")
 
-ASK, ANSWER = 48, 49
-MESSAGES: Final = (ASK, ANSWER)
-_MESSAGE: Final = struct.Struct("<BBQIIB")
 #: Seconds until the nodes that have not answered are asked again.
 AGAIN: Final = 0.2
 RESTART: Final = "Restart this node: it then builds its state without the value"
@@ -64,6 +57,10 @@ class Reply(enum.IntEnum):
     APPLIED = 2
     ELSEWHERE = 3
     """The node has not reached the value, or has failed at another one."""
+
+
+def _question(value: ValueId, agree: bool) -> AskSkip:
+    return AskSkip(agree, value.instance, value.place, int(value.checksum, 16))
 
 
 @dataclass(slots=True, eq=False)
@@ -92,9 +89,10 @@ class _Attempt:
 class Skipping:
     """The requests to skip a value at one node. Use it on the applying thread only, except :meth:`begin`."""
 
-    def __init__(self, group: Group, engine: NodeBase, applier: Machines) -> None:
+    def __init__(self, group: Group, engine: NodeBase, peers: Peers, applier: Machines) -> None:
         self._group: Group = weakref.proxy(group)  # a reference cycle would keep the engine alive after its end
         self._engine = engine
+        self._peers = peers
         self._applier = applier
         #: Runs a function later, on the applying thread: ``later(seconds, function)``. The group sets it.
         self.later: Callable[[float, Callable[[], object]], object]
@@ -102,6 +100,8 @@ class Skipping:
         self._attempts: list[_Attempt] = []
         self._new: deque[tuple[Completion, ValueId, int]] = deque()
         self._closed = False
+        peers.on(AskSkip, self._on_question)
+        peers.on(SkipReply, self._on_reply)
 
     def begin(self, completion: Completion, value: ValueId, timeout: float) -> None:
         """Begins to skip a value. ``completion`` gets its result after the cluster has decided. May be called on any
@@ -169,12 +169,8 @@ class Skipping:
             return
         for node in voters:
             if node != self._node and node not in failed:
-                self._send(node, ASK, attempt.agree, attempt.value)
+                self._peers.send(node, _question(attempt.value, attempt.agree))
         self.later(AGAIN, lambda: self._go_on(attempt))
-
-    def _send(self, node: int, kind: int, agree: bool, value: ValueId, reply: int = 0) -> None:
-        crc = int(value.checksum, 16)
-        self._engine.send(node, _MESSAGE.pack(kind, agree, value.instance, value.place, crc, reply))
 
     def _end(self, attempt: _Attempt, error: PaxosError) -> None:
         self._attempts.remove(attempt)
@@ -199,18 +195,14 @@ class Skipping:
             self._engine.resign(True)
         return Reply.FAILED
 
-    def receive(self, node: int, data: bytes) -> None:
-        """Handles a message from another node that begins with one of ``MESSAGES``. Drops malformed messages."""
-        if len(data) != _MESSAGE.size:
-            return
-        kind, agree, instance, place, crc, reply = _MESSAGE.unpack(data)
-        value = ValueId(instance, place, f"{crc:08x}")
-        if kind == ASK:
-            self._send(node, ANSWER, bool(agree), value, self._reply(value, bool(agree)))
-            return
+    def _on_question(self, node: int, question: AskSkip) -> None:
+        value = ValueId(question.instance, question.place, f"{question.checksum:08x}")
+        self._peers.send(node, SkipReply(question, self._reply(value, question.agree)))
+
+    def _on_reply(self, node: int, answer: SkipReply) -> None:
         for attempt in self._attempts:
-            if attempt.value == value and attempt.agree == agree and reply in list(Reply):
-                attempt.replies[node] = Reply(reply)
+            if answer.question == _question(attempt.value, attempt.agree) and answer.reply in list(Reply):
+                attempt.replies[node] = Reply(answer.reply)
 
     def learn(self, instance: int, runs: Runs) -> None:
         """Handles the records of an instance that decide to skip a value.

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import logging
+from functools import partial
 from typing import Final
 
 from paxos.engine._node_base import NodeBase
 from paxos.engine.known_members import keep
 from paxos.members.membership_changes import MembershipChanges
-from paxos.tasks.background import Background, Serial
+from paxos.tasks.completion import nanoseconds
+from paxos.tasks.runner import Signal, Tasks
 
 __all__ = ["keep_copy"]
 
@@ -17,23 +19,17 @@ logger = logging.getLogger("paxos")
 AGAIN: Final = 10.0  # seconds until the node tries again after a failure
 
 
-def keep_copy(engine: NodeBase, changes: MembershipChanges, background: Background) -> None:
-    """Copies the members now and after each change. Call this after ``changes.begin``."""
-    files = engine.files()
-    writes = Serial(background)
-
-    def copy() -> None:
-        status = engine.status()
-        if status["outsider"] and not status["replaced"]:
-            return  # this log was never that of a member, so nobody relies on it
-        if changes.members.members:
-            table = engine.membership()
-            writes.run(lambda: keep(files, table), copied)
-
-    def copied(result: None, error: BaseException | None) -> None:
-        if error is not None:
-            logger.warning("the copy of the members in %s was not written: %s", files.path, error)
-            background.later(AGAIN, copy)
-
-    copy()
-    changes.watch(lambda members: copy())
+async def keep_copy(engine: NodeBase, changes: MembershipChanges, tasks: Tasks) -> None:
+    """Copies the members now and after each change, until the node closes. Start this task after ``changes.begin``."""
+    files, changed = engine.files(), Signal()
+    changes.watch(lambda members: changed.notify())
+    while True:
+        members, status, again = changes.members, engine.status(), None
+        # If this log was never that of a member, nobody relies on it.
+        if members.members and (status["replaced"] or not status["outsider"]):
+            error = await tasks.submit(partial(keep, files, engine.membership())).error()
+            if error is not None:
+                logger.warning("the copy of the members in %s was not written: %s", files.path, error)
+                again = tasks.now() + nanoseconds(AGAIN)
+        if changes.members is members:
+            await changed.wait(again)

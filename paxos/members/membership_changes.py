@@ -9,20 +9,12 @@ master. The Python side of the master then takes these steps:
 
 So a repeated request does no harm. A node repeats a request until it gets an answer, or until the time limit has
 passed. A master that steps down forgets all requests.
-
-The Python sides exchange these messages, which are little-endian like those in checkpoints/transfer.py: type u8, then
-
-    WISH      number u64, left u32 (milliseconds), operation u8, seen u8, node u32, other u32, address (ASCII)
-    ANSWER    number u64, kind u8; 0 (done): chosen u64, membership (as in the log); 1 (refused): text (UTF-8)
-    TABLE?    nothing: asks for the members of this group
-    TABLE     membership (as in the log)
 """
 
 from __future__ import annotations
 
 import dataclasses
 import logging
-import struct
 import threading
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
@@ -53,18 +45,13 @@ from paxos.members.membership import (
 )
 from paxos.status import GroupInfo
 from paxos.tasks.completion import Completion, complete, complete_with
+from paxos.tasks.messages import AskMembers, ChangeDone, ChangeRefused, MemberTable, RequestChange
+from paxos.tasks.peers import Peers
 from paxos.tasks.subscriptions import Subscriptions
 
-__all__ = ["MESSAGES", "MembershipChanges"]
+__all__ = ["MembershipChanges"]
 
 logger = logging.getLogger("paxos")
-
-WISH, ANSWER, WANT_TABLE, TABLE = 32, 33, 34, 35
-MESSAGES: Final = (WISH, ANSWER, WANT_TABLE, TABLE)
-_WISH: Final = struct.Struct("<BQIBBII")
-_ANSWER: Final = struct.Struct("<BQB")
-_CHOSEN: Final = struct.Struct("<Q")
-DONE, REFUSED = 0, 1
 
 #: Seconds between two attempts to continue the unfinished requests.
 EVERY: Final = 0.05
@@ -144,12 +131,14 @@ class MembershipChanges:
     def __init__(
         self,
         engine: NodeBase,
+        peers: Peers,
         alarms: Alarms,
         mastership: Mastership,
         addresses: Mapping[int, str],
         left: Callable[[], object],
     ) -> None:
         self._engine = engine
+        self._peers = peers
         self._alarms = alarms
         self._mastership = mastership
         self._addresses = addresses
@@ -184,6 +173,11 @@ class MembershipChanges:
         self.removed = False
         #: ``later(seconds, call)`` runs ``call`` on the applying thread after ``seconds``.
         self.later: Callable[[float, Callable[[], object]], object] | None = None
+        peers.on(AskMembers, self._send_table)
+        peers.on(MemberTable, self._learn_table)
+        peers.on(RequestChange, self._on_request)
+        peers.on(ChangeDone, self._answered)
+        peers.on(ChangeRefused, self._answered)
 
     # -- the present members
 
@@ -398,8 +392,8 @@ class MembershipChanges:
     def _send(self, node: int, number: int, wish: _Wish, now: int) -> None:
         change = wish.change
         left = min((wish.deadline - now) // 1_000_000, 0xFFFFFFFF)
-        data = _WISH.pack(WISH, number, left, change.kind, wish.seen, change.node_id, change.other)
-        self._engine.send(node, data + change.address.encode("ascii"))
+        request = RequestChange(number, left, change.kind, wish.seen, change.node_id, change.other, change.address)
+        self._peers.send(node, request)
 
     def _end_outside(self, number: int, wish: _Wish) -> None:
         """Ends a request after this node has left the cluster, because no answer will come.
@@ -467,17 +461,17 @@ class MembershipChanges:
                 # The old node still votes in the other groups. So the new one is added, and the old one goes later.
                 if table.find(change.node_id) is not None:
                     if self.groups.leave(change.other, change.node_id):
-                        self._answer(node, number, DONE, _CHOSEN.pack(chosen) + data)
+                        self._answer(node, ChangeDone(number, chosen, data))
                     continue
                 change = MembershipChange(ChangeKind.ADD, change.node_id, 0, change.address)
             try:
                 wanted = judge(table, change, ClusterView(self._addresses, reached, kept.seen))
             except MembershipRefused as error:
-                self._answer(node, number, REFUSED, str(error).encode())
+                self._answer(node, ChangeRefused(number, str(error).encode()))
                 continue
             if wanted is None:
                 if kept.change.done(table):
-                    self._answer(node, number, DONE, _CHOSEN.pack(chosen) + data)
+                    self._answer(node, ChangeDone(number, chosen, data))
             elif change.kind is ChangeKind.REMOVE and self.groups is not None and self.groups.hold(change.node_id):
                 continue
             elif not busy:
@@ -500,67 +494,58 @@ class MembershipChanges:
             self._ordered = (table, now)
             self._engine.change(table)
 
-    def _answer(self, node: int, number: int, kind: int, data: bytes) -> None:
-        del self._kept[node, number]
+    def _answer(self, node: int, answer: ChangeDone | ChangeRefused) -> None:
+        del self._kept[node, answer.number]
         if node == self.node_id:
-            self._answered(number, kind, data)
+            self._answered(node, answer)
         else:
-            self._engine.send(node, _ANSWER.pack(ANSWER, number, kind) + data)
+            self._peers.send(node, answer)
 
-    def _answered(self, number: int, kind: int, data: bytes) -> None:
-        wish = self._wishes.get(number)
+    def _answered(self, node: int, answer: ChangeDone | ChangeRefused) -> None:
+        wish = self._wishes.get(answer.number)
         if wish is None or wish.answer is not None:
             return
-        if kind == DONE:
+        if isinstance(answer, ChangeDone):
             try:
-                wish.answer = Table.decode(data[_CHOSEN.size :]).members(*_CHOSEN.unpack_from(data))
-            except (ValueError, struct.error) as error:
+                wish.answer = Table.decode(answer.table).members(answer.chosen)
+            except ValueError as error:
                 logger.warning("an answer to %s cannot be read: %s", wish.change, error)
                 return
             if wish.shows(self.members):
                 complete(wish.completion, wish.answer)
             else:
                 return  # `_go_on` completes the request after this node has learned of the change
-        elif kind == REFUSED:
-            complete_with(wish.completion, MembershipRefused(text_of_peer(data)))
         else:
-            return  # this release does not know this kind of answer
-        del self._wishes[number]
+            complete_with(wish.completion, MembershipRefused(text_of_peer(answer.reason)))
+        del self._wishes[answer.number]
 
     # -- messages
 
-    def receive(self, node: int, data: bytes) -> None:
-        """Handles a message whose first byte is one of ``MESSAGES``. Drops malformed messages."""
-        if self._closed:
+    def _send_table(self, node: int, question: AskMembers) -> None:
+        self._peers.send(node, MemberTable(self._engine.membership()))
+
+    def _learn_table(self, node: int, message: MemberTable) -> None:
+        try:
+            self._engine.learn_members(message.table)  # the engine ignores a table that is not newer than its own
+        except ConfigError as error:
+            logger.warning("node %d has sent members that cannot be read: %s", node, error)
+
+    def _on_request(self, node: int, request: RequestChange) -> None:
+        try:
+            change = MembershipChange.checked(ChangeKind(request.kind), request.node, request.other, request.address)
+        except ValueError as error:  # ConfigError is a ValueError, too
+            logger.warning(
+                "node %d asks for a change of the members that this node does not understand: %s", node, error
+            )
             return
-        if data[0] == WANT_TABLE:
-            self._engine.send(node, bytes([TABLE]) + self._engine.membership())
-        elif data[0] == TABLE:
-            try:
-                self._engine.learn_members(data[1:])  # the engine ignores a table that is not newer than its own
-            except ConfigError as error:
-                logger.warning("node %d has sent members that cannot be read: %s", node, error)
-        elif data[0] == ANSWER and len(data) >= _ANSWER.size:
-            _, number, kind = _ANSWER.unpack_from(data)
-            self._answered(number, kind, data[_ANSWER.size :])
-        elif data[0] == WISH and len(data) >= _WISH.size:
-            _, number, left, kind, seen, node_id, other = _WISH.unpack_from(data)
-            try:
-                address = data[_WISH.size :].decode("ascii")
-                change = MembershipChange.checked(ChangeKind(kind), node_id, other, address)
-            except ValueError as error:  # ConfigError is a ValueError, too
-                logger.warning(
-                    "node %d asks for a change of the members that this node does not understand: %s", node, error
-                )
-                return
-            if len(self._kept) < MOST or (node, number) in self._kept:
-                self._keep(node, number, change, self._engine.now() + left * 1_000_000, bool(seen))
-                self._come = True
+        if len(self._kept) < MOST or (node, request.number) in self._kept:
+            self._keep(node, request.number, change, self._engine.now() + request.left * 1_000_000, request.seen)
+            self._come = True
 
     def ask(self, node: int) -> None:
         """Asks a node for the members of this group. All members that this node knows may have left the group."""
         if not self._closed:
-            self._engine.send(node, bytes([WANT_TABLE]))
+            self._peers.send(node, AskMembers())
 
     # -- the end
 

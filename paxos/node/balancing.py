@@ -3,8 +3,6 @@
 Each node hands over only groups that it leads itself, and never to a node with a lower priority. First the busy groups are
 spread. Then the others even out the number of all groups. Only groups with the same voters are counted together. A node does
 not see what others lead in groups without it, so each node would believe that it leads the most.
-
-The only message is the byte SPARE_ME: its sender has handed over all its groups, and wants none for a while.
 """
 
 from __future__ import annotations
@@ -15,6 +13,7 @@ from typing import TYPE_CHECKING, Final
 
 from paxos.errors import ConfigError, NotAvailable, PaxosError
 from paxos.tasks.completion import Completion, complete, complete_with, nanoseconds
+from paxos.tasks.messages import SpareMe
 
 if TYPE_CHECKING:
     from paxos.engine._node_base import NodeBase
@@ -23,7 +22,6 @@ if TYPE_CHECKING:
 
 __all__ = ["Spreading"]
 
-SPARE_ME: Final = 68
 #: ns for which a node gets no groups after it has handed over all its own.
 SPARED: Final = 60 * 10**9
 #: ns until a node that has taken over none of the groups offered to it may get groups again.
@@ -52,7 +50,7 @@ class Spreading:
         self._busy: set[int] = set()
         self._applied: dict[int, int] = {}
         self._measure_at = 0
-        first.receivers[SPARE_ME] = lambda node, data: self._spared.update({node: engine.now() + SPARED})
+        first.peers.on(SpareMe, lambda node, message: self._spared.update({node: engine.now() + SPARED}))
 
     def tick(self, stirred: bool) -> None:
         """Call this every second. ``stirred`` says whether a mastership may have changed."""
@@ -111,7 +109,7 @@ class Spreading:
         if node_id and node_id not in others:
             raise ConfigError(f"node_id={node_id}: the masterships can be handed over to the nodes {others}")
         for node in others:
-            self._engine.send(node, bytes([SPARE_ME]))
+            self._first.peers.send(node, SpareMe())
         self._first.retry(_Leaving(self, completion, node_id, timeout), 0)
 
 

@@ -10,18 +10,16 @@ The clock is the steady clock of the node plus a number, the *epoch*. So a wall 
 
 Wrong clocks never make nodes differ, because state machines see only the stamps in the log.
 
-Each node asks all members once in a second. Messages are little-endian, and times are in ns:
-
-    ASK     kind u8, steady time of the question i64
-    TELL    kind u8, the same time i64, wall clock i64, this clock i64 (0: it does not run yet)
+Each node asks all members once in a second.
 """
 
 from __future__ import annotations
 
 import logging
-import struct
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
+
+from paxos.tasks.messages import AskClocks, Clocks
 
 if TYPE_CHECKING:
     from paxos.engine._node_base import NodeBase
@@ -30,9 +28,6 @@ if TYPE_CHECKING:
 
 __all__ = ["Clock"]
 
-ASK, TELL = 64, 65
-_ASK: Final = struct.Struct("<Bq")
-_TELL: Final = struct.Struct("<Bqqq")
 SECOND: Final = 10**9
 #: The largest correction in one second.
 STEP: Final = SECOND // 100
@@ -77,7 +72,8 @@ class Clock:
         self._walls: dict[int, tuple[int, int]] = {}  # by node: the epoch of its wall clock, and when it has answered
         self._waits_since: int | None = None
         self._wrong = False
-        first.receivers |= {ASK: self._asked, TELL: self._told}
+        first.peers.on(AskClocks, self._asked)
+        first.peers.on(Clocks, self._told)
 
     def now(self) -> int | None:
         """Returns the time in ns since 1970, or None if the clock does not run yet."""
@@ -109,7 +105,7 @@ class Clock:
         self._background.later(0.05 if self._epoch is None else 1, self._tick)
         for node in self._first.changes.members.ids:
             if node != self._first.node_id:
-                self._engine.send(node, _ASK.pack(ASK, self._engine.now()))
+                self._first.peers.send(node, AskClocks(self._engine.now()))
         if self._epoch is None:
             self._try_to_start()
             return
@@ -151,15 +147,12 @@ class Clock:
         if len(walls) == len(self._first.changes.members.voters) or now - self._waits_since >= patience:
             self._set(walls[majority - 1])
 
-    def _asked(self, node: int, data: bytes) -> None:
-        if len(data) == _ASK.size:
-            self.start()
-            self._engine.send(node, _TELL.pack(TELL, _ASK.unpack(data)[1], self._wall(), self.now() or 0))
+    def _asked(self, node: int, question: AskClocks) -> None:
+        self.start()
+        self._first.peers.send(node, Clocks(question.asked, self._wall(), self.now() or 0))
 
-    def _told(self, node: int, data: bytes) -> None:
-        if len(data) != _TELL.size:
-            return
-        _, asked, wall, time = _TELL.unpack(data)
+    def _told(self, node: int, answer: Clocks) -> None:
+        asked, wall, time = answer.asked, answer.wall, answer.time
         now = self._engine.now()
         if not 0 <= now - asked <= SECOND:
             return

@@ -5,12 +5,13 @@ from __future__ import annotations
 import contextlib
 import logging
 import shutil
+from functools import partial
 from pathlib import Path
 from typing import Final
 
 from paxos.engine._node_base import NodeBase
 from paxos.system.group_table import GroupTable, group_of_file
-from paxos.tasks.background import Background
+from paxos.tasks.runner import Task, Tasks
 
 __all__ = ["DroppedFiles"]
 
@@ -27,42 +28,45 @@ class DroppedFiles:
     The state machines of groups may have files in ``directory``; None: the disk is simulated.
     """
 
-    def __init__(self, engine: NodeBase, table: GroupTable, background: Background, directory: Path | None) -> None:
+    def __init__(self, engine: NodeBase, table: GroupTable, tasks: Tasks, directory: Path | None) -> None:
         self._engine = engine
         self._table = table
-        self._background = background
+        self._tasks = tasks
         self._directory = directory
-        self._erasing = False
+        self._erasing: Task | None = None
+        self._requested = False  # whether `erase` was called after the present pass over the files began
 
-    def erase(self, after: float = AFTER) -> None:
+    def erase(self) -> None:
         """Deletes the files of all dropped groups soon. By then, the log says that they were dropped."""
-        if not self._erasing and self._table.newest > len(self._table.rows):
-            self._erasing = True
-            self._background.later(after, self._erase_now)
+        if self._table.newest > len(self._table.rows):
+            self._requested = True
+            if self._erasing is None or self._erasing.done():
+                self._erasing = self._tasks.start(self._erase_until_none_is_left())
 
-    def _erase_now(self) -> None:
-        files, place = self._engine.files(), self._directory
-        newest, alive = self._table.newest, frozenset(self._table.rows)  # `work` runs on another thread
+    async def _erase_until_none_is_left(self) -> None:
+        pause = AFTER
+        while self._requested:
+            await self._tasks.sleep(pause)
+            self._requested, pause = False, AFTER
+            deleting = self._tasks.submit(partial(self._delete, self._table.newest, frozenset(self._table.rows)))
+            if (error := await deleting.error()) is not None:
+                logger.warning("the files of a dropped group could not be removed: %s", error)
+                self._requested, pause = True, AGAIN
+            elif deleting.result():
+                self._requested = True  # work that was under way may have written more files
+
+    def _delete(self, newest: int, alive: frozenset[int]) -> int:
+        """Runs on a background thread. Returns the number of deleted files in the data directory."""
 
         def gone(group: int) -> bool:
             return 0 < group <= newest and group not in alive
 
-        def work() -> int:
-            names = [name for name in files.names() if gone(group_of_file(name))]
-            for name in names:
-                with contextlib.suppress(FileNotFoundError):  # a checkpoint that was under way removes its own files
-                    files.remove_in_steps(name)
-            for folder in place.glob("group-*") if place is not None else ():
-                if folder.name[6:].isdecimal() and gone(int(folder.name[6:])):
-                    shutil.rmtree(folder)
-            return len(names)
-
-        def done(count: int | None, error: BaseException | None) -> None:
-            self._erasing = False
-            if error is not None:
-                logger.warning("the files of a dropped group could not be removed: %s", error)
-                self.erase(AGAIN)
-            elif count:
-                self.erase()  # work that was under way may have written more files
-
-        self._background.run(work, done)
+        files = self._engine.files()
+        names = [name for name in files.names() if gone(group_of_file(name))]
+        for name in names:
+            with contextlib.suppress(FileNotFoundError):  # a checkpoint that was under way removes its own files
+                files.remove_in_steps(name)
+        for folder in self._directory.glob("group-*") if self._directory is not None else ():
+            if folder.name[6:].isdecimal() and gone(int(folder.name[6:])):
+                shutil.rmtree(folder)
+        return len(names)

@@ -36,8 +36,8 @@ from paxos.system.group_table import (
     pack_drop,
     pack_kinds,
 )
-from paxos.tasks.background import Background
 from paxos.tasks.completion import Completion, nanoseconds
+from paxos.tasks.runner import Tasks
 
 if TYPE_CHECKING:
     from paxos.checkpoints.manager import CheckpointManager
@@ -74,7 +74,7 @@ class Groups(MemberSteps):
         self,
         engine: NodeBase,
         first: Group,
-        background: Background,
+        tasks: Tasks,
         kinds: Mapping[str, Span],
         make: Callable[[GroupRow, NodeBase, bool], Group],
         directory: Path | None = None,
@@ -85,10 +85,10 @@ class Groups(MemberSteps):
         self.first = first
         self.table: GroupTable = first.table
         self._engine = engine
-        self.background = background
+        self.background = background = tasks.background
         self._kinds = tuple(sorted(kinds))
         self._make = make
-        self._files = DroppedFiles(engine, self.table, background, directory)
+        self._files = DroppedFiles(engine, self.table, tasks, directory)
         self._workers = workers
         self._groups: dict[int, Group] = {}
         # The events that their groups have not handled yet. None: the group has no event, but must look at its calls.
@@ -489,7 +489,6 @@ class Groups(MemberSteps):
         self.first.changes.groups = self.first.restored = None
         self.table.listener = None
         self._groups.clear()
-        self.first.receivers = {}
 
     def stop(self, seconds: float = 30.0) -> None:
         """Ends the background work of all groups. Waits up to ``seconds`` for state machines with their own thread."""

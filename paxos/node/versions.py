@@ -3,8 +3,6 @@
 A node reports the versions that its code knows with a chosen record, its *row*. Another record raises the versions, as far as
 the rows allow: see :mod:`paxos.system.agreed`. A node may have gone back to an older release since its last report. So
 the format is raised only after each member has just said that it knows the new format.
-
-Messages are a byte, ASK or TELL, and a :class:`_Report` in JSON.
 """
 
 from __future__ import annotations
@@ -15,8 +13,6 @@ import sys
 from collections.abc import Callable, Iterable, Mapping
 from typing import TYPE_CHECKING, Final
 
-import msgspec
-
 from paxos.errors import PaxosError
 from paxos.machine.inspection import UNVERSIONED, Span, fingerprint
 from paxos.node.stamps import Stamps
@@ -24,6 +20,7 @@ from paxos.node.upgrading import Upgrading
 from paxos.system.agreed import FIRST, Incarnation, Knows, pack_change
 from paxos.system.sessions import AGREED
 from paxos.tasks.completion import NOBODY
+from paxos.tasks.messages import AskReport, Report
 
 if TYPE_CHECKING:
     from paxos.engine._node_base import NodeBase
@@ -34,20 +31,11 @@ __all__ = ["Versions"]
 
 logger = logging.getLogger("paxos")
 
-ASK, TELL = 66, 67
 #: Seconds until a row that was not chosen is proposed again, and between two attempts of the option auto_upgrade.
 AGAIN: Final = 0.5
 #: No node has this id.
 NO_NODE: Final = 0xFFFF_FFFF
 _PYTHON: Final = f"{sys.hexversion:x}-{sys.flags.optimize}"
-
-
-class _Report(msgspec.Struct):
-    asked: int  # the time of the question, by the clock of the node that has asked
-    format: int  # the newest format that the sender knows
-    applied: int  # the last applied instance of the first group
-    python: str
-    code: dict[str, tuple[Span, str]]  # by kind: the known versions, and a checksum of the code
 
 
 class Versions:
@@ -76,7 +64,7 @@ class Versions:
         #: Whether nodes compare their code.
         self.compares = False
         #: The newest answer of each node.
-        self.reports: dict[int, _Report] = {}
+        self.reports: dict[int, Report] = {}
         self._incarnation: str = engine.status()["incarnation"]
         self._founds = False  # whether this process has formed the cluster, and no value was chosen since
         self._goal: int | None = None  # after this many instances, the node has caught up
@@ -88,7 +76,8 @@ class Versions:
         self._upgrading: Upgrading | None = None
         self.stamps = Stamps(engine, self, background, groups, wall)
         first.versions = self
-        first.receivers |= dict.fromkeys((ASK, TELL), self._receive)
+        first.peers.on(AskReport, self._receive)
+        first.peers.on(Report, self._receive)
         first.changes.watch(lambda members: self._admit())
 
     # -- any thread
@@ -230,20 +219,16 @@ class Versions:
         """Asks all members for a report."""
         for node in self.first.changes.members.ids:
             if node != self.first.node_id:
-                self._send(node, ASK, self._engine.now())
+                self._send(node, AskReport, self._engine.now())
 
-    def _send(self, node: int, kind: int, asked: int) -> None:
-        report = _Report(asked, self.first.agreed.newest_format, self.first.applied, _PYTHON, self._code)
-        self._engine.send(node, bytes([kind]) + msgspec.json.encode(report))
+    def _send(self, node: int, kind: type[Report], asked: int) -> None:
+        self.first.peers.send(
+            node, kind(asked, self.first.agreed.newest_format, self.first.applied, _PYTHON, self._code)
+        )
 
-    def _receive(self, node: int, data: bytes) -> None:
-        try:
-            report = msgspec.json.decode(data[1:], type=_Report)
-        except ValueError as error:
-            logger.warning("node %d has sent its versions in a form that cannot be read: %r", node, error)
-            return
-        if data[0] == ASK:
-            self._send(node, TELL, report.asked)
+    def _receive(self, node: int, report: Report) -> None:
+        if isinstance(report, AskReport):
+            self._send(node, Report, report.asked)
         elif report.asked <= self._engine.now():
             self.reports[node] = report
         for kind, (span, code) in report.code.items() if report.python == _PYTHON else ():

@@ -11,32 +11,23 @@ state machine whose state was changed by other code.
   wrong. The comparison of chain checksums uses the same function.
 - Results are encoded with their types. Only bytes, str, int, bool, None, and tuples and lists of these are checked. The
   first result of another type is logged, and ends the check for its state machine.
-
-Message (little-endian): type u8, then for each window
-
-    RESULTS   machine u32, window u64, checksum u32
 """
 
 from __future__ import annotations
 
 import enum
 import logging
-import struct
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Final
 
-from paxos.engine._node_base import NodeBase
 from paxos.errors import Diverged
 from paxos.machine.statemachine import StateMachine
 from paxos.protocol._codec import checksum
 
-__all__ = ["RESULTS", "UNDECIDED", "Results", "Verdict", "decide", "encode"]
+__all__ = ["UNDECIDED", "Results", "Verdict", "decide", "encode"]
 
 logger = logging.getLogger("paxos")
-
-RESULTS: Final = 18
-_ENTRY: Final = struct.Struct("<IQI")
 
 WINDOW: Final = 64
 DIGEST_EVERY: Final = 16
@@ -115,8 +106,7 @@ class _Windows:
 class Results:
     """Compares checksums of the results in one group between the nodes. Use it on the applying thread only."""
 
-    def __init__(self, engine: NodeBase, machines: Mapping[int, StateMachine]) -> None:
-        self._engine = engine
+    def __init__(self, machines: Mapping[int, StateMachine]) -> None:
         self._windows = {id_: _Windows(machine) for id_, machine in machines.items()}
         self._others: dict[tuple[int, int], dict[int, int]] = {}
         self._undecided = 0
@@ -150,21 +140,17 @@ class Results:
             if len(windows.done) > KEPT:
                 del windows.done[next(iter(windows.done))]
 
-    def tell(self, nodes: Iterable[int]) -> None:
-        """Sends the newest windows of this node to ``nodes``."""
-        data = bytearray([RESULTS])
-        for id_, windows in self._windows.items():
-            for window in list(windows.done)[-TOLD:]:
-                data += _ENTRY.pack(id_, window, windows.done[window])
-        if len(data) > 1:
-            for node in nodes:
-                self._engine.send(node, bytes(data))
+    def newest(self) -> list[tuple[int, int, int]]:
+        """Returns the newest windows of this node: the id of the state machine, the window, and its checksum."""
+        return [
+            (id_, window, windows.done[window])
+            for id_, windows in self._windows.items()
+            for window in list(windows.done)[-TOLD:]
+        ]
 
-    def receive(self, node: int, data: bytes) -> None:
-        """Handles the checksums of another node. Ignores windows much older or newer than the windows of this node."""
-        if (len(data) - 1) % _ENTRY.size:
-            return
-        for id_, window, crc in _ENTRY.iter_unpack(data[1:]):
+    def receive(self, node: int, checksums: Iterable[tuple[int, int, int]]) -> None:
+        """Takes the ``newest`` windows of another node. Ignores those much older or newer than the windows of this node."""
+        for id_, window, crc in checksums:
             windows = self._windows.get(id_)
             newest = max(windows.done, default=0) if windows is not None else 0
             if windows is not None and newest - KEPT < window <= newest + KEPT:

@@ -9,7 +9,8 @@ instances. A task can await only the things of this module.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine, Generator
+import logging
+from collections.abc import Callable, Coroutine, Generator, Iterable
 from functools import partial
 from types import TracebackType
 from typing import Any, Final, Generic, Self, TypeVar
@@ -20,6 +21,8 @@ from paxos.tasks.background import Background
 from paxos.tasks.completion import FOREVER, Completion, complete, complete_with
 
 __all__ = ["Attempts", "Future", "Signal", "Task", "Tasks"]
+
+logger = logging.getLogger("paxos")
 
 T = TypeVar("T")
 
@@ -81,11 +84,14 @@ class Future(Generic[T]):
         return bool(self._outcomes)
 
     def set_result(self, result: T, /) -> None:
-        self._outcomes.append((result, None))
-        _wake(self._waiters)
+        self.settle(result, None)
 
     def set_exception(self, error: BaseException, /) -> None:
-        self._outcomes.append((None, error))
+        self.settle(None, error)
+
+    def settle(self, result: T | None, error: BaseException | None) -> None:
+        """Takes the outcome in the form in which a ``Background`` gives it."""
+        self._outcomes.append((result, error))
         _wake(self._waiters)
 
     def result(self) -> T:
@@ -101,6 +107,11 @@ class Future(Generic[T]):
         if not self._outcomes:
             await _Wait(self._waiters, deadline, future=self)
         return self.done()
+
+    async def error(self) -> BaseException | None:
+        """Waits until the future is done. Returns its error, or None. Only the error of ``Tasks.close`` is raised."""
+        await self.wait()
+        return self._outcomes[0][1]
 
     def __await__(self) -> Generator[Any, Any, T]:
         if not self._outcomes:
@@ -132,6 +143,26 @@ class Signal:
             if not await self.wait(deadline):
                 return bool(condition())
         return True
+
+
+class _All:
+    """The completion that all coroutines of ``Tasks.gather`` share."""
+
+    def __init__(self) -> None:
+        self.changed = Signal()
+        self.ended = 0
+        self.error: BaseException | None = None
+
+    def done(self) -> bool:
+        return self.error is not None
+
+    def set_result(self, result: object, /) -> None:
+        self.ended += 1
+        self.changed.notify()
+
+    def set_exception(self, error: BaseException, /) -> None:
+        self.error = error
+        self.changed.notify()
 
 
 class Task:
@@ -247,6 +278,11 @@ def _check_deadline(wait: _Wait) -> None:
         wait.task.set_timer(wait, SHORTEST_TIMER)
 
 
+def _log(error: BaseException) -> None:
+    """Replaces ``report`` after the end. Otherwise the tasks and their owner would keep each other alive."""
+    logger.error("a bug, please report it: a task raised %r after its end", error, exc_info=error)
+
+
 class Tasks:
     """The tasks of one owner: a node or a group. An idle object has no timer.
 
@@ -301,13 +337,26 @@ class Tasks:
 
         If the task ends meanwhile, ``work`` still runs to its end.
         """
-        future: Future[Any] = Future()
+        return await self.submit(work)
+
+    def submit(self, work: Callable[[], T]) -> Future[T]:
+        """Like ``run``, but begins ``work`` now, and needs no task. After ``close``, ``work`` does not run."""
+        future: Future[T] = Future()
         if not self.closed:
-            self.background.run(
-                work, lambda result, error: future.set_result(result) if error is None else future.set_exception(error)
-            )
-        result: T = await future
-        return result
+            self.background.run(work, future.settle)
+        return future
+
+    async def gather(self, coroutines: Iterable[Coroutine[Any, Any, object]]) -> None:
+        """Runs coroutines side by side, until all have ended. The first error cancels the others, and is raised."""
+        all_ = _All()
+        children = [self.start(coroutine, all_) for coroutine in coroutines]
+        try:
+            await all_.changed.until(lambda: all_.error is not None or all_.ended == len(children))
+        finally:
+            for child in children:
+                child.cancel()
+        if all_.error is not None:
+            raise all_.error
 
     def attempts(self, deadline: int, first: float = 0.005, most: float = 0.25) -> Attempts:
         """Returns attempts until ``deadline`` (ns). The pauses between them double from ``first`` to ``most`` seconds."""
@@ -321,6 +370,7 @@ class Tasks:
         if not self.closed:
             self._make_error = make_error
             self._end_all()
+            self.report = _log
 
     def abandon(self) -> None:
         """Ends all tasks of a simulated node that was killed. No completion gets an outcome, and nothing is reported.
@@ -330,6 +380,7 @@ class Tasks:
         """
         self.abandoned = True
         self._end_all()
+        self.report = _log
 
     def _end_all(self) -> None:
         for task in list(self._tasks):

@@ -25,7 +25,7 @@ from paxos.checkpoints.scrub import Scrub
 from paxos.config import MAX_MEMBERS
 from paxos.engine._node_base import NodeBase
 from paxos.errors import DamagedLog, PaxosError, StorageError
-from paxos.group.divergence import Reconcile
+from paxos.group.divergence import Divergence
 from paxos.group.group import Group
 from paxos.group.reads import Consistency
 from paxos.machine.inspection import known_versions
@@ -36,6 +36,7 @@ from paxos.system.group_table import GroupRow, GroupTable
 from paxos.system.results import Results
 from paxos.tasks.background import Shared
 from paxos.tasks.completion import Completion
+from paxos.tasks.runner import Tasks
 from paxos.testing._sim import SimNodeBase, Violation, World
 from paxos.testing.background import SimBackground, SimMaker
 
@@ -232,18 +233,21 @@ class Replica:
         background = self.background = SimBackground(cluster.world, handle)
         directory = Path(f"node{self.id}")  # never created: simulated state machines have no files
         self.maker = maker = SimMaker(self, store, background, directory)
-        manager = _Manager(handle, store, background, group.machines, cluster.policy, maker, directory, alarms)
+        tasks = Tasks(background, handle.now, group.report)
+        manager = _Manager(handle, store, group.peers, tasks, group.machines, cluster.policy, maker, directory, alarms)
         known = {kind: known_versions(make) for kind, make in cluster.kinds.items()}
-        self.groups = Groups(handle, group, background, known, self._make, wall=lambda: EPOCH + cluster.now + self.skew)
+        self.groups = Groups(handle, group, tasks, known, self._make, wall=lambda: EPOCH + cluster.now + self.skew)
         group.versions.automatic = cluster.auto_upgrade
         try:
             scrub = Scrub(
                 handle, store, background, manager, cluster.scrub_rate, alarms,
                 pause=SCRUB_PAUSE, holder=self.groups.holder,
             )  # fmt: skip
-            results = Results(handle, group.machines) if cluster.check_results else None
-            reconcile = Reconcile(handle, background, alarms, results=results, heal=cluster.heal_divergence)
-            group.start(manager, scrub, reconcile, background, handle.start)
+            results = Results(group.machines) if cluster.check_results else None
+            divergence = Divergence(
+                handle, group.peers, tasks, alarms, group.diverged, results=results, heal=cluster.heal_divergence
+            )
+            group.start(manager, scrub, divergence, tasks, handle.start)
         except (StorageError, OSError) as error:
             self.error = error
             if self.group is not None:  # the simulated world did not know this process yet, so it has not ended it
@@ -290,8 +294,10 @@ class Replica:
         background = Shared(self.background)
         directory = Path(f"node{self.id}/group-{row.id}")
         maker = Maker(engine, store, background, group.machines, directory)
-        manager = _Manager(engine, store, background, group.machines, cluster.policy, maker, directory, alarms)
-        group.start(manager, None, Reconcile(engine, background, alarms, timed=False), background, engine.start)
+        tasks = Tasks(background, engine.now, group.report)
+        manager = _Manager(engine, store, group.peers, tasks, group.machines, cluster.policy, maker, directory, alarms)
+        divergence = Divergence(engine, group.peers, tasks, alarms, group.diverged, timed=False)
+        group.start(manager, None, divergence, tasks, engine.start)
         self.sides[row.id] = group
         return group
 

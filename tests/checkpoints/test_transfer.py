@@ -2,119 +2,93 @@
 
 from __future__ import annotations
 
-import heapq
 import random
-import struct
 from collections.abc import Callable
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Any
 from unittest.mock import Mock
 
 import pytest
+from msgspec.structs import replace as changed
 
 from paxos.checkpoints.checkpoint import CheckpointStore
 from paxos.checkpoints.manifest import MAX_MANIFEST, PIECE, PLAIN, Entry, Manifest
-from paxos.checkpoints.transfer import Fetch, Server, pack_offer
+from paxos.checkpoints.transfer import Fetch, Server
 from paxos.log._data_dir import DataDir
+from paxos.tasks.messages import (
+    AskManifestPart,
+    AskOffer,
+    AskPiece,
+    ManifestPart,
+    Message,
+    Offer,
+    Piece,
+    decode,
+    encode,
+)
+from paxos.tasks.peers import Peers
+from paxos.tasks.runner import Task
+from virtual_time import SECOND, VirtualTime
 
 SIGNATURE = bytes(range(16))
-SECOND = 10**9
-
-
-class Time:
-    """Work is done at once. The time is virtual, and the same for all nodes."""
-
-    def __init__(self) -> None:
-        self.now = SECOND
-        self.due: list[tuple[int, int, Callable[[], object]]] = []
-        self.count = 0
-
-    def run(self, work: Callable[[], Any], done: Callable[[Any, BaseException | None], object]) -> None:
-        try:
-            result, error = work(), None
-        except Exception as caught:
-            result, error = None, caught
-        self.later(0, lambda: done(result, error))
-
-    def later(self, seconds: float, call: Callable[[], object]) -> None:
-        self.count += 1
-        heapq.heappush(self.due, (self.now + int(seconds * SECOND), self.count, call))
-
-    def deliver(self) -> None: ...
-    def close(self) -> None: ...
-
-    def until(self, condition: Callable[[], bool], seconds: float = 60) -> None:
-        end = self.now + int(seconds * SECOND)
-        while not condition():
-            assert self.due, "no event is left"
-            at, _, call = heapq.heappop(self.due)
-            assert at <= end, f"not within {seconds} s"
-            self.now = max(self.now, at)
-            call()
 
 
 class Net:
-    """Node 9 fetches from the sources 1, 2, … ``lie(source, data)`` changes or drops (None) a message."""
+    """Node 9 fetches from the sources 1, 2, … ``lie(source, message)`` changes or drops (None) a message."""
 
     def __init__(self, path: Path, checkpoints: dict[int, int], master: int = 0) -> None:
-        self.time = Time()
+        self.time = VirtualTime()
         self.sources: dict[int, Server] = {}
         self.offers: dict[int, int] = checkpoints
         self.master = master
         self.needed = 0
         self.free = 1 << 30  # room on the volume of node 9
-        self.lie: Callable[[int, bytes], bytes | None] = lambda source, data: data
+        self.lie: Callable[[int, Message], Message | None] = lambda source, message: message
         self.folders = [DataDir(path / str(node)) for node in [*checkpoints, 9]]
         stores = [CheckpointStore(folder.files()) for folder in self.folders]
         self.here = stores.pop()
-        self.asked: list[tuple[int, int]] = []  # (source, type)
+        self.asked: list[tuple[int, type]] = []  # (source, type)
+        self.peers = {9: Peers(Mock(send=self._ask, now=lambda: self.time.now))}
         self.parts: list[tuple[int, int]] = []  # (source, part of its manifest)
         for node, store in zip(checkpoints, stores, strict=True):
+            peers = self.peers[node] = Peers(Mock(send=partial(self._answer, node)))
+            peers.on(AskOffer, partial(self._offer, node))
             server = self.sources[node] = Server(
-                self._carrier(node), self.time, store, lambda: self.time.now, lambda instance, why: None
+                peers, self.time, store, lambda: self.time.now, lambda instance, why: None
             )
             if checkpoints[node]:
                 server.offer(make(store, checkpoints[node]))
         self.done: list[Manifest | None] = []
-        self.fetch: Fetch | None = None
+        self.fetch: Task | None = None
 
-    def _carrier(self, source: int) -> Any:
-        net = self
+    def _ask(self, node: int, data: bytes) -> None:
+        message = decode(data)
+        self.asked.append((node, type(message)))
+        if isinstance(message, AskManifestPart):
+            self.parts.append((node, message.part))
+        self.time.later(0.001, lambda: self.peers[node].receive(9, data))
 
-        class Carrier:
-            def send(self, node: int, data: bytes) -> bool:
-                said = net.lie(source, data)
-                if said is not None:
-                    net.time.later(0.001, lambda: net.fetch and net.fetch.receive(source, said))
-                return True
+    def _offer(self, source: int, node: int, question: AskOffer) -> None:
+        self.needed = question.needed
+        self.peers[source].send(node, Offer(question, source == self.master, self.sources[source].newest))
 
-        return Carrier()
+    def _answer(self, source: int, node: int, data: bytes) -> None:
+        if (said := self.lie(source, decode(data))) is not None:
+            self.deliver(0.001, source, said)
 
-    def send(self, node: int, data: bytes) -> bool:
-        self.asked.append((node, data[0]))
-        if data[0] == 3:
-            self.parts.append((node, *struct.unpack_from("<I", data, 9)))
-
-        def offer(number: int, needed: int) -> bytes:
-            self.needed = needed
-            return pack_offer(number, node == self.master, 1000, 500, self.sources[node].newest)
-
-        self.time.later(0.001, lambda: self.sources[node].answer(9, data, offer))
-        return True
+    def deliver(self, seconds: float, source: int, message: Message) -> None:
+        self.time.later(seconds, lambda: self.peers[9].receive(source, encode(message)))
 
     def start(self, needed: int = 1, rate: float = 0) -> None:
-        self.fetch = Fetch(
-            self,
-            self.time,
-            self.here,
-            sorted(self.sources),
-            lambda: self.time.now,
-            lambda: needed,
-            self.done.append,
-            lambda: self.free,
-            rate=rate,
-        )
+        tasks = self.time.tasks()
+        fetch = Fetch(self.peers[9], tasks, self.here, lambda: needed, lambda: self.free, rate)
+
+        async def run() -> None:
+            self.done.append(await fetch.run(sorted(self.sources)))
+
+        self.fetch = tasks.start(run())
 
     def end(self, seconds: float = 60) -> Manifest | None:
         self.time.until(lambda: bool(self.done), seconds)
@@ -134,6 +108,10 @@ def make(store: CheckpointStore, instance: int) -> Manifest:
         return writer.commit()
 
 
+def flipped(data: bytes, at: int) -> bytes:
+    return data[:at] + bytes([data[at] ^ 1]) + data[at + 1 :]
+
+
 def holds(net: Net, instance: int) -> None:
     (manifest,) = [manifest for manifest in net.here.list() if manifest.instance == instance]
     net.here.verify(manifest)
@@ -148,7 +126,7 @@ def test_the_newest_checkpoint_is_fetched_from_the_master_only_if_necessary(tmp_
     assert manifest is not None
     assert manifest.instance == 70
     holds(net, 70)
-    assert {node for node, kind in net.asked if kind != 1} == {2}
+    assert {node for node, kind in net.asked if kind != AskOffer} == {2}
     net = Net(tmp_path / "b", {1: 70, 2: 0, 3: 50}, master=1)
     net.start()
     net.end()
@@ -167,21 +145,19 @@ def test_a_fetch_leaves_a_source_with_wrong_or_missing_data(tmp_path: Path, what
     """No byte is accepted that the manifest does not confirm. The other source has a slightly older checkpoint."""
     net = Net(tmp_path, {1: 70, 2: 60})
 
-    def lie(source: int, data: bytes) -> bytes | None:
+    def lie(source: int, message: Message) -> Message | None:
         if source != 1:
-            return data
-        if data[0] == 4:
+            return message
+        if isinstance(message, ManifestPart):
             if what == "manifest":
-                return data[:40] + bytes([data[40] ^ 1]) + data[41:]
-            return data[:13] + bytes(8) if what == "gone" else None if what == "nothing" else data
-        if data[0] == 6 and len(data) > 100:
-            return {
-                "bits": data[:5000] + bytes([data[5000] ^ 1]) + data[5001:],
-                "short": data[:-1],
-                "long": data + b"\0",
-                "other": data[:17] + data[17 : 17 + PIECE][::-1],
-            }[what]
-        return data
+                return changed(message, data=flipped(message.data, 19))
+            return (
+                ManifestPart(message.question, 0, 0, b"") if what == "gone" else None if what == "nothing" else message
+            )
+        if isinstance(message, Piece) and len(data := message.data) > 100:
+            lies = {"bits": flipped(data, 4983), "short": data[:-1], "long": data + b"\0", "other": data[::-1]}
+            return changed(message, data=lies[what])
+        return message
 
     net.lie = lie
     net.start()
@@ -194,12 +170,12 @@ def test_a_fetch_leaves_a_source_with_wrong_or_missing_data(tmp_path: Path, what
 
 def test_lost_messages_are_asked_for_again(tmp_path: Path) -> None:
     net = Net(tmp_path, {1: 70})
-    seen: set[bytes] = set()
+    seen: set[Message] = set()
 
-    def lie(source: int, data: bytes) -> bytes | None:
-        if data[:17] in seen:
-            return data
-        seen.add(data[:17])
+    def lie(source: int, message: Message) -> Message | None:
+        if message in seen:
+            return message
+        seen.add(message)
         return None  # every message is lost once
 
     net.lie = lie
@@ -217,12 +193,12 @@ def test_a_fetch_leaves_a_source_that_falls_silent(tmp_path: Path) -> None:
     net = Net(tmp_path, {1: 70, 2: 70})
     pieces = []
 
-    def lie(source: int, data: bytes) -> bytes | None:
-        if data[0] == 6:
+    def lie(source: int, message: Message) -> Message | None:
+        if isinstance(message, Piece):
             pieces.append(source)
             if source == 2 or len(pieces) > 2:
-                return data if source != pieces[0] else None
-        return data
+                return message if source != pieces[0] else None
+        return message
 
     net.lie = lie
     net.start()
@@ -236,7 +212,7 @@ def test_a_checkpoint_is_fetched_only_if_the_volume_has_room(tmp_path: Path, cap
     net.free = 2 << 20
     net.start()
     net.time.until(lambda: "make room" in caplog.text)
-    assert 5 not in [kind for _, kind in net.asked], "no piece was asked for"
+    assert AskPiece not in [kind for _, kind in net.asked], "no piece was asked for"
     net.free = 3 << 20
     assert net.end() is not None
     holds(net, 70)
@@ -247,10 +223,10 @@ def test_a_fetch_keeps_its_rate(tmp_path: Path) -> None:
     net = Net(tmp_path, {1: 70})
     begun = net.time.now
 
-    def slow(source: int, data: bytes) -> bytes | None:
-        if data[0] != 6:
-            return data
-        net.time.later(1.5, lambda: net.fetch and net.fetch.receive(source, data))
+    def slow(source: int, message: Message) -> Message | None:
+        if not isinstance(message, Piece):
+            return message
+        net.deliver(1.5, source, message)
         return None
 
     net.lie = slow
@@ -260,7 +236,7 @@ def test_a_fetch_keeps_its_rate(tmp_path: Path) -> None:
     pieces = sum(len(entry.pieces) for entry in manifest.entries)
     assert pieces >= 3
     assert (net.time.now - begun) / SECOND >= 10 * (pieces - 1)
-    assert net.asked.count((1, 1)) == 1
+    assert net.asked.count((1, AskOffer)) == 1
 
 
 def test_an_existing_checkpoint_is_not_fetched_again(tmp_path: Path) -> None:
@@ -268,7 +244,7 @@ def test_an_existing_checkpoint_is_not_fetched_again(tmp_path: Path) -> None:
     make(net.here, 70)
     net.start()
     assert net.end() is not None
-    assert (1, 5) not in net.asked
+    assert (1, AskPiece) not in net.asked
 
 
 def test_a_damaged_checkpoint_is_fetched_again(tmp_path: Path) -> None:
@@ -281,19 +257,16 @@ def test_a_damaged_checkpoint_is_fetched_again(tmp_path: Path) -> None:
     net.start()
     assert net.end() is not None
     holds(net, 70)
-    assert (1, 5) in net.asked
+    assert (1, AskPiece) in net.asked
 
 
 def test_a_closed_fetch_reports_nothing_more(tmp_path: Path) -> None:
     net = Net(tmp_path, {1: 70})
     net.start()
-    net.time.until(lambda: (1, 5) in net.asked)
+    net.time.until(lambda: (1, AskPiece) in net.asked)
     assert net.fetch is not None
-    net.fetch.close()
-    while net.time.due:
-        at, _, call = heapq.heappop(net.time.due)
-        net.time.now = max(net.time.now, at)
-        call()
+    net.fetch.cancel()
+    net.time.until(lambda: not net.time.due)
     assert net.done == []
     # The next fetch uses the pieces that have arrived.
     assert [m.instance for m in net.here.resumable()] == [70]
@@ -302,37 +275,35 @@ def test_a_closed_fetch_reports_nothing_more(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     "data",
     [
-        b"\x01",
-        b"\x03abc",
-        b"\x03" + bytes(8),
-        b"\x03" + struct.pack("<QI", 70, 0xFFFFFFFF),
-        b"\x05",
-        b"\x05" + bytes(16),
-        b"\x05" + struct.pack("<QII", 70, 9, 9),
+        encode(AskOffer(1, 1))[:-1],
+        encode(AskManifestPart(70, 0))[:-1],
+        encode(AskManifestPart(70, 0xFFFFFFFF)),
+        encode(AskPiece(70, 0, -1)),
+        encode(AskPiece(0, 0, 0)),
+        encode(AskPiece(70, 9, 9)),
         b"\x09",
     ],
 )
 def test_malformed_questions_do_no_harm(tmp_path: Path, data: bytes) -> None:
     net = Net(tmp_path, {1: 70})
-    net.sources[1].answer(9, data, lambda number, needed: b"")
-    while net.time.due:
-        heapq.heappop(net.time.due)[2]()
+    net.peers[1].receive(9, data)
+    net.time.until(lambda: not net.time.due)
 
 
 @pytest.mark.parametrize(("instance", "alarms"), [(60, []), (70, [70])])
 def test_a_removed_checkpoint_is_damage_only_if_it_is_the_newest(
     tmp_path: Path, instance: int, alarms: list[int]
 ) -> None:
-    store, time, carrier, spoiled = CheckpointStore(DataDir(tmp_path).files()), Time(), Mock(), Mock()
-    server = Server(carrier, time, store, lambda: time.now, spoiled)
+    store, time, carrier, on_damage = CheckpointStore(DataDir(tmp_path).files()), VirtualTime(), Mock(), Mock()
+    peers = Peers(carrier)
+    server = Server(peers, time, store, lambda: time.now, on_damage)
     for each in (60, 70):
         server.offer(make(store, each))
     store.remove(instance)
-    place = struct.pack("<QII", instance, 0, 0)
-    server.answer(9, b"\x05" + place, lambda number, needed: b"")
+    peers.receive(9, encode(AskPiece(instance, 0, 0)))
     time.until(lambda: carrier.send.called)
-    carrier.send.assert_called_once_with(9, b"\x06" + place)
-    assert [call.args[0] for call in spoiled.call_args_list] == alarms
+    carrier.send.assert_called_once_with(9, encode(Piece(AskPiece(instance, 0, 0), b"")))
+    assert [call.args[0] for call in on_damage.call_args_list] == alarms
 
 
 def test_a_checkpoint_with_a_damaged_manifest_is_fetched_again(tmp_path: Path) -> None:
@@ -348,14 +319,8 @@ def test_a_checkpoint_with_a_damaged_manifest_is_fetched_again(tmp_path: Path) -
 # ---- manifests of several messages ----
 
 
-def part(data: bytes) -> tuple[int, int]:
-    """(part, total) of a MANIFEST."""
-    number, total = struct.unpack_from("<II", data, 9)
-    return number, total
-
-
-def ask_part(server: Server) -> None:
-    server.answer(9, b"\x03" + struct.pack("<QI", 70, 0), lambda number, needed: b"")
+def ask_part(net: Net) -> None:
+    net.peers[1].receive(9, encode(AskManifestPart(70, 0)))
 
 
 @pytest.fixture
@@ -376,29 +341,29 @@ def test_a_manifest_of_several_parts_is_fetched_and_encoded_once(
         server.best, entries=(*server.best.entries, *(Entry(0, path, 0, 0, PLAIN, 0, ()) for path in paths))
     )
     server.offer(large)
-    encode = Manifest.encode
+    original = Manifest.encode
     encoded = []
 
     def counted(self: Manifest) -> bytes:
         encoded.append(self is large)
-        return encode(self)
+        return original(self)
 
     monkeypatch.setattr(Manifest, "encode", counted)
     sizes = []
 
-    def lie(source: int, data: bytes) -> bytes:
-        if data[0] == 4:
-            sizes.append(len(data) - 21)
-        return data
+    def lie(source: int, message: Message) -> Message:
+        if isinstance(message, ManifestPart):
+            sizes.append(len(message.data))
+        return message
 
     net.lie = lie
     for _ in range(2):  # two nodes at once
-        ask_part(server)
+        ask_part(net)
     net.start()
     assert net.end() == large
     holds(net, 70)
     assert net.parts == [(1, 0), (1, 1), (1, 2)]
-    assert sum(sizes[-3:]) == len(encode(large)) > 2 << 20
+    assert sum(sizes[-3:]) == len(original(large)) > 2 << 20
     assert max(sizes) == 1 << 20
     assert encoded.count(True) == 1
 
@@ -408,18 +373,18 @@ def test_manifest_parts_may_be_lost_repeated_or_late(tmp_path: Path, parts: int,
     net = Net(tmp_path, {1: 70})
     seen: set[int] = set()
 
-    def lie(source: int, data: bytes) -> bytes | None:
-        if data[0] != 4:
-            return data
-        again = part(data)[0] in seen
-        seen.add(part(data)[0])
+    def lie(source: int, message: Message) -> Message | None:
+        if not isinstance(message, ManifestPart):
+            return message
+        again = message.question.part in seen
+        seen.add(message.question.part)
         if what == "twice":
             for seconds in (0.001, 0.002, 0.004):
-                net.time.later(seconds, lambda: net.fetch and net.fetch.receive(source, data))
+                net.deliver(seconds, source, message)
         elif what == "late" and not again:
             # It arrives right after the answer to the repeated question.
-            net.time.later(3.005, lambda: net.fetch and net.fetch.receive(source, data))
-        return data if again or what == "twice" else None
+            net.deliver(2.002, source, message)
+        return message if again or what == "twice" else None
 
     net.lie = lie
     net.start()
@@ -435,12 +400,12 @@ def test_a_fetch_leaves_a_source_that_stops_within_its_manifest(
 ) -> None:
     net = Net(tmp_path, {1: 70, 2: 60})
 
-    def lie(source: int, data: bytes) -> bytes | None:
-        if source == 1 and data[0] == 4 and part(data)[0] == 3:
+    def lie(source: int, message: Message) -> Message | None:
+        if source == 1 and isinstance(message, ManifestPart) and message.question.part == 3:
             if what == "silent":
                 return None
             net.sources[1].forget(70)
-        return data
+        return message
 
     net.lie = lie
     net.start()
@@ -459,10 +424,10 @@ def test_a_manifest_that_changes_between_parts_is_fetched_anew(
     assert server.best is not None
     other = replace(server.best, **change)
 
-    def lie(source: int, data: bytes) -> bytes:
-        if data[0] == 4 and part(data)[0] == parts - 2:
+    def lie(source: int, message: Message) -> Message:
+        if isinstance(message, ManifestPart) and message.question.part == parts - 2:
             server.offer(other)
-        return data
+        return message
 
     net.lie = lie
     net.start()
@@ -476,7 +441,7 @@ def test_a_manifest_that_changes_while_it_is_encoded_is_not_sent(tmp_path: Path)
     server = net.sources[1]
     assert server.best is not None
     other = replace(server.best, chain=5)
-    ask_part(server)
+    ask_part(net)
     server.offer(other)
     net.start()
     assert net.end() == other
@@ -499,16 +464,14 @@ def test_a_fetch_leaves_a_source_that_gives_wrong_sizes(
 ) -> None:
     net = Net(tmp_path, {1: 70, 2: 60})
 
-    def lie(source: int, data: bytes) -> bytes:
-        if source != 1 or data[0] != 4:
-            return data
-        number, total = part(data)
+    def lie(source: int, message: Message) -> Message:
+        if source != 1 or not isinstance(message, ManifestPart):
+            return message
+        number, total, data = message.question.part, message.total, message.data
         lies = {"too large": MAX_MANIFEST + 1, "more": total + 100, "growing": total + number, "less": 9}
-        total = lies.get(what, total)
-        data = data[:13] + struct.pack("<I", total) + data[17:]
         if number == 3:
-            data = {"short": data[:22], "none": data[:21], "long": data + b"\0"}.get(what, data)
-        return data
+            data = {"short": data[:1], "none": b"", "long": data + b"\0"}.get(what, data)
+        return changed(message, total=lies.get(what, total), data=data)
 
     net.lie = lie
     net.start()
@@ -532,7 +495,6 @@ def test_manifest_parts_keep_the_rate_and_stop_when_the_fetch_closes(tmp_path: P
     net.time.until(lambda: len(net.parts) == 3)
     net.time.until(lambda: net.time.now > begun + 18 * SECOND)
     assert net.fetch is not None
-    net.fetch.close()
-    while net.time.due:
-        heapq.heappop(net.time.due)[2]()
+    net.fetch.cancel()
+    net.time.until(lambda: not net.time.due)
     assert len(net.parts) == 3

@@ -26,6 +26,7 @@ from paxos.members.members_copy import keep_copy
 from paxos.members.membership import ChangeKind
 from paxos.testing.cluster import Callback, Cluster, quiet
 from paxos.testing.contradictions import contradict
+from virtual_time import VirtualTime
 
 FORM = 3  # the frame with which the first node asks the others to store the formation
 
@@ -379,9 +380,12 @@ def test_a_joining_node_names_no_cluster_before_its_log_does(seed: int) -> None:
 def test_a_node_that_was_never_a_member_keeps_no_copy(outsider: bool, replaced: bool, kept: bool) -> None:
     """Otherwise its next start could read that other nodes rely on its log, and refuse to join them."""
     engine = Mock(status=lambda: {"outsider": outsider, "replaced": replaced})
-    background = Mock()
-    keep_copy(engine, Mock(), background)
-    assert background.run.called is kept
+    time = VirtualTime()
+    time.run = run = Mock()  # type: ignore[method-assign]
+    tasks = time.tasks()
+    tasks.start(keep_copy(engine, Mock(), tasks))
+    time.deliver()
+    assert run.called is kept
 
 
 @pytest.mark.parametrize("gone", [2, 3])

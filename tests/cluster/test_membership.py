@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-import struct
 import threading
 from pathlib import Path
 from typing import Any
@@ -15,6 +14,7 @@ import pytest
 import paxos
 from fleets import Fleet, Kept, run
 from nodes import DEADLINE, book, master_of, until
+from paxos.tasks.messages import ChangeDone, ChangeRefused, Message, RequestChange, decode, encode
 from ports import free_port
 
 
@@ -224,7 +224,7 @@ def test_repeated_and_concurrent_changes_take_effect_once(tmp_path: Path) -> Non
 
 
 class Losing:
-    """An engine that drops the next `losses` messages to other nodes."""
+    """An engine that drops the next `losses` requests to change the members, or answers to them."""
 
     def __init__(self, engine: Any, losses: int) -> None:
         self.engine, self.losses = engine, losses
@@ -233,7 +233,7 @@ class Losing:
         return getattr(self.engine, name)
 
     def send(self, node: int, data: bytes) -> bool:
-        if self.losses:
+        if self.losses and isinstance(decode(data), RequestChange | ChangeDone | ChangeRefused):
             self.losses -= 1
             return True
         return bool(self.engine.send(node, data))
@@ -245,8 +245,8 @@ def test_lost_requests_and_answers_are_sent_again(tmp_path: Path) -> None:
             master = await master_of(f.nodes)
             asking = f.nodes[await f.other_than_master()]
             for ends in (asking, master):  # first the request is lost, then the answer
-                changes = ends._group.changes
-                changes._engine = losing = Losing(changes._engine, 2)  # type: ignore[assignment]
+                peers = ends._group.peers
+                peers._engine = losing = Losing(peers._engine, 2)  # type: ignore[assignment]
                 before = asking.members().version
                 followers = (await asking.add(4, f.address(4), follower=True, timeout=DEADLINE)).followers
                 assert followers == (4,)
@@ -256,7 +256,7 @@ def test_lost_requests_and_answers_are_sent_again(tmp_path: Path) -> None:
                 assert (await asking.remove(4, timeout=DEADLINE)).followers == ()
                 assert losing.losses == 0
                 assert master.members().version == before + 2
-                changes._engine = losing.engine
+                peers._engine = losing.engine
 
     run(main)
 
@@ -268,26 +268,23 @@ def test_the_master_removes_a_member_that_the_asking_node_never_saw(tmp_path: Pa
         async with Fleet(tmp_path) as f:
             master = await master_of(f.nodes)
             await master.add(4, f.address(4), follower=True, timeout=DEADLINE)
-            changes, other = master._group.changes, await f.other_than_master()
-            sent: list[tuple[int, bytes]] = []
-            changes._engine = engine = Losing(changes._engine, 0)  # type: ignore[assignment]
-            engine.send = lambda node, data: sent.append((node, bytes(data)))  # type: ignore[method-assign]
+            peers, other = master._group.peers, await f.other_than_master()
+            sent: list[tuple[int, Message]] = []
+            peers._engine = engine = Losing(peers._engine, 0)  # type: ignore[assignment]
+            engine.send = lambda node, data: sent.append((node, decode(data)))  # type: ignore[method-assign]
+
+            def answers() -> dict[int, tuple[int, type]]:
+                return {m.number: (node, type(m)) for node, m in sent if isinstance(m, ChangeDone | ChangeRefused)}
+
             for number, node_id in ((7, 4), (8, 9)):
-                changes.receive(other, struct.pack("<BQIBBII", 32, number, 30_000, 3, 0, node_id, 0))
+                peers.receive(other, encode(RequestChange(number, 30_000, 3, False, node_id, 0, "")))
             # Malformed messages have no effect.
-            for bad in (
-                b"\x20",
-                b"\x21",
-                struct.pack("<BQIBBII", 32, 9, 30_000, 99, 0, 4, 0),
-                b"\x21" + bytes(8) + b"\x07",
-            ):
-                changes.receive(other, bad)
-            await until(
-                lambda: [entry for entry in sent if entry[1][0] == 33 and entry[1][1] == 7], "the request is answered"
-            )
-            answers = {data[1]: (node, data[9]) for node, data in sent if data[0] == 33}
-            assert answers == {7: (other, 0), 8: (other, 1)}, "one change is done, the other is refused"
-            changes._engine = engine.engine
+            peers.receive(other, encode(RequestChange(9, 30_000, 3, False, 4, 0, ""))[:-1])
+            peers.receive(other, encode(RequestChange(9, 30_000, 99, False, 4, 0, "")))
+            peers.receive(other, encode(ChangeDone(0, 0, b"\x07")))
+            await until(lambda: 7 in answers(), "the request is answered")
+            assert answers() == {7: (other, ChangeDone), 8: (other, ChangeRefused)}
+            peers._engine = engine.engine
 
     run(main)
 

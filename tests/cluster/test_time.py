@@ -13,8 +13,8 @@ import pytest
 import paxos
 from nodes import DEADLINE, Cluster, run
 from paxos.machine.inspection import uses_time
-from paxos.node.clock import ASK, TELL
 from paxos.recipes import Lock
+from paxos.tasks.messages import AskClocks, Clocks
 from paxos.testing import SimCluster, simulate
 from paxos.testing.cluster import EPOCH
 
@@ -128,11 +128,12 @@ async def test_values_wait_for_the_clock_of_a_new_master(world: SimCluster) -> N
     await world.sleep(100)
     await world.start(1)
     node = await world.start(2)
-    node._group.receivers.clear()  # for a while, the nodes hear nothing of each other's clocks
-    call, clock = node.propose(Timer.note()), node._group.versions.stamps.clock
+    # For a while, the nodes hear nothing of each other's clocks.
+    handlers = {kind: node._group.peers._handlers.pop(kind) for kind in (AskClocks, Clocks)}
+    call = node.propose(Timer.note())
     await node.wait_ready()
     await world.sleep(0.5)
-    node._group.receivers |= {ASK: clock._asked, TELL: clock._told}
+    node._group.peers._handlers |= handlers
     assert await call > before + 100
 
 

@@ -4,10 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import struct
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import Any, cast
 
 import pytest
 from proof._memory_disk import MemoryDisk
@@ -17,7 +15,6 @@ from diverging import RIGHT, Net, wrong_from
 from mirror_machines import Journal
 from nodes import Cluster as RealCluster
 from nodes import other_than, run, until
-from paxos.engine._node_base import NodeBase
 from paxos.errors import Diverged
 from paxos.log.quarantine_mark import NONE_WRONG, distrusted, mark, set_aside
 from paxos.system.results import KEPT, WINDOW, Results, Verdict, decide, encode
@@ -94,10 +91,10 @@ def test_equal_nodes_compare_the_newest_instance_of_a_majority() -> None:
     net = Net({1: RIGHT, 2: RIGHT[:90], 3: RIGHT[:5]})
     net.tick(5)
     assert net.stopped == {}
-    assert {id_: node.reconcile.compared for id_, node in net.nodes.items()} == {1: 90, 2: 90, 3: 5}
+    assert {id_: node.divergence.compared for id_, node in net.nodes.items()} == {1: 90, 2: 90, 3: 5}
     net = Net({1: RIGHT, 2: RIGHT[:90], 3: RIGHT[:80], 4: RIGHT[:20], 5: RIGHT[:5]})
     net.tick(5)
-    assert {id_: node.reconcile.compared for id_, node in net.nodes.items()} == {1: 80, 2: 80, 3: 80, 4: 20, 5: 5}
+    assert {id_: node.divergence.compared for id_, node in net.nodes.items()} == {1: 80, 2: 80, 3: 80, 4: 20, 5: 5}
 
 
 @pytest.mark.parametrize("first", [0, 37, 99])
@@ -107,7 +104,7 @@ def test_a_node_in_the_minority_stops_and_trusts_no_checkpoint(first: int) -> No
     assert net.stopped == {2: 99}
     assert [id_ for id_, node in net.nodes.items() if node.left] == [2]
     assert net.nodes[2].marks == [0]
-    assert isinstance(net.nodes[2].reconcile.diverged, Diverged)
+    assert isinstance(net.nodes[2].divergence.diverged, Diverged)
 
 
 def test_checkpoints_stay_trusted_up_to_the_last_agreement_with_a_majority() -> None:
@@ -118,7 +115,7 @@ def test_checkpoints_stay_trusted_up_to_the_last_agreement_with_a_majority() -> 
     net.tick(3)
     assert net.stopped == {2: 99}
     assert net.nodes[2].marks == [40]
-    assert "between instances 40 and 99" in str(net.nodes[2].reconcile.diverged)
+    assert "between instances 40 and 99" in str(net.nodes[2].divergence.diverged)
 
 
 def test_agreement_with_a_minority_proves_nothing() -> None:
@@ -159,9 +156,9 @@ def test_an_undecided_difference_stops_both_nodes() -> None:
 def test_malformed_messages_change_nothing() -> None:
     net = Net({1: RIGHT, 2: RIGHT, 3: RIGHT})
     for data in (b"\x10", b"\x11", b"\x11" + bytes(40), b"\x12" + bytes(5), b"\x12", b"\x63abc"):
-        net.nodes[1].reconcile.receive(2, data)
+        net.nodes[1].peers.receive(2, data)
     net.tick(3)
-    assert net.nodes[1].reconcile.compared == 100
+    assert net.nodes[1].divergence.compared == 100
 
 
 # ---- the quarantine mark for the next start ----
@@ -361,30 +358,15 @@ class Digested(Registers):
         return self.said
 
 
-def told(results: Results, stub: Any) -> bytes:
-    stub.sent = []
-    results.tell([2])
-    return b"".join(stub.sent)
-
-
-class Sender:
-    def __init__(self) -> None:
-        self.sent: list[bytes] = []
-
-    def send(self, node: int, data: bytes) -> None:
-        self.sent.append(data)
-
-
 def checked(machine: paxos.StateMachine, begin: int, end: int, result: Callable[[int], object] = str) -> Results:
-    results = Results(cast(NodeBase, Sender()), {0: machine})
+    results = Results({0: machine})
     for instance in range(begin, end):
         results.note(0, instance, [result(instance)])
     return results
 
 
 def windows(results: Results) -> dict[int, int]:
-    data = told(results, results._engine)
-    return {window: crc for _, window, crc in struct.iter_unpack("<IQI", data[1:])} if data else {}
+    return {window: crc for _, window, crc in results.newest()}
 
 
 def test_a_node_that_starts_late_is_compared_from_its_next_window() -> None:
@@ -419,18 +401,17 @@ def test_unchecked_results_are_logged_once(caplog: pytest.LogCaptureFixture) -> 
 def test_the_majority_decides_each_window_and_distant_ones_are_dropped() -> None:
     results = checked(Registers(), 0, 4 * WINDOW)
     own = windows(results)
-    entry = struct.Struct("<IQI")
     for window in range(KEPT * 3):
-        results.receive(2, b"\x12" + entry.pack(0, window, own.get(window, 5)))
+        results.receive(2, [(0, window, own.get(window, 5))])
     assert len(results._others) <= 2 * KEPT
     assert results.compare((2, 3)) is None
-    results.receive(2, b"\x12" + entry.pack(0, 2, 1))
+    results.receive(2, [(0, 2, 1)])
     assert results.compare((2, 3)) is None, "node 3 may agree with this node"
-    results.receive(3, b"\x12" + entry.pack(0, 2, 1))
+    results.receive(3, [(0, 2, 1)])
     found = results.compare((2, 3))
     assert found is not None
     assert found[0] == 2 * WINDOW
-    results.receive(3, b"\x12" + entry.pack(0, 2, 7))
+    results.receive(3, [(0, 2, 7)])
     found = results.compare((2, 3))
     assert found is not None
     assert "no majority agrees" in str(found[1])

@@ -558,7 +558,7 @@ def group_of(engine: Told, last: int = -1) -> tuple[Group, Call]:
         batch_values=10,
     )
     group.applied = last  # as after the replay of the log
-    group.manager = group._reconcile = group._background = Mock(results=None)  # instead of group.start()
+    group.manager = group._divergence = group._background = Mock(results=None)  # instead of group.start()
     call = Call()
     group.reads.submit(call, ("a",), single=True, machine=0, consistency="linearizable", max_staleness=None, timeout=5)
     return group, call

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import os
 import shutil
-import struct
 from collections.abc import Sequence
 from concurrent.futures import Future
 from itertools import product
@@ -21,6 +20,8 @@ from paxos.group.group import Group
 from paxos.group.skip_vote import Reply, Skipping
 from paxos.offline import Recovery, make_cluster
 from paxos.system.skip_list import SkipList, ValueId
+from paxos.tasks.messages import AskSkip, SkipReply, encode
+from paxos.tasks.peers import Peers
 
 POISON = b"poison"
 
@@ -137,7 +138,8 @@ def test_a_majority_of_the_replies_decides_about_a_value() -> None:
     value = ValueId(7, 0, "00000000")
     for replies in product((None, *Reply), repeat=4):
         fake: Any = Fake(value)
-        skipping = Skipping(fake, fake, fake)
+        peers = Peers(fake)
+        skipping = Skipping(fake, fake, peers, fake)
         calls: list[Any] = []
         skipping.later = lambda seconds, call: calls.append(call)  # noqa: B023
         answer: Future[None] = Future()
@@ -146,7 +148,7 @@ def test_a_majority_of_the_replies_decides_about_a_value() -> None:
         for agree in (0, 1):
             for node, reply in enumerate(replies, 2):
                 if reply is not None:
-                    skipping.receive(node, struct.pack("<BBQIIB", 49, agree, *value[:2], 0, reply))
+                    peers.receive(node, encode(SkipReply(AskSkip(bool(agree), *value[:2], 0), reply)))
             calls.pop()()
             if answer.done() or fake.proposed:
                 break

@@ -15,6 +15,7 @@ from paxos.members import membership_changes
 from paxos.members.mastership import lease_not_chosen
 from paxos.members.membership import ChangeKind, MembershipChange
 from paxos.members.membership_changes import MOST
+from paxos.tasks.messages import ChangeDone, ChangeRefused, RequestChange, encode
 from scripted_engine import MEMBERS, OutsiderEngine, group
 
 Future = concurrent.futures.Future
@@ -34,8 +35,8 @@ def turn(g: Any, engine: OutsiderEngine) -> None:
 
 def carried(number: int, change: MembershipChange = ADD) -> tuple[Any, ...]:
     """A request of node 2, as it arrives."""
-    data = struct.pack("<BQIBBII", 32, number, 30_000, change.kind, 0, change.node_id, change.other)
-    return (8, 0, 2, data + change.address.encode())
+    request = RequestChange(number, 30_000, change.kind, False, change.node_id, change.other, change.address)
+    return (8, 0, 2, encode(request))
 
 
 # ---- the cost of requests ----
@@ -74,10 +75,10 @@ def test_requests_above_the_limit_are_refused() -> None:
 # ---- texts of other nodes ----
 
 
-def answered(g: Any, engine: OutsiderEngine, kind: int, data: bytes) -> None:
+def answered(g: Any, engine: OutsiderEngine, kind: type[ChangeDone | ChangeRefused], *fields: Any) -> None:
     """Lets the master, node 2, answer the first request of node 1."""
     g.mastership.chosen(paxos.Master(2, 1), 0)
-    engine.events = [[(8, 0, 2, struct.pack("<BQB", 33, (engine.status()["restart_count"] << 32) + 1, kind) + data)]]
+    engine.events = [[(8, 0, 2, encode(kind((engine.status()["restart_count"] << 32) + 1, *fields)))]]
     g.drain()
 
 
@@ -90,12 +91,12 @@ def test_no_text_of_another_node_has_control_characters(caplog: pytest.LogCaptur
     future = wished(g)
     turn(g, engine)
     row = struct.pack("<IIQQQII", 9, 0, 9, 9, 0, 0, len(evil)) + evil.encode()
-    answered(g, engine, 0, bytes(8) + table()[:4] + struct.pack("<I", 1) + table()[8:] + row)
+    answered(g, engine, ChangeDone, 0, table()[:4] + struct.pack("<I", 1) + table()[8:] + row)
     engine.events = [[carried(7, MembershipChange(ChangeKind.ADD, 9, address=evil))]]
     g.drain()
     assert len(caplog.messages) == 2
     assert not future.done()
-    answered(g, engine, 1, evil.encode())
+    answered(g, engine, ChangeRefused, evil.encode())
     entry = Entry(1, evil, 1, 1 << 40, ZSTD, 0, (0,))
     said = [*caplog.messages, str(future.exception(0)), str(Manifest(1, 1, bytes(16), b"", (entry,)).inflated())]
     assert all(text.isprintable() for text in said), said

@@ -21,8 +21,9 @@ from paxos.members.membership import Table
 from paxos.node.group_calls import Creating
 from paxos.node.groups import Groups
 from paxos.system.group_table import GroupRow, GroupTable, pack_create, pack_drop, pack_hosts, pack_kinds
-from paxos.tasks.background import Threads
+from paxos.tasks.runner import Tasks
 from scripted_engine import Script, group
+from virtual_time import raise_it
 
 MASTER = 2
 
@@ -55,6 +56,13 @@ class Other(Script):
         return {**super().status(), "holder": None, "formed": self.formed}
 
 
+def no_tasks(engine: Any) -> Tasks:
+    """These tests deliver no background work, so a task would never begin."""
+    tasks = Tasks(Mock(), engine.now, raise_it)
+    tasks.abandon()
+    return tasks
+
+
 def groups_of(engine: Other, table: GroupTable) -> Groups:
     def make(row: GroupRow, view: object, whole: bool) -> Group:
         side = Mock(applied=0)
@@ -63,7 +71,7 @@ def groups_of(engine: Other, table: GroupTable) -> Groups:
         side.manager.under_way = False
         return side  # type: ignore[no-any-return]
 
-    groups = Groups(engine, group(engine, table=table), Mock(), {}, make)  # type: ignore[arg-type]
+    groups = Groups(engine, group(engine, table=table), no_tasks(engine), {}, make)  # type: ignore[arg-type]
     groups.versions = Mock()
     groups._announced = Mock(return_value=True)  # type: ignore[method-assign]
     return groups
@@ -89,7 +97,7 @@ def test_events_of_a_group_that_is_not_open_yet_are_ignored() -> None:
     def nothing(row: GroupRow, view: object, whole: bool) -> Group:
         raise AssertionError(row)
 
-    groups = Groups(engine, first, Threads(engine.poke), {}, nothing)  # type: ignore[arg-type]
+    groups = Groups(engine, first, no_tasks(engine), {}, nothing)  # type: ignore[arg-type]
     engine.events = [[(MASTER, 0, STATUS["node_id"], 1, True), (MASTER, 7, 3, 1, False)]]
     groups.drain()
     assert (first.master_id, first.settled) == (STATUS["node_id"], True)
@@ -257,7 +265,7 @@ def test_a_checkpoint_that_had_to_wait_goes_on() -> None:
     restore(groups, 5)
     (side,) = groups._groups.values()
     policy = CheckpointPolicy(1 << 30)
-    side.manager = CheckpointManager(cast("Any", engine), Mock(), Mock(), {}, policy, Mock(), Path(), Alarms(1))
+    side.manager = CheckpointManager(cast("Any", engine), Mock(), Mock(), Mock(), {}, policy, Mock(), Path(), Alarms(1))
     side.manager.busy = lambda: True
     side.manager.make(done)
     done.assert_not_called()

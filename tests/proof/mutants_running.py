@@ -35,9 +35,9 @@ RUNNING: Final[tuple[Mutant, ...]] = (
     Mutant(
         "compared-at-another-instance",
         "19: the chain checksums of two different instances are compared",
-        "group/divergence.py:compare",
-        "        self._want(self._instance, lambda",
-        "        self._want(max(self._instance - 1, 0), lambda",
+        "group/divergence.py:_on_question",
+        "self._ask_engine(question.instance,",
+        "self._ask_engine(max(question.instance - 1, 0),",
     ),
     # -- more than three voters, and counters that have grown for years
     Mutant(

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Any, cast
 
@@ -10,7 +9,9 @@ from nodes import table
 from paxos.alarm import Alarms
 from paxos.engine._node_base import NodeBase
 from paxos.errors import Diverged
-from paxos.group.divergence import Reconcile
+from paxos.group.divergence import Divergence
+from paxos.tasks.peers import Peers
+from virtual_time import VirtualTime
 
 
 class Net:
@@ -18,18 +19,12 @@ class Net:
 
     def __init__(self, chains: dict[int, list[int]], followers: Sequence[int] = ()) -> None:
         self.followers = followers
+        self.time = VirtualTime()
         self.nodes = {id_: Stub(self, id_, own) for id_, own in chains.items()}
         self.lost: Callable[[int, int, bytes], bool] = lambda source, target, data: False
-        self.due: deque[Callable[[], object]] = deque()
 
     def tick(self, seconds: int = 1) -> None:
-        for _ in range(seconds):
-            for node in self.nodes.values():
-                node.calls, calls = [], node.calls
-                for call in calls:
-                    call()
-            while self.due:
-                self.due.popleft()()
+        self.time.advance(seconds)
 
     @property
     def stopped(self) -> dict[int, int]:
@@ -44,25 +39,21 @@ def wrong_from(instance: int, by: int = 1000) -> list[int]:
 
 
 class Stub:
-    """The parts of an engine and of a background that a Reconcile needs."""
+    """The parts of an engine that a Divergence needs."""
 
     def __init__(self, net: Net, id_: int, chains: list[int]) -> None:
         self.net, self.id, self.chains = net, id_, chains
-        self.calls: list[Callable[[], object]] = []
         self.stopped: int | None = None
         self.left = False
         self.marks: list[int] = []
-        self.reconcile = Reconcile(cast(NodeBase, self), cast(Any, self), Alarms(id_))
-        self.reconcile.stop = self.stop
+        self.peers = Peers(self)
+        self.divergence = Divergence(cast(NodeBase, self), self.peers, net.time.tasks(), Alarms(id_), self.stop)
 
     def stop(self, instance: int, error: Diverged) -> None:
         self.stopped = instance
 
-    def later(self, seconds: float, call: Callable[[], object]) -> None:
-        self.calls.append(call)
-
-    def run(self, work: Callable[[], Any], done: Callable[[Any, BaseException | None], object]) -> None:
-        done(work(), None)
+    def now(self) -> int:
+        return self.net.time.now
 
     def status(self) -> dict[str, Any]:
         peers = {id_: True for id_ in self.net.nodes if id_ != self.id}
@@ -73,12 +64,12 @@ class Stub:
 
     def send(self, node: int, data: bytes) -> bool:
         if not self.net.lost(self.id, node, data):
-            self.net.due.append(lambda: self.net.nodes[node].reconcile.receive(self.id, bytes(data)))
+            self.net.time.soon(lambda: self.net.nodes[node].peers.receive(self.id, bytes(data)))
         return True
 
     def ask_chain(self, instance: int) -> None:
         chain = self.chains[instance] if instance < len(self.chains) else 0
-        self.net.due.append(lambda: self.reconcile.known(instance, chain))
+        self.net.time.soon(lambda: self.divergence.known(instance, chain))
 
     def part(self) -> None:
         self.left = True

@@ -77,7 +77,7 @@ def chosen(instance: int, *values: bytes, seq: int | None = None) -> tuple[Any, 
 def group(script: Script, machine: Any = Journal, alarms: Alarms | None = None, **options: Any) -> Group:
     limits: dict[str, Any] = {"max_value": 100, "batch_bytes": 1000, "batch_values": 2} | options
     made = Group(script, machine, alarms or Alarms(1), **limits)  # type: ignore[arg-type]
-    made.manager = made._scrub = made._reconcile = made._background = Mock(results=None)  # instead of made.start()
+    made.manager = made._scrub = made._divergence = made._background = Mock(results=None)  # instead of made.start()
     made.versions = Mock(starting=False)
     return made
 

@@ -248,6 +248,19 @@ def test_other_threads_start_tasks_and_complete_futures() -> None:
     assert {outcome.result() for outcome in outcomes} == {threading.get_ident()}
 
 
+def test_the_first_error_of_gathered_coroutines_cancels_the_others(rig: Rig) -> None:
+    rig.tasks.start(rig.tasks.gather([rig.sleeper(), rig.tasks.run(lambda: 1 // 0)]), rig.outcome)
+    rig.time.deliver()
+    assert isinstance(rig.outcome.exception(0), ZeroDivisionError)
+    assert (rig.seen, len(rig.tasks)) == (["finally"], 0)
+
+
+def test_gather_waits_for_all_coroutines(rig: Rig) -> None:
+    rig.tasks.start(rig.tasks.gather([rig.tasks.sleep(2), rig.tasks.sleep(1)]), rig.outcome)
+    rig.time.until(rig.outcome.done)
+    assert (rig.outcome.result(), rig.time.now) == (None, 3 * SECOND)
+
+
 def test_pauses_between_attempts_double_and_the_last_attempt_is_at_the_deadline(rig: Rig) -> None:
     async def work() -> None:
         async for _ in rig.tasks.attempts(2 * SECOND, first=0.1, most=0.3):

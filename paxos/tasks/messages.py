@@ -1,0 +1,199 @@
+"""All messages between the Python sides of nodes. docs/reference/wire-format.md describes them.
+
+A message is a MessagePack array: the name of its class, and then its fields. So the name of a class and the order of its
+fields belong to the wire format. A later release may append fields that have a default; this release ignores them.
+
+Every number and every length has a bound here. The decoder checks a length before it takes memory.
+"""
+
+from __future__ import annotations
+
+import functools
+import operator
+from typing import Annotated, Final
+
+import msgspec
+from msgspec import Meta
+
+U32 = Annotated[int, Meta(ge=0, le=0xFFFF_FFFF)]
+U64 = Annotated[int, Meta(ge=0)]  # MessagePack has no larger numbers
+#: A time in ns.
+Time = Annotated[int, Meta(ge=-(1 << 63), le=(1 << 63) - 1)]
+Text = Annotated[str, Meta(max_length=1 << 16)]
+#: Raw bytes. The engine limits the size of the whole message to a little more than 1 MiB.
+Data = Annotated[bytes, Meta(max_length=1 << 21)]
+
+
+class Message(msgspec.Struct, frozen=True, array_like=True, tag=True):
+    """A message may be lost, and may arrive twice or late."""
+
+
+class Answer(Message, frozen=True):
+    """An answer for which ``Peers.ask`` waits. Its first field repeats the question."""
+
+    question: Message
+
+
+# -- checkpoints: checkpoints/transfer.py
+
+
+class AskOffer(Message, frozen=True):
+    """Asks for the newest checkpoint of a node."""
+
+    number: U32  # how often the sender has asked in a row, from 1 on
+    needed: U64  # the lowest instance of a checkpoint that the sender can use
+
+
+class Offer(Answer, frozen=True):
+    question: AskOffer
+    master: bool  # whether the sender is the master
+    instance: U64  # 0: the sender has no checkpoint
+
+
+class AskManifestPart(Message, frozen=True):
+    instance: U64
+    part: U32
+
+
+class ManifestPart(Answer, frozen=True):
+    question: AskManifestPart
+    total: U32  # the length of the whole manifest; 0: the sender no longer has the checkpoint
+    crc: U32
+    data: Data
+
+
+class AskPiece(Message, frozen=True):
+    instance: U64
+    entry: U32
+    piece: U32
+
+
+class Piece(Answer, frozen=True):
+    question: AskPiece
+    data: Data  # empty: the sender no longer has the checkpoint
+
+
+# -- the comparison of nodes: group/divergence.py
+
+
+class AskChain(Message, frozen=True):
+    """Asks for the chain checksum after an instance."""
+
+    number: U32  # the number of the comparison
+    instance: U64
+
+
+class Chain(Message, frozen=True):
+    number: U32
+    instance: U64
+    chain: U32  # 0: the sender does not know the checksum
+    chosen: U64  # the chosen watermark of the sender
+
+
+class ResultChecksums(Message, frozen=True):
+    """The newest checksums of the sender's results: the id of a state machine, a window, and its checksum."""
+
+    windows: Annotated[list[tuple[U32, U64, U32]], Meta(max_length=1 << 16)]
+
+
+# -- skipping a value: group/skip_vote.py
+
+
+class AskSkip(Message, frozen=True):
+    """Asks whether a node has failed at a value. With ``agree``, also asks the node never to apply the value."""
+
+    agree: bool
+    instance: U64
+    place: U32
+    checksum: U32
+
+
+class SkipReply(Answer, frozen=True):
+    question: AskSkip
+    reply: U32  # a ``skip_vote.Reply``
+
+
+# -- members: members/
+
+
+class RequestChange(Message, frozen=True):
+    """Asks the master to change the members."""
+
+    number: U64
+    left: U32  # milliseconds until the sender stops waiting
+    kind: U32  # a ``ChangeKind``
+    seen: bool  # whether the sender knows that the node to be removed was a member
+    node: U32
+    other: U32  # the node to replace, or 0
+    address: Text
+
+
+class ChangeDone(Message, frozen=True):
+    number: U64
+    chosen: U64  # the chosen watermark of the master
+    table: Data  # the members, encoded as in the log
+
+
+class ChangeRefused(Message, frozen=True):
+    number: U64
+    reason: Data  # UTF-8; show it only through ``text_of_peer``
+
+
+class AskMembers(Message, frozen=True):
+    """Asks for the members of a group."""
+
+
+class MemberTable(Message, frozen=True):
+    table: Data  # encoded as in the log
+
+
+# -- clocks, versions and masterships: node/
+
+
+class AskClocks(Message, frozen=True):
+    asked: Time  # the steady clock of the sender
+
+
+class Clocks(Message, frozen=True):
+    asked: Time  # as in the question
+    wall: Time
+    time: Time  # the clock for stamps; 0: it does not run yet
+
+
+class Report(Message, frozen=True):
+    """What the code of the sender knows."""
+
+    asked: Time  # the time of the question, by the clock of the node that has asked
+    format: U32  # the newest format that the sender knows
+    applied: Annotated[int, Meta(ge=-1)]  # the last applied instance of the first group
+    python: Text
+    #: By kind: the lowest and the highest known version, and a checksum of the code.
+    code: Annotated[dict[Text, tuple[tuple[U64, U64], Text]], Meta(max_length=1 << 16)]
+
+
+class AskReport(Report, frozen=True):
+    """Asks for a report, and contains that of the sender."""
+
+
+class SpareMe(Message, frozen=True):
+    """The sender has handed over all its groups, and wants no masterships for a while."""
+
+
+ALL: Final = (
+    AskOffer, Offer, AskManifestPart, ManifestPart, AskPiece, Piece, AskChain, Chain, ResultChecksums, AskSkip, SkipReply,
+    RequestChange, ChangeDone, ChangeRefused, AskMembers, MemberTable, AskClocks, Clocks, AskReport, Report, SpareMe,
+)  # fmt: skip
+_DECODER: Final = msgspec.msgpack.Decoder(functools.reduce(operator.or_, ALL))
+
+
+def encode(message: Message) -> bytes:
+    return msgspec.msgpack.encode(message)
+
+
+def decode(data: bytes) -> Message:
+    """Raises ValueError if the message is malformed, or of an unknown type."""
+    try:
+        message: Message = _DECODER.decode(data)
+    except (msgspec.DecodeError, RecursionError) as error:  # an ignored field may be nested to any depth
+        raise ValueError(str(error)) from None
+    return message

@@ -1,0 +1,148 @@
+"""The messages between the Python sides of nodes, and the questions that wait for answers."""
+
+from __future__ import annotations
+
+import random
+import re
+import tracemalloc
+from concurrent.futures import Future
+from typing import Any
+from unittest.mock import Mock
+
+import msgspec
+import pytest
+
+from paxos.tasks import messages
+from paxos.tasks.messages import (
+    ALL,
+    Answer,
+    AskChain,
+    AskPiece,
+    Message,
+    Piece,
+    Report,
+    RequestChange,
+    ResultChecksums,
+    decode,
+    encode,
+)
+from paxos.tasks.peers import Peers
+from sources import TOP
+from virtual_time import SECOND, VirtualTime
+
+QUESTION = AskPiece(7, 1, 2)
+EXAMPLES = (
+    Piece(QUESTION, b"data"),
+    ResultChecksums([(0, 1, 2), (3, 4, 5)]),
+    Report(-1, 2, -1, "3.11", {"": ((1, 2), "abc")}),
+    RequestChange(1 << 63, 5, 1, True, 4, 0, "host:1"),
+)
+
+
+def test_all_messages_are_listed_and_documented_with_their_fields() -> None:
+    """Names and the order of fields are the wire format. So a rename must not pass unnoticed."""
+    classes = {kind for kind in vars(messages).values() if isinstance(kind, type) and issubclass(kind, Message)}
+    assert classes - {Message, Answer} == set(ALL)
+    page = (TOP / "docs/reference/wire-format.md").read_text().partition("## Messages inside PEER_MESSAGE")[2]
+    documented: dict[str, list[str]] = {}
+    fields: list[str] = []
+    for names, field in re.findall(r"^\| ?(`.*?`)? \| ?(\w*) \|", page, re.MULTILINE):
+        if names:
+            fields = []
+            documented |= dict.fromkeys(re.findall(r"\w+", names), fields)
+        fields += field.split()
+    assert documented == {kind.__name__: list(kind.__struct_fields__) for kind in ALL}
+    assert encode(Piece(QUESTION, b"data")) == b"\x93\xa5Piece\x94\xa8AskPiece\x07\x01\x02\xc4\x04data"
+
+
+def test_further_fields_of_a_later_release_are_ignored() -> None:
+    assert decode(msgspec.msgpack.encode(["AskChain", 1, 2, "new"])) == AskChain(1, 2)
+
+
+@pytest.mark.parametrize(
+    "data",
+    [
+        b"",
+        encode(AskChain(1, 2)) + b"\0",
+        encode(AskChain(1, -1)),
+        encode(AskChain(1 << 32, 1)),
+        msgspec.msgpack.encode(["Unknown\n\x1b", 1]),
+        b"\x94\xa8AskChain\x01\x02" + b"\x91" * 1_000_000,
+        encode(ResultChecksums([]))[:-1] + b"\xdd\x10\0\0\0",
+        encode(Report(0, 0, 0, "", {}))[:-1] + b"\xdf\x10\0\0\0",
+        encode(Piece(QUESTION, b""))[:-2] + b"\xc6\x10\0\0\0",
+        encode(RequestChange(1, 1, 1, True, 1, 1, "x"))[:-1] + b"\xff",
+    ],
+    ids=range(10),
+)
+def test_a_malformed_message_is_dropped_and_takes_no_memory(data: bytes, caplog: pytest.LogCaptureFixture) -> None:
+    peers, handler = Peers(Mock()), Mock()
+    for kind in ALL:
+        peers.on(kind, handler)
+    tracemalloc.start()
+    try:
+        peers.receive(2, data)
+        peers.receive(2, data)
+        assert tracemalloc.get_traced_memory()[1] < 10 << 20
+    finally:
+        tracemalloc.stop()
+    handler.assert_not_called()
+    (logged,) = caplog.messages
+    assert logged.isprintable()
+
+
+@pytest.mark.parametrize("message", EXAMPLES, ids=lambda message: type(message).__name__)
+def test_damaged_messages_raise_nothing(message: Message) -> None:
+    assert decode(encode(message)) == message
+    chance, peers = random.Random(1), Peers(Mock())
+    for _ in range(5000):
+        data = bytearray(encode(message))
+        for _ in range(chance.randint(1, 3)):
+            at = chance.randrange(len(data))
+            data[at : at + chance.randint(0, 2)] = chance.randbytes(chance.randint(0, 2))
+        peers.receive(2, bytes(data))
+
+
+class Asker:
+    """Asks the nodes 2 and 3 for 5 seconds."""
+
+    def __init__(self) -> None:
+        self.time = VirtualTime()
+        self.sent: list[tuple[int, int]] = []  # the second, and the node
+        self.peers = Peers(self)
+        self.answers: Future[Any] = Future()
+        self.task = self.time.tasks().start(self.peers.ask([2, 3], QUESTION, Piece, 6 * SECOND, again=2), self.answers)
+        self.time.deliver()
+
+    def now(self) -> int:
+        return self.time.now
+
+    def send(self, node: int, data: bytes) -> None:
+        self.sent.append((self.time.now // SECOND, node))
+
+
+def test_a_question_is_repeated_to_silent_nodes_until_the_deadline() -> None:
+    asker = Asker()
+    asker.peers.receive(2, encode(Piece(QUESTION, b"two")))
+    asker.peers.receive(3, encode(Piece(AskPiece(7, 1, 3), b"another question")))
+    asker.peers.receive(4, encode(Piece(QUESTION, b"not asked")))
+    asker.time.until(asker.answers.done)
+    assert (asker.answers.result(), asker.time.now) == ({2: Piece(QUESTION, b"two")}, 6 * SECOND)
+    assert asker.sent == [(1, 2), (1, 3), (3, 3), (5, 3)]
+
+
+def test_a_question_ends_with_the_last_answer() -> None:
+    asker = Asker()
+    for node in (2, 2, 3):
+        asker.time.deliver()
+        assert not asker.answers.done()
+        asker.peers.receive(node, encode(Piece(QUESTION, b"")))
+    asker.time.deliver()
+    assert asker.answers.result(0).keys() == {2, 3}
+
+
+def test_a_cancelled_question_is_forgotten() -> None:
+    asker = Asker()
+    asker.task.cancel()
+    asker.time.advance(9)
+    assert (len(asker.sent), asker.peers._asking) == (2, ())
