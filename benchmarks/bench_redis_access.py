@@ -20,7 +20,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parent.parent / "tests" / "suppo
 from kv_certificates import certificate
 from kv_fakes import FakeNode
 from paxos.kv import Access, KvServer
-from paxos.kv.commands import Session
+from paxos.kv.session import Session
 
 ROUNDS = 9
 

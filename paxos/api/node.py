@@ -107,7 +107,7 @@ class Node(NodeGroup, AnyNode):
             endpoint = Endpoint(checked.serve)
             try:
                 node = await cls._open(path, node_id, cluster, state_machine, bind, kinds, checked)
-                node._server = Server(endpoint, node._groups, here=True)
+                node._server = Server(endpoint, node, node._groups, here=True)
                 await node._server.start()
             except BaseException:
                 endpoint.close()

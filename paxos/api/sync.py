@@ -403,7 +403,7 @@ class SyncNode(SyncGroup, AnyNode):
                     endpoint.close()
                 raise
             if endpoint is not None:
-                node._server = Server(endpoint, node._groups, here=False)
+                node._server = Server(endpoint, node, node._groups, here=False)
                 node._serving = LoopThread(f"paxos-serve-{node_id}")
                 node._serving.run(node._server.start())
             return node._watched_by(metrics)

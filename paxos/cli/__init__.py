@@ -22,9 +22,10 @@ def main(arguments: Sequence[str] | None = None) -> int:
     """Runs the command line with ``arguments`` (default: the arguments of this process). Returns the exit status."""
     try:
         from .app import run
+
+        return run(arguments)
     except ModuleNotFoundError as error:
-        if error.name is None or error.name.partition(".")[0] == "paxos":
+        if (error.name or "").partition(".")[0] not in ("click", "cryptography", "rich"):
             raise
         print(f"paxos: the command line needs {error.name}: pip install 'cypaxos[cli]'", file=sys.stderr)
         return 1
-    return run(arguments)

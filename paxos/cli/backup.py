@@ -1,43 +1,29 @@
-"""``paxos backup``, ``paxos restore``, and ``paxos verify`` for a backup."""
+"""``paxos backup``: fetches a backup from a running node."""
 
 from __future__ import annotations
 
 import asyncio
 import io
 import json
-import signal
 import sys
 import time
-from collections.abc import Iterator
-from contextlib import closing, contextmanager
+from contextlib import closing
 from dataclasses import asdict
 from datetime import UTC, datetime
-from pathlib import Path
 from typing import Final
 
 import click
 
 from paxos import BackupFailed, BackupInfo
-from paxos.offline import restore, save_backup, verify_backup
+from paxos.offline import save_backup
 
+from .files import exit_on_sigterm, showing_progress
+from .params import json_option
 from .resp_client import ask, connect_node
-from .target import Target
-from .verify import looking, refusing
-
-__all__ = ["back_up", "bring_back", "check"]
+from .target import Target, at_option
 
 #: Without ``--json``, the commands name at most this number of missing groups.
 SHOWN: Final = 20
-
-
-@contextmanager
-def _tidy_on_sigterm() -> Iterator[None]:
-    """Turns SIGTERM into an exception, so that unfinished files are removed."""
-    before = signal.signal(signal.SIGTERM, lambda number, frame: sys.exit(128 + number))
-    try:
-        yield
-    finally:
-        signal.signal(signal.SIGTERM, before)
 
 
 def back_up(at: Target, file: str, partial: bool, rate: float | None, timeout: float, as_json: bool) -> None:
@@ -60,7 +46,7 @@ def back_up(at: Target, file: str, partial: bool, rate: float | None, timeout: f
         progress("the node makes a checkpoint", 1, 1)
         return part.read(size)
 
-    with _tidy_on_sigterm(), asyncio.Runner() as runner, looking() as progress:
+    with exit_on_sigterm(), asyncio.Runner() as runner, showing_progress() as progress:
         client, _ = runner.run(connect_node(at))
         with closing(client):
             progress("the node makes a checkpoint", 0, 1)
@@ -68,20 +54,14 @@ def back_up(at: Target, file: str, partial: bool, rate: float | None, timeout: f
                 info = save_backup(read, to, progress)
             except OSError as error:
                 raise BackupFailed(f"stdout: {error.strerror}. The backup is incomplete") from error
-    _tell("stdout" if file == "-" else file, info, as_json, err=file == "-")
+    print_backup("stdout" if file == "-" else file, info, as_json, err=file == "-")
 
 
-def check(file: Path, as_json: bool) -> None:
-    """Verifies a backup, and prints what it holds. Raises DamagedBackup."""
-    with refusing(), looking() as progress:
-        info = verify_backup(file, progress)
-    _tell(str(file), info, as_json)
-
-
-def _tell(name: str, info: BackupInfo, as_json: bool, err: bool = False) -> None:
+def print_backup(name: str, info: BackupInfo, as_json: bool, err: bool = False) -> None:
+    """Prints what a verified backup holds. ``err``: print to stderr."""
     if as_json:
         click.echo(json.dumps(asdict(info)), err=err)
-        if err:  # the JSON names the missing groups there, and more lines would spoil it
+        if err:  # the JSON names the missing groups, and more lines on stderr would make it unreadable
             return
     else:
         groups = f", {len(info.instances)} groups" if len(info.instances) > 1 else ""
@@ -97,22 +77,29 @@ def _tell(name: str, info: BackupInfo, as_json: bool, err: bool = False) -> None
         click.echo(f"… and {len(info.missing) - SHOWN} more: --json lists all", err=True)
 
 
-def bring_back(files: tuple[str, ...], cluster: dict[int, str], to: Path, accept_loss: bool, as_json: bool) -> None:
-    """Makes the new cluster, and prints the next steps."""
-    backups = [sys.stdin.buffer if file == "-" else file for file in files]
-    with _tidy_on_sigterm(), refusing(), looking() as progress:
-        made = restore(*backups, to=to, nodes=list(cluster), accept_loss=accept_loss, progress=progress)
-    if as_json:
-        click.echo(json.dumps(asdict(made)))
-        return
-    click.echo(f"A new cluster was made, signature {made.signature}:")
-    for node, path in made.directories.items():
-        click.echo(f"  node {node} at {cluster[node]}: {path}")
-    if made.lost_groups:
-        click.echo(f"LOST groups: {', '.join(map(repr, made.lost_groups))}", err=True)
-    addresses = ",".join(f"{node}={address}" for node, address in cluster.items())
-    click.echo(
-        "Move each directory to its machine. Never copy one twice. Then start your program on it, or:\n"
-        f"  paxos serve --id ID --cluster {addresses} --data DIRECTORY --resp HOST:PORT\n"
-        "Add --secret FILE or --tls DIR. A backup has no secret and no certificates: `paxos certs` makes new ones."
-    )
+@click.command(
+    "backup",
+    epilog="""\b
+Examples:
+  paxos backup --at 10.0.0.2:6379 /backup/monday.paxos
+  paxos backup --at unix:/run/app/paxos.sock - | gpg --encrypt --recipient ops > monday.paxos.gpg
+""",
+)
+@click.argument("file", type=click.Path(dir_okay=False, allow_dash=True))
+@at_option
+@click.option("--partial", is_flag=True,
+              help="Leave out the groups that this node cannot save, such as those that only other nodes hold.")  # fmt: skip
+@click.option("--rate", metavar="MB", type=click.FloatRange(min=0.1),
+              help="Fetch at most this many megabytes per second, to spare network and disks.  [default: no limit]")  # fmt: skip
+@click.option("--timeout", type=click.FloatRange(min=0.1), default=3600.0, show_default=True,
+              help="Seconds without data after which the command gives up. A checkpoint must fit into them.")  # fmt: skip
+@json_option
+def command(file: str, at: Target, partial: bool, rate: float | None, timeout: float, as_json: bool) -> None:
+    """Write a backup of a running cluster to a new FILE, or with - to stdout.
+
+    The backup has every write that was acknowledged before the command began. FILE appears only after it is complete,
+    verified and on disk. An existing file is never overwritten. See docs/how-to/backup.md.
+    """
+    if file == "-" and sys.stdout.isatty():
+        raise click.UsageError("stdout is a terminal: name a file, or use a pipe")
+    back_up(at, file, partial, rate, timeout, as_json)

@@ -12,6 +12,7 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any, Final
 
+import click
 from rich.console import Console
 from rich.table import Table
 
@@ -19,6 +20,7 @@ import paxos
 from paxos.children import RUN_MODULE, environment
 
 from .bench_load import LoadOptions
+from .params import json_option
 from .processes import cancel_on_sigterm, free_ports
 
 #: Time limit for each step, in seconds. A step that contains the warm-up or the measurement gets more time.
@@ -224,3 +226,52 @@ def summarise(
         "elections": total("elections"),
         "log_mode": after[master]["log_mode"],
     }
+
+
+@click.command(
+    "bench",
+    epilog="""\b
+Examples:
+  paxos bench --clients 1 --value-size 100 --seconds 5
+  paxos bench --clients 1000 --value-size 100 --seconds 5 --loop uvloop --json
+  paxos bench --clients 10 --batch 100 --value-size 100     # 1,000 values under way at any time
+""",
+)
+@click.option(
+    "--nodes",
+    type=click.IntRange(1, 9),
+    default=3,
+    show_default=True,
+    help="Number of nodes, each in a process of its own.",
+)
+@click.option("--clients", type=click.IntRange(1, 100_000), default=1, show_default=True,
+              help="Number of clients. Each has one call under way.")  # fmt: skip
+@click.option("--value-size", type=click.IntRange(0, 10 << 20), default=100, show_default=True,
+              help="Size of a value in bytes.")  # fmt: skip
+@click.option("--seconds", type=click.FloatRange(0.1, 3600), default=5.0, show_default=True,
+              help="Length of the measurement.")  # fmt: skip
+@click.option(
+    "--warmup",
+    type=click.FloatRange(0, 60),
+    default=1.0,
+    show_default=True,
+    help="Seconds of load before the measurement.",
+)
+@click.option("--batch", type=click.IntRange(1, 100_000), default=1, show_default=True,
+              help="Number of values in one call. With more than 1, the clients call propose_many.")  # fmt: skip
+@click.option("--window", type=click.IntRange(1, 64), default=8, show_default=True,
+              help="Number of instances that are proposed at the same time.")  # fmt: skip
+@click.option("--groups", type=click.IntRange(0, 10_000), default=0, metavar="N",
+              help="Spread the clients over N groups, led by all nodes.  [default: only the first group]")  # fmt: skip
+@click.option("--loop", type=click.Choice(["asyncio", "uvloop"]), default="asyncio", show_default=True,
+              help="The event loop of the nodes and their clients.")  # fmt: skip
+@click.option("--remote", is_flag=True, help="Propose at another node instead of the master.")
+@click.option("--data", type=click.Path(file_okay=False, path_type=Path),
+              help="A directory on the disk to measure.  [default: a temporary one]")  # fmt: skip
+@json_option
+def command(**given: Any) -> None:
+    """Measure a cluster on this machine: values per second, latency, and the messages and disk writes for each value.
+
+    The clients run in the process of the master and use the asyncio API. At most 32 of them measure the latency.
+    """
+    asyncio.run(bench(BenchOptions(**given)))

@@ -1,23 +1,68 @@
-"""``paxos checkpoint``: makes a checkpoint on a running node of the key-value service."""
+"""``paxos checkpoint``: makes checkpoints on a running node."""
 
 from __future__ import annotations
 
+import asyncio
 import json
+from typing import Any, Final
 
 import click
 
-from .resp_client import request
-from .target import Target
+from paxos.remote.addresses import parse_endpoint
+from paxos.remote.operators import group_title
+
+from .params import json_option, parsed
+from .resp_client import as_dict, request
+from .target import Target, login_options
+
+#: Without ``--json``, the command names at most this number of groups.
+SHOWN: Final = 20
 
 
-async def run(address: Target, timeout: float, as_json: bool) -> None:
-    """Makes the checkpoint and prints the result. Raises :class:`paxos.cli.resp_client.RequestFailed`."""
-    late = ". The node may still be making the checkpoint: see paxos_checkpoint in INFO paxos"
-    fields, instance = await request(address, "PAXOS.CHECKPOINT", timeout=timeout, late=late)
-    node, before = int(fields["paxos_node_id"]), int(fields["paxos_checkpoint"])
+@click.command(
+    "checkpoint",
+    epilog="""\b
+Examples:
+  paxos checkpoint 10.0.0.1:6379
+  paxos checkpoint unix:/run/app/paxos.sock --group shop --timeout 600 --json
+""",
+)
+@click.argument("address", callback=parsed(parse_endpoint))
+@click.option(
+    "--group", metavar="NAME", help="Only this group. '' is the first group.  [default: all groups on the node]"
+)
+@click.option("--timeout", type=click.FloatRange(min=0.1), default=3600.0, show_default=True,
+              help="Seconds after which the command gives up.")  # fmt: skip
+@login_options("address")
+@json_option
+def command(address: Target, group: str | None, timeout: float, as_json: bool) -> None:
+    """Make a checkpoint of each group on a running node. ADDRESS is that of its --resp or serve=.
+
+    When the command ends, the checkpoints are on disk and were verified. The node then no longer needs the part of the log
+    that they cover. If a group fails, the other groups still get their checkpoints, and the exit status is 1.
+    """
+    late = ". The node may still be making checkpoints. You may repeat the command"
+    words = () if group is None else ("GROUP", group)
+    fields, reply = asyncio.run(request(address, "PAXOS.CHECKPOINT", *words, timeout=timeout, late=late))
+    node, told = int(fields["paxos_node_id"]), as_dict(reply)
+    groups, elsewhere = [as_dict(row) for row in told["groups"]], [name.decode() for name in told["elsewhere"]]
     if as_json:
-        click.echo(json.dumps({"node": node, "checkpoint": instance, "before": before}))
-    elif before == instance:
-        click.echo(f"node {node}: the newest checkpoint already holds all {instance} instances")
-    else:
-        click.echo(f"node {node}: a checkpoint of {instance} instances is on disk, and was read again")
+        click.echo(json.dumps({"node": node, "groups": groups, "elsewhere": elsewhere}))
+        return
+    for row in groups[:SHOWN]:
+        click.echo(f"node {node}: {group_title(row['name'])}: {_outcome(row)}")
+    if rest := groups[SHOWN:]:
+        new = sum(row["checkpoint"] != row["before"] for row in rest)
+        click.echo(f"… and {len(rest)} more groups: {new} have a new checkpoint, and {len(rest) - new} needed none")
+    if elsewhere:
+        named = ", ".join(map(repr, elsewhere[:SHOWN])) + (", …" if len(elsewhere) > SHOWN else "")
+        click.echo(f"no checkpoint of the groups that do not run on node {node} ({len(elsewhere)}): {named}")
+
+
+def _outcome(row: dict[str, Any]) -> str:
+    instances = row["checkpoint"]
+    if not instances:
+        return "the group has applied nothing yet, so it needs no checkpoint"
+    if instances == row["before"]:
+        return f"the newest checkpoint already holds all {instances} instances"
+    return f"a checkpoint of {instances} instances is on disk, and was read again"

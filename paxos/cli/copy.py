@@ -11,8 +11,11 @@ from typing import Final
 
 import click
 
+from paxos import parse_address
+
+from .params import parsed
 from .resp_client import ReplyError, RequestFailed, RespClient, connect, request
-from .target import Target
+from .target import Target, login_options
 
 #: Number of keys that are copied at the same time, each with its own connections.
 _WORKERS: Final = 200
@@ -195,3 +198,23 @@ async def _checksum(client: RespClient, key: bytes) -> tuple[type, bytes]:
         for piece in [part] if isinstance(part, bytes) else [b"%d:%b" % (len(one), one) for one in part]:
             found.update(piece)
     return type(part), found.digest()
+
+
+@click.command(
+    "copy",
+    epilog="""\b
+Example:
+  paxos copy 10.0.0.1:6379 10.0.0.1:6380 --old-password-file old.txt --new-password-file new.txt
+""",
+)
+@click.argument("old", metavar="OLD", callback=parsed(parse_address))
+@click.argument("new", metavar="NEW", callback=parsed(parse_address))
+@login_options("old", "old-")
+@login_options("new", "new-")
+def command(old: Target, new: Target) -> None:
+    """Copy all keys of a running key-value service to a new one, for example to one with another number of groups.
+
+    OLD and NEW are the addresses of one node of each service, as in its --resp. Stop all clients first. NEW must have no
+    keys. If a client writes to OLD meanwhile, the command fails and names the keys that differ.
+    """
+    asyncio.run(run(old, new))

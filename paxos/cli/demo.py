@@ -11,8 +11,9 @@ import time
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Any, Final, TypeVar
 
+import click
 from rich.console import Console
 from rich.live import Live
 from rich.table import Table
@@ -20,6 +21,7 @@ from rich.table import Table
 import paxos
 
 from .demo_load import Load
+from .params import json_option
 from .processes import NodeProcess, cancel_on_sigterm, free_ports
 from .resp_client import ReplyError, RespClient
 
@@ -311,3 +313,30 @@ def _print_result(run: Demo, directory: Path, problem: str | None) -> None:
         for number, node in nodes.items():
             print(f"node {number}: redis-cli -p {node['port']} info paxos")
         print(f"to stop them: kill {' '.join(str(node['pid']) for node in nodes.values())}; then remove {directory}")
+
+
+@click.command(
+    "demo",
+    epilog="""\b
+Examples:
+  paxos demo
+  paxos demo --json
+  paxos demo --keep        # then: redis-cli -p PORT set greeting hello
+""",
+)
+@json_option
+@click.option("--keep", is_flag=True, help="Do not stop the three nodes at the end, and print how to connect to them.")
+@click.option("--seconds", type=click.FloatRange(0.5, 60), default=2.5, show_default=True,
+              help="Length of each of the three phases of writing.")  # fmt: skip
+@click.option(
+    "--writers", type=click.IntRange(1, 256), default=16, show_default=True, help="Number of connections that write."
+)
+@click.option("--data", type=click.Path(file_okay=False, path_type=Path),
+              help="An empty directory for the three nodes.  [default: a temporary one]")  # fmt: skip
+def command(**given: Any) -> None:
+    """Start three nodes, write, kill the master, restart it, and check that no write was lost.
+
+    The exit status is 0 only if every acknowledged write can be read, and all three nodes have the same values.
+    """
+    if not asyncio.run(demo(DemoOptions(**given))):
+        raise SystemExit(1)

@@ -14,9 +14,7 @@ import click
 from paxos import DamagedLog
 from paxos.offline import WITH_INSTANCE, Record, Segment, StoppedNode, System, Value, newest_checkpoint, value_checksum
 
-from .verify import looking, refusing
-
-__all__ = ["LogOptions", "run"]
+from .files import refusing, showing_progress
 
 #: Without ``--hex``, the command prints at most this number of bytes of each value.
 SHOWN: Final = 60
@@ -42,7 +40,7 @@ def run(options: LogOptions) -> bool:
     """Prints the part of the log that the options select. Returns False if the log is damaged or does not have the
     instance."""
     with refusing(), StoppedNode(options.directory) as node:
-        with looking() as progress:
+        with showing_progress() as progress:
             try:
                 node.read(progress)
             except DamagedLog as error:
@@ -320,3 +318,78 @@ def _printable(data: bytes) -> str:
     text = data[:SHOWN].decode("ascii", "backslashreplace")
     text = "".join(c if c.isprintable() else f"\\x{ord(c):02x}" for c in text)
     return text + (" …" if len(data) > SHOWN else "")
+
+
+RECORD_TYPES = [
+    "write", "identity", "formation", "formed", "promise", "accept", "learn", "watermark", "base", "starts", "dropped",
+]  # fmt: skip
+
+
+@click.command(
+    "log",
+    epilog="""\b
+Examples:
+  paxos log /var/lib/paxos                                    # the node, its cluster, its segments
+  paxos log /var/lib/paxos --records --limit 20
+  paxos log /var/lib/paxos --records --from 1000 --to 1010
+  paxos log /var/lib/paxos --records --type promise --type base --json
+  paxos log /var/lib/paxos --instance 1003 --hex              # one value, and its place in the log
+""",
+)
+@click.argument("directory", metavar="DIR", type=click.Path(exists=True, file_okay=False, path_type=Path))
+@click.option("--records", is_flag=True, help="Print the records, in the order of the log.")
+@click.option(
+    "--from",
+    "first",
+    type=click.IntRange(min=0),
+    help="With --records: only records about this instance and later ones.",
+)
+@click.option(
+    "--to",
+    "last",
+    type=click.IntRange(min=0),
+    help="With --records: only records about this instance and earlier ones.",
+)
+@click.option("--type", "types", type=click.Choice(RECORD_TYPES), multiple=True,
+              help="With --records: only records of this type. You may repeat this. write: show the writes to the log "
+              "instead of single records.")  # fmt: skip
+@click.option("--limit", type=click.IntRange(min=1), help="With --records: the largest number of records to print.")
+@click.option(
+    "--instance", type=click.IntRange(min=0), help="Print the value of this instance, and its place in the log."
+)
+@click.option(
+    "--group", type=click.IntRange(min=0), help="Show only the group with this id. 0: the first group. Without this "
+    "option, --records shows the records of all groups, and the rest is about the first group."
+)  # fmt: skip
+@click.option("--hex", "as_hex", is_flag=True, help="With --instance: print the whole value in hexadecimal.")
+@click.option("--json", "as_json", is_flag=True, help="Print one JSON object in each line.")
+def command(**given: Any) -> None:
+    """Show the content of a stopped node's log.
+
+    Without options it prints the state of the node, its cluster, and the segments of the log.
+
+    \b
+    Exit status:
+      0  the log is undamaged
+      1  the log is damaged, or does not have the instance
+      2  DIR cannot be read, for example because a node runs on it
+    """
+    options = LogOptions(**given)
+    first, last, types, instance = options.first, options.last, options.types, options.instance
+    if not options.records and (first is not None or last is not None or types or options.limit is not None):
+        raise click.UsageError("--from, --to, --type and --limit go with --records")
+    if options.records and instance is not None:
+        raise click.UsageError(
+            "give --records or --instance, not both; for several instances: --records --from 5 --to 9"
+        )
+    if options.as_hex and instance is None:
+        raise click.UsageError("--hex goes with --instance")
+    if "write" in types and (len(set(types)) > 1 or {first, last, options.group} != {None}):
+        raise click.UsageError(
+            "--type write cannot be used with another type, --from, --to or --group: a write has records of all groups "
+            "and instances"
+        )
+    if first is not None and last is not None and first > last:
+        raise click.UsageError(f"--from {first} is above --to {last}")
+    if not run(options):
+        raise SystemExit(1)

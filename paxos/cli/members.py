@@ -1,5 +1,4 @@
-"""``paxos members`` and ``paxos member``: show and change the members of a running cluster. Both commands connect to
-one node of the cluster."""
+"""``paxos members``: shows the members and the groups of a running cluster."""
 
 from __future__ import annotations
 
@@ -11,59 +10,31 @@ from typing import Any, Final
 
 import click
 
-from .resp_client import RequestFailed, request
-from .target import Target
+from .params import json_option
+from .resp_client import RequestFailed, as_dict, request
+from .target import Target, at_option
 
-#: The node ends a request after a time limit. The command waits this number of seconds longer for the answer.
-GRACE: Final = 5.0
 #: The number of groups that are printed without --all.
 SHOWN: Final = 20
-_MAYBE: Final = "The change may still happen"
 
 
-async def run(at: Target, words: tuple[str, ...], timeout: float, as_json: bool, every: bool = False) -> None:
-    """Makes a change, and prints the members. ``words`` are the arguments of ``PAXOS.MEMBER``. Without arguments, this
-    function only prints the members. ``every``: print all groups, not only ``SHOWN``.
+def print_members(fields: dict[str, str], reply: list[Any], as_json: bool, every: bool = False) -> dict[str, Any]:
+    """Prints the reply to ``PAXOS.MEMBERS``, and returns it as a dictionary. ``fields``: the ``INFO`` of the node.
 
-    Raises :class:`RequestFailed`, also if the node has not joined a cluster yet.
+    ``every``: print all groups, not only ``SHOWN``. Raises :class:`RequestFailed` if the node has not joined a cluster yet.
     """
-    if words:
-        change = ("PAXOS.MEMBER", *words, "TIMEOUT", f"{timeout:g}")
-        try:
-            fields, reply = await request(
-                at, *change, timeout=timeout + GRACE, late=f". {_MAYBE}: check with paxos members"
-            )
-        except asyncio.CancelledError:
-            click.echo(f"interrupted. {_MAYBE}", err=True)
-            raise
-    else:
-        fields, reply = await request(at, "PAXOS.MEMBERS")
-    told = _plain(reply)
+    told = as_dict(reply)
+    told["pending"] = bool(told["pending"])
+    told["members"] = [as_dict(row) for row in told["members"]]
+    told["groups"] = [{**group, "here": bool(group["here"])} for group in map(as_dict, told.get("groups", ()))]
     node = int(fields["paxos_node_id"])
     if not told["members"]:
         raise RequestFailed(f"node {node} has not joined a cluster yet")
-    if as_json:
-        click.echo(json.dumps(told))
-        return
-    for line in _lines(told, node, words, every):
-        click.echo(line)
-
-
-def _plain(reply: list[Any]) -> dict[str, Any]:
-    """Turns a reply, a flat list of keys and values, into a dictionary."""
-    told = _pairs(reply)
-    told["pending"] = bool(told["pending"])
-    told["members"] = [_pairs(row) for row in told["members"]]
-    told["groups"] = [{**group, "here": bool(group["here"])} for group in map(_pairs, told.get("groups", ()))]
+    click.echo(json.dumps(told) if as_json else "\n".join(_lines(told, node, every)))
     return told
 
 
-def _pairs(row: list[Any]) -> dict[str, Any]:
-    values = [value.decode() if isinstance(value, bytes) else value for value in row]
-    return dict(zip(values[::2], values[1::2], strict=True))
-
-
-def _lines(told: dict[str, Any], node: int, words: tuple[str, ...], every: bool) -> list[str]:
+def _lines(told: dict[str, Any], node: int, every: bool) -> list[str]:
     rows = [("node", "role", "address", "data directory")]
     for member in told["members"]:
         role = member["role"] if member["replaces"] is None else f"{member['role']}, for {member['replaces']}"
@@ -71,7 +42,7 @@ def _lines(told: dict[str, Any], node: int, words: tuple[str, ...], every: bool)
         rows.append((str(member["node_id"]), role, member["address"] or "as in --cluster", known))
     pending = "; a change of the voters is not in force yet" if told["pending"] else ""
     head = f"members, version {told['version']}, as node {node} knows them{pending}"
-    return [head, *_columns(rows), *_groups(told["groups"], every), *_advice(told, words)]
+    return [head, *_columns(rows), *_groups(told["groups"], every)]
 
 
 def _columns(rows: Sequence[Sequence[str]]) -> list[str]:
@@ -80,7 +51,7 @@ def _columns(rows: Sequence[Sequence[str]]) -> list[str]:
 
 
 def _groups(groups: list[dict[str, Any]], every: bool) -> Iterator[str]:
-    """Describes the groups. Those with something under way come first, because they may hold up a change."""
+    """Describes the groups. Groups with something under way come first, because they may delay a change."""
     if not groups:
         return
     rows = [_group(group) for group in groups]
@@ -102,18 +73,32 @@ def _group(group: dict[str, Any]) -> tuple[str, ...]:
     return group["name"], master, ",".join(map(str, group["voters"])), ", ".join(work)
 
 
-def _advice(told: dict[str, Any], words: tuple[str, ...]) -> list[str]:
-    """Returns the command that starts the new node, if it has not joined yet."""
-    if not words or words[0] not in ("ADD", "REPLACE"):
-        return []
-    new = int(words[2] if words[0] == "REPLACE" else words[1])
-    if not any(member["node_id"] == new and not member["incarnation"] for member in told["members"]):
-        return []
-    named = [f"{member['node_id']}={member['address']}" for member in told["members"] if member["address"]]
-    known = len(named) == len(told["members"])
-    there = ",".join(named if known else ["LIST", *named])
-    where = "" if known else ". For LIST, give the --cluster of the other nodes"
-    return [
-        f"now start node {new}, with an empty directory: paxos serve --id {new} --cluster {there} --data … --resp …{where}",
-        f"if the other nodes have --secret or --tls, add the same --secret FILE, or --tls DIR for node {new}",
-    ]
+@click.command(
+    "members",
+    epilog="""\b
+Examples:
+  paxos members --at 10.0.0.1:6379
+  paxos members --at unix:/run/app/paxos.sock
+  paxos members --at 10.0.0.1:6379 --json | jq '.members[].node_id'
+  paxos members --at 10.0.0.1:6379 --json | jq '.groups[] | select(.master == 2) | .name'
+""",
+)
+@at_option
+@click.option("--all", "every", is_flag=True, help="Show all groups, not only 20. --json always has all groups.")
+@json_option
+def command(at: Target, every: bool, as_json: bool) -> None:
+    """Show the members of a cluster, as a running node knows them.
+
+    The command fails until this node has joined a cluster.
+
+    If the cluster has groups, the command also shows their masters and voters. Groups that change their voters or have
+    no master come first.
+
+    \b
+    Roles:
+      voter     votes, and may become the master
+      learner   becomes a voter as soon as it has caught up
+      follower  learns and answers reads, but never votes
+      leaving   is being removed, and votes until the removal is in force
+    """
+    print_members(*asyncio.run(request(at, "PAXOS.MEMBERS")), as_json, every)

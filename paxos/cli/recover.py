@@ -8,14 +8,14 @@ from collections.abc import Iterator
 from contextlib import ExitStack
 from dataclasses import asdict, dataclass
 from pathlib import Path
+from typing import Any
 
 import click
 
 from paxos.offline import Found, NewCluster, Recovery, RecoveryReport, check_place, make_cluster
 
-from .verify import looking, refusing
-
-__all__ = ["RecoverOptions", "run"]
+from .files import refusing, showing_progress
+from .params import parse_nodes, parsed
 
 #: Without ``--json``, the command prints at most this number of instances from each list.
 SHOWN = 20
@@ -42,7 +42,7 @@ def run(options: RecoverOptions) -> None:
     with refusing(), ExitStack() as stack:
         # The progress bars must end before the question to the user. The directories stay locked until the command
         # ends.
-        with looking() as progress:
+        with showing_progress() as progress:
             recovery = stack.enter_context(
                 Recovery(
                     options.directories, quarantined=not options.no_quarantine, copies=options.copies, progress=progress
@@ -59,7 +59,7 @@ def run(options: RecoverOptions) -> None:
         if options.new_cluster and options.to is not None and not options.dry_run:
             if not options.yes:
                 _confirm(report, nodes, options)
-            with looking() as progress:
+            with showing_progress() as progress:
                 made = make_cluster(recovery, options.to, nodes, accept_loss=options.accept_loss, progress=progress)
         if options.as_json:
             click.echo(json.dumps({**asdict(report), "lost": report.lost, "made": made and asdict(made)}))
@@ -191,3 +191,52 @@ def _made(made: NewCluster, nodes: tuple[int, ...]) -> Iterator[str]:
         f"{len(nodes)} addresses.\nKeep the old directories, but never start a node on them. The new nodes would "
         "refuse it, but several old nodes\ncould still serve clients among themselves."
     )
+
+
+@click.command(
+    "recover",
+    epilog="""\b
+Examples:
+  paxos recover /mnt/old2                                                  # only prints a report
+  paxos recover /mnt/old2 --new-cluster --to /srv/new                      # asks first
+  paxos recover /mnt/old2 /mnt/old4 --new-cluster --to /srv/new --nodes 1,2,3 --yes --json
+""",
+)
+@click.argument("directories", metavar="DIR...", nargs=-1, required=True,
+                type=click.Path(exists=True, file_okay=False, path_type=Path))  # fmt: skip
+@click.option(
+    "--new-cluster", is_flag=True, help="Make the new cluster. Without this option the command only prints the report."
+)
+@click.option("--to", metavar="DIR", type=click.Path(path_type=Path),
+              help="A new directory. DIR/ID becomes the data directory of the new node ID.")  # fmt: skip
+@click.option("--nodes", metavar="1,2,…", callback=parsed(parse_nodes),
+              help="Ids of the new nodes.  [default: those of the old voters]")  # fmt: skip
+@click.option("--copies", is_flag=True, help="The directories are copies, such as backups. Also accepts a majority.")
+@click.option("--no-quarantine", is_flag=True, help="Do not use the logs in quarantine/ of the directories.")
+@click.option("--accept-loss", is_flag=True,
+              help="Make the new cluster even if some chosen values are in none of the directories.")  # fmt: skip
+@click.option("--dry-run", is_flag=True, help="Only print the report, even with --new-cluster.")
+@click.option("--yes", is_flag=True, help="Do not ask.")
+@click.option("--json", "as_json", is_flag=True, help="Print only one JSON object. With --new-cluster it needs --yes.")
+def command(**given: Any) -> None:
+    """Build a new cluster after a majority of the nodes was lost for good. Acknowledged writes may be lost.
+
+    DIR is the data directory of a stopped node, or a log in its quarantine/. Give all directories that are left. The
+    command does not change them.
+
+    The report says which instances are kept, and which may be lost. With --new-cluster the command also makes the data
+    directories of a new cluster, which old nodes cannot join. It refuses if a majority of undamaged nodes is left:
+    start those nodes instead. With --copies it makes a new cluster from copies of any nodes, for example to test it.
+
+    \b
+    Exit status:
+      0  the report was printed, and the new cluster was made if you asked for it
+      1  a new cluster cannot be made, or would be unsafe
+      2  DIR cannot be read, for example because a node runs on it
+    """
+    options = RecoverOptions(**given)
+    if options.new_cluster and options.to is None:
+        raise click.UsageError("--new-cluster needs --to DIR, the place for the new directories")
+    if options.new_cluster and options.as_json and not (options.yes or options.dry_run):
+        raise click.UsageError("--new-cluster with --json needs --yes: look at the report first, without --new-cluster")
+    run(options)

@@ -77,6 +77,12 @@ class RespClient:
         self._writer.transport.abort()
 
 
+def as_dict(reply: list[Any]) -> dict[str, Any]:
+    """Turns a reply with names and values in turn into a dictionary. Decodes the names, and the values that are bytes."""
+    values = [value.decode() if isinstance(value, bytes) else value for value in reply]
+    return dict(zip(values[::2], values[1::2], strict=True))
+
+
 class RequestFailed(PaxosError):
     """A node cannot be reached, or has not done what it was asked for. The message says why."""
 

@@ -12,11 +12,14 @@ import signal
 import socket
 import sys
 from collections.abc import Callable, Coroutine, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field, fields, replace
 from pathlib import Path
 from typing import Any, Final, TypeVar
 
+import click
+
 import paxos
+from paxos import parse_address
 from paxos.children import open_standard_streams
 from paxos.config import address_text, own_name_known, reachable_from
 from paxos.kv import Access, KvServer, KvStateMachine, offer_memory
@@ -25,6 +28,7 @@ from paxos.kv.groups import KIND, key_groups, number_of_groups, wait_for_masters
 from paxos.kv.server import MAX_CLIENTS, MAX_VALUE
 
 from .output import Output
+from .params import check_address, node_id, parse_cluster, parse_nodes, parsed
 
 logger = logging.getLogger("paxos")
 
@@ -388,3 +392,138 @@ async def _watch(node: paxos.Node, options: ServeOptions) -> None:
             # The time between two warnings doubles.
             patience = (loop.time() - since) * 2
         await asyncio.sleep(_WATCH_PERIOD)
+
+
+LEVELS = ["debug", "info", "warning", "error"]
+
+#: The node options that ``--option`` accepts, with their types. Their values are numbers or yes/no. The other node
+#: options have their own command-line options.
+PLAIN: Final = {
+    option.name: type(option.default)
+    for option in fields(paxos.Options)
+    if isinstance(option.default, bool | int | float) and option.name not in ("window", "insecure")
+}
+UNITS: Final = {"K": 1 << 10, "M": 1 << 20, "G": 1 << 30, "T": 1 << 40}
+WORDS: Final = {"yes": True, "no": False, "true": True, "false": False}
+
+
+def parse_option(text: str) -> tuple[str, bool | int | float]:
+    """Parses ``NAME=VALUE``, an option of a node. Raises :class:`paxos.ConfigError`."""
+    name, equals, value = text.partition("=")
+    if not equals or name not in PLAIN:
+        raise paxos.ConfigError(f"{text!r} is not NAME=VALUE with one of these names: {', '.join(sorted(PLAIN))}")
+    kind = PLAIN[name]
+    try:
+        if kind is bool:
+            return name, WORDS[value.lower()]
+        if kind is int and value[-1:].upper() in UNITS:
+            return name, int(value[:-1]) * UNITS[value[-1].upper()]
+        return name, kind(value)
+    except (KeyError, ValueError):
+        wanted = {bool: "yes or no", int: "a whole number, as in 4096 or 64M", float: "a number"}[kind]
+        raise paxos.ConfigError(f"{name}={value!r}: give {wanted}") from None
+
+
+def parse_options(values: tuple[str, ...]) -> dict[str, Any]:
+    """Parses all values of ``--option``, and checks them together."""
+    given: dict[str, Any] = dict(map(parse_option, values))
+    paxos.Options(**given)
+    return given
+
+
+@click.command(
+    "serve",
+    epilog="""\b
+Example, on each of three machines with its own --id:
+  paxos serve --id 1 --cluster 1=10.0.0.1:7101,2=10.0.0.2:7101,3=10.0.0.3:7101 --data /var/lib/paxos \\
+    --secret /etc/paxos/secret --resp 0.0.0.0:6379 --resp-password-file /etc/paxos/password
+  redis-cli -h 10.0.0.1 --askpass set greeting hello
+""",
+)
+@click.option("--id", "node_id", type=node_id, required=True, help="Id of this node. It must be in --cluster.")
+@click.option("--cluster", metavar="1=HOST:PORT,2=…", callback=parsed(parse_cluster), required=True,
+              help="Ids and addresses of all nodes. Names are resolved at each attempt to connect.")  # fmt: skip
+@click.option("--bind", metavar="HOST:PORT", callback=parsed(check_address),
+              help="Address to listen on for other nodes.  [default: its address in --cluster]")  # fmt: skip
+@click.option("--tls", type=click.Path(file_okay=False, path_type=Path),
+              help="Folder with the certificates of this node, for TLS between the nodes. `paxos certs` makes it.")  # fmt: skip
+@click.option("--secret", type=click.Path(dir_okay=False, path_type=Path),
+              help="File with a secret that all nodes share, for TLS without certificates. `paxos certs` makes it.")  # fmt: skip
+@click.option("--insecure", is_flag=True,
+              help="Talk to nodes without TLS. Anybody who reaches the port for nodes can then act as a member.")  # fmt: skip
+@click.option(
+    "--data",
+    type=click.Path(file_okay=False, path_type=Path),
+    required=True,
+    help="Data directory of this node. It is made if it does not exist.",
+)
+@click.option("--resp", metavar="HOST:PORT", callback=parsed(parse_address), required=True,
+              help="Address to listen on for Redis clients. If other machines may reach it, clients need a password or "
+              "a certificate. See docs/how-to/redis-security.md.")  # fmt: skip
+@click.option("--resp-password-file", type=click.Path(dir_okay=False, path_type=Path),
+              help="File with one password for all Redis clients. It gives all rights.")  # fmt: skip
+@click.option("--resp-acl-file", type=click.Path(dir_okay=False, path_type=Path),
+              help="File with users, their passwords and their rights, like the aclfile of Redis.")  # fmt: skip
+@click.option("--resp-tls", metavar="DIR", type=click.Path(file_okay=False, path_type=Path),
+              help="Require TLS from Redis clients. DIR has tls.crt and tls.key. The node loads them again when they "
+              "change.")  # fmt: skip
+@click.option("--resp-client-ca", type=click.Path(dir_okay=False, path_type=Path),
+              help="With --resp-tls: Redis clients need a certificate from an authority in this file.")  # fmt: skip
+@click.option("--timeout", type=click.FloatRange(0.001, 600), default=5.0, show_default=True,
+              help="Seconds until a command that is not finished gets an error.")  # fmt: skip
+@click.option(
+    "--window",
+    type=click.IntRange(1, 64),
+    default=8,
+    show_default=True,
+    help="Number of instances that are proposed at the same time.",
+)
+@click.option("--groups", type=click.IntRange(1, 1024), default=1, show_default=True, metavar="N",
+              help="Spread the keys of a new cluster over N groups. Each has its own master, so large values delay fewer "
+              "keys. Commands and transactions with several keys then need keys with the same {tag}. An existing cluster "
+              "keeps its number.")  # fmt: skip
+@click.option(
+    "--reads",
+    type=click.Choice(["linearizable", "lease", "stale"]),
+    default="linearizable",
+    show_default=True,
+    help="Consistency of commands that only read. linearizable: they see all acknowledged writes, and cost a round of "
+    "messages. lease: the same, but the master needs no messages. The clocks of the nodes must run equally fast. "
+    "stale: they see the data of this node, which may be old.",
+)
+@click.option("--lease", type=click.FloatRange(min=0.1, max=60), metavar="SECONDS",
+              help="Length of leases, for --reads lease. The options of the master apply to the whole cluster. After a "
+              "master has died, the other nodes must wait for the end of its lease.  [default: 0.25]")  # fmt: skip
+@click.option("--require-mount", metavar="PATH",
+              help="Mount point of the volume that holds --data. The node refuses to start if nothing is mounted there. "
+              "Use this option whenever --data is on a volume of its own.")  # fmt: skip
+@click.option("--metrics", metavar="HOST:PORT", callback=parsed(check_address),
+              help="Address for Prometheus and health checks, such as 127.0.0.1:9464. The pages are /metrics, /healthz and "
+              "/readyz. They need no password, and show no keys or values.")  # fmt: skip
+@click.option("--when-removed", type=click.Choice(["exit", "idle"]), default="exit", show_default=True,
+              help="Behaviour after this node was removed from the cluster. exit: the process ends with status 0. "
+              "idle: it continues to run, and refuses all commands.")  # fmt: skip
+@click.option("--follow", metavar="ID,…", callback=parsed(parse_nodes),
+              help="Ids of nodes that this node learns from, if it has no vote. It uses the first of them that "
+              "answers. If none answers, it chooses another node.")  # fmt: skip
+@click.option("--option", "options", metavar="NAME=VALUE", multiple=True, callback=parsed(parse_options),
+              help="Another option of the node, such as log_budget=4G or priority=2. You may repeat this. "
+              "docs/reference/options.md lists all options.")  # fmt: skip
+@click.option("--log-level", type=click.Choice(LEVELS), default="info", show_default=True,
+              help="Lowest level of the messages that are logged on stderr.")  # fmt: skip
+@click.option("--until-stdin-ends", is_flag=True, hidden=True)
+def command(**given: Any) -> None:
+    """Run one node of the key-value service until SIGTERM or Ctrl-C.
+
+    Redis clients can use any node. A write is acknowledged after it is on the disks of a majority.
+    """
+    files = {name: given.pop(f"resp_{name}") for name in ("password_file", "acl_file", "tls", "client_ca")}
+    options = ServeOptions(**given, access=Access(**files))
+    if options.node_id not in options.cluster:
+        named = ", ".join(map(str, options.cluster))
+        raise click.BadParameter(f"{options.node_id} is not in --cluster, which names {named}", param_hint="--id")
+    if same_port(options):
+        raise click.BadParameter("it is also the address for other nodes: give another port", param_hint="--resp")
+    if options.lease is not None and options.reads != "lease":
+        raise click.BadParameter("it needs --reads lease", param_hint="--lease")
+    run(options)

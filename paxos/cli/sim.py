@@ -18,9 +18,9 @@ from rich.table import Table
 from paxos import ConfigError
 from paxos.testing import campaign, spread, timeline
 from paxos.testing.campaign import Outcome, Plan
-from paxos.testing.faults import KINDS
+from paxos.testing.faults import GROUPS, KINDS
 
-__all__ = ["SimOptions", "simulate"]
+from .params import json_option, parsed
 
 
 @dataclass(frozen=True)
@@ -252,3 +252,98 @@ def _replay(options: SimOptions) -> bool:
     if options.trace is not None and not options.as_json:
         click.echo(f"wrote {entries:,} entries to {options.trace}; open it at https://ui.perfetto.dev")
     return found is None
+
+
+def parse_seeds(text: str) -> range:
+    """Parses ``A:B``, the seeds from A to B - 1, or a single seed."""
+    first, colon, end = text.partition(":")
+    if not first.isdecimal() or (colon and not end.isdecimal()):
+        raise ValueError(f"{text!r} is not A:B, such as 0:1000, or one seed, such as 17")
+    seeds = range(int(first), int(end) if colon else int(first) + 1)
+    if not seeds:
+        raise ValueError(f"{text!r} contains no seed: A:B means the seeds from A to B - 1")
+    return seeds
+
+
+def parse_faults(text: str) -> tuple[str, ...]:
+    """Parses ``all``, ``none``, or a list of kinds and groups. The error for an unknown name lists all names."""
+    groups = {**GROUPS, **{kind: (kind,) for kind in KINDS}, "all": KINDS, "none": ()}
+    kinds: list[str] = []
+    for name in text.split(","):
+        if name not in groups:
+            known = "; ".join(f"{group} ({', '.join(members)})" for group, members in GROUPS.items())
+            raise ValueError(f"there is no fault {name!r}. Use all, none, or some of: {known}")
+        kinds += groups[name]
+    return tuple(dict.fromkeys(kinds))
+
+
+def parse_keep(text: str) -> tuple[int, ...]:
+    """Parses the numbers of the faults to keep, or ``none``."""
+    if text == "none":
+        return ()
+    if not all(part.isdecimal() for part in text.split(",")):
+        raise ValueError(f"{text!r} is not a list of fault numbers, such as 3,7,9, or none")
+    return tuple(sorted({int(part) for part in text.split(",")}))
+
+
+@click.command(
+    "sim",
+    epilog="""\b
+Examples:
+  paxos sim --seeds 0:1000 --nodes 3 --minutes 0.5 --faults all
+  paxos sim --seeds 0:1000 --faults crash,disk --json
+  paxos sim --seeds 17 --trace timeline.json        # one run; open the file at https://ui.perfetto.dev
+  paxos sim --seeds 0:100000 --ray --ray-address auto
+""",
+)
+@click.option("--seeds", metavar="A:B", callback=parsed(parse_seeds), default="0:100", show_default=True,
+              help="The seeds from A to B - 1, or a single seed, which gives a more detailed report.")  # fmt: skip
+@click.option("--nodes", type=click.Choice(["1", "2", "3", "4", "5", "7", "9", "mixed"]), default="3",
+              show_default=True,
+              help="Number of nodes in each cluster. mixed: 3 or 5, depending on the seed.")  # fmt: skip
+@click.option("--minutes", type=click.FloatRange(0.01, 600), default=0.5, show_default=True,
+              help="Simulated minutes with faults for each seed. Some time without faults follows.")  # fmt: skip
+@click.option("--rate", type=click.FloatRange(0.1, 2000), default=30.0, show_default=True,
+              help="Operations in each simulated second.")  # fmt: skip
+@click.option("--spares", type=click.IntRange(0, 20), default=0, show_default=True,
+              help="Number of additional nodes. With 1 or more, the simulation constantly adds, removes, replaces and "
+              "destroys members.")  # fmt: skip
+@click.option("--groups", type=click.Choice([*map(str, range(21)), "mixed"]), default="mixed", metavar="N|mixed",
+              show_default=True,
+              help="Number of groups besides the first one, at most 20. mixed: a part of the seeds has groups.")  # fmt: skip
+@click.option("--workload", type=click.Choice(["registers", "service", "mixed"]), default="mixed", show_default=True,
+              help="registers: clients propose bytes. service: clients execute typed commands in groups, with keys, timers, "
+              "large values and a rolling upgrade. mixed: each of them in half of the seeds.")  # fmt: skip
+@click.option("--faults", metavar="all|none|KIND,…", callback=parsed(parse_faults), default="all", show_default=True,
+              help="Kinds of faults, or groups of kinds. A wrong name prints a list of all names.")  # fmt: skip
+@click.option(
+    "--keep",
+    metavar="3,7|none",
+    callback=parsed(parse_keep),
+    help="With one seed: use only the faults with these numbers.",
+)
+@click.option("--jobs", type=click.IntRange(1, 1024), help="Number of processes.  [default: one for each core]")
+@click.option("--trace", type=click.Path(dir_okay=False, writable=True, path_type=Path),
+              help="With one seed: write a timeline for Perfetto to this file.")  # fmt: skip
+@click.option("--no-shrink", is_flag=True, help="Do not reduce the faults of a failed seed to those that are needed.")
+@click.option("--ray", is_flag=True, help="Run on a Ray cluster (pip install 'cypaxos[ray]').")
+@click.option(
+    "--ray-address",
+    metavar="ADDRESS",
+    help="Address of the Ray cluster, or auto.  [default: start one on this machine]",
+)
+@json_option
+def command(**given: Any) -> None:
+    """Simulate clusters with random faults, and check every step against the rules of the protocol.
+
+    Complete nodes run with a simulated clock, network and disk. The seed determines all events, so the same seed always
+    gives the same run. If a rule is broken, the command prints the seed, the faults that are needed, and a command that
+    repeats the run. The exit status is then 1.
+    """
+    options = SimOptions(**given)
+    if len(options.seeds) != 1 and (options.keep is not None or options.trace is not None):
+        raise click.UsageError("--keep and --trace are for one seed: --seeds 17")
+    if options.ray_address is not None and not options.ray:
+        raise click.UsageError("--ray-address goes with --ray")
+    if not simulate(options):
+        raise SystemExit(1)

@@ -1,18 +1,42 @@
-"""``paxos skip``: skips a value that no node of the key-value service can apply."""
+"""``paxos skip``: skips a value that no node can apply."""
 
 from __future__ import annotations
 
+import asyncio
+
 import click
 
-from .resp_client import request
-from .target import Target
+from paxos.remote.operators import LIMIT, group_title
 
-#: Seconds to wait for the answer. The node ends the request earlier.
-LIMIT = 40.0
+from .resp_client import as_dict, request
+from .target import Target, at_option
 
 
-async def run(at: Target, instance: int, place: int, checksum: str) -> None:
-    """Skips the value, and prints what to do next. Raises :class:`paxos.cli.resp_client.RequestFailed`."""
+@click.command(
+    "skip",
+    epilog="""\b
+Examples:
+  paxos skip 1003 5 1a2b3c4d --at 10.0.0.1:6379
+  paxos skip 17 0 9f8e7d6c --group shop --at unix:/run/app/paxos.sock
+""",
+)
+@click.argument("instance", metavar="INSTANCE", type=click.IntRange(0))
+@click.argument("place", metavar="PLACE", type=click.IntRange(0))
+@click.argument("checksum", metavar="CHECKSUM")
+@click.option("--group", metavar="NAME", help="The group of the value. '' is the first group.  [default: the first "
+              "group if it has failed, otherwise the only group that has failed]")  # fmt: skip
+@at_option
+def command(instance: int, place: int, checksum: str, group: str | None, at: Target) -> None:
+    """Skip a value that no node can apply.
+
+    The alarm apply-failed names INSTANCE, PLACE, CHECKSUM and the group. Ask a node that has raised this alarm. After a
+    restart, the failed nodes build their state again, without the value. See docs/how-to/repair.md.
+    """
     late = ". The value may still be skipped: repeat the command"
-    await request(at, "PAXOS.SKIP", str(instance), str(place), checksum, timeout=LIMIT, late=late)
-    click.echo("the value is skipped. The nodes that have failed at it now build their state again, without a restart")
+    words = str(instance), str(place), checksum, *(() if group is None else ("GROUP", group))
+    _, reply = asyncio.run(request(at, "PAXOS.SKIP", *words, timeout=LIMIT + 10, late=late))  # the node gives up first
+    click.echo(
+        f"{group_title(as_dict(reply)['group'])}: the value at place {place} of instance {instance} is skipped\n"
+        "Now restart each node that has raised the alarm value-skipped. `paxos serve` does this by itself. These nodes then "
+        "build their state again, without the value"
+    )

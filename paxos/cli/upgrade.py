@@ -2,18 +2,31 @@
 
 from __future__ import annotations
 
+import asyncio
+
 import click
 
+from paxos.remote.operators import LIMIT
+
 from .resp_client import request
-from .target import Target
-
-#: Seconds to wait for the answer. The node ends the request earlier.
-LIMIT = 40.0
+from .target import Target, at_option
 
 
-async def run(at: Target) -> None:
-    """Upgrades the cluster, and prints the version. Raises :class:`paxos.cli.resp_client.RequestFailed`."""
-    before, version = await request(at, "PAXOS.UPGRADE", timeout=LIMIT, late=". You may repeat the command")
+@click.command(
+    "upgrade",
+    epilog="""\b
+Example:
+  paxos upgrade --at unix:/run/app/paxos.sock
+""",
+)
+@at_option
+def command(at: Target) -> None:
+    """Put new rules and formats in force, after all nodes have the new code.
+
+    Afterwards no node can go back to the old code. If some members still have it, the command names them. See
+    docs/how-to/change-your-code.md.
+    """
+    before, version = asyncio.run(request(at, "PAXOS.UPGRADE", timeout=LIMIT + 10, late=". You may repeat the command"))
     click.echo(
         f"version {version} of the rules is in force (before: {before['paxos_version']}), with the newest format"
     )

@@ -1,61 +1,23 @@
-"""``paxos verify``: checks every byte of a stopped node's data directory."""
+"""``paxos verify``: checks every byte of a stopped node's data directory, or of a backup."""
 
 from __future__ import annotations
 
-import contextlib
 import json
-from collections.abc import Callable, Iterator
 from dataclasses import asdict
 from pathlib import Path
 
 import click
-from rich.console import Console
-from rich.progress import BarColumn, Progress, TaskID, TextColumn, TimeRemainingColumn
 
-from paxos import ConfigError, DirectoryInUse
-from paxos.offline import Finding, Report, verify
+from paxos.offline import Finding, Report, verify, verify_backup
 
-__all__ = ["looking", "refusing", "run"]
-
-
-@contextlib.contextmanager
-def refusing() -> Iterator[None]:
-    """Turns errors about an unreadable directory into usage errors. So the exit status is 2 for an unreadable
-    directory, and 1 for a damaged one."""
-    try:
-        yield
-    except (ConfigError, DirectoryInUse) as error:
-        raise click.UsageError(str(error)) from error
-    except BrokenPipeError:  # the process that reads the output has ended, as in `paxos log … | head`
-        raise
-    except OSError as error:
-        raise click.UsageError(f"{error.filename}: {error.strerror}") from error
-
-
-@contextlib.contextmanager
-def looking() -> Iterator[Callable[[str, int, int], None]]:
-    """Shows progress on stderr, if stderr is a terminal. Yields a function that updates the bar of a task."""
-    console = Console(stderr=True)
-    columns = (
-        TextColumn("{task.description}"),
-        BarColumn(),
-        TextColumn("{task.percentage:>3.0f} %"),
-        TimeRemainingColumn(),
-    )
-    tasks: dict[str, TaskID] = {}
-    with Progress(*columns, console=console, transient=True, disable=not console.is_terminal) as progress:
-
-        def update(what: str, done: int, of: int) -> None:
-            if what not in tasks:
-                tasks[what] = progress.add_task(what)
-            progress.update(tasks[what], completed=done, total=of)
-
-        yield update
+from .backup import print_backup
+from .files import refusing, showing_progress
+from .params import json_option
 
 
 def run(directory: Path, as_json: bool) -> bool:
     """Checks the directory and prints the results. Returns True if nothing is damaged."""
-    with refusing(), looking() as progress:
+    with refusing(), showing_progress() as progress:
         report = verify(directory, progress)
     if as_json:
         click.echo(json.dumps({"good": report.good, "bytes": report.bytes, **asdict(report)}))
@@ -87,3 +49,33 @@ def _tell(finding: Finding) -> None:
     click.echo(f"  at the next start: {finding.meaning}")
     if finding.way_out:
         click.echo(f"  what to do: {finding.way_out}")
+
+
+@click.command(
+    "verify",
+    epilog="""\b
+Examples:
+  paxos verify /var/lib/paxos
+  paxos verify /var/lib/paxos --json | jq '.findings[]'
+  paxos verify /backup/monday.paxos
+""",
+)
+@click.argument("path", metavar="DIR|FILE", type=click.Path(exists=True, path_type=Path))
+@json_option
+def command(path: Path, as_json: bool) -> None:
+    """Check every byte of a stopped node's data directory, or of a backup. The command changes nothing.
+
+    For each problem the command prints the place, the effect at the next start, and what to do.
+
+    \b
+    Exit status:
+      0  nothing is damaged; an incomplete last write is no damage
+      1  something is damaged
+      2  DIR cannot be checked, for example because a node runs on it
+    """
+    if not path.is_dir():
+        with refusing(), showing_progress() as progress:
+            info = verify_backup(path, progress)
+        print_backup(str(path), info, as_json)
+    elif not run(path, as_json):
+        raise SystemExit(1)

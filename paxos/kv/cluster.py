@@ -1,4 +1,4 @@
-"""Serves clients of Redis Cluster: answers ``CLUSTER``, and tells where each command has its keys.
+"""Serves clients of Redis Cluster: answers ``CLUSTER``.
 
 Such a client asks one node which nodes have which slots, and sends each command to the node of its key. Here every node
 serves all keys. So each node says that it has all slots itself, and names the other nodes as its replicas. A client that
@@ -12,43 +12,21 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Final, cast
 
 from paxos import NodeClosed, PaxosError, parse_address
 from paxos.config import address_text
 
 from . import values as v
-from .categories import CATEGORIES
-from .replies import Map, Reply, Status
+from .replies import Map, Reply
+from .session import Service
 
 if TYPE_CHECKING:
     from paxos import Node
 
-    from .server import KvServer
-
 logger = logging.getLogger("paxos")
 
 ALL_SLOTS: Final = (0, 16383)
-
-#: For each command with keys: whether it only reads, and the place of its last key (-1: all words are keys).
-_KEYS: Final = {
-    **dict.fromkeys((b"GET", b"GETRANGE", b"LLEN", b"LRANGE", b"STRLEN"), (True, 1)),
-    **dict.fromkeys((b"APPEND", b"DECR", b"DECRBY", b"INCR", b"INCRBY", b"RPUSH", b"SET"), (False, 1)),
-    **dict.fromkeys((b"EXISTS", b"MGET", b"WATCH"), (True, -1)),
-    b"DEL": (False, -1),
-}
-WITH_KEYS: Final = frozenset(_KEYS)
-
-
-def describe(name: bytes, least: int, most: int) -> Reply:
-    """Returns what ``COMMAND`` says about a command with ``least`` to ``most`` words."""
-    reads, last = _KEYS.get(name, (None, 0))
-    flags: list[Reply] = [] if reads is None else [Status(b"readonly" if reads else b"write")]
-    first = int(last != 0)
-    categories: list[Reply] = [Status(b"@" + kind.encode()) for kind in CATEGORIES.get(name, ("slow",))]
-    # The three empty lists would have hints, more places of keys, and subcommands.
-    return [name.lower(), least if least == most else -least, flags, first, last, first, categories, [], [], []]
 
 
 async def offer_address(node: Node, host: str, port: int, retry: float = 1.0) -> None:
@@ -69,7 +47,7 @@ async def offer_address(node: Node, host: str, port: int, retry: float = 1.0) ->
             await asyncio.sleep(retry)
 
 
-async def _nodes(server: KvServer) -> list[tuple[int, str, int]]:
+async def _serving(server: Service) -> list[tuple[int, str, int]]:
     """Returns id, host and port of each node that serves clients. This node comes first. Nodes without a connection to
     this one are missing."""
     status = server.node.status()
@@ -84,51 +62,46 @@ def _id(node: int) -> bytes:
     return b"%040x" % node  # the ids of Redis Cluster have 40 digits
 
 
-async def _my_id(server: KvServer) -> Reply:
+async def my_id(server: Service) -> Reply:
+    """Answers ``CLUSTER MYID``."""
     return _id(server.node.status().node_id)
 
 
-async def _slots(server: KvServer) -> Reply:
-    nodes: list[Reply] = [[host.encode(), port, _id(node)] for node, host, port in await _nodes(server)]
-    return [[*ALL_SLOTS, *nodes]]
+async def slots(server: Service) -> Reply:
+    """Answers ``CLUSTER SLOTS``."""
+    found: list[Reply] = [[host.encode(), port, _id(node)] for node, host, port in await _serving(server)]
+    return [[*ALL_SLOTS, *found]]
 
 
-async def _shards(server: KvServer) -> Reply:
-    nodes: list[Reply] = [
+async def shards(server: Service) -> Reply:
+    """Answers ``CLUSTER SHARDS``."""
+    found: list[Reply] = [
         Map(
             [
                 (b"id", _id(node)), (b"port", port), (b"ip", host.encode()), (b"endpoint", host.encode()),
                 (b"role", b"replica" if place else b"master"), (b"replication-offset", 0), (b"health", b"online"),
             ]
         )
-        for place, (node, host, port) in enumerate(await _nodes(server))
+        for place, (node, host, port) in enumerate(await _serving(server))
     ]  # fmt: skip
-    return [Map([(b"slots", [*ALL_SLOTS]), (b"nodes", nodes)])]
+    return [Map([(b"slots", [*ALL_SLOTS]), (b"nodes", found)])]
 
 
-async def _table(server: KvServer) -> Reply:
-    (own, host, port), *others = await _nodes(server)
+async def nodes(server: Service) -> Reply:
+    """Answers ``CLUSTER NODES``."""
+    (own, host, port), *others = await _serving(server)
     text = b"%b %b:%d@%d myself,master - 0 0 1 connected %d-%d\n" % (_id(own), host.encode(), port, port, *ALL_SLOTS)
     for node, host, port in others:
         text += b"%b %b:%d@%d slave %b 0 0 1 connected\n" % (_id(node), host.encode(), port, port, _id(own))
     return text
 
 
-async def _info(server: KvServer) -> Reply:
+async def info(server: Service) -> Reply:
+    """Answers ``CLUSTER INFO``."""
     works = all(lane.group.status().master_id for lane in server.lanes)
     fields = {
         "cluster_state": "ok" if works else "fail", "cluster_slots_assigned": 16384, "cluster_slots_ok": 16384,
-        "cluster_slots_pfail": 0, "cluster_slots_fail": 0, "cluster_known_nodes": len(await _nodes(server)),
+        "cluster_slots_pfail": 0, "cluster_slots_fail": 0, "cluster_known_nodes": len(await _serving(server)),
         "cluster_size": 1, "cluster_current_epoch": 1, "cluster_my_epoch": 1,
     }  # fmt: skip
     return "".join([f"{name}:{value}\r\n" for name, value in fields.items()]).encode()
-
-
-#: The subcommands of ``CLUSTER`` without arguments.
-ANSWERS: Final[dict[bytes, Callable[[KvServer], Awaitable[Reply]]]] = {
-    b"INFO": _info,
-    b"MYID": _my_id,
-    b"NODES": _table,
-    b"SHARDS": _shards,
-    b"SLOTS": _slots,
-}

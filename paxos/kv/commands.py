@@ -1,7 +1,7 @@
-"""Turns each command of a client into a value for the log, a query, an immediate reply, or an action of this node.
+"""The table of Redis commands. Turns each command of a client into a value, a query, a reply or an action.
 
-Each command has a handler function. The handler gets the words of the command, and the session with the settings of the
-connection. The handler returns one of these:
+Each command is one row of ``COMMANDS``, at the end of this file. The row has a handler function. The handler gets the session
+of the connection, and the words of the command. The handler returns one of these:
 
 - ``bytes``: an encoded command. If its operation is in ``values.READ_ONLY``, the server sends it to the state machine
   as a query. Otherwise the server proposes it as a value.
@@ -16,107 +16,68 @@ from __future__ import annotations
 
 import fnmatch
 import re
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Final, TypeAlias
+from typing import Final, Literal, TypeAlias
 
-from paxos.remote.backups import BackupSender
-from paxos.remote.members import members_fields, parse_change
+from paxos.remote import operators
 
+from . import cluster
 from . import values as v
-from .auth import HELLO_NEEDS_AUTH, auth, list_category, load_users, log_in, refusal
-from .categories import CATEGORIES, CONTAINERS
-from .cluster import ANSWERS, describe
 from .groups import CROSS_SLOT, one_slot, slot_of
 from .info import REDIS_VERSION, wanted_sections
 from .machine import NOT_AN_INTEGER, parse_int64
-from .replies import OK, PONG, ErrorReply, Map, Reply, Status
+from .replies import OK, PONG, ErrorReply, Local, Map, Reply, Status
+from .session import Multi, Service, Session, Work
 from .transactions import NEVER, Transaction
-from .users import NOBODY, User
-
-if TYPE_CHECKING:
-    from paxos import Members
-
-    from .server import KvServer
+from .users import DEFAULT, NOBODY
 
 Words: TypeAlias = list[bytes]
-
-
-@dataclass(slots=True)
-class Local:
-    """A reply that is known at once."""
-
-    reply: Reply
-    close: bool = False
-    """Whether the connection ends after this reply."""
-    protocol: int = 0
-    """The RESP version of this reply and of later replies, or 0 to keep the version. Replies to earlier commands keep
-    the old version, even if they have not been sent yet."""
-
-
-@dataclass(slots=True)
-class Work:
-    """An action of this node, such as a checkpoint. The action starts after the earlier commands of the connection have
-    ended. Its result is the reply."""
-
-    start: Callable[[], Awaitable[Reply]]
-
-
-@dataclass(slots=True)
-class Multi:
-    """The commands after ``MULTI``."""
-
-    entries: list[bytes | Local] = field(default_factory=list)
-    size: int = 0
-    """The memory that the commands need, in bytes."""
-    refused: bool = False
-    """Whether a command was refused. ``EXEC`` then executes none."""
-
-
-@dataclass(slots=True)
-class Session:
-    """The settings of one connection."""
-
-    server: KvServer
-    client_id: int
-    address: str
-    name: bytes = b""
-    protocol: int = 2
-    backup: BackupSender | None = None
-    multi: Multi | None = None
-    watched: dict[bytes, int] = field(default_factory=dict)
-    """The versions of the keys that the next transaction watches, by ``values.watched_name``."""
-    slot: int | None = None
-    """If the keys are in several groups: the slot of the watched keys."""
-    user: User = field(init=False)
-    digest: bytes = field(default=b"", repr=False)
-    """The hash of the password with which the client has authenticated."""
-
-    def __post_init__(self) -> None:
-        self.user = self.server.access.first_user()
-
-    def line(self) -> bytes:
-        """The connection's line in ``CLIENT LIST``."""
-        return b"id=%d addr=%b name=%b db=0 user=%b resp=%d" % (
-            self.client_id,
-            self.address.encode(),
-            self.name,
-            self.user.name,
-            self.protocol,
-        )
-
-
-Entry: TypeAlias = "bytes | Local | Work | Transaction"
+Entry: TypeAlias = bytes | Local | Work | Transaction
 Handler: TypeAlias = Callable[[Session, Words], Entry]
+
+
+@dataclass(frozen=True, slots=True)
+class Command:
+    """A command or subcommand with ``least`` to ``most`` words. Its names count as words."""
+
+    least: int
+    most: int
+    categories: str
+    """The ACL categories, as in Redis 7. No user can get the right to run a command without categories."""
+    handler: Handler
+    last_key: int = 0
+    """The index of the last word that is a key. The keys begin with word 1. 0: there are no keys. -1: the last word."""
+    after_multi: Literal["queued", "runs", "refused"] = "queued"
+    """What happens to the command in a transaction. A command whose handler returns :class:`Work` is always refused."""
+    for_everybody: bool = False
+    """Whether the command needs no authentication."""
+    subcommands: Mapping[bytes, Command] = field(default_factory=dict)
+
+
+_ANY: Final = 1 << 30
+_MAX_WATCHED: Final = 1000
 
 SYNTAX_ERROR: Final = Local(ErrorReply("ERR syntax error"))
 BAD_INTEGER: Final = Local(NOT_AN_INTEGER)
 LOCAL_OK: Final = Local(OK)
+BYE: Final = Local(OK, close=True)
 QUEUED: Final = Local(Status(b"QUEUED"))
 REFUSED: Final = Local(ErrorReply("EXECABORT Transaction discarded because of previous errors."))
 
 NO_CLUSTER: Final = Local(
     ErrorReply("ERR This instance has cluster support disabled: its keys are not spread over groups (--groups)")
+)
+
+NO_PASSWORD: Final = Local(
+    ErrorReply(
+        "ERR AUTH <password> called without any password configured for the default user. Are you sure your "
+        "configuration is correct?"
+    )
+)
+HELLO_NEEDS_AUTH: Final = ErrorReply(
+    "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO <proto> AUTH <user> <pass> "
+    "option can be used to authenticate the client and select the RESP protocol version at the same time"
 )
 
 _CONFIG: Final = {
@@ -145,38 +106,57 @@ def _handle(session: Session, words: Words) -> Entry:
     The only exception is :func:`paxos.kv._plain.plain_commands`, which takes only ``unchecked`` commands of the user.
     """
     name = words[0]
-    entry = _COMMANDS.get(name)
-    if entry is None:
+    command = COMMANDS.get(name)
+    if command is None:
         name = name.upper()
-        entry = _COMMANDS.get(name)
-        if entry is None:
+        command = COMMANDS.get(name)
+        if command is None:
             return _unknown(words)
-    least, most, handler = entry
-    if not least <= len(words) <= most:
-        return _wrong_arity(words[0])
-    if name not in session.user.unchecked:
-        if name in CONTAINERS and len(words) > 1:
-            name += b"|" + words[1][:64].upper()
-            if name not in CATEGORIES:
-                return _unknown_subcommand(words)
-        if (error := refusal(session, name)) is not None:
+    if not command.least <= len(words) <= command.most:
+        return _wrong_arity(name)
+    if name not in session.user.unchecked and not command.for_everybody:
+        if command.subcommands and len(words) > 1:
+            subname = words[1][:64].upper()
+            if subname not in command.subcommands:
+                return _unknown_subcommand(session, words)
+            name, command = name + b"|" + subname, command.subcommands[subname]
+            if not command.least <= len(words) <= command.most:
+                return _wrong_arity(name)
+        if (error := _refusal(session, name, command)) is not None:
             if name == b"EXEC":
-                _forget(session)
+                session.end_transaction()
                 error = ErrorReply(f"EXECABORT Transaction discarded because of: {error.text}")
-            elif session.multi is not None:
-                session.multi = Multi(refused=True)
+            session.refuse_transaction()
             return Local(error)
-    return handler(session, words)
+    return command.handler(session, words)
+
+
+def _refusal(session: Session, name: bytes, command: Command) -> ErrorReply | None:
+    """Returns the error of Redis 7 if the session must not run a command. ``name``: as in ``RIGHTS``."""
+    user = session.user
+    if user is NOBODY:
+        return ErrorReply("NOAUTH Authentication required.")
+    if name not in user.commands:
+        return ErrorReply(
+            f"NOPERM User {user.name.decode()} has no permissions to run the '{name.decode().lower()}' command"
+        )
+    if command.last_key and not user.keys:
+        return ErrorReply("NOPERM No permissions to access a key")
+    return None
+
+
+# ---- transactions ----
 
 
 def _keep(session: Session, multi: Multi, words: Words) -> Entry:
-    """Keeps a command for ``EXEC``. A command that is refused here spoils the whole transaction, so that a client that
-    tries again writes nothing twice."""
+    """Keeps a command for ``EXEC``. If this function refuses a command, ``EXEC`` executes no command at all. So a client
+    that tries again writes nothing twice."""
     name = words[0].upper()
-    if name in _AT_ONCE:
+    rule = COMMANDS[name].after_multi if name in COMMANDS else "queued"
+    if rule == "runs":
         return _handle(session, words)
-    entry = None if name in _NOT_KEPT else _handle(session, words)
-    size = multi.size + 64 + sum(map(len, words)) + 4 * len(words)
+    entry = None if rule == "refused" else _handle(session, words)
+    size = 64 + sum(map(len, words)) + 4 * len(words)
     if not isinstance(entry, bytes | Local):
         entry = Local(ErrorReply(f"ERR {words[0][:64].decode('latin-1')} is not allowed inside a transaction"))
     elif isinstance(entry, bytes) and entry[1] in v.ALL_KEYS and session.server.spread:
@@ -185,27 +165,18 @@ def _keep(session: Session, multi: Multi, words: Words) -> Entry:
                 f"ERR {name.decode()} is not allowed inside a transaction, because the keys are in several groups"
             )
         )
-    elif size > session.server.max_value:
+    elif multi.size + size > session.server.max_value:
         entry = Local(ErrorReply(f"ERR a transaction has at most {session.server.max_value} bytes"))
     if isinstance(entry, Local) and isinstance(entry.reply, ErrorReply):
-        session.multi = Multi(refused=True)
+        session.refuse_transaction()
         return entry
-    if not multi.refused:
-        multi.entries.append(entry)
-        multi.size = size
+    multi.add(entry, size)
     return QUEUED
 
 
 def _multi(session: Session, words: Words) -> Local:
-    session.multi = Multi()
+    session.begin_transaction()
     return LOCAL_OK
-
-
-def _forget(session: Session) -> None:
-    """Ends the transaction of a connection. Its next transaction watches no keys."""
-    session.multi = None
-    session.watched = {}
-    session.slot = None
 
 
 def _exec(session: Session, words: Words) -> Local | Transaction:
@@ -213,7 +184,7 @@ def _exec(session: Session, words: Words) -> Local | Transaction:
     if multi is None:
         return Local(ErrorReply("ERR EXEC without MULTI"))
     slot = session.slot
-    _forget(session)
+    session.end_transaction()
     if multi.refused:
         return REFUSED
     if not session.server.spread:
@@ -229,7 +200,7 @@ def _exec(session: Session, words: Words) -> Local | Transaction:
 def _discard(session: Session, words: Words) -> Local:
     if session.multi is None:
         return Local(ErrorReply("ERR DISCARD without MULTI"))
-    _forget(session)
+    session.end_transaction()
     return LOCAL_OK
 
 
@@ -243,7 +214,7 @@ def _watch(session: Session, words: Words) -> Local | Work:
         slot = slot_of(words[1])
         if not one_slot(words[1:]) or session.slot not in (None, slot):
             return Local(CROSS_SLOT)
-        session.slot = slot
+        session.watch_slot(slot)
         group = session.server.group_of(slot)
     # If the versions cannot be found out, the transaction is not executed.
     watched.update(dict.fromkeys(names, NEVER))
@@ -260,9 +231,12 @@ def _watch(session: Session, words: Words) -> Local | Work:
 
 
 def _unwatch(session: Session, words: Words) -> Local:
-    if session.multi is None:  # after MULTI it would come too late
-        _forget(session)
+    if session.multi is None:  # after MULTI, the command runs only with EXEC, which checks the watched keys first
+        session.end_transaction()
     return LOCAL_OK
+
+
+# ---- errors ----
 
 
 def _http(session: Session, words: Words) -> Local:
@@ -279,13 +253,16 @@ def _unknown(words: Words) -> Local:
     return Local(ErrorReply(f"ERR unknown command '{name}', with args beginning with: {shown}"))
 
 
-def _unknown_subcommand(words: Words) -> Local:
+def _unknown_subcommand(session: Session, words: Words) -> Local:
     sub = words[1][:128].decode("utf-8", "backslashreplace")
     return Local(ErrorReply(f"ERR unknown subcommand '{sub}'. Try {words[0].decode().upper()} HELP."))
 
 
 def _wrong_arity(name: bytes) -> Local:
     return Local(ErrorReply(f"ERR wrong number of arguments for '{name.decode('latin-1').lower()}' command"))
+
+
+# ---- commands that use the data ----
 
 
 def _one_key(operation: int) -> Handler:
@@ -354,7 +331,7 @@ def _range(operation: int) -> Handler:
 
 
 def _keys(session: Session, words: Words) -> bytes | Local:
-    # The patterns of Redis can take very long. Those for the start of a key are enough to go through all keys in parts.
+    # The general patterns of Redis can take very long. Prefixes are enough to go through all keys in parts.
     found = re.fullmatch(rb"((?:[^*?\[\\]|\\.)*)\*", words[1], re.DOTALL)
     if found is None:
         return Local(ErrorReply("ERR KEYS knows only patterns for the start of a key, such as 'user:*' or '*'"))
@@ -365,6 +342,9 @@ def _flush(session: Session, words: Words) -> bytes | Local:
     if len(words) == 2 and words[1].upper() not in (b"ASYNC", b"SYNC"):
         return SYNTAX_ERROR
     return v.encode_bare(v.OP_FLUSHDB)
+
+
+# ---- the connection and the server ----
 
 
 def _info(session: Session, words: Words) -> Local | Work:
@@ -379,44 +359,12 @@ def _info(session: Session, words: Words) -> Local | Work:
     return Work(work)
 
 
-def members_reply(session: Session, members: Members) -> Map:
-    """Returns the reply to a client that asks for the members."""
-    return members_fields(members, session.server.node.groups(), lambda fields: Map(list(fields.items())))
+def _for_operators(session: Session, words: Words) -> Work:
+    return Work(lambda: session.operator.run(words))
 
 
-def _member(session: Session, words: Words) -> Local | Work:
-    try:
-        change = parse_change(words[1:])
-    except ValueError as error:
-        return Local(ErrorReply(f"ERR {error}"))
-
-    async def work() -> Reply:
-        method = getattr(session.server.node, change.method)
-        return members_reply(session, await method(*change.arguments, **change.options))
-
-    return Work(work)
-
-
-def _skip(session: Session, words: Words) -> Local | Work:
-    instance, place = parse_int64(words[1]), parse_int64(words[2])
-    if instance is None or place is None:
-        return BAD_INTEGER
-
-    async def work() -> Reply:
-        await session.server.skip(instance, place, words[3].decode("ascii", "backslashreplace"))
-        return OK
-
-    return Work(work)
-
-
-def _backup(session: Session, words: Words) -> Work:
-    node = session.server.node
-    sender = session.backup = session.backup or BackupSender(lambda partial: node.open_backup(partial=partial))
-    return Work(lambda: sender.run(words[1:]))
-
-
-def _upgrade(session: Session, words: Words) -> Work:
-    return Work(session.server.node.upgrade)
+def _ok(session: Session, words: Words) -> Local:
+    return LOCAL_OK
 
 
 def _select(session: Session, words: Words) -> Local:
@@ -426,10 +374,7 @@ def _select(session: Session, words: Words) -> Local:
 
 
 def _reset(session: Session, words: Words) -> Local:
-    session.name = b""
-    session.protocol = 2
-    session.user, session.digest = session.server.access.first_user(), b""
-    _forget(session)
+    session.reset()
     return Local(Status(b"RESET"), protocol=2)
 
 
@@ -467,13 +412,13 @@ def _hello(session: Session, words: Words) -> Local:
             at += 3
         else:
             return Local(ErrorReply(f"ERR Syntax error in HELLO option '{words[at][:64].decode('latin-1')}'"))
-    if login and (error := log_in(session, *login)) is not None:
+    if login and (error := session.log_in(*login)) is not None:
         return Local(error)
     if session.user is NOBODY:
         return Local(HELLO_NEEDS_AUTH)
-    session.protocol = protocol
+    session.set_protocol(protocol)
     if name is not None:
-        session.name = name
+        session.set_name(name)
     pairs: list[tuple[Reply, Reply]] = [
         (b"server", b"redis"),
         (b"version", REDIS_VERSION.encode()),
@@ -486,43 +431,41 @@ def _hello(session: Session, words: Words) -> Local:
     return Local(Map(pairs), protocol=protocol)
 
 
-def _acl(session: Session, words: Words) -> Local | Work:
-    sub = words[1].upper()
-    if len(words) > (3 if sub == b"CAT" else 2):
-        return _wrong_arity(b"acl|" + sub)
-    if sub == b"CAT":
-        return Local(list_category(*words[2:]))
-    if sub == b"WHOAMI":
-        return Local(session.user.name)
-    if sub == b"USERS":
-        return Local([*sorted(session.server.access.users)])
-    return Work(lambda: load_users(session)) if sub == b"LOAD" else _unknown_subcommand(words)
+def _auth(session: Session, words: Words) -> Local:
+    if len(words) > 3:
+        return SYNTAX_ERROR
+    if len(words) == 2 and session.server.access.users.get(DEFAULT, NOBODY).nopass:
+        return NO_PASSWORD
+    return Local(session.log_in(words[1] if len(words) == 3 else DEFAULT, words[-1]) or OK)
 
 
-def _command(session: Session, words: Words) -> Local:
-    if len(words) == 1:
-        return Local([describe(name, *_COMMANDS[name][:2]) for name in _COMMANDS])
-    sub = words[1].upper()
-    if sub == b"COUNT":
-        return Local(len(_COMMANDS))
-    if sub == b"DOCS":
-        return Local(Map([]))
-    if sub == b"LIST":
-        return Local([name.lower() for name in _COMMANDS])
-    if sub == b"INFO":
-        names = [word.upper() for word in words[2:]]
-        return Local([describe(name, *_COMMANDS[name][:2]) if name in _COMMANDS else None for name in names])
-    return _unknown_subcommand(words)
+def _acl_cat(session: Session, words: Words) -> Local:
+    if len(words) == 2:
+        return Local([*IN_CATEGORY])
+    if words[2].lower() not in IN_CATEGORY:
+        return Local(ErrorReply(f"ERR Unknown category '{words[2][:128].decode('latin-1')}'"))
+    return Local([name.lower() for name in sorted(IN_CATEGORY[words[2].lower()])])
 
 
-def _config(session: Session, words: Words) -> bytes | Local | Work:
-    sub = words[1].upper()
-    if sub == b"SET" and len(words) == 4:
-        return _config_set(words[2], words[3])
-    if sub not in (b"GET", b"SET"):
-        return _unknown_subcommand(words)
-    if sub == b"SET" or len(words) < 3:
-        return _wrong_arity(b"config|" + sub)
+def describe(name: bytes) -> Reply:
+    """Returns what ``COMMAND`` says about a command, or None if there is no such command."""
+    command = COMMANDS.get(name)
+    if command is None:
+        return None
+    kinds = command.categories.split() or ["slow"]
+    arity = command.least if command.least == command.most else -command.least
+    first_key = step = int(command.last_key != 0)
+    flags: list[Reply] = [Status(b"write" if "write" in kinds else b"readonly")] if first_key else []
+    categories: list[Reply] = [Status(b"@" + kind.encode()) for kind in kinds]
+    # The three empty lists would have hints, more places of keys, and subcommands.
+    return [name.lower(), arity, flags, first_key, command.last_key, step, categories, [], [], []]
+
+
+def _command_info(session: Session, words: Words) -> Local:
+    return Local([describe(word.upper()) for word in words[2:]])
+
+
+def _config_get(session: Session, words: Words) -> Work:
     patterns = [word.decode("latin-1").lower() for word in words[2:] if len(word) <= 64]
 
     async def work() -> Reply:
@@ -537,7 +480,8 @@ def _config(session: Session, words: Words) -> bytes | Local | Work:
     return Work(work)
 
 
-def _config_set(name: bytes, text: bytes) -> bytes | Local:
+def _config_set(session: Session, words: Words) -> bytes | Local:
+    name, text = words[2:]
     if name.lower() != b"maxmemory":
         shown = name[:64].decode("latin-1")
         return Local(ErrorReply(f"ERR '{shown}' cannot be changed here: CONFIG SET knows only 'maxmemory'"))
@@ -550,102 +494,139 @@ def _config_set(name: bytes, text: bytes) -> bytes | Local:
     return v.encode_maxmemory(min(limit, v.INT64_MAX), fixed=True)
 
 
-def _cluster(session: Session, words: Words) -> Local | Work:
-    sub, server = words[1].upper(), session.server
-    if sub == b"KEYSLOT":
-        return Local(slot_of(words[2])) if len(words) == 3 else _wrong_arity(b"cluster|keyslot")
-    if sub not in ANSWERS:
-        return _unknown_subcommand(words)
-    if len(words) > 2:
-        return _wrong_arity(b"cluster|" + sub)
-    return Work(lambda: ANSWERS[sub](server)) if server.spread else NO_CLUSTER
+def _cluster(answer: Callable[[Service], Awaitable[Reply]]) -> Handler:
+    def handler(session: Session, words: Words) -> Local | Work:
+        return Work(lambda: answer(session.server)) if session.server.spread else NO_CLUSTER
+
+    return handler
 
 
-def _client(session: Session, words: Words) -> Local | Work:
-    sub = words[1].upper()
-    count = len(words)
-    if sub == b"SETNAME" and count == 3:
-        if not _valid_name(words[2]):
-            return _BAD_NAME
-        session.name = words[2]
-        return LOCAL_OK
-    if sub == b"GETNAME" and count == 2:
-        return Local(session.name or None)
-    if sub == b"ID" and count == 2:
-        return Local(session.client_id)
-    if sub == b"INFO" and count == 2:
-        return Local(session.line() + b"\n")
-    if sub == b"LIST":
-
-        async def work() -> Reply:
-            return b"".join([other.line() + b"\n" for other in session.server.sessions()])
-
-        return Work(work)  # the list may be long, so make it only when its turn has come
-    if sub == b"SETINFO" and count == 4:
-        if words[2].upper() not in (b"LIB-NAME", b"LIB-VER"):
-            return Local(ErrorReply("ERR Unrecognized option for CLIENT SETINFO"))
-        return LOCAL_OK
-    if sub in (b"NO-EVICT", b"NO-TOUCH") and count == 3:
-        return LOCAL_OK if words[2].upper() in (b"ON", b"OFF") else SYNTAX_ERROR
-    return _unknown_subcommand(words)
+def _client_setname(session: Session, words: Words) -> Local:
+    if not _valid_name(words[2]):
+        return _BAD_NAME
+    session.set_name(words[2])
+    return LOCAL_OK
 
 
-_ANY: Final = 1 << 30
+def _client_list(session: Session, words: Words) -> Work:
+    async def work() -> Reply:
+        return b"".join([other.line() + b"\n" for other in session.server.sessions()])
 
-_MAX_WATCHED: Final = 1000
-#: Commands that take effect at once, also after ``MULTI``.
-_AT_ONCE: Final = frozenset({b"EXEC", b"DISCARD", b"RESET", b"QUIT", b"POST", b"HOST:"})
-#: Commands that are refused after ``MULTI``, in addition to those whose result is a :class:`Work`.
-_NOT_KEPT: Final = frozenset({b"MULTI", b"WATCH", b"AUTH", b"HELLO", b"CONFIG"})
+    return Work(work)  # the list may be long, so the server makes it only after the earlier replies
 
-#: Each command with its smallest and largest number of words, and its handler. The name of the command counts as a
-#: word. A command also needs a category in ``categories.py``.
-_COMMANDS: Final[dict[bytes, tuple[int, int, Handler]]] = {
-    b"ACL": (2, _ANY, _acl),
-    b"AUTH": (2, _ANY, lambda session, words: Local(auth(session, words))),
-    b"APPEND": (3, 3, lambda session, words: v.encode_append(words[1], words[2])),
-    b"BACKUP": (1, _ANY, _backup),
-    b"CLIENT": (2, _ANY, _client),
-    b"CLUSTER": (2, _ANY, _cluster),
-    b"COMMAND": (1, _ANY, _command),
-    b"CONFIG": (2, 100, _config),
-    b"DBSIZE": (1, 1, _bare(v.OP_DBSIZE)),
-    b"DECR": (2, 2, lambda session, words: v.encode_incrby(words[1], -1)),
-    b"DECRBY": (3, 3, _decrby),
-    b"DEL": (2, _ANY, _many(v.OP_DEL)),
-    b"DISCARD": (1, 1, _discard),
-    b"ECHO": (2, 2, lambda session, words: Local(words[1])),
-    b"EXEC": (1, 1, _exec),
-    b"EXISTS": (2, _ANY, _many(v.OP_EXISTS)),
-    b"FLUSHALL": (1, 2, _flush),
-    b"FLUSHDB": (1, 2, _flush),
-    b"GET": (2, 2, _one_key(v.OP_GET)),
-    b"GETRANGE": (4, 4, _range(v.OP_GETRANGE)),
-    b"HELLO": (1, _ANY, _hello),
-    b"HOST:": (1, _ANY, _http),
-    b"INCR": (2, 2, lambda session, words: v.encode_incrby(words[1], 1)),
-    b"INCRBY": (3, 3, _incrby),
-    b"INFO": (1, _ANY, _info),
-    b"KEYS": (2, 2, _keys),
-    b"LLEN": (2, 2, _one_key(v.OP_LLEN)),
-    b"LRANGE": (4, 4, _range(v.OP_LRANGE)),
-    b"MGET": (2, _ANY, _many(v.OP_MGET)),
-    b"MULTI": (1, 1, _multi),
-    b"PAXOS.CHECKPOINT": (1, 1, lambda session, words: Work(session.server.checkpoint)),
-    b"PAXOS.MEMBER": (2, _ANY, _member),
-    b"PAXOS.MEMBERS": (1, 1, lambda session, words: Local(members_reply(session, session.server.node.members()))),
-    b"PAXOS.SKIP": (4, 4, _skip),
-    b"PAXOS.UPGRADE": (1, 1, _upgrade),
-    b"PING": (1, 2, lambda session, words: Local(PONG if len(words) == 1 else words[1])),
-    b"POST": (1, _ANY, _http),
-    b"QUIT": (1, _ANY, lambda session, words: Local(OK, close=True)),
-    b"READONLY": (1, 1, lambda session, words: LOCAL_OK),
-    b"READWRITE": (1, 1, lambda session, words: LOCAL_OK),
-    b"RESET": (1, 1, _reset),
-    b"RPUSH": (3, _ANY, _many(v.OP_RPUSH)),
-    b"SELECT": (2, 2, _select),
-    b"SET": (3, _ANY, _set),
-    b"STRLEN": (2, 2, _one_key(v.OP_STRLEN)),
-    b"UNWATCH": (1, 1, _unwatch),
-    b"WATCH": (2, _ANY, _watch),
+
+def _client_setinfo(session: Session, words: Words) -> Local:
+    if words[2].upper() not in (b"LIB-NAME", b"LIB-VER"):
+        return Local(ErrorReply("ERR Unrecognized option for CLIENT SETINFO"))
+    return LOCAL_OK
+
+
+def _on_or_off(session: Session, words: Words) -> Local:
+    return LOCAL_OK if words[2].upper() in (b"ON", b"OFF") else SYNTAX_ERROR
+
+
+# ---- the table ----
+
+# fmt: off
+COMMANDS: Final[dict[bytes, Command]] = {
+    # strings
+    b"APPEND": Command(3, 3, "write string fast", lambda _, words: v.encode_append(words[1], words[2]), last_key=1),
+    b"DECR": Command(2, 2, "write string fast", lambda _, words: v.encode_incrby(words[1], -1), last_key=1),
+    b"DECRBY": Command(3, 3, "write string fast", _decrby, last_key=1),
+    b"GET": Command(2, 2, "read string fast", _one_key(v.OP_GET), last_key=1),
+    b"GETRANGE": Command(4, 4, "read string slow", _range(v.OP_GETRANGE), last_key=1),
+    b"INCR": Command(2, 2, "write string fast", lambda _, words: v.encode_incrby(words[1], 1), last_key=1),
+    b"INCRBY": Command(3, 3, "write string fast", _incrby, last_key=1),
+    b"MGET": Command(2, _ANY, "read string fast", _many(v.OP_MGET), last_key=-1),
+    b"SET": Command(3, _ANY, "write string slow", _set, last_key=1),
+    b"STRLEN": Command(2, 2, "read string fast", _one_key(v.OP_STRLEN), last_key=1),
+    # lists
+    b"LLEN": Command(2, 2, "read list fast", _one_key(v.OP_LLEN), last_key=1),
+    b"LRANGE": Command(4, 4, "read list slow", _range(v.OP_LRANGE), last_key=1),
+    b"RPUSH": Command(3, _ANY, "write list fast", _many(v.OP_RPUSH), last_key=1),
+    # keys of any type
+    b"DBSIZE": Command(1, 1, "keyspace read fast", _bare(v.OP_DBSIZE)),
+    b"DEL": Command(2, _ANY, "keyspace write slow", _many(v.OP_DEL), last_key=-1),
+    b"EXISTS": Command(2, _ANY, "keyspace read fast", _many(v.OP_EXISTS), last_key=-1),
+    b"FLUSHALL": Command(1, 2, "keyspace write slow dangerous", _flush),
+    b"FLUSHDB": Command(1, 2, "keyspace write slow dangerous", _flush),
+    b"KEYS": Command(2, 2, "keyspace read slow dangerous", _keys),
+    # transactions
+    b"DISCARD": Command(1, 1, "fast transaction", _discard, after_multi="runs"),
+    b"EXEC": Command(1, 1, "slow transaction", _exec, after_multi="runs"),
+    b"MULTI": Command(1, 1, "fast transaction", _multi, after_multi="refused"),
+    b"UNWATCH": Command(1, 1, "fast transaction", _unwatch),
+    b"WATCH": Command(2, _ANY, "fast transaction", _watch, last_key=-1, after_multi="refused"),
+    # the connection
+    b"AUTH": Command(2, _ANY, "fast connection", _auth, after_multi="refused", for_everybody=True),
+    b"CLIENT": Command(2, _ANY, "", _unknown_subcommand, subcommands={
+        b"GETNAME": Command(2, 2, "slow connection", lambda session, _: Local(session.name or None)),
+        b"ID": Command(2, 2, "slow connection", lambda session, _: Local(session.client_id)),
+        b"INFO": Command(2, 2, "slow connection", lambda session, _: Local(session.line() + b"\n")),
+        b"LIST": Command(2, _ANY, "admin slow dangerous connection", _client_list),
+        b"NO-EVICT": Command(3, 3, "admin slow dangerous connection", _on_or_off),
+        b"NO-TOUCH": Command(3, 3, "slow connection", _on_or_off),
+        b"SETINFO": Command(4, 4, "slow connection", _client_setinfo),
+        b"SETNAME": Command(3, 3, "slow connection", _client_setname),
+    }),
+    b"ECHO": Command(2, 2, "fast connection", lambda _, words: Local(words[1])),
+    b"HELLO": Command(1, _ANY, "fast connection", _hello, after_multi="refused", for_everybody=True),
+    b"PING": Command(1, 2, "fast connection", lambda _, words: Local(PONG if len(words) == 1 else words[1])),
+    b"QUIT": Command(1, _ANY, "fast connection", lambda *_: BYE, after_multi="runs", for_everybody=True),
+    b"READONLY": Command(1, 1, "fast connection", _ok),
+    b"READWRITE": Command(1, 1, "fast connection", _ok),
+    b"RESET": Command(1, 1, "fast connection", _reset, after_multi="runs", for_everybody=True),
+    b"SELECT": Command(2, 2, "fast connection", _select),
+    # the start of an HTTP request
+    b"HOST:": Command(1, _ANY, "", _http, after_multi="runs", for_everybody=True),
+    b"POST": Command(1, _ANY, "", _http, after_multi="runs", for_everybody=True),
+    # the server
+    b"ACL": Command(2, _ANY, "", _unknown_subcommand, subcommands={
+        b"CAT": Command(2, 3, "slow", _acl_cat),
+        b"LOAD": Command(2, 2, "admin slow dangerous", lambda session, _: Work(lambda: session.server.load_users(session))),
+        b"USERS": Command(2, 2, "admin slow dangerous", lambda session, _: Local([*sorted(session.server.access.users)])),
+        b"WHOAMI": Command(2, 2, "slow", lambda session, _: Local(session.user.name)),
+    }),
+    b"CLUSTER": Command(2, _ANY, "", _unknown_subcommand, subcommands={
+        b"INFO": Command(2, 2, "slow", _cluster(cluster.info)),
+        b"KEYSLOT": Command(3, 3, "slow", lambda _, words: Local(slot_of(words[2]))),
+        b"MYID": Command(2, 2, "slow", _cluster(cluster.my_id)),
+        b"NODES": Command(2, 2, "slow", _cluster(cluster.nodes)),
+        b"SHARDS": Command(2, 2, "slow", _cluster(cluster.shards)),
+        b"SLOTS": Command(2, 2, "slow", _cluster(cluster.slots)),
+    }),
+    b"COMMAND": Command(1, _ANY, "slow connection", lambda *_: Local([*map(describe, COMMANDS)]), subcommands={
+        b"COUNT": Command(2, _ANY, "slow connection", lambda *_: Local(len(COMMANDS))),
+        b"DOCS": Command(2, _ANY, "slow connection", lambda *_: Local(Map([]))),
+        b"INFO": Command(2, _ANY, "slow connection", _command_info),
+        b"LIST": Command(2, _ANY, "slow connection", lambda *_: Local([name.lower() for name in COMMANDS])),
+    }),
+    b"CONFIG": Command(2, 100, "", _unknown_subcommand, after_multi="refused", subcommands={
+        b"GET": Command(3, 100, "admin slow dangerous", _config_get),
+        b"SET": Command(4, 4, "admin slow dangerous", _config_set),
+    }),
+    # the commands for operators. INFO has more sections at this port, so it gets another handler
+    **{
+        name: Command(row.least, row.most, "admin slow dangerous" if row.admin else "slow dangerous",
+                      _info if name == b"INFO" else _for_operators)
+        for name, row in operators.COMMANDS.items()
+    },
 }
+# fmt: on
+
+#: The commands and subcommands that a user can get the right to run. The name of a subcommand is ``COMMAND|SUBCOMMAND``.
+RIGHTS: Final = {name: command for name, command in COMMANDS.items() if command.categories} | {
+    name + b"|" + subname: subcommand
+    for name, command in COMMANDS.items()
+    for subname, subcommand in command.subcommands.items()
+    if subcommand.categories
+}
+
+#: The commands in each category of Redis. Some categories are empty, so that a rule such as ``-@scripting`` is valid.
+IN_CATEGORY: Final = {
+    kind.encode(): frozenset(name for name, command in RIGHTS.items() if kind in command.categories.split())
+    for kind in (
+        "keyspace", "read", "write", "set", "sortedset", "list", "hash", "string", "bitmap", "hyperloglog", "geo",
+        "stream", "pubsub", "admin", "fast", "slow", "blocking", "dangerous", "connection", "transaction", "scripting",
+    )
+}  # fmt: skip

@@ -1,33 +1,35 @@
-"""The connection to one client.
+"""The connections to clients.
 
 The server keeps the commands of each connection in order, and gives them to the node in batches. A connection has only
 one batch under way. Commands that arrive meanwhile form the next batch. So the pipelined commands of a connection take
 effect in the order in which they were sent, and a busy connection makes larger batches.
+
+What clients have sent, and answers that they have not taken, need memory. The server counts these bytes. If all clients
+together hold too many, it disconnects the client that holds the most.
 """
 
 from __future__ import annotations
 
 import asyncio
+import itertools
 import logging
+import time
 from collections import deque
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Final, cast
+from typing import Final, cast
 
 from paxos import PaxosError
 from paxos.remote._requests import ProtocolError, RequestReader
 
 from ._plain import plain_commands, plain_replies
-from .commands import Entry, Local, Session, Work, dispatch
-from .groups import Parts
-from .lanes import BATCH_BYTES, BATCH_VALUES, error_reply
-from .replies import ErrorReply, encode, size_of
+from .commands import Entry, dispatch
+from .lanes import BATCH_BYTES, BATCH_VALUES, Parts, error_reply
+from .replies import ErrorReply, Local, Reply, encode, size_of
+from .session import Service, Session, Work
 from .strangers import Stranger
-from .tls import Tunnel, reason_of
+from .tls import Certificates, Handshakes, Tunnel, reason_of
 from .transactions import Transaction
 from .users import NOBODY
-
-if TYPE_CHECKING:
-    from .server import KvServer
 
 logger = logging.getLogger("paxos")
 
@@ -39,6 +41,71 @@ _PAUSE_BYTES: Final = 4 * 1024 * 1024
 _WRITE_BYTES: Final = 256 * 1024
 #: A connection that holds fewer bytes is not counted.
 _FEW_BYTES: Final = 4096
+#: Seconds between two warnings about clients.
+_WARN_PERIOD: Final = 60.0
+
+
+class Clients:
+    """All connections of a server, and their common limits: ``most`` connections, which hold at most ``memory`` bytes."""
+
+    def __init__(self, most: int, memory: int) -> None:
+        self.most = most
+        self.connections: set[Connection] = set()
+        self.strangers: dict[Stranger, None] = {}
+        self.handshakes = Handshakes()
+        self.working: set[asyncio.Task[None]] = set()
+        self.ids = itertools.count(1)
+        self._memory = memory
+        self._held = 0
+        self._past_commands = 0  # of the connections that have ended
+        self._warned = -_WARN_PERIOD
+
+    def warn(self, text: str) -> None:
+        """Logs a warning about a client, at most one a minute. So clients cannot fill the log."""
+        now = time.monotonic()
+        if now - self._warned >= _WARN_PERIOD:
+            self._warned = now
+            logger.warning("%s. Further warnings about clients are suppressed for %d s", text, _WARN_PERIOD)
+
+    def release(self, connection: Connection) -> None:
+        """Forgets a connection that has ended. You may repeat the call."""
+        if connection in self.connections:
+            self.connections.remove(connection)
+            self._past_commands += connection.commands
+        self.handshakes.discard(connection)
+
+    def count_commands(self) -> int:
+        """Returns the number of commands that all clients have sent since the start."""
+        return self._past_commands + sum([connection.commands for connection in self.connections])
+
+    def count_bytes(self, more: int) -> None:
+        """Counts that a connection holds ``more`` bytes than before. If all clients together hold too many bytes,
+        disconnects the clients that hold the most."""
+        self._held += more
+        while more > 0 and self._held > self._memory:
+            largest = max(self.connections, key=lambda one: one.held)
+            self.warn(
+                f"the clients hold {self._held} bytes, and the limit is {self._memory}. The one that holds the "
+                f"most was disconnected: {largest.session.address} with {largest.held} bytes"
+            )
+            largest.drop("the commands and answers of all clients need too much memory, and those of this one the most")
+
+    def work(self, connection: Connection, work: Work) -> None:
+        """Starts an action of this node. Its result becomes the reply to the connection."""
+        task = asyncio.get_running_loop().create_task(self._work(connection, work))
+        self.working.add(task)
+        task.add_done_callback(self.working.discard)
+
+    async def _work(self, connection: Connection, work: Work) -> None:
+        reply: Reply
+        try:
+            reply = await work.start()
+        except PaxosError as error:
+            reply = ErrorReply(f"ERR {error}")
+        except Exception as error:  # for example, snapshot() of the state machine may raise any exception
+            logger.exception("an action that a client asked this node for has failed")
+            reply = ErrorReply(f"ERR {type(error).__name__}: {error}")
+        connection.complete([reply])
 
 
 class Connection(asyncio.Protocol):
@@ -54,14 +121,16 @@ class Connection(asyncio.Protocol):
     skips ``_queue`` and ``_ready``; see :mod:`paxos.kv._plain`.
     """
 
-    def __init__(self, server: KvServer) -> None:
+    def __init__(self, server: Service, clients: Clients, certificates: Certificates | None) -> None:
         self._server = server
+        self._clients = clients
+        self._certificates = certificates
         self._reader = RequestReader(server.max_value)
         self._queue: deque[Entry] = deque()
         self._unanswered = 0  # size of the commands in `_queue` and `_batch`
         self._batch: Sequence[Entry] = ()
         self._batch_size = 0
-        self._transaction: Transaction | None = None  # the one that the batch was sent as
+        self._transaction: Transaction | None = None  # the batch, if it was sent as a transaction
         self._ready: deque[object] = deque()
         self._transport: asyncio.Transport | None = None
         self._tunnel: Tunnel | None = None
@@ -71,31 +140,32 @@ class Connection(asyncio.Protocol):
         self._writable = True
         self._taking = False  # whether `_take` will be called soon
         self._closing = False  # True: take no more commands, and close after the last reply
-        self._quiet = False  # True: `_go_on` has nothing to do, also not after the batch
+        self._idle = False  # True: `_send_and_start` has nothing to do, also not after the batch
         self._batch_limit = min(BATCH_BYTES, server.max_value)
-        self.held = 0  # what the server has counted for this connection
+        self.held = 0  # bytes that `clients` has counted for this connection
+        self.commands = 0  # number of commands that the client has sent
 
     def connection_made(self, base: asyncio.BaseTransport) -> None:
         # Do not use isinstance() here, because the transports of uvloop are not subclasses of asyncio.Transport.
         transport = cast("asyncio.Transport", base)
-        server = self._server
         peer = transport.get_extra_info("peername")
         address = f"{peer[0]}:{peer[1]}" if isinstance(peer, tuple) else "?"
-        self.session = Session(server, next(server.client_ids), address)
+        self.session = Session(self._server, next(self._clients.ids), address)
         self._transport = transport
-        server.connections.add(self)
-        if server.access.certificates is not None:
-            self._tunnel = Tunnel(server.access.certificates.context, transport)
-        self._review(0)
+        self._clients.connections.add(self)
+        if self._certificates is not None:
+            self._tunnel = Tunnel(self._certificates.context, transport)
+        self._limit_stranger(0)
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._transport = None
         self._closing = True
         self._queue.clear()
         self._ready.clear()
-        self._server.release(self)
-        self._server.handshakes.discard(self)
-        self._review(0)
+        self._hold(0)
+        self._clients.release(self)
+        self.session.operator.close()
+        self._limit_stranger(0)
 
     def eof_received(self) -> bool:
         # The client has closed its side of the connection. Its commands still get their replies.
@@ -107,15 +177,15 @@ class Connection(asyncio.Protocol):
 
     def resume_writing(self) -> None:
         self._writable = True
-        self._go_on()
+        self._send_and_start()
 
     def data_received(self, data: bytes) -> None:
         if (tunnel := self._tunnel) is None or tunnel.open:
             self._receive(data)
         elif not self._closing:
             self._pause(True)
-            self._server.handshakes.add(self, lambda: tunnel.shake(data), lambda: self._receive(data))
-            self._server.hold(self, len(data))
+            self._clients.handshakes.add(self, lambda: tunnel.shake(data), lambda: self._receive(data))
+            self._hold(len(data))
 
     def _receive(self, data: bytes) -> None:
         if self._closing:
@@ -125,7 +195,7 @@ class Connection(asyncio.Protocol):
                 self._receive(data[:left])
                 self._receive(data[left:])
                 return
-            stranger.bytes_left -= len(data)
+            stranger.count_bytes(len(data))
         if self._tunnel is not None:
             try:
                 data = self._tunnel.receive(data)
@@ -133,9 +203,9 @@ class Connection(asyncio.Protocol):
                 self._reject(f"TLS has failed: {reason_of(error)}")
                 return
             if self._tunnel.ended:
-                self._quiet = False
+                self._idle = False
         if (
-            self._quiet
+            self._idle
             and not self._batch
             and stranger is None
             and (plain := plain_commands(data, self.session.user.unchecked, BATCH_VALUES, self._batch_limit))
@@ -143,34 +213,38 @@ class Connection(asyncio.Protocol):
             values, size, writes = plain
             self._batch = values
             self._batch_size = self._unanswered = size
-            self._server.commands += len(values)
+            self.commands += len(values)
             lanes = self._server.lanes
             if len(lanes) > 1:
                 Parts(lanes, self, values)
             else:
                 (lanes[0].proposer if writes else lanes[0].reader).submit(self, values, size)
             if size > _FEW_BYTES:
-                self._go_on()
+                self._send_and_start()
         else:
             self._reader.feed(data)
             self._take()
 
-    def _review(self, commands: int) -> None:
+    def _limit_stranger(self, commands: int) -> None:
         """Begins, enforces or ends the limits for a stranger. ``commands``: how many the client has just sent."""
-        server, stranger = self._server, self._stranger
+        clients, stranger = self._clients, self._stranger
         known = self.session.user is not NOBODY and (self._tunnel is None or self._tunnel.open)
         if known or self._transport is None:
             if stranger is not None:
                 stranger.leave()
                 self._stranger = None
         elif stranger is None:
-            self._stranger = Stranger(server.strangers, len(server.connections) >= server.max_clients, self._reject)
+            self._stranger = Stranger(clients.strangers, len(clients.connections) >= clients.most, self._reject)
         else:
-            stranger.commands_left -= commands
-            stranger.check()
+            stranger.count_commands(commands)
+
+    def _hold(self, held: int) -> None:
+        """Reports how many bytes this connection holds now."""
+        more, self.held = held - self.held, held
+        self._clients.count_bytes(more)
 
     def _reject(self, why: str) -> None:
-        self._server.warn(f"{self.session.address} was disconnected: {why}")
+        self._clients.warn(f"{self.session.address} was disconnected: {why}")
         self.drop(why)
 
     def _take(self) -> None:
@@ -178,9 +252,8 @@ class Connection(asyncio.Protocol):
         self._taking = False
         if self._closing:
             return
-        server = self._server
         session = self.session
-        max_value = server.max_value
+        max_value = self._server.max_value
         queue = self._queue
         try:
             commands = self._reader.commands(self._stranger.commands_left if self._stranger else _PAUSE_COMMANDS)
@@ -189,7 +262,7 @@ class Connection(asyncio.Protocol):
             queue.append(Local(ErrorReply(f"ERR {error}"), close=True))
             self._closing = True
         for words in commands:
-            server.commands += 1
+            self.commands += 1
             entry = dispatch(session, words)
             if type(entry) is bytes:
                 size = len(entry)
@@ -204,9 +277,9 @@ class Connection(asyncio.Protocol):
                 self._closing = True
                 break
             queue.append(entry)
-        self._go_on()
+        self._send_and_start()
         if self._stranger is not None or session.user is NOBODY:
-            self._review(len(commands))
+            self._limit_stranger(len(commands))
         if self._tunnel is not None and self._tunnel.ended and not self._reader.more:
             self.finish()
 
@@ -226,8 +299,8 @@ class Connection(asyncio.Protocol):
             and (out := plain_replies(outcomes, self._protocol, _WRITE_BYTES))
         ):
             (self._tunnel or self._transport).write(out)
-            if not (self._quiet and self._writable):
-                self._go_on()
+            if not (self._idle and self._writable):
+                self._send_and_start()
             return
         at = 0
         ready = self._ready
@@ -237,13 +310,13 @@ class Connection(asyncio.Protocol):
             else:
                 ready.append(outcomes[at])
                 at += 1
-        self._go_on()
+        self._send_and_start()
 
     def finish(self) -> None:
         """Takes no more commands, and closes the connection after the last reply."""
         self._closing = True
         self._pause(True)
-        self._go_on()
+        self._send_and_start()
 
     def end(self) -> None:
         """Closes the connection now. Replies that the transport has accepted are still sent."""
@@ -262,7 +335,7 @@ class Connection(asyncio.Protocol):
         transport.abort()
         self.connection_lost(None)
 
-    def _go_on(self) -> None:
+    def _send_and_start(self) -> None:
         """Sends replies, starts the next batch, and decides whether to read from the client. Call this after each
         event."""
         transport = self._transport
@@ -283,14 +356,14 @@ class Connection(asyncio.Protocol):
         if not self._writable:
             held += transport.get_write_buffer_size() + sum(map(size_of, ready))
         if held > _FEW_BYTES or self.held:
-            self._server.hold(self, held)
+            self._hold(held)
         waiting = len(queue) + len(self._batch) + len(ready)
-        self._quiet = not (waiting or held or self._closing) and self._writable and self.session.multi is None
+        self._idle = not (waiting or held or self._closing) and self._writable and self.session.multi is None
         if self._closing:
             if not waiting:
                 self.end()
             return
-        # After a pause, go on when half of the limits is free again.
+        # After a pause, the server reads again when half of the limits is free.
         share = 1 if self._reading else 2
         if waiting * share > _PAUSE_COMMANDS or self._unanswered * share > _PAUSE_BYTES or not self._writable:
             self._pause(True)
@@ -299,7 +372,7 @@ class Connection(asyncio.Protocol):
             if not self._taking:
                 self._taking = True
                 asyncio.get_running_loop().call_soon(self._take)
-        elif not self._reading and self not in self._server.handshakes:
+        elif not self._reading and self not in self._clients.handshakes:
             self._pause(False)
 
     def _start(self) -> None:
@@ -311,7 +384,7 @@ class Connection(asyncio.Protocol):
         self._batch_size = 0
         if type(first) is Work:
             batch.append(queue.popleft())
-            self._server.work(self, first)
+            self._clients.work(self, first)
             return
         lanes = self._server.lanes
         if type(first) is Transaction:

@@ -1,4 +1,4 @@
-"""Spreads the keys over several Paxos groups: which group has a key, and how a batch of commands reaches all of them.
+"""Spreads the keys over several Paxos groups: finds or makes these groups, and says which group has a key.
 
 The key decides the *slot*, a number below 16,384, as in Redis Cluster. Each group has a range of slots. A command with
 several keys, and a transaction, must use a single slot. So it needs one group only, also in a cluster with more groups.
@@ -13,18 +13,15 @@ import asyncio
 import logging
 from binascii import crc_hqx
 from collections.abc import Iterable, Sequence
-from typing import TYPE_CHECKING, Final, Protocol, cast
+from typing import TYPE_CHECKING, Final, cast
 
-from paxos import NodeClosed, PaxosError, Refused
+from paxos import NodeClosed, PaxosError
 
 from . import values as v
 from .replies import ErrorReply
-from .transactions import Transaction
 
 if TYPE_CHECKING:
     from paxos import Node, NodeGroup
-
-    from .lanes import Lane
 
 logger = logging.getLogger("paxos")
 
@@ -38,12 +35,6 @@ _AGAIN: Final = 0.1
 _TELL_EVERY: Final = 5.0
 
 CROSS_SLOT: Final = ErrorReply("CROSSSLOT Keys in request don't hash to the same slot")
-
-
-class Caller(Protocol):
-    """Has submitted a batch, and gets its outcomes."""
-
-    def complete(self, outcomes: Sequence[object], /) -> None: ...
 
 
 def slot_of(key: bytes) -> int:
@@ -118,88 +109,3 @@ async def wait_for_masters(groups: Sequence[NodeGroup], timeout: float) -> None:
     found = await asyncio.gather(*(group.wait_ready(timeout) for group in groups), return_exceptions=True)
     if missing := sum(1 for error in found if error is not None):
         logger.warning("%d of %d groups of keys have no master yet", missing, len(groups))
-
-
-class Parts:
-    """A batch of commands for several groups. Each group gets its part as one batch, and all groups work at the same
-    time.
-
-    ``caller.complete`` gets the outcomes of all commands together, in the order of the commands.
-    """
-
-    def __init__(self, lanes: Sequence[Lane], caller: Caller, commands: Sequence[bytes]) -> None:
-        self._caller = caller
-        self._commands = commands
-        self._outcomes: list[list[object]] = [[] for _ in commands]
-        parts: dict[int, _Part] = {}
-        count = len(lanes)
-        for place, command in enumerate(commands):
-            if command[1] in v.ALL_KEYS:
-                share = _share(command, count)
-                for number in range(count):
-                    parts.setdefault(number, _Part(self)).add(place, share)
-            else:
-                number = group_of(slot_of(v.first_key(command)), count)
-                if number not in parts:
-                    parts[number] = _Part(self)
-                parts[number].add(place, command)
-        self._missing = len(parts)
-        for number, part in parts.items():
-            part.submit(lanes[number])
-
-    def take(self, places: Sequence[int], outcomes: Sequence[object]) -> None:
-        """Receives the outcomes of one group."""
-        for place, outcome in zip(places, outcomes, strict=True):
-            self._outcomes[place].append(outcome)
-        self._missing -= 1
-        if not self._missing:
-            self._caller.complete(
-                [_together(command, found) for command, found in zip(self._commands, self._outcomes, strict=True)]
-            )
-
-
-class _Part:
-    """The commands of a batch for one group."""
-
-    def __init__(self, whole: Parts) -> None:
-        self._whole = whole
-        self._places: list[int] = []
-        self._commands: list[bytes] = []
-        self._transaction: Transaction | None = None
-
-    def add(self, place: int, command: bytes) -> None:
-        self._places.append(place)
-        self._commands.append(command)
-
-    def submit(self, lane: Lane) -> None:
-        size = sum(map(len, self._commands))
-        self._transaction = lane.submit(self, self._commands, size)
-
-    def complete(self, outcomes: Sequence[object]) -> None:
-        if self._transaction is not None:
-            outcomes = self._transaction.replies(outcomes[0])
-        self._whole.take(self._places, outcomes)
-
-
-def _share(command: bytes, count: int) -> bytes:
-    """Returns what each of ``count`` groups gets of a command for all keys. Each may use an equal part of the memory."""
-    if command[1] != v.OP_MAXMEMORY:
-        return command
-    limit, fixed = v.decode_maxmemory(command)
-    return v.encode_maxmemory(-(-limit // count), fixed)
-
-
-def _together(command: bytes, found: Sequence[object]) -> object:
-    """Returns the outcome of a command, from the outcomes of all groups that have executed it."""
-    if len(found) == 1:
-        return found[0]
-    errors = [outcome for outcome in found if isinstance(outcome, PaxosError | ErrorReply)]
-    if not errors and command[1] == v.OP_DBSIZE:
-        return sum(cast("Sequence[int]", found))
-    if not errors and command[1] == v.OP_KEYS:
-        return [key for keys in cast("Sequence[list[bytes]]", found) for key in keys]
-    if not errors:
-        return found[0]
-    if command[1] in v.READ_ONLY or (len(errors) == len(found) and all(isinstance(error, Refused) for error in errors)):
-        return errors[0]
-    return ErrorReply(f"UNKNOWN perhaps only some groups have executed this command, so repeat it: {errors[0]}")

@@ -6,7 +6,7 @@ import os
 from collections.abc import Collection, Sequence
 from typing import TYPE_CHECKING, Final
 
-from paxos.remote.status_fields import status_fields
+from paxos.remote.operators import status_fields
 
 from .groups import slots_of
 

@@ -6,8 +6,8 @@ call. :class:`_Calls` makes these calls. A :class:`Lane` has one object for writ
 A batch of read-only commands writes nothing to the log. If a batch has both reads and writes, it becomes a transaction
 (see :mod:`paxos.kv.transactions`). Splitting the batch would cost additional round trips.
 
-If the keys are in several groups, each group has a :class:`Lane`, and a batch is split into one for each group; see
-:mod:`paxos.kv.groups`.
+If the keys are in several groups, each group has a :class:`Lane`, and :class:`Parts` splits a batch into one batch
+for each group.
 """
 
 from __future__ import annotations
@@ -15,14 +15,14 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, Protocol, cast
 
 from paxos import Consistency, OutcomeUnknown, PartialOutcome, PaxosError, Refused, ValueTooLarge
 
-from .groups import Caller
+from . import values as v
+from .groups import group_of, slot_of
 from .replies import ErrorReply
 from .transactions import Transaction
-from .values import READ_ONLY
 
 if TYPE_CHECKING:  # a process that only makes snapshots of the state machine needs no nodes
     from paxos import NodeGroup
@@ -32,6 +32,12 @@ logger = logging.getLogger("paxos")
 #: Limits for one batch of a connection, and for one call of the node.
 BATCH_VALUES: Final = 512
 BATCH_BYTES: Final = 256 * 1024
+
+
+class Caller(Protocol):
+    """The object that has submitted a batch. It gets the outcomes of this batch."""
+
+    def complete(self, outcomes: Sequence[object], /) -> None: ...
 
 
 def error_reply(error: BaseException) -> ErrorReply:
@@ -49,7 +55,7 @@ def error_reply(error: BaseException) -> ErrorReply:
 
 
 class Lane:
-    """The way of all commands to one group."""
+    """Passes the commands of all connections to one group."""
 
     def __init__(self, group: NodeGroup, timeout: float, reads: Consistency) -> None:
         self.group = group
@@ -67,7 +73,7 @@ class Lane:
 
     def submit(self, caller: Caller, commands: list[bytes], size: int) -> Transaction | None:
         """Takes a batch. If it has both reads and writes, returns the transaction that they became."""
-        reads = sum([command[1] in READ_ONLY for command in commands])
+        reads = sum([command[1] in v.READ_ONLY for command in commands])
         if 0 < reads < len(commands):
             return self.submit_transaction(caller, Transaction(commands, size))
         (self.reader if reads else self.proposer).submit(caller, commands, size)
@@ -147,3 +153,88 @@ class _Calls:
         for caller, size in group:
             caller.complete(outcomes[at : at + size])
             at += size
+
+
+class Parts:
+    """A batch of commands for several groups. Each group gets its part as one batch, and all groups work at the same
+    time.
+
+    ``caller.complete`` gets the outcomes of all commands together, in the order of the commands.
+    """
+
+    def __init__(self, lanes: Sequence[Lane], caller: Caller, commands: Sequence[bytes]) -> None:
+        self._caller = caller
+        self._commands = commands
+        self._outcomes: list[list[object]] = [[] for _ in commands]
+        parts: dict[int, _Part] = {}
+        count = len(lanes)
+        for place, command in enumerate(commands):
+            if command[1] in v.ALL_KEYS:
+                share = _share(command, count)
+                for number in range(count):
+                    parts.setdefault(number, _Part(self)).add(place, share)
+            else:
+                number = group_of(slot_of(v.first_key(command)), count)
+                if number not in parts:
+                    parts[number] = _Part(self)
+                parts[number].add(place, command)
+        self._missing = len(parts)
+        for number, part in parts.items():
+            part.submit(lanes[number])
+
+    def take(self, places: Sequence[int], outcomes: Sequence[object]) -> None:
+        """Receives the outcomes of one group."""
+        for place, outcome in zip(places, outcomes, strict=True):
+            self._outcomes[place].append(outcome)
+        self._missing -= 1
+        if not self._missing:
+            self._caller.complete(
+                [_together(command, found) for command, found in zip(self._commands, self._outcomes, strict=True)]
+            )
+
+
+class _Part:
+    """The commands of a batch for one group."""
+
+    def __init__(self, whole: Parts) -> None:
+        self._whole = whole
+        self._places: list[int] = []
+        self._commands: list[bytes] = []
+        self._transaction: Transaction | None = None
+
+    def add(self, place: int, command: bytes) -> None:
+        self._places.append(place)
+        self._commands.append(command)
+
+    def submit(self, lane: Lane) -> None:
+        size = sum(map(len, self._commands))
+        self._transaction = lane.submit(self, self._commands, size)
+
+    def complete(self, outcomes: Sequence[object]) -> None:
+        if self._transaction is not None:
+            outcomes = self._transaction.replies(outcomes[0])
+        self._whole.take(self._places, outcomes)
+
+
+def _share(command: bytes, count: int) -> bytes:
+    """Returns what each of ``count`` groups gets of a command for all keys. Each may use an equal part of the memory."""
+    if command[1] != v.OP_MAXMEMORY:
+        return command
+    limit, fixed = v.decode_maxmemory(command)
+    return v.encode_maxmemory(-(-limit // count), fixed)
+
+
+def _together(command: bytes, found: Sequence[object]) -> object:
+    """Returns the outcome of a command, from the outcomes of all groups that have executed it."""
+    if len(found) == 1:
+        return found[0]
+    errors = [outcome for outcome in found if isinstance(outcome, PaxosError | ErrorReply)]
+    if not errors and command[1] == v.OP_DBSIZE:
+        return sum(cast("Sequence[int]", found))
+    if not errors and command[1] == v.OP_KEYS:
+        return [key for keys in cast("Sequence[list[bytes]]", found) for key in keys]
+    if not errors:
+        return found[0]
+    if command[1] in v.READ_ONLY or (len(errors) == len(found) and all(isinstance(error, Refused) for error in errors)):
+        return errors[0]
+    return ErrorReply(f"UNKNOWN perhaps only some groups have executed this command, so repeat it: {errors[0]}")

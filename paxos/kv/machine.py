@@ -204,7 +204,7 @@ class KvStateMachine(StateMachine):
         results: list[object] = []
         for query in queries:
             if isinstance(query, Transaction):
-                query.answer = self._together(True, query.watched, [b""] * len(query.commands), query.commands)
+                query.take_answer(self._together(True, query.watched, [b""] * len(query.commands), query.commands))
                 results.append(None)
                 continue
             operation = reads.get(query[1]) if len(query) > 1 else None
@@ -220,7 +220,7 @@ class KvStateMachine(StateMachine):
         asked = ASKED.get(token)
         answer = self._together(whole, watched, writes, asked.commands if asked is not None else None)
         if asked is not None:
-            asked.answer = answer
+            asked.take_answer(answer)
         # All nodes have the same result, also those that were not asked.
         return None
 

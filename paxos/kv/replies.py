@@ -61,6 +61,18 @@ OK: Final = Status(b"OK")
 PONG: Final = Status(b"PONG")
 
 
+@dataclass(slots=True)
+class Local:
+    """A reply that the server knows without asking the node."""
+
+    reply: Reply
+    close: bool = False
+    """Whether the connection ends after this reply."""
+    protocol: int = 0
+    """The RESP version of this reply and of later replies, or 0 to keep the version. Replies to earlier commands keep
+    the old version, even if they have not been sent yet."""
+
+
 def size_of(reply: object) -> int:
     """Returns the approximate size of a reply for the client, in bytes."""
     if type(reply) is bytes:

@@ -1,9 +1,6 @@
-"""The server: it manages the connections.
+"""The server: it listens for clients, and gives their commands access to the node.
 
 A command passes through :mod:`paxos.kv.connection` and :mod:`paxos.kv.lanes` to the node.
-
-What clients have sent, and answers that they have not taken, need memory. The server counts these bytes. If all clients
-together hold too many, it disconnects the client that holds the most.
 
 All objects belong to one event loop, and none of them is thread-safe.
 """
@@ -11,7 +8,6 @@ All objects belong to one event loop, and none of them is thread-safe.
 from __future__ import annotations
 
 import asyncio
-import itertools
 import logging
 import socket
 import time
@@ -22,15 +18,13 @@ from paxos import ConfigError, Consistency, PaxosError
 from paxos.remote.listener import Listener
 
 from .access import Access
-from .commands import Session, Work
-from .connection import Connection
+from .connection import Clients, Connection
 from .groups import group_of
 from .info import info_text
 from .lanes import Lane, error_reply
 from .memory import available_memory
-from .replies import ErrorReply, Reply
-from .strangers import Stranger
-from .tls import Handshakes
+from .replies import OK, Reply
+from .session import Session
 from .values import OP_MEMORY, encode_bare
 
 if TYPE_CHECKING:  # a process that only makes snapshots of the state machine needs no nodes
@@ -43,9 +37,6 @@ MAX_VALUE: Final = 10 * 1024 * 1024
 
 #: Default limit for the number of clients.
 MAX_CLIENTS: Final = 10_000
-
-#: Seconds between two warnings about clients.
-_WARN_PERIOD: Final = 60.0
 
 
 class KvServer:
@@ -77,21 +68,12 @@ class KvServer:
         access: Access | None = None,
     ) -> None:
         self.access = access or Access()
-        self.strangers: dict[Stranger, None] = {}
-        self.handshakes = Handshakes()
-        self._renewing: asyncio.Task[None] | None = None
         self.node: Node = node
         self.max_value = max_value
-        self.max_clients = max_clients
-        self.connections: set[Connection] = set()
-        self._client_memory = client_memory or max(available_memory() // 8, 4 * max_value)
-        self._held = 0
-        self._warned = -_WARN_PERIOD
-        self.commands = 0
-        self._timeout = timeout
+        self.clients = Clients(max_clients, client_memory or max(available_memory() // 8, 4 * max_value))
         self.lanes = [Lane(group, timeout, reads) for group in groups or (node,)]
-        self.working: set[asyncio.Task[None]] = set()
-        self.client_ids = itertools.count(1)
+        self._timeout = timeout
+        self._renewing: asyncio.Task[None] | None = None
         self._started = time.monotonic()
         self._listener: Listener | None = None
 
@@ -118,8 +100,8 @@ class KvServer:
             )
         self._listener = Listener(
             sock,
-            lambda: Connection(self),
-            lambda starting: len(self.connections) + starting >= self.max_clients,
+            lambda: Connection(self, self.clients, self.access.certificates),
+            lambda starting: len(self.clients.connections) + starting >= self.clients.most,
             self.warn,
         )
 
@@ -137,10 +119,10 @@ class KvServer:
             self._listener = None
         if self._renewing is not None:
             self._renewing.cancel()
-        for connection in list(self.connections):
+        for connection in list(self.clients.connections):
             connection.finish()
-        self.handshakes.close()
-        under_way: list[asyncio.Future[Any]] = [*self.working]
+        self.clients.handshakes.close()
+        under_way: list[asyncio.Future[Any]] = [*self.clients.working]
         for lane in self.lanes:
             under_way += [*lane.proposer.under_way, *lane.reader.under_way]
         if under_way:
@@ -148,11 +130,11 @@ class KvServer:
             # Callbacks write the replies, and they may run after this task. So this task waits for one more iteration
             # of the event loop.
             await asyncio.sleep(0)
-        for connection in list(self.connections):
+        for connection in list(self.clients.connections):
             connection.end()
-        for work in self.working:
+        for work in self.clients.working:
             work.cancel()
-        await asyncio.gather(*self.working, return_exceptions=True)
+        await asyncio.gather(*self.clients.working, return_exceptions=True)
 
     @property
     def spread(self) -> bool:
@@ -167,27 +149,8 @@ class KvServer:
         """The text of ``INFO``. ``memory``: the result of :meth:`memory`, for the section of this name."""
         uptime = time.monotonic() - self._started
         groups = [lane.group.status() for lane in self.lanes] if self.spread and "groups" in sections else []
-        return info_text(
-            self.node.status(), sections, len(self.connections), uptime, self.commands, memory, groups, self.spread
-        )
-
-    async def checkpoint(self) -> int:
-        """Makes a checkpoint of all data of this node. Returns the number of instances that it covers."""
-        covered = await self.node.checkpoint()
-        for lane in self.lanes if self.spread else ():
-            covered += await lane.group.checkpoint()
-        return covered
-
-    async def skip(self, instance: int, place: int, checksum: str) -> None:
-        """Skips a value at which this node has failed; see :meth:`paxos.Node.skip`."""
-        failed = [lane.group for lane in self.lanes if lane.group.status().state_machine_error is not None]
-        for group in failed[:-1]:
-            try:
-                await group.skip(instance, place, checksum)
-            except ConfigError:  # it has failed at another value
-                continue
-            return
-        await (failed[-1] if failed else self.node).skip(instance, place, checksum)
+        clients, commands = len(self.clients.connections), self.clients.count_commands()
+        return info_text(self.node.status(), sections, clients, uptime, commands, memory, groups, self.spread)
 
     async def memory(self) -> Sequence[int] | None:
         """Returns the bytes that the data needs, their limit or 0, and 1 if an operator has chosen the limit. Returns
@@ -213,51 +176,23 @@ class KvServer:
         except PaxosError as error:
             return error_reply(error)
 
+    async def load_users(self, asker: Session) -> Reply:
+        """Answers ``ACL LOAD``. A connection ends if it has lost its password or a right."""
+        await self.access.reload()
+        logger.info("the users were loaded again, at the request of %s", asker.address)
+        for connection in list(self.clients.connections):
+            if connection.session.renew_user():
+                continue
+            if connection.session is asker:
+                connection.finish()
+            else:  # its queue and its transaction may hold commands that were checked against the old rights
+                connection.drop("the password or the rights of this user have changed: connect again")
+        return OK
+
     def warn(self, text: str) -> None:
-        """Logs a warning about a client, at most one a minute. So clients cannot fill the log."""
-        now = time.monotonic()
-        if now - self._warned >= _WARN_PERIOD:
-            self._warned = now
-            logger.warning("%s. Further warnings about clients are suppressed for %d s", text, _WARN_PERIOD)
-
-    def release(self, connection: Connection) -> None:
-        """Forgets a connection that has ended."""
-        self._held -= connection.held
-        connection.held = 0
-        self.connections.discard(connection)
-        if connection.session.backup is not None:
-            connection.session.backup.close()
-
-    def hold(self, connection: Connection, held: int) -> None:
-        """Counts the bytes that a connection holds now. Disconnects the clients that hold the most if all together hold
-        too many."""
-        self._held += held - connection.held
-        connection.held = held
-        while self._held > self._client_memory:
-            largest = max(self.connections, key=lambda one: one.held)
-            self.warn(
-                f"the clients hold {self._held} bytes, and the limit is {self._client_memory}. The one that holds the "
-                f"most was disconnected: {largest.session.address} with {largest.held} bytes"
-            )
-            largest.drop("the commands and answers of all clients need too much memory, and those of this one the most")
+        """Logs a warning about a client, at most one a minute."""
+        self.clients.warn(text)
 
     def sessions(self) -> list[Session]:
         """The sessions of all connections, oldest first."""
-        return sorted((connection.session for connection in self.connections), key=lambda s: s.client_id)
-
-    def work(self, connection: Connection, work: Work) -> None:
-        """Starts an action of this node. Its result becomes the reply to the connection."""
-        task = asyncio.get_running_loop().create_task(self._work(connection, work))
-        self.working.add(task)
-        task.add_done_callback(self.working.discard)
-
-    async def _work(self, connection: Connection, work: Work) -> None:
-        reply: Reply
-        try:
-            reply = await work.start()
-        except PaxosError as error:
-            reply = ErrorReply(f"ERR {error}")
-        except Exception as error:  # for example, snapshot() of the state machine may raise any exception
-            logger.exception("an action that a client asked this node for has failed")
-            reply = ErrorReply(f"ERR {type(error).__name__}: {error}")
-        connection.complete([reply])
+        return sorted((connection.session for connection in self.clients.connections), key=lambda s: s.client_id)

@@ -18,7 +18,7 @@ class Stranger:
     """The remaining limits of a stranger. ``drop`` disconnects the client with a reason, and must call :meth:`leave`.
 
     ``crowd`` has all strangers of the server, oldest first. If there are too many, or if the server is ``full``, the oldest
-    one must go. So silent connections cannot lock out a client that has a password.
+    stranger is disconnected. So silent connections cannot lock out a client that has a password.
     """
 
     def __init__(self, crowd: dict[Stranger, None], full: bool, drop: Callable[[str], None]) -> None:
@@ -33,8 +33,13 @@ class Stranger:
         self.bytes_left = BYTES
         self.commands_left = COMMANDS
 
-    def check(self) -> None:
-        """Disconnects the client if it has nothing left."""
+    def count_bytes(self, count: int) -> None:
+        """Counts bytes that the client has sent."""
+        self.bytes_left -= count
+
+    def count_commands(self, count: int) -> None:
+        """Counts commands that the client has sent. Disconnects the client if it has no bytes or commands left."""
+        self.commands_left -= count
         if not (self.bytes_left and self.commands_left):
             self._drop(f"a client must authenticate within its first {COMMANDS} commands and {BYTES} bytes")
 

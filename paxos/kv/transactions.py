@@ -15,14 +15,11 @@ from __future__ import annotations
 
 import os
 from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING, Final
+from typing import Final
 from weakref import WeakValueDictionary
 
-from .replies import MAX_ANSWER, ErrorReply, Reply, size_of, too_large
+from .replies import MAX_ANSWER, ErrorReply, Local, Reply, size_of, too_large
 from .values import READ_ONLY, encode_exec
-
-if TYPE_CHECKING:
-    from .commands import Local
 
 #: A version that no watched key has.
 NEVER: Final = 0
@@ -38,7 +35,7 @@ class Transaction:
     it until then. ``group``: the place of the group that has the keys, if there are several.
     """
 
-    __slots__ = ("__weakref__", "_entries", "answer", "commands", "group", "size", "watched", "whole")
+    __slots__ = ("__weakref__", "_answer", "_entries", "commands", "group", "size", "watched", "whole")
 
     def __init__(
         self,
@@ -53,8 +50,7 @@ class Transaction:
         self.group = group
         self.whole = watched is not None
         self.watched = watched or {}
-        #: What the state machine answers: a reply for each command, or one that is not a list for all of them.
-        self.answer: Reply = ErrorReply("UNKNOWN this node has not executed the commands itself")
+        self._answer: Reply = ErrorReply("UNKNOWN this node has not executed the commands itself")
 
     @property
     def reads(self) -> bool:
@@ -68,10 +64,14 @@ class Transaction:
         writes = [b"" if command[1] in READ_ONLY else command for command in self.commands]
         return encode_exec(token, self.whole, self.watched, writes)
 
+    def take_answer(self, answer: Reply) -> None:
+        """Takes the answer of the state machine: a list with a reply for each command, or one reply for all commands."""
+        self._answer = answer
+
     def replies(self, outcome: object) -> list[object]:
         """Returns the replies for the client. ``outcome``: None if the node has executed the transaction, or an
         error."""
-        answer = self.answer if outcome is None else outcome
+        answer = self._answer if outcome is None else outcome
         if not isinstance(answer, list):
             return [answer] * (1 if self.whole else len(self.commands))
         if not self.whole:

@@ -1,94 +1,386 @@
-"""The commands for people and for the command line ``paxos``. Any Redis client can send them, one at a time::
+"""The commands for operators. The port ``serve=`` and the port for Redis clients both run them from ``COMMANDS``.
+
+The command line ``paxos`` sends these commands, and so can any Redis client::
 
     INFO
+    BACKUP ...                              see paxos.remote.backups
+    PAXOS.CHECKPOINT [GROUP name]
+    PAXOS.SKIP instance place checksum [GROUP name]
+    PAXOS.UPGRADE [GROUP name]
     PAXOS.MEMBERS
-    PAXOS.MEMBER ...                        see paxos.remote.members
-    PAXOS.CHECKPOINT
-    PAXOS.SKIP instance place checksum
-    PAXOS.UPGRADE
+    PAXOS.MEMBER ADD id HOST:PORT [FOLLOWER] [TIMEOUT seconds]
+    PAXOS.MEMBER REMOVE id [FORCE] [TIMEOUT seconds]
+    PAXOS.MEMBER REPLACE old new HOST:PORT [TIMEOUT seconds]
+    PAXOS.MEMBER PROMOTE id [TIMEOUT seconds]
+    PAXOS.MEMBER MOVE id HOST:PORT [TIMEOUT seconds]
 
-They work as in the key-value service.
+The name of the first group is empty. Each command uses only the public methods of a node, and replies when these methods
+have returned.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Final, Protocol
+import asyncio
+import concurrent.futures
+import inspect
+import io
+import threading
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from typing import Any, Final, NamedTuple, Protocol, TypeAlias
 
-from paxos.members.membership import ChangeKind, Members, MembershipChange
-from paxos.node.upgrading import Upgrading
-from paxos.remote.members import Change, members_fields, parse_change
-from paxos.remote.status_fields import status_fields
-from paxos.system.skip_list import value_id
-from paxos.tasks.completion import Completion
+from paxos.errors import CheckpointFailed, ConfigError, NodeClosed, NotAvailable, PaxosError, UnknownGroup
+from paxos.members.membership import Members
+from paxos.remote.backups import BackupSender
+from paxos.status import GroupInfo, NodeStatus
 
-if TYPE_CHECKING:
-    from paxos.group.group import Group
+__all__ = ["COMMANDS", "LIMIT", "Operator", "PublicNode", "group_title", "status_fields"]
 
-__all__ = ["COMMANDS"]
+#: Time limit for ``PAXOS.SKIP`` and ``PAXOS.UPGRADE``, in seconds.
+LIMIT: Final = 30.0
+#: The default and the largest value of ``TIMEOUT``, in seconds.
+_TIMEOUT: Final = 10.0
+_LONGEST: Final = 86400.0
+#: Number of groups that one command asks for a checkpoint at the same time. One slow group then delays no other group.
+_AT_ONCE: Final = 4
+#: Largest number of groups that an error names.
+_NAMED: Final = 10
+_ANY: Final = 1 << 30
 
-_LIMIT: Final = 30.0  # seconds
-
-
-class _Reply(Completion, Protocol):
-    form: Callable[[Any], object] | None
-
-
-def _info(group: Group, reply: _Reply, *sections: bytes) -> None:
-    lines = [f"{name}:{value}" for name, value in status_fields(group.status()).items()]
-    reply.set_result("\r\n".join(["# Paxos", *lines, ""]).encode())
-
-
-def _flat(fields: dict[bytes, Any]) -> list[Any]:
-    """Returns names and values in turn, as Redis clients expect them."""
-    return [each for pair in fields.items() for each in pair]
+Words: TypeAlias = Sequence[bytes]
 
 
-def _told(group: Group, members: Members) -> list[Any]:
-    others = group.changes.groups
-    return members_fields(members, () if others is None else others.all(), _flat)
+class PublicGroup(Protocol):
+    """The methods of a ``NodeGroup`` or ``SyncGroup`` that the commands use. :func:`_call` runs the methods that wait."""
+
+    def status(self) -> NodeStatus: ...
+    def checkpoint(self) -> object: ...
+    def skip(self, instance: int, place: int, checksum: str, *, timeout: float) -> object: ...
 
 
-def _members(group: Group, reply: _Reply) -> None:
-    reply.set_result(_told(group, group.changes.present()))
+class PublicNode(PublicGroup, Protocol):
+    """The methods of a ``Node`` or ``SyncNode`` that the commands use, besides those in ``_CHANGES``."""
+
+    def group(self, name: str) -> PublicGroup: ...
+    def groups(self) -> list[GroupInfo]: ...
+    def members(self) -> Members: ...
+    def upgrade(self, *, timeout: float) -> object: ...
+    def open_backup(self, *, partial: bool) -> io.RawIOBase: ...
 
 
-def _checked(change: Change) -> MembershipChange:
-    """Returns the change that the method of a node would make."""
-    kind = ChangeKind[change.method.upper()]
-    if change.options.get("follower"):
-        kind = ChangeKind.ADD_FOLLOWER
-    elif change.options.get("force"):
-        kind = ChangeKind.REMOVE_FORCED
-    *others, node_id = [each for each in change.arguments if isinstance(each, int)]
-    address = next((each for each in change.arguments if isinstance(each, str)), "")
-    return MembershipChange.checked(kind, node_id, others[0] if others else 0, address)
+class Operator:
+    """Runs the commands of one connection. Use it in the event loop of this connection.
+
+    ``make_map`` turns a list of names and values into the reply that the port sends for a map.
+    """
+
+    def __init__(self, node: PublicNode, make_map: Callable[[list[tuple[Any, Any]]], object]) -> None:
+        self.node = node
+        self.backup = BackupSender(lambda partial: node.open_backup(partial=partial))
+        self._make_map = make_map
+
+    async def run(self, words: Words) -> Any:
+        """Runs a command, and returns its reply. The caller has checked the name and the number of words."""
+        return self._reply(await COMMANDS[words[0].upper()].run(self, words[1:]))
+
+    def _reply(self, result: object) -> object:
+        if isinstance(result, dict):
+            return self._make_map([(name.encode(), self._reply(value)) for name, value in result.items()])
+        if isinstance(result, list | tuple):
+            return [self._reply(each) for each in result]
+        return result.encode() if isinstance(result, str) else result
+
+    def close(self) -> None:
+        """Gives up an unfinished backup. Call this when the connection has ended."""
+        self.backup.close()
 
 
-def _member(group: Group, reply: _Reply, *words: bytes) -> None:
-    change = parse_change(list(words))
-    reply.form = lambda members: _told(group, members)
-    group.changes.wish(reply, _checked(change), change.options["timeout"])
+async def _call(method: Callable[..., Any], *arguments: object, **options: object) -> Any:
+    """Calls a method that waits, and returns its result.
+
+    A method of a ``SyncNode`` blocks, so it gets a thread. Calls that hang could use up the threads of a pool, and then the
+    command that repairs the node would never start.
+    """
+    if inspect.iscoroutinefunction(method):
+        return await method(*arguments, **options)
+    outcome: concurrent.futures.Future[object] = concurrent.futures.Future()
+    outcome.set_running_or_notify_cancel()
+
+    def run() -> None:
+        try:
+            outcome.set_result(method(*arguments, **options))
+        except BaseException as error:
+            outcome.set_exception(error)
+
+    threading.Thread(target=run, name="paxos-operator", daemon=True).start()
+    return await asyncio.wrap_future(outcome)
 
 
-def _checkpoint(group: Group, reply: _Reply) -> None:
-    group.checkpoint(reply)
+# ---- arguments ----
 
 
-def _skip(group: Group, reply: _Reply, instance: bytes, place: bytes, checksum: bytes) -> None:
-    group.skipping.begin(reply, value_id(int(instance), int(place), checksum.decode("ascii", "replace")), _LIMIT)
+def _text(word: bytes) -> str:
+    return word[:300].decode("utf-8", "backslashreplace")
 
 
-def _upgrade(group: Group, reply: _Reply) -> None:
-    Upgrading(group.versions, reply, _LIMIT)
+def _is_number(word: bytes) -> bool:
+    return word.isdigit() and len(word) <= 20
 
 
-#: By name: the smallest and the largest number of words after it, and the function that runs the command.
-COMMANDS: Final[dict[bytes, tuple[int, int, Callable[..., None]]]] = {
-    b"INFO": (0, 99, _info),
-    b"PAXOS.CHECKPOINT": (0, 0, _checkpoint),
-    b"PAXOS.MEMBER": (1, 99, _member),
-    b"PAXOS.MEMBERS": (0, 0, _members),
-    b"PAXOS.SKIP": (3, 3, _skip),
-    b"PAXOS.UPGRADE": (0, 0, _upgrade),
+def _id(word: bytes) -> int:
+    if not _is_number(word):
+        raise ConfigError(f"'{_text(word)}' is not a node id: node ids are numbers from 1 on")
+    return int(word)
+
+
+def _seconds(word: bytes) -> float:
+    try:
+        seconds = float(word)
+    except ValueError:
+        seconds = 0.0
+    if not 0 < seconds <= _LONGEST:
+        raise ConfigError(f"TIMEOUT '{_text(word)}': give seconds, up to {_LONGEST:g}")
+    return seconds
+
+
+def _wrong_arguments(command: str) -> ConfigError:
+    return ConfigError(f"wrong number of arguments for '{command}' command")
+
+
+def _group_option(command: str, words: Words) -> str | None:
+    """Returns the name in ``GROUP name``, or None if there are no words."""
+    if not words:
+        return None
+    if len(words) != 2 or words[0].upper() != b"GROUP":
+        raise _wrong_arguments(command)
+    return _text(words[1])
+
+
+# ---- groups ----
+
+
+def _group(node: PublicNode, name: str) -> PublicGroup:
+    return node.group(name) if name else node
+
+
+def group_title(name: str) -> str:
+    """Returns the words for a group in a message."""
+    return f"group {name!r}" if name else "the first group"
+
+
+def _listed(texts: Sequence[str], separator: str) -> str:
+    more = [f"and {len(texts) - _NAMED} more"] if len(texts) > _NAMED else []
+    return separator.join([*texts[:_NAMED], *more])
+
+
+# ---- INFO ----
+
+#: The fields of :class:`paxos.NodeStatus` that ``INFO`` shows as they are, with the prefix ``paxos_``.
+_SHOWN: Final = (
+    "node_id", "role", "master_id", "members_version", "member_role", "formed", "chosen", "applied", "commits",
+    "log_writes", "log_bytes", "log_records", "log_mode", "log_segments", "first_kept", "checkpoint",
+    "votes", "disk_full", "checksum", "elections", "reads", "read_rounds", "pending", "version", "format",
+)  # fmt: skip
+
+
+def status_fields(status: NodeStatus) -> dict[str, object]:
+    """Returns the fields of the section ``paxos`` of ``INFO``, by name."""
+    shown = {f"paxos_{name}": getattr(status, name) for name in _SHOWN}
+    return {
+        **{name: int(value) if isinstance(value, bool) else value for name, value in shown.items()},
+        **({"paxos_groups": status.groups} if status.groups else {}),
+        "paxos_held_back_by": ",".join(map(str, status.held_back_by)),
+        "paxos_peers": ",".join(f"{peer}={'up' if up else 'down'}" for peer, up in sorted(status.peers.items())),
+        "paxos_state_machine_error": " ".join((status.state_machine_error or "").split()),
+        "paxos_checkpoint_error": " ".join((status.checkpoint_error or "").split()),
+        "paxos_alarms": ",".join(f"{kind}={count}" for kind, count in sorted(status.alarms.items())),
+    }
+
+
+async def _info(operator: Operator, sections: Words) -> str:
+    lines = [f"{name}:{value}" for name, value in status_fields(operator.node.status()).items()]
+    return "\r\n".join(["# Paxos", *lines, ""])
+
+
+# ---- PAXOS.CHECKPOINT ----
+
+
+async def _checkpoint(operator: Operator, words: Words) -> dict[str, object]:
+    """Makes a checkpoint of one group, or of all groups that run on this node.
+
+    The reply has the groups with their old and new checkpoints, and the names of the groups that run on other nodes only.
+    """
+    node, name = operator.node, _group_option("paxos.checkpoint", words)
+    if name is None and (groups := node.groups()):
+        return await _checkpoint_all(node, groups)
+    group = _group(node, name or "")
+    return {"groups": [await _checkpoint_of(group, name or "")], "elsewhere": []}
+
+
+async def _checkpoint_of(group: PublicGroup, name: str) -> dict[str, object]:
+    before = group.status()
+    # A new group has no state until its first master has taken over. This is no failure.
+    empty = name and not before.applied and before.state_machine_error is None
+    return {"name": name, "before": before.checkpoint, "checkpoint": 0 if empty else await _call(group.checkpoint)}
+
+
+async def _checkpoint_all(node: PublicNode, groups: Sequence[GroupInfo]) -> dict[str, object]:
+    """Tries all groups, also after a failure. Afterwards raises CheckpointFailed if a group has failed."""
+    own = node.status().node_id
+    names = ["", *(info.name for info in groups)]
+    held = {"", *(info.name for info in groups if own in info.voters and own not in info.leaving)}
+    made: dict[str, object] = {}
+    failed: dict[str, str] = {}
+    elsewhere: list[str] = []
+
+    async def work_through(waiting: Iterator[str]) -> None:
+        for name in waiting:
+            try:
+                made[name] = await _checkpoint_of(_group(node, name), name)
+            except NodeClosed:
+                raise
+            except UnknownGroup:  # the group was dropped meanwhile
+                continue
+            except Exception as error:  # snapshot() of the state machine may raise any exception
+                if isinstance(error, NotAvailable) and name not in held:
+                    elsewhere.append(name)
+                else:
+                    failed[name] = str(error) if isinstance(error, PaxosError) else repr(error)
+
+    waiting = iter(names)
+    await asyncio.gather(*(work_through(waiting) for _ in range(_AT_ONCE)))
+    if failed:
+        reasons = [f"{group_title(name)}: {failed[name]}" for name in names if name in failed]
+        raise CheckpointFailed(
+            f"{len(made)} of the {len(made) + len(failed)} groups on this node have a checkpoint of their present state. "
+            f"The others have failed: {_listed(reasons, '; ')}"
+        )
+    return {"groups": [made[name] for name in names if name in made], "elsewhere": elsewhere}
+
+
+# ---- PAXOS.SKIP ----
+
+
+async def _skip(operator: Operator, words: Words) -> dict[str, object]:
+    """Skips a value. The reply names the group of this value."""
+    instance, place, checksum, *rest = words
+    if not (_is_number(instance) and _is_number(place)):
+        raise ConfigError("value is not an integer or out of range")
+    name = _group_option("paxos.skip", rest)
+    if name is None:
+        name = _failed_group(operator.node)
+    await _call(_group(operator.node, name).skip, int(instance), int(place), _text(checksum), timeout=LIMIT)
+    return {"group": name}
+
+
+def _failed_group(node: PublicNode) -> str:
+    """Returns the name of the group that ``PAXOS.SKIP`` means without the option ``GROUP``.
+
+    The alarm of the first group advises a command without this option, so the first group comes first. Two other groups
+    may fail at values with the same numbers. A skipped value is lost, so this function does not choose between them.
+    """
+    if node.status().state_machine_error is not None:
+        return ""
+    failed = [info.name for info in node.groups() if _has_failed(node, info.name)]
+    if len(failed) > 1:
+        raise ConfigError(
+            f"several groups have failed on this node: {_listed([*map(repr, failed)], ', ')}. Nothing was skipped. Name "
+            "the group of the value with --group, as the alarm apply-failed does"
+        )
+    return failed[0] if failed else ""
+
+
+def _has_failed(node: PublicNode, name: str) -> bool:
+    try:
+        return node.group(name).status().state_machine_error is not None
+    except (NotAvailable, UnknownGroup):  # the group does not run here, so it has failed at no value
+        return False
+
+
+# ---- PAXOS.UPGRADE ----
+
+
+async def _upgrade(operator: Operator, words: Words) -> object:
+    return await _call(operator.node.upgrade, timeout=LIMIT)
+
+
+# ---- PAXOS.MEMBERS and PAXOS.MEMBER ----
+
+#: The methods of a node that change the members: the parsers of their arguments, and the name of their flag.
+_CHANGES: Final[dict[str, tuple[list[Callable[[bytes], object]], str]]] = {
+    "add": ([_id, _text], "follower"),
+    "remove": ([_id], "force"),
+    "replace": ([_id, _id, _text], ""),
+    "promote": ([_id], ""),
+    "move": ([_id, _text], ""),
+}
+
+
+async def _members(operator: Operator, words: Words) -> dict[str, object]:
+    return _members_reply(operator.node.members(), operator.node.groups())
+
+
+async def _change_members(operator: Operator, words: Words) -> dict[str, object]:
+    method = _text(words[0].lower())
+    if method not in _CHANGES:
+        raise ConfigError(f"unknown subcommand '{_text(words[0])}'. Known subcommands: {', '.join(_CHANGES).upper()}")
+    parsers, flag = _CHANGES[method]
+    given, rest = words[1 : len(parsers) + 1], words[len(parsers) + 1 :]
+    options: dict[str, object] = {"timeout": _TIMEOUT}
+    if flag and rest and rest[0].lower() == flag.encode():
+        options[flag] = True
+        rest = rest[1:]
+    if len(rest) == 2 and rest[0].upper() == b"TIMEOUT":
+        options["timeout"] = _seconds(rest[1])
+    elif rest or len(given) < len(parsers):
+        raise _wrong_arguments(f"paxos.member|{method}")
+    arguments = [parse(word) for parse, word in zip(parsers, given, strict=True)]
+    members = await _call(getattr(operator.node, method), *arguments, **options)
+    return _members_reply(members, operator.node.groups())
+
+
+def _members_reply(members: Members, groups: Sequence[GroupInfo]) -> dict[str, object]:
+    rows = [
+        {name: getattr(member, name) for name in ("node_id", "role", "address", "incarnation", "replaces")}
+        for member in members.members
+    ]
+    reply: dict[str, object] = {"version": members.version, "pending": int(members.pending), "members": rows}
+    if groups:
+        reply["groups"] = [_group_reply(group) for group in groups]
+    return reply
+
+
+def _group_reply(group: GroupInfo) -> dict[str, object]:
+    return {
+        "name": group.name,
+        "kind": group.kind,
+        "id": group.id,
+        "here": int(group.instance is not None),
+        "master": None if group.master is None else group.master.node_id,
+        "voters": group.voters,
+        "joining": group.joining,
+        "leaving": group.leaving,
+    }
+
+
+# ---- the table ----
+
+
+class Command(NamedTuple):
+    """A command with ``least`` to ``most`` words, including its name. ``run`` gets the words after the name."""
+
+    least: int
+    most: int
+    run: Callable[[Operator, Words], Awaitable[object]]
+    admin: bool = True
+    """Whether the command changes the cluster or copies its data. It is then in the ACL category ``admin``."""
+
+
+COMMANDS: Final = {
+    b"BACKUP": Command(1, _ANY, lambda operator, words: operator.backup.run(words)),
+    b"INFO": Command(1, _ANY, _info, admin=False),
+    b"PAXOS.CHECKPOINT": Command(1, 3, _checkpoint),
+    b"PAXOS.MEMBER": Command(2, _ANY, _change_members),
+    b"PAXOS.MEMBERS": Command(1, 1, _members, admin=False),
+    b"PAXOS.SKIP": Command(4, 6, _skip),
+    b"PAXOS.UPGRADE": Command(1, 3, _upgrade),
 }

@@ -8,7 +8,7 @@ An empty group stands for the first one. The reply is a list of the number and t
 replies as soon as a result is there. So a read need not wait for a proposal that was sent before it, and the replies may
 come in another order than the calls.
 
-People and the command line send the commands of :mod:`paxos.remote.operators` and :mod:`paxos.remote.backups`.
+People and the command line send the commands of :mod:`paxos.remote.operators`.
 """
 
 from __future__ import annotations
@@ -26,12 +26,10 @@ from paxos.errors import PaxosError
 from paxos.group import tokens
 from paxos.group.executing import Executing, Term, Timing
 from paxos.group.tokens import Outcome, Session, Token
-from paxos.node.backup import BackupStream
 from paxos.remote._requests import ProtocolError, RequestReader
 from paxos.remote.addresses import Endpoint, give_up
-from paxos.remote.backups import BackupSender
 from paxos.remote.listener import Listener
-from paxos.remote.operators import COMMANDS
+from paxos.remote.operators import COMMANDS, Operator, PublicNode
 from paxos.remote.replies import LARGEST, VERSION, encode
 
 if TYPE_CHECKING:
@@ -55,10 +53,12 @@ class Server:
     The clients of ``endpoint`` wait until ``start`` is called, in the event loop that will serve them.
     """
 
-    def __init__(self, endpoint: Endpoint, groups: Groups, here: bool) -> None:
+    def __init__(self, endpoint: Endpoint, node: PublicNode, groups: Groups, here: bool) -> None:
+        self.node = node
         self.groups = groups
         self.here = here
         self.connections: set[_Connection] = set()
+        self.commands: set[asyncio.Task[None]] = set()  # the commands of operators that are under way
         # All connections receive into one buffer. A new buffer for each call would take longer than the call itself.
         self.buffer = memoryview(bytearray(_RECEIVED))
         self._endpoint = endpoint
@@ -90,6 +90,10 @@ class Server:
 
     async def close(self) -> None:
         """Sends the last replies, and ends all connections. Call this after the node has ended all calls."""
+        if self.commands:
+            _, hanging = await asyncio.wait(self.commands, timeout=1)
+            for command in hanging:
+                command.cancel()
         for connection in list(self.connections):
             connection.end()
         until = asyncio.get_running_loop().time() + 1
@@ -115,7 +119,7 @@ class _Connection(asyncio.BufferedProtocol):
         self._out: deque[bytes] = deque()
         self._sending = False  # whether `_flush` will be called soon
         self._refused = False
-        self._backup = BackupSender(functools.partial(BackupStream, server.groups))
+        self._operator = Operator(server.node, _flat)
         self._under_way = 0  # calls without an answer, if the answers come on this thread
         self.answer = self._answer_here if server.here else self._answer_soon
 
@@ -125,7 +129,7 @@ class _Connection(asyncio.BufferedProtocol):
 
     def connection_lost(self, exc: Exception | None) -> None:
         self.server.connections.discard(self)
-        self._backup.close()
+        self._operator.close()
 
     def pause_writing(self) -> None:
         self.transport.pause_reading()  # the client must take its replies first
@@ -154,7 +158,7 @@ class _Connection(asyncio.BufferedProtocol):
 
     def _run(self, words: list[bytes]) -> None:
         if len(words) < 5 or words[0] != b"CALL" or words[3] not in _CALLS or not words[1].isdigit():
-            self._run_command(words)
+            self._start_command(words)
             return
         reply = _Reply(self, words[1])
         self._under_way += 1
@@ -165,29 +169,24 @@ class _Connection(asyncio.BufferedProtocol):
         except Exception as error:
             reply.set_exception(error)
 
-    def _run_command(self, words: list[bytes]) -> None:
-        """Runs a command of a person, who waits for its reply before the next one."""
-        name = words[0].upper()
-        least, most, run = (0, 99, self._back_up) if name == b"BACKUP" else COMMANDS.get(name, (0, -1, None))
-        if run is None or not least <= len(words) - 1 <= most:
+    def _start_command(self, words: list[bytes]) -> None:
+        """Starts a command of an operator. The operator must wait for its reply before sending the next command."""
+        command = COMMANDS.get(words[0].upper())
+        if command is None or not command.least <= len(words) <= command.most:
             # The connection ends, because this may be a web page that sends commands in the body of a request.
             self._refuse("this is a node for paxos.connect(), and it knows no such command")
             return
-        reply = _Reply(self, b"")
         self._under_way += 1
+        task = self.server.loop.create_task(self._run_command(words))
+        self.server.commands.add(task)
+        task.add_done_callback(self.server.commands.discard)
+
+    async def _run_command(self, words: list[bytes]) -> None:
         try:
-            run(self.server.groups.first, reply, *words[1:])
-        except Exception as error:
-            reply.set_exception(error)
-
-    def _back_up(self, group: Group, reply: _Reply, *words: bytes) -> None:
-        def done(part: asyncio.Future[bytes]) -> None:
-            if (error := part.exception()) is not None:
-                reply.set_exception(error)
-            else:
-                reply.set_result(part.result())
-
-        self._backup.run(words).add_done_callback(done)
+            data = encode(await self._operator.run(words))
+        except Exception as error:  # snapshot() of the state machine may raise any exception
+            data = b"-ERR " + encode(error).partition(b" ")[2]  # a person does not need the name of the class
+        self.answer(data)
 
     def _answer_here(self, data: bytes) -> None:
         """Sends a reply. If there may be more replies in this iteration of the event loop, they share a write."""
@@ -220,8 +219,7 @@ class _Connection(asyncio.BufferedProtocol):
 
 
 class _Reply:
-    """Stands for the future of a call. It sends the result to the client. ``form`` makes a reply of the result. Without a
-    number, this is a command of :mod:`paxos.remote.operators`."""
+    """Stands for the future of a call. It sends the result to the client. ``form`` makes a reply of the result."""
 
     __slots__ = ("_connection", "_ended", "_number", "form")
 
@@ -250,14 +248,17 @@ class _Reply:
         outcomes = getattr(error, "outcomes", None)  # PartialOutcome
         if outcomes is not None:
             self.set_result([_sendable(outcome) for outcome in outcomes])
-        elif self._number:
+        else:
             self._send(encode(error))
-        else:  # a person needs no name of a class
-            self._send(b"-ERR " + encode(error).partition(b" ")[2])
 
     def _send(self, data: bytes) -> None:
         self._ended = True
-        self._connection.answer(b"*2\r\n:%b\r\n%b" % (self._number, data) if self._number else data)
+        self._connection.answer(b"*2\r\n:%b\r\n%b" % (self._number, data))
+
+
+def _flat(pairs: list[tuple[object, object]]) -> list[object]:
+    """Returns names and values in turn, which is how Redis clients expect a map."""
+    return [each for pair in pairs for each in pair]
 
 
 def _sendable(outcome: object) -> object:

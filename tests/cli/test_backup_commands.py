@@ -136,7 +136,10 @@ def test_a_backup_ends_with_its_connection(tmp_path: Path) -> None:
                     for _ in range(2):
                         assert (await each.call("backup", "begin", timeout=DEADLINE)).startswith(b"PXBACKUP")
                     assert len(pins) == 1
-                    alive = [*server.connections, *server.node._server.connections]  # the collector must not help
+                    alive = [
+                        *server.clients.connections,
+                        *server.node._server.connections,
+                    ]  # the collector must not help
                 await until(lambda: not pins, "the node may remove the checkpoint")
                 del alive
 

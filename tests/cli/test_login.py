@@ -75,7 +75,7 @@ def test_mistakes_do_not_reveal_the_password(
     monkeypatch.setattr(tls.Tunnel, "receive", lambda tunnel, data: sent.extend(data) or real(tunnel, data))
     checkpoint(strict(), ADMIN, 1)
     assert b"hunter2" not in sent
-    monkeypatch.delitem(commands._COMMANDS, b"AUTH")
+    monkeypatch.delitem(commands.COMMANDS, b"AUTH")
     checkpoint(Access(), ADMIN, 1)
     assert "hunter2" not in capsys.readouterr().err
 
@@ -96,7 +96,8 @@ def test_copy_logs_in_at_both_services(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_each_command_with_at_can_log_in() -> None:
-    for top in cli.commands.values():
+    context = click.Context(cli)
+    for top in [cli.get_command(context, name) for name in cli.list_commands(context)]:
         for command in top.commands.values() if isinstance(top, click.Group) else [top]:
             names = {parameter.name for parameter in command.params}
             assert "at" not in names or {"user", "password_file", "tls_ca"} <= names, command.name

@@ -419,7 +419,8 @@ def test_checkpoint_asks_a_running_node_for_a_checkpoint(tmp_path: Path, capsys:
             port = server.address[1]
             await nodes[1].propose(v.encode_set(b"k", b"v", 0))
             assert await _called(port, "--json") == 0
-            assert json.loads(capsys.readouterr().out)["checkpoint"] == nodes[1].status().checkpoint == 2
+            (first,) = json.loads(capsys.readouterr().out)["groups"]
+            assert first["checkpoint"] == nodes[1].status().checkpoint == 2
             assert await _called(port) == 0
             assert "already holds all 2 instances" in capsys.readouterr().out
             await server.close()

@@ -17,7 +17,7 @@ from typing import Any
 import pytest
 
 from paxos.cli.app import run
-from paxos.cli.params import parse_faults, parse_keep, parse_seeds
+from paxos.cli.sim import parse_faults, parse_keep, parse_seeds
 from paxos.testing import campaign, spread
 from paxos.testing.campaign import Outcome, Plan
 from paxos.testing.faults import GROUPS, KINDS, Fault

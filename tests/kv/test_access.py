@@ -6,6 +6,7 @@ import asyncio
 import hashlib
 import socket
 from collections.abc import Awaitable, Callable
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -15,7 +16,8 @@ from kv_fakes import FakeNode
 from kv_wire import Wire, until, with_server
 from paxos import ConfigError
 from paxos.kv import Access, ErrorReply, KvServer, commands, strangers
-from paxos.kv.categories import CATEGORIES, FOR_EVERYBODY
+from paxos.kv.commands import COMMANDS, RIGHTS
+from paxos.kv.session import Session
 
 Connect = Callable[[], Awaitable[Wire]]
 
@@ -34,7 +36,7 @@ def acl(tmp_path: Path) -> Path:
 
 def codes(acl: Path | None, lines: str) -> str:
     """Returns the error code of each command of a new session, or "ok"."""
-    session = commands.Session(KvServer(FakeNode(), access=Access(acl_file=acl)), 1, "test:1")
+    session = Session(KvServer(FakeNode(), access=Access(acl_file=acl)), 1, "test:1")
     replies = [getattr(commands.dispatch(session, line.encode().split()), "reply", None) for line in lines.split(",")]
     return " ".join(reply.text.split()[0] if isinstance(reply, ErrorReply) else "ok" for reply in replies)
 
@@ -45,28 +47,32 @@ async def last_reply(wire: Wire) -> str:
 
 
 def test_each_command_has_a_category() -> None:
-    assert set(commands._COMMANDS) <= {name.partition(b"|")[0] for name in CATEGORIES} | FOR_EVERYBODY
+    for_everybody = {name for name, command in COMMANDS.items() if command.for_everybody}
+    assert for_everybody == {b"AUTH", b"HELLO", b"QUIT", b"RESET", b"POST", b"HOST:"}
+    assert set(COMMANDS) <= {name.partition(b"|")[0] for name in RIGHTS} | for_everybody
+    assert all(each.categories for command in COMMANDS.values() for each in command.subcommands.values())
+    assert {kind.encode() for each in RIGHTS.values() for kind in each.categories.split()} <= set(commands.IN_CATEGORY)
 
 
 def test_nobody_runs_a_command_without_a_category(monkeypatch: pytest.MonkeyPatch) -> None:
-    for name in (b"NEW", b"COMMAND"):
-        monkeypatch.setitem(commands._COMMANDS, name, (1, 2, lambda session, words: commands.LOCAL_OK))
+    new = commands.Command(1, 2, "", lambda session, words: commands.LOCAL_OK)
+    monkeypatch.setitem(COMMANDS, b"NEW", new)
+    monkeypatch.setitem(COMMANDS, b"COMMAND", replace(COMMANDS[b"COMMAND"], handler=new.handler))
     assert codes(None, "NEW, COMMAND NEW, MULTI, NEW, EXEC") == "NOPERM ERR ok NOPERM EXECABORT"
 
 
 def test_each_command_needs_a_user_and_a_right(acl: Path) -> None:
     acl.write_text("user u on >p ~*")
-    for name in set(CATEGORIES) - {b"AUTH", b"HELLO", b"QUIT", b"RESET"}:
+    for name in set(RIGHTS) - {b"AUTH", b"HELLO", b"QUIT", b"RESET"}:
         words = name.split(b"|")
-        if words[0] in commands._COMMANDS:
-            line = b" ".join(words + [b"1"] * (commands._COMMANDS[words[0]][0] - len(words))).decode().lower()
-            expected = "EXECABORT ok EXECABORT" if name == b"EXEC" else "NOAUTH ok NOPERM"
-            assert codes(acl, f"{line}, AUTH u p, {line}") == expected, line
+        line = b" ".join(words + [b"1"] * (RIGHTS[name].least - len(words))).decode().lower()
+        expected = "EXECABORT ok EXECABORT" if name == b"EXEC" else "NOAUTH ok NOPERM"
+        assert codes(acl, f"{line}, AUTH u p, {line}") == expected, line
 
 
 def test_commands_that_change_or_copy_the_cluster_are_for_admins() -> None:
-    own = {name for name in CATEGORIES if name.startswith(b"PAXOS.") or b"BACKUP" in name} - {b"PAXOS.MEMBERS"}
-    assert {CATEGORIES[name] for name in own} == {("admin", "slow", "dangerous")}
+    own = {name for name in RIGHTS if name.startswith(b"PAXOS.") or b"BACKUP" in name} - {b"PAXOS.MEMBERS"}
+    assert {tuple(RIGHTS[name].categories.split()) for name in own} == {("admin", "slow", "dangerous")}
 
 
 @pytest.mark.parametrize(
@@ -158,7 +164,7 @@ def test_acl_load_ends_connections_that_lose_something(acl: Path, new: str) -> N
         acl.write_text(f"user admin on >secret >second ~* +@all\n{new}")
         admin.send("ACL LOAD")
         assert await admin.reply() == b"OK"
-        assert len(kv.connections) == 1
+        assert len(kv.clients.connections) == 1
         assert "connect again" in await last_reply(app)
         admin.send("AUTH admin second")
         assert await admin.reply() == b"OK"
@@ -192,7 +198,7 @@ def test_a_stranger_may_send_little_but_a_user_much(acl: Path) -> None:
             wire = await connect()
             wire.send("AUTH app secret", *pipeline)
             assert set(await wire.replies(1 + len(pipeline))) == {b"OK"}
-        assert not kv.strangers
+        assert not kv.clients.strangers
 
     with_server(body, access=Access(acl_file=acl))
 
@@ -200,8 +206,8 @@ def test_a_stranger_may_send_little_but_a_user_much(acl: Path) -> None:
 def test_a_stranger_has_little_time_also_after_reset(acl: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     async def body(node: FakeNode, kv: KvServer, connect: Connect) -> None:
         user = await connect()
-        await until(lambda: bool(kv.strangers))
-        (limits,) = kv.strangers
+        await until(lambda: bool(kv.clients.strangers))
+        (limits,) = kv.clients.strangers
         user.send("AUTH app secret")
         assert await user.reply() == b"OK"
         assert limits._timer.cancelled()

@@ -22,6 +22,6 @@ def test_a_connection_that_is_starting_ends(iterations: int) -> None:
             await kv.close()
             with suppress(ConnectionResetError):  # the server has not accepted the client
                 assert await asyncio.to_thread(client.recv, 1) == b""
-            await until(lambda: not kv.connections)
+            await until(lambda: not kv.clients.connections)
 
     with_server(body)

@@ -17,10 +17,11 @@ from redis.cluster import RedisCluster
 import paxos
 from kv_fakes import FakeNode
 from kv_wire import Wire, with_server
-from paxos.kv import KvServer, KvStateMachine, Map, cluster, commands
+from paxos.kv import KvServer, KvStateMachine, Map, commands
 from paxos.kv import values as v
 from paxos.kv.groups import SLOTS, group_of, key_groups, slot_of, slots_of
 from paxos.kv.machine import ELSEWHERE, MALFORMED
+from paxos.kv.session import Session
 from process_cluster import Load, MakeCluster, wait_until
 
 Connect = Callable[[], Awaitable[Wire]]
@@ -113,11 +114,11 @@ def test_a_service_with_one_group_is_no_redis_cluster() -> None:
 
 def test_cluster_clients_learn_the_keys_of_each_command() -> None:
     """Without an entry, they refuse the command or send it without looking at its key."""
-    session = commands.Session(MagicMock(spread=False), 1, "")
-    for name, (least, most, handler) in commands._COMMANDS.items():
-        entry = handler(session, [name] + [b"1"] * (least - 1))
+    session = Session(MagicMock(spread=False), 1, "")
+    for name, command in commands.COMMANDS.items():
+        entry = command.handler(session, [name] + [b"1"] * (command.least - 1))
         has_keys = name == b"WATCH" or (isinstance(entry, bytes) and entry[1] not in v.ALL_KEYS)
-        described = cast("list[int]", cluster.describe(name, least, most))
+        described = cast("list[int]", commands.describe(name))
         assert described[3:6] == [has_keys, described[4], has_keys], name
 
 
@@ -142,7 +143,7 @@ def test_a_pipeline_needs_one_call_for_each_group() -> None:
         wire = await connect()
         wire.send("PING")
         assert await wire.reply() == b"PONG"
-        next(iter(kv.connections)).data_received(b"".join(b"SET key%d 1\r\n" % number for number in range(100)))
+        next(iter(kv.clients.connections)).data_received(b"".join(b"SET key%d 1\r\n" % number for number in range(100)))
         assert await wire.replies(100) == [b"OK"] * 100
         assert [len(group.calls) for group in groups] == [1] * 4
 

@@ -65,8 +65,8 @@ def test_the_client_that_holds_the_most_memory_is_disconnected(caplog: pytest.Lo
         wires = [await connect() for _ in range(4)]
         for number, wire in enumerate(wires):
             wire.writer.write(b"*2\r\n$4\r\nECHO\r\n$50000\r\n" + bytes(20_000 + 1000 * number))
-            await until(lambda: len([one for one in kv.connections if one.held]) == number + 1)  # noqa: B023
-        assert kv._held > 80_000
+            await until(lambda: len([one for one in kv.clients.connections if one.held]) == number + 1)  # noqa: B023
+        assert kv.clients._held > 80_000
         wires[0].writer.write(bytes(25_000))  # now this client holds the most, and all together too much
         answer = await wires[0].reply()
         assert isinstance(answer, tuple)
@@ -74,7 +74,7 @@ def test_the_client_that_holds_the_most_memory_is_disconnected(caplog: pytest.Lo
         for number, wire in enumerate(wires[1:], 1):
             wire.writer.write(bytes(30_000 - 1000 * number) + b"\r\n")
             assert await wire.reply() == bytes(50_000)
-        await until(lambda: kv._held == 0)
+        await until(lambda: kv.clients._held == 0)
 
     with_server(body, client_memory=100_000)
     assert "was disconnected" in caplog.text
@@ -87,7 +87,7 @@ def test_answers_that_nobody_takes_count_as_well() -> None:
         assert await wire.reply() == b"OK"
         wire.writer.transport.pause_reading()
         wire.send(*["GET k"] * 100)
-        await until(lambda: len(kv.connections) == 1)
+        await until(lambda: len(kv.clients.connections) == 1)
         good.send("STRLEN k")
         assert await good.reply() == 1_000_000
 
@@ -101,7 +101,7 @@ def test_the_next_batch_waits_until_the_client_takes_its_answers() -> None:
         assert await wire.reply() == b"OK"
         wire.writer.transport.pause_reading()
         wire.send(*["GET k"] * 600)
-        await until(lambda: kv.commands == 601 and bool(node.reads))
+        await until(lambda: kv.clients.count_commands() == 601 and bool(node.reads))
         for _ in range(100):
             await asyncio.sleep(0)
         assert [len(queries) for _, queries in node.reads] == [512]
@@ -118,8 +118,8 @@ def test_reading_pauses_while_a_batch_is_under_way() -> None:
         wire.send("INCR k")
         await until(lambda: bool(node.held))
         wire.writer.write(hiredis.pack_command(("INCR", "k")) * 100_000)
-        await until(lambda: not next(iter(kv.connections))._reading)
-        assert kv.commands < 3000, "further commands wait as bytes"
+        await until(lambda: not next(iter(kv.clients.connections))._reading)
+        assert kv.clients.count_commands() < 3000, "further commands wait as bytes"
         node.release()
         assert (await wire.replies(100_001))[-1] == 100_001
 

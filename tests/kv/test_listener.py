@@ -28,7 +28,7 @@ def test_many_clients_can_connect_while_the_service_is_busy() -> None:
         wire = await connect()
         wire.send("PING")
         assert await wire.reply() == b"PONG"
-        assert len(kv.connections) == 401
+        assert len(kv.clients.connections) == 401
         for client in clients:
             client.close()
 
@@ -58,7 +58,7 @@ def test_silent_clients_are_asked_for_a_sign_of_life() -> None:
         wire = await connect()
         wire.send("PING")
         assert await wire.reply() == b"PONG"
-        (connection,) = kv.connections
+        (connection,) = kv.clients.connections
         assert connection._transport is not None
         sock = connection._transport.get_extra_info("socket")
         assert sock.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE)

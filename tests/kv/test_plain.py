@@ -68,7 +68,7 @@ def test_plain_commands_take_the_fast_path(monkeypatch: pytest.MonkeyPatch) -> N
             assert await ask(wire, "SET k 1") == b"OK"
             wire.send("GET k", "GET none")
             assert await wire.reader.readexactly(10) == b"$1\r\n1\r\n_\r\n"
-        assert (kv.commands, len(node.calls), len(node.reads)) == (4, 1, 1)
+        assert (kv.clients.count_commands(), len(node.calls), len(node.reads)) == (4, 1, 1)
 
     with_server(body)
 
@@ -90,9 +90,9 @@ def test_the_fast_path_keeps_rights_and_limits(tmp_path: Path) -> None:
         node.hold = True
         wire.send("SET k " + "v" * 5000)
         await until(lambda: bool(node.held))
-        assert kv._held > 5000
+        assert kv.clients._held > 5000
         node.release()
-        assert (await wire.reply(), kv._held) == (b"OK", 0)
+        assert (await wire.reply(), kv.clients._held) == (b"OK", 0)
 
     with_server(body, access=Access(acl_file=tmp_path / "acl"), max_value=9000)
 
@@ -105,12 +105,12 @@ def test_the_fast_path_overtakes_nothing() -> None:
         wire.send("SET k 2")
         await until(lambda: bool(node.held))
         wire.send("GET k")
-        await until(lambda: kv.commands == 5)
+        await until(lambda: kv.clients.count_commands() == 5)
         node.release()
         assert await wire.replies(2) == [b"OK", b"2"]
         # A part of a value may look like a command.
         inner = pack_command(("SET", "k", "3"))
-        (one,) = kv.connections
+        (one,) = kv.clients.connections
         for part in pack_command(("ECHO", inner)).partition(inner):
             one.data_received(part)
         assert await wire.reply() == inner
@@ -123,14 +123,14 @@ def test_the_fast_path_stops_if_the_client_takes_no_replies() -> None:
         wire = await connect()
         await ask(wire, "SET k " + "v" * 200_000)
         wire.writer.transport.pause_reading()
-        (one,) = kv.connections
+        (one,) = kv.clients.connections
         while one._writable:
             one.data_received(pack_command(("GET", "k")))
             await until(lambda: not one._batch)
-        assert kv._held
+        assert kv.clients._held
         assert not one._reading
         wire.writer.transport.abort()
-        await until(lambda: not kv.connections)
+        await until(lambda: not kv.clients.connections)
 
     with_server(body)
 

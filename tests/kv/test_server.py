@@ -26,7 +26,7 @@ def test_replies_come_in_the_order_of_the_commands() -> None:
         assert await wire.reply() == b"a"
         await until(lambda: bool(node.held))
         wire.send("INCR k", "ECHO c")
-        await until(lambda: kv.commands == 9)
+        await until(lambda: kv.clients.count_commands() == 9)
         assert len(node.calls) == 1, "a connection has one batch in progress"
         node.release()
         unknown = ("error", "ERR unknown command 'NOSUCH', with args beginning with: 'x'")
@@ -77,13 +77,13 @@ def test_reads_and_writes_of_a_connection_keep_their_order() -> None:
         wire.send("SET k 3")
         await until(lambda: len(node.held) == 1)
         wire.send("GET k", "GET k")
-        await until(lambda: kv.commands == 9)
+        await until(lambda: kv.clients.count_commands() == 9)
         assert node.reads == [], "the write before it is in progress"
         node.held.pop().set_result(None)
         await until(lambda: len(node.held) == 1)
         assert [len(queries) for _, queries in node.reads] == [2]
         wire.send("SET k 4")
-        await until(lambda: kv.commands == 10)
+        await until(lambda: kv.clients.count_commands() == 10)
         assert len(node.calls) == 2, "the read before it is in progress"
         node.release()
         assert await wire.replies(4) == [b"OK", b"3", b"3", b"OK"]
@@ -94,9 +94,9 @@ def test_reads_and_writes_of_a_connection_keep_their_order() -> None:
 def test_connections_share_one_call_for_reads_and_one_for_writes() -> None:
     async def body(node: FakeNode, kv: KvServer, connect: Callable[[], Awaitable[Wire]]) -> None:
         wires = [await connect() for _ in range(20)]
-        await until(lambda: len(kv.connections) == 20)
+        await until(lambda: len(kv.clients.connections) == 20)
         for number, wire in enumerate(wires):
-            for connection in kv.connections:
+            for connection in kv.clients.connections:
                 if connection.session.address == "{}:{}".format(*wire.writer.get_extra_info("sockname")):
                     words = ("SET", "k", f"v{number}") if number % 2 else ("STRLEN", f"k{number}")
                     connection.data_received(hiredis.pack_command(words))
@@ -160,9 +160,9 @@ def test_close_waits_for_pending_reads() -> None:
 def test_connections_share_one_call_for_their_writes() -> None:
     async def body(node: FakeNode, kv: KvServer, connect: Callable[[], Awaitable[Wire]]) -> None:
         wires = [await connect() for _ in range(20)]
-        await until(lambda: len(kv.connections) == 20)
+        await until(lambda: len(kv.clients.connections) == 20)
         for number, wire in enumerate(wires):
-            for connection in kv.connections:
+            for connection in kv.clients.connections:
                 if connection.session.address == "{}:{}".format(*wire.writer.get_extra_info("sockname")):
                     connection.data_received(hiredis.pack_command(("SET", f"k{number}", "v")))
         assert [await wire.reply() for wire in wires] == [b"OK"] * 20
@@ -248,9 +248,9 @@ def test_reading_pauses_while_too_many_commands_are_unanswered() -> None:
         node.hold = True
         total = 60_000
         wire.writer.write(hiredis.pack_command(("INCR", "k")) * total)
-        connection = next(iter(kv.connections))
+        connection = next(iter(kv.clients.connections))
         await until(lambda: not connection._reading)
-        assert kv.commands < total, "everything was read although nothing was answered"
+        assert kv.clients.count_commands() < total, "everything was read although nothing was answered"
         node.release()
         assert await wire.replies(total) == list(range(1, total + 1))
 
@@ -264,7 +264,7 @@ def test_replies_wait_while_the_client_does_not_read() -> None:
         wire.send(f"SET k {value}")
         assert await wire.reply() == b"OK"
         wire.send(*["GET k"] * 100)
-        connection = next(iter(kv.connections))
+        connection = next(iter(kv.clients.connections))
         await until(lambda: len(connection._ready) > 0)
         assert connection._transport is not None
         assert connection._transport.get_write_buffer_size() < 4_000_000
@@ -280,9 +280,9 @@ def test_a_client_that_disconnects_does_no_harm() -> None:
         gone.send(*["INCR k"] * 10)
         await until(lambda: bool(node.held))
         gone.writer.transport.abort()
-        await until(lambda: any(connection._closing for connection in kv.connections))
+        await until(lambda: any(connection._closing for connection in kv.clients.connections))
         node.release()
-        await until(lambda: len(kv.connections) == 1)
+        await until(lambda: len(kv.clients.connections) == 1)
         stays.send("GET k")
         assert await stays.reply() == b"10"
 
@@ -328,7 +328,7 @@ def test_close_waits_for_pending_writes() -> None:
         node.release()
         assert await wire.reply() == b"OK"
         await closing
-        assert not kv.connections
+        assert not kv.clients.connections
 
     with_server(body)
 
@@ -344,7 +344,8 @@ def test_a_checkpoint_command_keeps_the_order_of_commands() -> None:
         await until(lambda: bool(node.held))  # the checkpoint is being made
         assert len(node.calls) == 1, "later commands wait"
         node.release()
-        assert await wire.replies(6) == [b"OK", 1, 2, b"PONG", 2, b"end"]
+        one, two = ([b"groups", [[b"name", b"", b"before", 50, b"checkpoint", n]], b"elsewhere", []] for n in (1, 2))
+        assert await wire.replies(6) == [b"OK", one, 2, b"PONG", two, b"end"]
 
     with_server(body)
 
@@ -378,7 +379,7 @@ def test_close_waits_for_a_checkpoint_only_for_a_limited_time() -> None:
         wire.send("PAXOS.CHECKPOINT")
         await until(lambda: bool(node.held))
         await kv.close(grace=0.01)
-        assert not kv.working
+        assert not kv.clients.working
         with pytest.raises(EOFError):
             await wire.reply()
 

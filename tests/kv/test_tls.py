@@ -115,7 +115,7 @@ def test_a_bad_or_slow_handshake_ends_the_connection(tmp_path: Path, monkeypatch
             wire = await connect()
             wire.writer.write(sent)
             assert (await wire.reader.read()).startswith(start)
-        assert (kv.commands, kv.connections, kv.strangers) == (0, set(), {})
+        assert (kv.clients.count_commands(), kv.clients.connections, kv.clients.strangers) == (0, set(), {})
 
     with_server(body, access=Access(tls=tmp_path))
 
@@ -160,9 +160,9 @@ def test_other_work_runs_during_a_handshake(
                 wire.writer.write(b"\x16\x03\x01\x00\x04\xff\x00\x00\x00")
             await until(lambda: bool(threads))
             assert threads[0] is not threading.current_thread()
-            await until(lambda: sum(one in kv.handshakes for one in kv.connections) == 3)
+            await until(lambda: sum(one in kv.clients.handshakes for one in kv.clients.connections) == 3)
             assert await asyncio.to_thread(established.set, "k", "v")
-        for one in [one for one in kv.connections if one in kv.handshakes]:
+        for one in [one for one in kv.clients.connections if one in kv.clients.handshakes]:
             one.resume_writing()
             assert not one._reading
             if end == "drop":

@@ -71,7 +71,7 @@ def test_discard_and_the_end_of_a_connection_drop_the_commands() -> None:
         wire.send("MULTI", "SET a 1")
         assert await wire.replies(2) == [b"OK", QUEUED]
         wire.writer.close()
-        await until(lambda: not kv.connections)
+        await until(lambda: not kv.clients.connections)
         assert node.calls == []
 
     with_server(body)

@@ -147,7 +147,11 @@ def test_the_command_line_reaches_an_embedded_node(tmp_path: Path, capsys: pytes
     with opened(tmp_path, address) as node:
         node.wait_ready(DEADLINE)
         node.propose(b"a")
-        assert run("checkpoint", address) == {"node": 1, "checkpoint": node.status().chosen, "before": 0}
+        assert run("checkpoint", address) == {
+            "node": 1,
+            "groups": [{"name": "", "checkpoint": node.status().chosen, "before": 0}],
+            "elsewhere": [],
+        }
         assert run("members", *at)["members"][0]["role"] == "voter"
         other = f"127.0.0.1:{free_port()}"
         changes = {

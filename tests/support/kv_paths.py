@@ -7,11 +7,12 @@ from types import SimpleNamespace
 
 from paxos.kv import Access, KvStateMachine, UnsupportedValue, machine, replies
 from paxos.kv._plain import apply_sets, plain_commands, plain_replies
-from paxos.kv.commands import Session, dispatch
+from paxos.kv.commands import dispatch
+from paxos.kv.session import Session
 from paxos.kv.values import READ_ONLY
 from paxos.remote._requests import RequestReader
 
-SESSION = Session(SimpleNamespace(access=Access()), 1, "")
+SESSION = Session(SimpleNamespace(access=Access(), node=None), 1, "")
 
 
 def compare_commands(data: bytes) -> bool:

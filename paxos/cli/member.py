@@ -1,4 +1,4 @@
-"""The options of the commands ``paxos members`` and ``paxos member …``."""
+"""``paxos member``: changes the members of a running cluster."""
 
 from __future__ import annotations
 
@@ -9,12 +9,14 @@ from typing import Any, Final
 
 import click
 
-from paxos.config import MAX_ID
-
-from .params import check_address, json_option, parsed
+from .members import print_members
+from .params import check_address, json_option, node_id, parsed
+from .resp_client import request
 from .target import Target, at_option
 
-__all__ = ["member", "members", "node_id"]
+#: The node ends a request after a time limit. The command waits this number of seconds longer for the answer.
+GRACE: Final = 5.0
+_MAYBE: Final = "The change may still happen"
 
 EXAMPLES: Final = """\
 paxos member add 4 10.0.0.4:7101 --at 10.0.0.1:6379
@@ -26,8 +28,6 @@ paxos member promote 6 --at 10.0.0.1:6379
 paxos member move 4 10.0.1.4:7101 --at 10.0.0.1:6379
 """
 
-node_id = click.IntRange(1, MAX_ID)
-
 
 def _examples(command: str) -> str:
     """Returns the end of the help text of a command."""
@@ -35,10 +35,36 @@ def _examples(command: str) -> str:
     return "\n".join(["\b", "Examples:", *lines])
 
 
-def _run(at: Target, words: tuple[str, ...], timeout: float, as_json: bool, every: bool = False) -> None:
-    from . import members as module
+async def _run(at: Target, words: tuple[str, ...], timeout: float, as_json: bool) -> None:
+    """Makes a change, and prints the members. ``words`` are the arguments of ``PAXOS.MEMBER``."""
+    change = ("PAXOS.MEMBER", *words, "TIMEOUT", f"{timeout:g}")
+    try:
+        fields, reply = await request(
+            at, *change, timeout=timeout + GRACE, late=f". {_MAYBE}: check with paxos members"
+        )
+    except asyncio.CancelledError:
+        click.echo(f"interrupted. {_MAYBE}", err=True)
+        raise
+    told = print_members(fields, reply, as_json)
+    for line in () if as_json else _advice(told, words):
+        click.echo(line)
 
-    asyncio.run(module.run(at, words, timeout, as_json, every))
+
+def _advice(told: dict[str, Any], words: tuple[str, ...]) -> list[str]:
+    """Returns the command that starts the new node, if it has not joined yet."""
+    if words[0] not in ("ADD", "REPLACE"):
+        return []
+    new = int(words[2] if words[0] == "REPLACE" else words[1])
+    if not any(member["node_id"] == new and not member["incarnation"] for member in told["members"]):
+        return []
+    named = [f"{member['node_id']}={member['address']}" for member in told["members"] if member["address"]]
+    known = len(named) == len(told["members"])
+    there = ",".join(named if known else ["LIST", *named])
+    where = "" if known else ". For LIST, give the --cluster of the other nodes"
+    return [
+        f"now start node {new}, with an empty directory: paxos serve --id {new} --cluster {there} --data … --resp …{where}",
+        f"if the other nodes have --secret or --tls, add the same --secret FILE, or --tls DIR for node {new}",
+    ]
 
 
 def _change(words: Callable[..., tuple[object, ...]]) -> click.Command:
@@ -50,43 +76,13 @@ def _change(words: Callable[..., tuple[object, ...]]) -> click.Command:
     @json_option
     @functools.wraps(words)
     def run(at: Target, timeout: float, as_json: bool, **given: Any) -> None:
-        _run(at, tuple(map(str, words(**given))), timeout, as_json)
+        asyncio.run(_run(at, tuple(map(str, words(**given))), timeout, as_json))
 
-    return member.command(epilog=_examples(f"paxos member {words.__name__}"))(run)
-
-
-@click.command(
-    epilog="""\b
-Examples:
-  paxos members --at 10.0.0.1:6379
-  paxos members --at unix:/run/app/paxos.sock
-  paxos members --at 10.0.0.1:6379 --json | jq '.members[].node_id'
-  paxos members --at 10.0.0.1:6379 --json | jq '.groups[] | select(.master == 2) | .name'
-"""
-)
-@at_option
-@click.option("--all", "every", is_flag=True, help="Show all groups, not only 20. --json always has all groups.")
-@json_option
-def members(at: Target, every: bool, as_json: bool) -> None:
-    """Show the members of a cluster, as a running node knows them.
-
-    The command fails until this node has joined a cluster.
-
-    If the cluster has groups, the command also shows their masters and voters. Groups that change their voters or have
-    no master come first.
-
-    \b
-    Roles:
-      voter     votes, and may become the master
-      learner   becomes a voter as soon as it has caught up
-      follower  learns and answers reads, but never votes
-      leaving   is being removed, and votes until the removal is in force
-    """
-    _run(at, (), 0.0, as_json, every)
+    return command.command(epilog=_examples(f"paxos member {words.__name__}"))(run)
 
 
-@click.group(epilog=_examples("paxos member"))
-def member() -> None:
+@click.group("member", epilog=_examples("paxos member"))
+def command() -> None:
     """Change the members of a running cluster, at any of its nodes.
 
     You may repeat a command: if the change is already made, it succeeds. See docs/how-to/members.md.

@@ -1,0 +1,59 @@
+"""What the subcommands share that read or write large files: progress bars, errors about paths, and clean-up."""
+
+from __future__ import annotations
+
+import contextlib
+import signal
+import sys
+from collections.abc import Callable, Iterator
+
+import click
+from rich.console import Console
+from rich.progress import BarColumn, Progress, TaskID, TextColumn, TimeRemainingColumn
+
+from paxos import ConfigError, DirectoryInUse
+
+
+@contextlib.contextmanager
+def refusing() -> Iterator[None]:
+    """Turns errors about an unreadable directory into usage errors. So the exit status is 2 for an unreadable
+    directory, and 1 for a damaged one."""
+    try:
+        yield
+    except (ConfigError, DirectoryInUse) as error:
+        raise click.UsageError(str(error)) from error
+    except BrokenPipeError:  # the process that reads the output has ended, as in `paxos log … | head`
+        raise
+    except OSError as error:
+        raise click.UsageError(f"{error.filename}: {error.strerror}") from error
+
+
+@contextlib.contextmanager
+def showing_progress() -> Iterator[Callable[[str, int, int], None]]:
+    """Shows progress on stderr, if stderr is a terminal. Yields a function that updates the bar of a task."""
+    console = Console(stderr=True)
+    columns = (
+        TextColumn("{task.description}"),
+        BarColumn(),
+        TextColumn("{task.percentage:>3.0f} %"),
+        TimeRemainingColumn(),
+    )
+    tasks: dict[str, TaskID] = {}
+    with Progress(*columns, console=console, transient=True, disable=not console.is_terminal) as progress:
+
+        def update(what: str, done: int, of: int) -> None:
+            if what not in tasks:
+                tasks[what] = progress.add_task(what)
+            progress.update(tasks[what], completed=done, total=of)
+
+        yield update
+
+
+@contextlib.contextmanager
+def exit_on_sigterm() -> Iterator[None]:
+    """Turns SIGTERM into an exception, so that unfinished files are removed."""
+    before = signal.signal(signal.SIGTERM, lambda number, frame: sys.exit(128 + number))
+    try:
+        yield
+    finally:
+        signal.signal(signal.SIGTERM, before)

@@ -1,0 +1,142 @@
+"""Reads users from an ACL file or a password file.
+
+No error quotes a word of such a file, because any word may be a part of a password. Errors name the place instead.
+"""
+
+from __future__ import annotations
+
+import re
+from dataclasses import replace
+from pathlib import Path
+from typing import Final
+
+from paxos import ConfigError
+
+from .commands import IN_CATEGORY, RIGHTS
+from .users import DEFAULT, User, digest_of
+
+#: Largest sizes in bytes. A password must fit into the bytes that a client may send before it has authenticated.
+_MAX_FILE: Final = 1 << 20
+_MAX_PASSWORD: Final = 4096
+_ALL: Final = frozenset(RIGHTS)
+
+
+def _with_unchecked(user: User) -> User:
+    """Returns the user with the field ``unchecked``, which follows from the rights."""
+    names = [
+        name for name in user.commands if not RIGHTS[name].subcommands and (user.keys or not RIGHTS[name].last_key)
+    ]
+    return replace(user, unchecked=frozenset(names))
+
+
+#: The only user of a server without passwords.
+ANYBODY: Final = _with_unchecked(User(DEFAULT, enabled=True, nopass=True, commands=_ALL, keys=True))
+
+
+def _read(path: Path, what: str) -> bytes:
+    try:
+        with path.open("rb") as file:
+            data = file.read(_MAX_FILE + 1)
+    except OSError as error:
+        raise ConfigError(f"the {what} {path} cannot be read: {error.strerror}") from None
+    if len(data) > _MAX_FILE:
+        raise ConfigError(f"the {what} {path} has more than {_MAX_FILE} bytes. Is it the right file?")
+    return data
+
+
+def read_password(path: Path) -> bytes:
+    """Returns the only line of a file. Raises ConfigError."""
+    password = _read(path, "password file").rstrip(b"\r\n")
+    if not password.strip() or b"\n" in password or len(password) > _MAX_PASSWORD:
+        raise ConfigError(
+            f"the password file {path} must have one line with 1 to {_MAX_PASSWORD} bytes. This command prints a good "
+            "password: openssl rand -hex 32"
+        )
+    return password
+
+
+def default_user(password: bytes) -> User:
+    """Returns the user ``default`` with this password and all rights."""
+    return _apply(ANYBODY, b">" + password)
+
+
+def read_users(path: Path) -> dict[bytes, User]:
+    """Returns the users in an ACL file, by name. Raises ConfigError."""
+    users: dict[bytes, User] = {}
+    for number, line in enumerate(_read(path, "ACL file").splitlines(), 1):
+        words = line.split()
+        if not words or words[0].startswith(b"#"):
+            continue
+        if words[0] != b"user" or len(words) < 2 or not re.fullmatch(rb"(?![<>#!])[!-~]{1,256}", words[1]):
+            raise ConfigError(f"{path}, line {number}: a line must begin with 'user NAME', with a name in ASCII")
+        if words[1] in users:
+            raise ConfigError(f"{path}, line {number}: an earlier line has the same user. Join the two lines")
+        user = User(words[1])
+        for place, rule in enumerate(words[2:], 3):
+            try:
+                user = _apply(user, rule)
+            except ValueError as error:
+                raise ConfigError(f"{path}, line {number}, word {place}: {error}") from None
+        users[user.name] = _with_unchecked(user)
+    if not any(user.enabled and (user.nopass or user.digests) for user in users.values()):
+        raise ConfigError(f"{path}: no user can log in. Add a line such as: user admin on >PASSWORD ~* +@all")
+    return users
+
+
+def _apply(user: User, rule: bytes) -> User:
+    """Returns the user after one rule. Raises ValueError."""
+    word = rule.lower()
+    word = {b"allcommands": b"+@all", b"nocommands": b"-@all"}.get(word, word)
+    sign = word[:1]
+    if sign in b"><#!":
+        return _change_password(user, sign, rule[1:])
+    if sign in b"+-":
+        named = _commands(word[1:])
+        return replace(user, commands=user.commands | named if sign == b"+" else user.commands - named)
+    if word in (b"on", b"off"):
+        return replace(user, enabled=word == b"on")
+    if word in (b"nopass", b"resetpass"):
+        return replace(user, nopass=word == b"nopass", digests=frozenset())
+    if word in (b"~*", b"%rw~*", b"allkeys", b"resetkeys"):
+        return replace(user, keys=word != b"resetkeys")
+    if word == b"reset":
+        return User(user.name)
+    if word in (b"&*", b"allchannels", b"resetchannels", b"sanitize-payload", b"skip-sanitize-payload"):
+        return user  # ACL SAVE of Redis writes these rules. They concern commands that this service does not have
+    if sign in b"~%":
+        raise ValueError("key patterns are not supported. A user has all keys (~*) or none")
+    if sign == b"&":
+        raise ValueError("channel patterns are not supported, because this service has no channels. Remove the rule")
+    if sign == b"(":
+        raise ValueError("selectors are not supported. Make a user for each set of rights")
+    raise ValueError("this is no rule. Rules look like these: on >PASSWORD ~* +@read -keys. A password has no spaces")
+
+
+def _change_password(user: User, sign: bytes, text: bytes) -> User:
+    if sign in b"><":
+        if not 1 <= len(text) <= _MAX_PASSWORD:
+            raise ValueError(f"a password must have 1 to {_MAX_PASSWORD} bytes")
+        digest = digest_of(text)
+    elif re.fullmatch(rb"[0-9a-f]{64}", text):
+        digest = bytes.fromhex(text.decode())
+    else:
+        raise ValueError("a hash must have 64 lower-case hexadecimal digits. A comment needs a line of its own")
+    if sign in b">#":
+        return replace(user, nopass=False, digests=user.digests | {digest})
+    if digest not in user.digests:
+        raise ValueError("the rule removes a password that the user does not have")
+    return replace(user, digests=user.digests - {digest})
+
+
+def _commands(word: bytes) -> frozenset[bytes]:
+    """Returns the commands that a rule names after its sign."""
+    if word == b"@all":
+        return _ALL
+    if word.startswith(b"@"):
+        if word[1:] not in IN_CATEGORY:
+            raise ValueError(f"there is no such category. Use one of: all, {b', '.join(IN_CATEGORY).decode()}")
+        return IN_CATEGORY[word[1:]]
+    found = frozenset(name for name in _ALL if word.upper() in (name, name.partition(b"|")[0]))
+    if not found:  # also after a minus, where a typing error would leave the user a right
+        raise ValueError("this service has no such command or subcommand. See docs/reference/redis-commands.md")
+    return found
