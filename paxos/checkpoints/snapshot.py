@@ -3,21 +3,26 @@ module."""
 
 from __future__ import annotations
 
+import io
 import os
 import shutil
 from collections.abc import Container, Iterator, Mapping
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Self
+from typing import Final, Self
 
 from paxos.checkpoints.checkpoint import CheckpointStore, Manifest
 from paxos.errors import ConfigError, StorageError
 from paxos.machine.statemachine import StateMachine, has_files, has_snapshot
-from paxos.system.agreed import Agreed
-from paxos.system.group_table import GROUPS
-from paxos.system.sessions import AGREED, SESSIONS
+from paxos.system.group_table import GroupTable
+from paxos.system.records import SYSTEM
+from paxos.system.system_machine import SystemMachine
 
-__all__ = ["Cut", "Writing", "has_checkpoints", "restore_machines"]
+__all__ = ["TABLE_FILE", "Cut", "Writing", "has_checkpoints", "restore_machines", "table_in"]
+
+#: The file of the system state machine that has the table of groups. ``recover`` and ``restore`` read and replace this
+#: file. So they never need the rest of the system state, which may be large.
+TABLE_FILE: Final = "groups"
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,6 +79,9 @@ class Writing:
                     f"{type(machine).__name__} cannot be put into a checkpoint: it has neither snapshot() nor "
                     "snapshot_files()"
                 )
+            if isinstance(machine, SystemMachine) and machine.table is not None:
+                machine.table.snapshot(table := io.BytesIO())
+                self._writer.add_file(SYSTEM, TABLE_FILE, io.BytesIO(table.getvalue()))
 
     def commit(self) -> Manifest:
         """Copies the files of the state machines into the checkpoint, completes the checkpoint, and makes it
@@ -123,10 +131,10 @@ def restore_machines(
     if unknown := sorted(inside - set(machines)):
         raise ConfigError(
             f"checkpoint {manifest.instance} has the state of state machine {unknown[0]}, which this node does not "
-            f"have; it has {sorted(set(machines) - {SESSIONS, GROUPS, AGREED})}"
+            f"have; it has {sorted(set(machines) - {SYSTEM})}"
         )
     wanted = [id_ for id_ in machines if only is None or id_ in only]
-    for id_ in sorted(wanted, key=lambda id_: id_ != AGREED):  # the others must know the version of their snapshots
+    for id_ in sorted(wanted, key=lambda id_: id_ != SYSTEM):  # the others must know the version of their snapshots
         machine = machines[id_]
         name = type(machine).__name__
         if id_ in streams:
@@ -153,10 +161,22 @@ def restore_machines(
             raise ConfigError(
                 f"{name} has no restore_files(), and checkpoint {manifest.instance} has no stream with its state"
             )
-        if isinstance(machine, Agreed):
-            machine.check_restored(wanted)
-    if isinstance(agreed := machines.get(AGREED), Agreed):
-        agreed.end()
+        if isinstance(machine, SystemMachine):
+            machine.agreed.check_restored(wanted)
+            if machine.table is not None:
+                with store.open_stream(manifest, SYSTEM, TABLE_FILE) as stream:
+                    machine.table.restore(stream)
+    if isinstance(system := machines.get(SYSTEM), SystemMachine):
+        system.agreed.end()
+
+
+def table_in(store: CheckpointStore, manifest: Manifest) -> GroupTable:
+    """Returns the table of groups in a checkpoint. The table is empty if the checkpoint has none."""
+    table = GroupTable()
+    if any((entry.machine, entry.path) == (SYSTEM, TABLE_FILE) for entry in manifest.entries):
+        with store.open_stream(manifest, SYSTEM, TABLE_FILE) as stream:
+            table.restore(stream)
+    return table
 
 
 def _make_empty(directory: Path) -> None:

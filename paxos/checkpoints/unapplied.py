@@ -23,7 +23,7 @@ from paxos.engine._node_base import NodeBase
 from paxos.errors import DamagedCheckpoint
 from paxos.log._files import File, Files
 from paxos.protocol._codec import checksum
-from paxos.system.skip_list import Runs
+from paxos.system.answers import Runs
 from paxos.tasks.background import Background
 
 __all__ = ["FILE", "Unapplied", "reach", "unapplied_in"]

@@ -18,9 +18,9 @@ from paxos.errors import (
     ValueTooLarge,
     VersionRefused,
 )
-from paxos.system.agreed import Lifetime, pack_change
-from paxos.system.keys import KEYED_HEAD, MAX_KEYS, pack_keyed
-from paxos.system.sessions import AGREED, Answer, Verdict
+from paxos.system.answers import Answer, Verdict
+from paxos.system.keys import MAX_KEYS, keyed_value
+from paxos.system.records import KeyedValue, Lifetime
 from paxos.tasks.completion import Completion, complete, complete_with, nanoseconds
 
 if TYPE_CHECKING:
@@ -34,6 +34,8 @@ AGAIN: Final = 0.25
 #: A record expires this many ns after the time limit of its call, because the clocks of the nodes differ a little.
 MARGIN: Final = 10 * 10**9
 YEAR: Final = 365 * 86400
+#: The bytes that a key adds to a value.
+KEYED_HEAD: Final = KeyedValue.LAYOUT.size
 
 _ERRORS: Final[dict[Verdict, tuple[type[PaxosError], str]]] = {
     Verdict.OTHER_VALUE: (
@@ -164,8 +166,8 @@ class Executing(Timing):
             self._term = self._new_term()
         if self._key is None:
             self._key, self._term = f"n{group.unique()} {self._term.kept}".encode(), self._term._replace(kept=0)
-        record = pack_keyed(self._key, *self._term, self._machine, self._value, self._since)
-        group.submit_record(self, record, max(self._until - group.now(), 0) / 1e9, self._machine, AGREED)
+        record = keyed_value(self._key, *self._term, self._machine, self._value, self._since).encode()
+        group.submit_record(self, record, max(self._until - group.now(), 0) / 1e9, self._machine)
 
     def set_result(self, answer: Answer, /) -> None:
         if answer.verdict is Verdict.DONE:
@@ -182,4 +184,4 @@ def set_key_lifetime(group: Group, completion: Completion, seconds: float, timeo
         raise ConfigError(f"the lifetime of keys must be from 1 to {YEAR} seconds, not {seconds!r}")
     if not group.versions.formed:
         raise NotAvailable("the cluster has not been formed yet: call this after wait_ready() has returned")
-    group.submit_record(completion, pack_change(Lifetime(int(seconds * 1e9))), timeout, into=AGREED)
+    group.submit_record(completion, Lifetime(int(seconds * 1e9)).encode(), timeout)

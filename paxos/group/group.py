@@ -39,9 +39,11 @@ from paxos.members.members_copy import keep_copy
 from paxos.members.membership_changes import MembershipChanges
 from paxos.status import NodeStatus
 from paxos.system.agreed import FIRST
+from paxos.system.answers import Runs
 from paxos.system.group_table import GroupTable
 from paxos.system.machines import Machines
-from paxos.system.skip_list import SKIPS, Runs, SkipList, ValueId, advice
+from paxos.system.records import SKIPS
+from paxos.system.skip_list import SkipList, ValueId, advice
 from paxos.tasks.completion import Completion, complete, complete_with
 from paxos.tasks.peers import Peers
 from paxos.tasks.runner import Tasks
@@ -226,7 +228,7 @@ class Group(Proposing):
             )  # fmt: skip
         skips = self._applier.skips
         skips.begin(self._last)
-        manager.spoilt = skips.spoils
+        manager.spoilt = skips.contains_skipped
         formed, _, first_kept, chosen = self._engine.found()
         manifest = manager.open(self._last)
         if manifest is not None:
@@ -273,7 +275,7 @@ class Group(Proposing):
 
     def _tell_news(self) -> None:
         if self.agreed.news and not self.applying:
-            self.agreed.news = False
+            self.agreed.clear_news()
             self._guarded(self.versions.look, self)
 
     # -- events of the engine

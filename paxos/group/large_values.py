@@ -16,8 +16,8 @@ from dataclasses import dataclass
 from typing import Final, Protocol
 
 from paxos.errors import NotAvailable, Overloaded, PaxosError, Refused
-from paxos.system.parts import pack_join, pack_part
-from paxos.system.sessions import AGREED, Answer, Verdict
+from paxos.system.answers import Answer, Verdict
+from paxos.system.records import SYSTEM, JoinParts, ValuePart
 from paxos.tasks.completion import NOBODY, Completion, Many, Part, complete, fail
 
 __all__ = ["Budget", "InOrder", "LargeValues"]
@@ -255,11 +255,11 @@ class LargeValues:
         node, start = self._group.node_id, 0 if index is None else (index + 1) * self.part_size
         data = large.value[start : start + self.part_size]
         if index is None:
-            record = pack_join(node, large.number, large.parts, large.machine, data)
+            record = JoinParts(node, large.number, large.parts, large.machine, data).encode()
         else:
-            record = pack_part(node, large.number, index, data)
+            record = ValuePart(node, large.number, index, data).encode()
         completion = _Record(self, large, index, self._engine.now())
-        self._group.hand_over(completion, (record,), large.deadline, AGREED)
+        self._group.hand_over(completion, (record,), large.deadline, SYSTEM)
 
     def _again(self, large: _Large, index: int | None) -> bool:
         """Proposes a record again later, because too many proposals wait. Returns False if there is no time left."""
@@ -331,6 +331,6 @@ class LargeValues:
 
     def _clean_up(self, large: _Large) -> None:
         """Removes the parts of an abandoned value from all nodes. A JOIN record does so, also if parts are missing."""
-        record = pack_join(self._group.node_id, large.number, 0, large.machine, large.value[:1])
+        record = JoinParts(self._group.node_id, large.number, 0, large.machine, large.value[:1]).encode()
         with contextlib.suppress(PaxosError):
-            self._group.hand_over(NOBODY, (record,), self._engine.now() + CLEANED, AGREED)
+            self._group.hand_over(NOBODY, (record,), self._engine.now() + CLEANED, SYSTEM)

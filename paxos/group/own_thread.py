@@ -24,7 +24,7 @@ from paxos.alarm import ends_process
 from paxos.group.events import Event, Settled
 from paxos.group.group import Group
 from paxos.group.proposing import LATE
-from paxos.system.skip_list import Runs
+from paxos.system.answers import Runs
 from paxos.tasks.background import Shared
 
 if TYPE_CHECKING:

@@ -12,8 +12,7 @@ from paxos.group.events import SETTLED, UNKNOWN
 from paxos.group.group_status import in_group
 from paxos.group.large_values import InOrder, LargeValues
 from paxos.machine.statemachine import RESERVED, StateMachine, refuse_invalid
-from paxos.system.sessions import AGREED, SESSIONS
-from paxos.system.skip_list import SKIPS
+from paxos.system.records import SKIPS, SYSTEM
 from paxos.tasks.completion import Completion, Many, Part, cuts, fail, nanoseconds
 
 if TYPE_CHECKING:
@@ -163,20 +162,18 @@ class Proposing(Receiver):
         if machine in self._validating:
             refuse_invalid(self._machines[machine], values)
 
-    def submit_record(
-        self, completion: Completion, record: bytes, timeout: float, machine: int | None = None, into: int = SESSIONS
-    ) -> None:
-        """Hands a record for a state machine of the library to the engine. ``completion`` receives its answer.
+    def submit_record(self, completion: Completion, record: bytes, timeout: float, machine: int | None = None) -> None:
+        """Hands a record for the system state machine to the engine. ``completion`` receives its answer.
 
         If the record contains a value, ``machine`` is the state machine for this value. ``timeout`` is in seconds.
         """
         if (refusal := self.refusal(machine)) is not None:
             raise self.counted(refusal)
         deadline = self._engine.now() + nanoseconds(timeout)
-        if into in (SESSIONS, AGREED) and len(record) > self.large.above:
-            self.large.add(completion, record, deadline, into)
+        if machine is not None and len(record) > self.large.above:
+            self.large.add(completion, record, deadline, SYSTEM)
         else:
-            self.hand_over(completion, (record,), deadline, into)
+            self.hand_over(completion, (record,), deadline, SYSTEM)
 
     def mark(self) -> int:
         """Returns the part of the cluster's signature that each session id contains; 0: the cluster is not formed."""

@@ -29,9 +29,11 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
 from paxos.engine._node_base import NodeBase
-from paxos.errors import ConfigError, Diverged, NodeClosed, NotAvailable, PaxosError, Refused
+from paxos.errors import ConfigError, Diverged, NodeClosed, NotAvailable, PaxosError, Refused, UnknownVersion
+from paxos.system.answers import Runs
 from paxos.system.machines import Machines
-from paxos.system.skip_list import SKIPS, UNDECIDED, Runs, ValueId, pack_skip, unpack_skip
+from paxos.system.records import SKIPS, Skip
+from paxos.system.skip_list import UNDECIDED, ValueId, skipped_by
 from paxos.tasks.completion import Completion, complete, complete_with, nanoseconds
 from paxos.tasks.messages import AskSkip, SkipReply
 from paxos.tasks.peers import Peers
@@ -147,7 +149,7 @@ class Skipping:
         if len(failed) * 2 > len(voters):
             if attempt.agree:
                 try:
-                    self._group.propose_skip(attempt, pack_skip(attempt.value), attempt.deadline)
+                    self._group.propose_skip(attempt, Skip(*attempt.value).encode(), attempt.deadline)
                 except PaxosError as error:
                     self._end(attempt, error)
                 return
@@ -215,8 +217,8 @@ class Skipping:
             if instance <= group.applied:
                 return  # the state comes from a later checkpoint
             try:
-                value = unpack_skip(record)
-            except ConfigError as error:
+                value = skipped_by(record)
+            except UnknownVersion as error:
                 group.diverged(instance, Diverged(str(error)))
                 return
             if skips.decided(value) in (None, UNDECIDED):

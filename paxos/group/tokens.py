@@ -19,18 +19,9 @@ from paxos.errors import (
     SessionExpired,
     ValueTooLarge,
 )
-from paxos.system.sessions import (
-    MAX_LIFETIME,
-    VALUE_HEAD,
-    WINDOW,
-    Answer,
-    SessionId,
-    Verdict,
-    pack_close,
-    pack_fence,
-    pack_open,
-    pack_value,
-)
+from paxos.system.answers import Answer, Verdict
+from paxos.system.records import CloseSession, FenceToken, OpenSession, SessionId, TokenValue
+from paxos.system.sessions import MAX_LIFETIME, WINDOW
 
 if TYPE_CHECKING:
     from paxos.group.group import Group
@@ -40,6 +31,8 @@ __all__ = ["LIFETIME", "Outcome", "Session", "Token", "close_session", "open_ses
 
 #: The default lifetime of a session. A session expires when it has not been used for this many instances.
 LIFETIME: Final = 10_000_000
+#: The bytes that a token adds to a value.
+VALUE_HEAD: Final = TokenValue.LAYOUT.size
 
 
 @dataclass(frozen=True, slots=True)
@@ -206,13 +199,13 @@ def propose(group: Group, completion: Completion, value: bytes, token: Token, ti
             f"{VALUE_HEAD} bytes for the token)"
         )
     group.validate((value,), machine)
-    record = pack_value(token.session, token.seq, token.acked, machine, value)
+    record = TokenValue(*token.session, token.seq, token.acked, machine, value).encode()
     group.submit_record(_Settling(completion, f"token {token}", _result), record, timeout, machine)
 
 
 def outcome(group: Group, completion: Completion, token: Token, timeout: float) -> None:
     """Finds out the outcome of a token, and makes it final; see :meth:`paxos.Node.outcome`."""
-    record = pack_fence(token.session, token.seq, token.acked)
+    record = FenceToken(token.session, token.seq, token.acked).encode()
     group.submit_record(_Settling(completion, f"token {token}", _outcome), record, timeout)
 
 
@@ -229,10 +222,12 @@ def open_session(group: Group, completion: Completion, lifetime: int, timeout: f
     if group.mark() == 0:
         # The id of a session contains a part of the cluster's signature, which does not exist yet.
         raise NotAvailable("the cluster has not been formed yet: open a session after wait_ready() has returned")
-    group.submit_record(_Settling(completion, "open_session()", opened), pack_open(group.mark(), lifetime), timeout)
+    group.submit_record(
+        _Settling(completion, "open_session()", opened), OpenSession(group.mark(), lifetime).encode(), timeout
+    )
 
 
 def close_session(group: Group, completion: Completion, session: Session | Token, timeout: float) -> None:
     """Closes a session; see :meth:`paxos.Node.close_session`."""
     id_ = session.session if isinstance(session, Token) else session.id
-    group.submit_record(_Settling(completion, "close_session()", _closed), pack_close(id_), timeout)
+    group.submit_record(_Settling(completion, "close_session()", _closed), CloseSession(id_).encode(), timeout)

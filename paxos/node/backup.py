@@ -18,17 +18,17 @@ import msgspec
 from typing_extensions import Buffer
 
 from paxos.checkpoints.backup_format import END, MAGIC, BackupHead, Framer, GroupHead, group_text
-from paxos.checkpoints.checkpoint import CheckpointStore
 from paxos.checkpoints.files import MANIFEST, file_name, read_manifest
 from paxos.checkpoints.manifest import Manifest
+from paxos.checkpoints.snapshot import table_in
 from paxos.errors import BackupFailed, DamagedCheckpoint, NodeClosed, NotAvailable, PaxosError, UnknownGroup
-from paxos.system.group_table import GROUPS, GroupRow, GroupTable
+from paxos.system.group_table import GroupRow
 
 if TYPE_CHECKING:
     from paxos.group.group import Group
     from paxos.node.groups import Groups
 
-__all__ = ["CATCH_UP", "BackupStream", "table_in"]
+__all__ = ["CATCH_UP", "BackupStream"]
 
 T = TypeVar("T")
 
@@ -40,15 +40,6 @@ _PARTIAL: Final = (
     "Use a node that has all groups. Or make partial backups at several nodes (--partial, partial=True), and restore "
     "them together"
 )
-
-
-def table_in(store: CheckpointStore, manifest: Manifest) -> GroupTable:
-    """Returns the table of groups in a checkpoint of the first group."""
-    table = GroupTable()
-    if any(entry.machine == GROUPS for entry in manifest.entries):
-        with store.open_stream(manifest, GROUPS) as stream:
-            table.restore(stream)
-    return table
 
 
 class BackupStream(io.RawIOBase):

@@ -5,7 +5,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, Final
 
 from paxos.errors import GroupRefused, NotAvailable, OutcomeUnknown, PaxosError, UnknownGroup
-from paxos.system.group_table import GroupAnswer, GroupRow, pack_create
+from paxos.system.group_table import GroupAnswer, GroupRow
+from paxos.system.records import CreateGroup
 from paxos.tasks.completion import Completion, complete, complete_with
 
 if TYPE_CHECKING:
@@ -85,7 +86,7 @@ class Creating(Answered):
             if not self._wait():
                 self.set_exception(NotAvailable("no master has answered in time"))
             return
-        record = pack_create(self._name, self._kind, members, self._voters is None, seen)
+        record = CreateGroup(self._name, self._kind, members, self._voters is None, seen).encode()
         self._groups.propose(self, record, max(self._until - self._groups.now(), 0) / 1e9)
 
     def set_result(self, result: Any, /) -> None:

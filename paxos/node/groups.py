@@ -29,13 +29,8 @@ from paxos.node.group_calls import Answered, Away, Creating
 from paxos.node.member_steps import MOST, MemberSteps
 from paxos.node.versions import Versions
 from paxos.status import GroupInfo
-from paxos.system.group_table import (
-    GroupRow,
-    GroupTable,
-    checked_name,
-    pack_drop,
-    pack_kinds,
-)
+from paxos.system.group_table import GroupRow, GroupTable, checked_name
+from paxos.system.records import DropGroup, KnownKinds
 from paxos.tasks.completion import Completion, nanoseconds
 from paxos.tasks.runner import Tasks
 
@@ -382,7 +377,7 @@ class Groups(MemberSteps):
         def again() -> None:
             self._telling = False
 
-        self._once(pack_kinds(self.first.node_id, self._kinds))
+        self._once(KnownKinds(self.first.node_id, self._kinds).encode())
         self.background.later(AGAIN, again)
 
     # -- calls of the program: any thread
@@ -433,7 +428,7 @@ class Groups(MemberSteps):
     def drop(self, completion: Completion, name: str, timeout: float) -> None:
         """Drops a group on all nodes. May be called on any thread."""
         self.row(name)
-        self.propose(Answered(completion, name), pack_drop(name), timeout)
+        self.propose(Answered(completion, name), DropGroup(name).encode(), timeout)
 
     def row(self, name: str) -> GroupRow:
         """Returns the group with this name. Raises UnknownGroup. May be called on any thread."""

@@ -11,15 +11,8 @@ from paxos.errors import PaxosError
 from paxos.group.group import Group
 from paxos.members.group_members import dispensable, followers, next_members, wanted_hosts, wanted_voters
 from paxos.members.membership import VOTER, Table
-from paxos.system.group_table import (
-    GROUPS,
-    GroupRow,
-    GroupTable,
-    pack_hosts,
-    pack_joining,
-    pack_leaving,
-    pack_voters,
-)
+from paxos.system.group_table import GroupRow, GroupTable
+from paxos.system.records import NodeJoining, NodeLeaving, ReportVoters, SetHosts
 from paxos.tasks.completion import NOBODY, Completion
 
 if TYPE_CHECKING:
@@ -50,7 +43,7 @@ class MemberSteps:
 
     def propose(self, completion: Completion, record: bytes, timeout: float) -> None:
         """Proposes a record for the table of groups. May be called on any thread."""
-        self.first.submit_record(completion, record, timeout, into=GROUPS)
+        self.first.submit_record(completion, record, timeout)
 
     def _find_members(self) -> None:
         """Asks for the members of the groups whose members on this node are out of date.
@@ -104,7 +97,9 @@ class MemberSteps:
                 with contextlib.suppress(PaxosError):  # the next call tries again
                     group.change_members(after.change())
             elif frozenset(row.voters) != members.voters or joining.keys() - members.learners:
-                self._once(pack_voters(id_, members.version, members.voters, members.learners))
+                self._once(
+                    ReportVoters(id_, members.version, sorted(members.voters), sorted(members.learners)).encode()
+                )
             elif members.voters == wanted:
                 del self._unfit[id_]
         if self.first.leads():
@@ -119,7 +114,7 @@ class MemberSteps:
         """Whether the table of groups knows the learner that a change adds. If not, tells the table."""
         for node in after.learners - members.learners:
             if self.table.joining.get(group, {}).get(node) != members.version:
-                self._once(pack_joining(group, members.version, node))
+                self._once(NodeJoining(group, members.version, node).encode())
                 return False
         return True
 
@@ -133,16 +128,16 @@ class MemberSteps:
         wanted = wanted_hosts(cluster, self.table.leaving, row.hosts, load, self._down())
         if wanted == hosts:
             return hosts
-        self._once(pack_hosts(row.id, wanted))  # the new host makes the group before it becomes a member
+        self._once(SetHosts(row.id, sorted(wanted)).encode())  # the new host makes the group before it becomes a member
         return None
 
     def _let_go(self, cluster: Table, node: int, instead: int) -> None:
         """As the master of the first group, removes a node from the cluster after all other groups do without it."""
         successor = cluster.find(instead)
         if cluster.find(node) is None or (instead and successor is None):  # it has left, or it stays
-            self._once(pack_leaving(node, None))
+            self._once(NodeLeaving(node, None).encode())
         elif instead and not self.held(node) and successor is not None and successor.role == VOTER:
-            self._once(pack_leaving(node, 0))  # from now on the other groups are not asked again
+            self._once(NodeLeaving(node, 0).encode())  # from now on the other groups are not asked again
         elif not instead and not self.held(node):
             self.first.changes.remove_as_master(node)
 
@@ -177,7 +172,7 @@ class MemberSteps:
             return bool(self.held(node))
         if other := self._waiting_for(node):
             # The records go together, so that a request to remove the other node cannot take the turn between them.
-            self._once(pack_leaving(other, None), pack_leaving(node, 0))
+            self._once(NodeLeaving(other, None).encode(), NodeLeaving(node, 0).encode())
             return True
         return not self.leave(node, 0) or bool(self.held(node))
 
@@ -195,12 +190,12 @@ class MemberSteps:
         """Notes that ``instead`` takes the place of ``node`` in all groups. Returns whether this is chosen."""
         if self.table.leaving.get(node) == instead:
             return True
-        self._once(pack_leaving(node, instead))
+        self._once(NodeLeaving(node, instead).encode())
         return False
 
     def forgotten(self, node: int) -> bool:
         """Whether the groups have forgotten an earlier member with this id. If not, asks them to forget it."""
         if node not in self.table.leaving:
             return True
-        self._once(pack_leaving(node, None))
+        self._once(NodeLeaving(node, None).encode())
         return False

@@ -12,8 +12,7 @@ from typing import TYPE_CHECKING, Final
 from paxos.errors import PaxosError
 from paxos.machine.inspection import UNVERSIONED
 from paxos.node.clock import Clock
-from paxos.system.agreed import EMPTY
-from paxos.system.sessions import AGREED
+from paxos.system.records import EMPTY
 from paxos.tasks.completion import NOBODY
 
 if TYPE_CHECKING:
@@ -92,5 +91,5 @@ class Stamps:
             return
         if left <= 0 and group.leads():
             with contextlib.suppress(PaxosError):  # the next timer tries again
-                group.submit_record(NOBODY, EMPTY, 1, into=AGREED)
+                group.submit_record(NOBODY, EMPTY, 1)
         self.look(group, AGAIN if left <= 0 else SOON)

@@ -8,8 +8,7 @@ from concurrent.futures import Future
 from typing import TYPE_CHECKING, Final
 
 from paxos.errors import NotAvailable, OutcomeUnknown, PaxosError, VersionRefused
-from paxos.system.agreed import EMPTY, Raise, pack_change
-from paxos.system.sessions import AGREED
+from paxos.system.records import EMPTY, Raise
 from paxos.tasks.completion import Completion, complete, complete_with, nanoseconds
 
 if TYPE_CHECKING:
@@ -65,7 +64,7 @@ class Upgrading:
         yield from self._choose(EMPTY)  # afterwards this node knows the newest members, rows and format
         if first.agreed.format < (newest := first.agreed.newest_format):
             yield from self._ask_for_format(newest)
-            yield from self._choose(pack_change(Raise([], newest)))
+            yield from self._choose(Raise([], newest).encode())
 
         def held_back() -> list[int]:
             return versions.held_back(
@@ -77,7 +76,7 @@ class Upgrading:
             yield
         kinds = first.agreed.kinds
         if raised := first.agreed.possible(members := versions.members()):
-            yield from self._choose(pack_change(Raise(members)))
+            yield from self._choose(Raise(members).encode())
             for kind in raised:
                 where = f" for the kind {kind!r}" if kind else ""
                 logger.warning("version %d of the rules is in force%s", first.agreed.version_of(kind), where)
@@ -110,7 +109,7 @@ class Upgrading:
         """Proposes a record until it is applied. It does no harm if the record is applied twice."""
         while True:
             outcome: Future[object] = Future()
-            self._first.submit_record(outcome, record, max(self._until - self._first.now(), 0) / 1e9, into=AGREED)
+            self._first.submit_record(outcome, record, max(self._until - self._first.now(), 0) / 1e9)
             yield
             while not outcome.done():
                 yield

@@ -17,8 +17,8 @@ from paxos.errors import PaxosError
 from paxos.machine.inspection import UNVERSIONED, Span, fingerprint
 from paxos.node.stamps import Stamps
 from paxos.node.upgrading import Upgrading
-from paxos.system.agreed import FIRST, Incarnation, Knows, pack_change
-from paxos.system.sessions import AGREED
+from paxos.system.agreed import FIRST
+from paxos.system.records import Incarnation, Knows
 from paxos.tasks.completion import NOBODY
 from paxos.tasks.messages import AskReport, Report
 
@@ -188,7 +188,7 @@ class Versions:
         self.first.later(AGAIN, again)
         row = Knows(self.first.node_id, self._incarnation, self.known)
         with contextlib.suppress(PaxosError):
-            self.first.submit_record(NOBODY, pack_change(row), AGAIN, into=AGREED)
+            self.first.submit_record(NOBODY, row.encode(), AGAIN)
 
     def _admit(self) -> None:
         """Lets a learner become a voter only if it knows the versions in force."""

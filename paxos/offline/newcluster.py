@@ -26,6 +26,7 @@ from typing import Any, Final
 
 from paxos.checkpoints.checkpoint import CheckpointStore
 from paxos.checkpoints.manifest import PIECE, PLAIN, Entry, Manifest
+from paxos.checkpoints.snapshot import TABLE_FILE
 from paxos.config import MAX_ID
 from paxos.engine.formats import marked
 from paxos.errors import ConfigError, DirectoryInUse, RecoveryRefused, StorageError
@@ -53,16 +54,9 @@ from paxos.offline.recover import Recovery
 from paxos.offline.survivors import Checkpoint
 from paxos.offline.verify import verify
 from paxos.protocol._codec import checksum
-from paxos.system.group_table import (
-    GROUPS,
-    GroupRow,
-    GroupTable,
-    pack_create,
-    pack_drop,
-    pack_kinds,
-    pack_leaving,
-)
-from paxos.system.skip_list import SKIPS, SkipList, ValueId, unpack_skip
+from paxos.system.group_table import GroupRow, GroupTable
+from paxos.system.records import SKIPS, SYSTEM, CreateGroup, DropGroup, KnownKinds, NodeLeaving, TableRecord
+from paxos.system.skip_list import SkipList, ValueId, skipped_by
 
 __all__ = ["Kept", "NewCluster", "Origin", "building", "check_place", "free_place", "make_cluster", "write_nodes"]
 
@@ -303,27 +297,28 @@ def renewed_groups(
     records: list[bytes] = []
     groups: list[tuple[GroupRow, Kept]] = []
 
-    def add(record: bytes) -> GroupRow | None:
-        records.append(record)
-        answer = table.apply(origin.first.end, record)
+    def add(record: TableRecord) -> GroupRow | None:
+        records.append(record.encode())
+        answer = table.change(origin.first.end, record)
         assert not answer.refusal, answer.refusal
         return answer.group
 
     old = sorted(table.rows.values(), key=lambda row: row.id)
+    kinds = tuple(sorted({row.kind for row in old}))
     for node in sorted(table.leaving):
-        add(pack_leaving(node, None))
+        add(NodeLeaving(node, None))
     for node in incarnations if old else ():
-        add(pack_kinds(node, {row.kind for row in old}))  # each node reports its own kinds after its start
+        add(KnownKinds(node, kinds))  # each node reports its own kinds after its start
     cluster = Table(rows=tuple(Row(node, VOTER) for node in sorted(incarnations)))
     load: Counter[int] = Counter()
     for row in old:
-        add(pack_drop(row.name))
+        add(DropGroup(row.name))
     for row in old:
         if (kept := origin.groups.get(row.id)) is not None:
             hosts = cluster.voters if row.everywhere else wanted_hosts(cluster, (), row.hosts, load)
             load.update(hosts)
-            members = [(node, incarnation_text(*incarnations[node])) for node in hosts]
-            new = add(pack_create(row.name, row.kind, members, row.everywhere))
+            members = [(node, incarnation_text(*incarnations[node])) for node in sorted(hosts)]
+            new = add(CreateGroup(row.name, row.kind, members, row.everywhere))
             assert new is not None
             groups.append((new, kept))
     return records, table, groups
@@ -331,7 +326,7 @@ def renewed_groups(
 
 def group_values(records: list[bytes]) -> list[Value]:
     """Returns values that contain these records for the table of groups."""
-    return [batch_value(GROUPS, records[at : at + RECORDS]) for at in range(0, len(records), RECORDS)]
+    return [batch_value(SYSTEM, records[at : at + RECORDS]) for at in range(0, len(records), RECORDS)]
 
 
 def _table_file(table: GroupTable) -> tuple[Entry, list[bytes]]:
@@ -339,7 +334,7 @@ def _table_file(table: GroupTable) -> tuple[Entry, list[bytes]]:
     table.snapshot(out := io.BytesIO())
     data = out.getvalue()
     pieces = [data[at : at + PIECE] for at in range(0, len(data), PIECE)]
-    return Entry(GROUPS, "", len(data), len(data), PLAIN, checksum(data), tuple(map(checksum, pieces))), pieces
+    return Entry(SYSTEM, TABLE_FILE, len(data), len(data), PLAIN, checksum(data), tuple(map(checksum, pieces))), pieces
 
 
 class _Maker:
@@ -464,7 +459,7 @@ class _Maker:
         for instance, value in values:
             if _SKIPS in value.data:
                 for record in [data for _, machine, data in value.values() if machine == SKIPS]:
-                    skipped = unpack_skip(record)
+                    skipped = skipped_by(record)
                     # If the checkpoint may contain a skipped value, all new nodes keep it.
                     skips.setdefault(skipped, instance if skipped.instance >= first else skipped.instance)
             learned = learn_bytes(instance, chain, value)
@@ -487,7 +482,9 @@ class _Maker:
             return 0
         old = source.manifest
         new, pieces = _table_file(table) if table is not None else (None, [])
-        entries = tuple(new if new and (each.machine, each.path) == (GROUPS, "") else each for each in old.entries)
+        entries = tuple(
+            new if new and (each.machine, each.path) == (SYSTEM, TABLE_FILE) else each for each in old.entries
+        )
         manifest = Manifest(old.instance, old.chain, self.signature, membership, entries)
         read = CheckpointStore(source.files)
         done, total = 0, manifest.stored * len(places)

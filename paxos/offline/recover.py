@@ -14,17 +14,29 @@ from pathlib import Path
 from typing import Any, Final, Self
 
 from paxos.checkpoints.checkpoint import CheckpointStore
-from paxos.errors import ConfigError, RecoveryRefused
-from paxos.node.backup import table_in
+from paxos.checkpoints.snapshot import table_in
+from paxos.errors import ConfigError, RecoveryRefused, UnknownVersion
 from paxos.offline.judgement import Judgement, LostGroup, NoBeginning, RecoveryReport
 from paxos.offline.log import Progress, silent
 from paxos.offline.records import Value
 from paxos.offline.survivors import Survivor, survivors_of
-from paxos.system.group_table import GROUPS, GroupRow, GroupTable
+from paxos.system.group_table import GroupRow, GroupTable
+from paxos.system.records import SYSTEM, TableRecord, decode
 
 __all__ = ["Recovery"]
 
-_GROUPS: Final = GROUPS.to_bytes(4, "little")
+_SYSTEM: Final = SYSTEM.to_bytes(4, "little")
+
+
+def _table_records(instance: int, value: Value) -> list[TableRecord]:
+    """Returns the records for the table of groups in a value of the first group."""
+    if _SYSTEM not in value.data:
+        return []
+    try:
+        records = [decode(data) for _, machine, data in value.values() if machine == SYSTEM]
+    except UnknownVersion as error:
+        raise RecoveryRefused(f"instance {instance}: {error}") from error
+    return [record for record in records if isinstance(record, TableRecord)]
 
 
 class Recovery:
@@ -209,11 +221,9 @@ class Recovery:
         if (source := self.first.source) is not None:
             self.table = table_in(CheckpointStore(source.files), source.manifest)
         for instance, value in self.first.values():
-            if _GROUPS in value.data:
-                for _, machine, record in value.values():
-                    if machine == GROUPS:
-                        self.table.apply(instance, record)
-                        self.table_in_log = True
+            for record in _table_records(instance, value):
+                self.table.change(instance, record)
+                self.table_in_log = True
 
     def _dropped(self, group: int) -> bool:
         """Returns whether a node has dropped the group. Its last records may be missing in the table."""

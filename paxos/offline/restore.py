@@ -12,7 +12,7 @@ import shutil
 import struct
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager
-from dataclasses import asdict, replace
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import BinaryIO, Final
@@ -23,17 +23,18 @@ from paxos.checkpoints.backup_format import BackupReader, Section
 from paxos.checkpoints.checkpoint import CheckpointStore
 from paxos.checkpoints.files import PieceFile, StreamReader
 from paxos.checkpoints.manifest import Entry, Manifest
+from paxos.checkpoints.snapshot import TABLE_FILE, table_in
 from paxos.errors import ConfigError, DamagedBackup, RecoveryRefused, StorageError
 from paxos.log._data_dir import DataDir, segment_number
 from paxos.log._files import Files
-from paxos.node.backup import table_in
 from paxos.offline.judgement import carried_on
 from paxos.offline.log import Progress, silent
 from paxos.offline.newcluster import Kept, NewCluster, Origin, building, free_place, write_nodes
 from paxos.offline.records import membership_fields
 from paxos.offline.survivors import Checkpoint
 from paxos.status import BackupInfo
-from paxos.system.group_table import GROUPS, MAX_GROUPS, GroupRow, GroupTable, checked_name
+from paxos.system.group_table import MAX_GROUPS, GroupRow, GroupTable, checked_name
+from paxos.system.records import SYSTEM
 
 __all__ = ["restore", "verify_backup"]
 
@@ -189,13 +190,17 @@ def _check(reader: BackupReader, section: Section) -> None:
 def _passing_table(section: Section, manifest: Manifest) -> GroupTable:
     """Like ``table_in``, for a checkpoint that is not unpacked."""
     table = GroupTable()
-    if found := {entry.path: index for index, entry in enumerate(manifest.entries) if entry.machine == GROUPS}:
-        if "" not in found:
-            raise ValueError("the checkpoint has no stream for it")
-        pieces = [data for index, _, data in section.pieces if index == found[""]]
-        with io.BufferedReader(StreamReader(_InMemory(manifest.entries[found[""]], pieces))) as stream:
+    if (found := _table_index(manifest)) is not None:
+        pieces = [data for index, _, data in section.pieces if index == found]
+        with io.BufferedReader(StreamReader(_InMemory(manifest.entries[found], pieces))) as stream:
             table.restore(stream)
     return table
+
+
+def _table_index(manifest: Manifest) -> int | None:
+    """Returns the index of the entry with the table of groups, or None."""
+    names = [(entry.machine, entry.path) for entry in manifest.entries]
+    return names.index((SYSTEM, TABLE_FILE)) if (SYSTEM, TABLE_FILE) in names else None
 
 
 class _InMemory(PieceFile):
@@ -227,32 +232,20 @@ def _table(reader: BackupReader, manifest: Manifest, read: Callable[[], GroupTab
     """Returns the checked table of groups in the checkpoint of the first group."""
     count = reader.head.groups
     try:
-        size = sum(max(entry.plain, entry.stored) for entry in manifest.entries if entry.machine == GROUPS)
-        if size > _TABLE + _ROW * count:
-            raise ValueError(f"it has {size} bytes for {count} groups")
+        if (index := _table_index(manifest)) is not None:
+            size = max(manifest.entries[index].plain, manifest.entries[index].stored)
+            if size > _TABLE + _ROW * count:
+                raise ValueError(f"it has {size} bytes for {count} groups")
         table = read()
-        msgspec.convert(
-            (table.next_id, table.leaving, table.versions, table.kinds, table.joining),
-            tuple[int, dict[int, int], dict[int, int], dict[int, list[str]], dict[int, dict[int, int]]],
-        )
         if not len(table.rows) == len(table.names) == count or not 0 <= table.newest < (1 << 31) - MAX_GROUPS:
             raise ValueError("the number of groups is wrong")
         for row in table.rows.values():
-            msgspec.convert(asdict(row), GroupRow)
             checked_name("group", row.name)
             checked_name("kind", row.kind)
             if not row.hosts or not 0 < row.id <= table.newest:
                 raise ValueError(f"group {row.name!r} has no nodes, or a wrong id")
     except DamagedBackup:
         raise  # it names its place already
-    except (
-        ValueError,
-        LookupError,
-        TypeError,
-        AttributeError,
-        RecursionError,
-        msgspec.MsgspecError,
-        StorageError,
-    ) as error:
+    except (ValueError, RecursionError, msgspec.MsgspecError, StorageError) as error:
         raise reader.damaged(f"the table of groups is not valid: {error!r:.200}") from error
     return table

@@ -1,24 +1,13 @@
 """The agreed state of a group: the time, the version of the rules, and keys (rules 37 to 39).
 
-This is a hidden state machine with the reserved id ``AGREED``. Its state depends only on the records in the log, so it is the
-same on all nodes, in mirrors, and in each replay. That of the first group also has a row for each member, with the versions
-that its code knows, and the version for each kind of groups.
-
-These records belong to format 2; see :mod:`paxos.engine.formats`. The first of them raises the format of the cluster. An older
-release stops applying there. Records are little-endian:
-
-    format u8 = 1, kind u8, zero u16, and then
-    STAMP   version u32, time i64     the master adds it to a batch: see protocol/_stamps.pxd. 0: no change
-    CHANGE  a JSON object             a row, a raise of the versions, or the lifetime of keys
-    KEYED                             see :mod:`paxos.system.keys`
-
-Records of sessions may have this id, too, if an older release would misunderstand them.
+The agreed state is a part of the system state machine. In the first group it also has the format of the cluster, the version
+for each kind of groups, and a row for each member. A row names the versions that the code of the member knows.
 """
 
 from __future__ import annotations
 
 import struct
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Final
 
 import msgspec
@@ -26,54 +15,29 @@ import msgspec
 from paxos.engine import formats
 from paxos.errors import UnknownVersion
 from paxos.machine.inspection import UNVERSIONED, Span, known_versions, span_text, uses_time
-from paxos.machine.statemachine import SnapshotReader, SnapshotWriter, StateMachine, read_exactly
-from paxos.system.keys import KEYED, KEYED_HEAD, KeyTable
-from paxos.system.sessions import AGREED, Answer, Given, Step, Verdict
+from paxos.machine.statemachine import StateMachine
+from paxos.system.answers import Answer, Given, Runs, Step
+from paxos.system.keys import KeyTable
+from paxos.system.records import SYSTEM, Incarnation, KeyedValue, Knows, Lifetime, Raise, Stamp, decode
 
-__all__ = ["EMPTY", "FIRST", "Agreed", "Incarnation", "Knows", "Lifetime", "Raise", "pack_change"]
+__all__ = ["FIRST", "Agreed"]
 
-STAMP, CHANGE = 16, 17
-_STAMP: Final = struct.Struct("<BBHIq")
-#: A record that changes nothing. It gives the master a batch to stamp.
-EMPTY: Final = _STAMP.pack(1, STAMP, 0, 0, 0)
 #: The kind of the first group.
 FIRST: Final = ""
-_DONE: Final = Answer(Verdict.DONE)
 _NEVER: Final = 9e9  # seconds since the epoch; later times do not fit into a stamp
-_HEAD: Final = struct.Struct("<II")  # version of the snapshot, size of the JSON text that follows
+_SIZE: Final = struct.Struct("<I")  # bytes of the JSON text in a snapshot
 _LONGEST: Final = 1 << 24  # bytes of this text
 
-#: The id of a member, and its incarnation as 32 hexadecimal digits.
-Incarnation = tuple[int, str]
 
+class _Saved(msgspec.Struct):
+    """The agreed state in a checkpoint, without the keys."""
 
-class Knows(msgspec.Struct, tag="knows", frozen=True):
-    """The row of a member: the versions that its code knows, by kind."""
-
-    node: int
-    incarnation: str
-    spans: dict[str, Span]
-
-
-class Raise(msgspec.Struct, tag="raise", frozen=True):
-    """Raises each version to the highest one that all these members know. Raises the format of the cluster to ``format``."""
-
-    members: list[Incarnation]
-    format: int = 0
-
-
-class Lifetime(msgspec.Struct, tag="lifetime", frozen=True):
-    """Sets the lifetime of new keys."""
-
-    ns: int
-
-
-_change: Final = msgspec.json.Decoder(Knows | Raise | Lifetime).decode
-_state: Final = msgspec.json.Decoder(tuple[int, int, int, bool, dict[int, Knows], dict[str, int]]).decode
-
-
-def pack_change(change: Knows | Raise | Lifetime) -> bytes:
-    return bytes([1, CHANGE, 0, 0]) + msgspec.json.encode(change)
+    format: int
+    in_force: int
+    time: int
+    keyed: bool
+    rows: dict[int, Knows]
+    kinds: dict[str, int]
 
 
 def _wake_at(machine: StateMachine) -> float:
@@ -85,7 +49,7 @@ def _wake_at(machine: StateMachine) -> float:
     return _NEVER if at is None else at
 
 
-class Agreed(StateMachine):
+class Agreed:
     """The agreed state of one group. It sets ``version`` and ``now`` of ``machines``, and wakes them.
 
     ``last`` has the last instance that each state machine has stored itself. Other threads may read the attributes.
@@ -102,7 +66,7 @@ class Agreed(StateMachine):
         self.timed = {id_: bare[id_] for id_, kind in self.classes.items() if uses_time(kind)}
         self._last = last
         self._instance = -1
-        #: Whether the state has changed since the group last reset this.
+        #: Whether the state has changed since the last call of :meth:`clear_news`.
         self.news = False
         #: The earliest time in ns at which a state machine wants to be woken, or None.
         self.due: int | None = None
@@ -118,15 +82,19 @@ class Agreed(StateMachine):
         self.keys = KeyTable()
         self.rows: dict[int, Knows] = {}
         self.kinds: dict[str, int] = {}
-        self._show()
+        self._update_machines()
 
-    def _show(self) -> None:
+    def _update_machines(self) -> None:
         for machine in self._versioned:
             machine.version = self.in_force
         for machine in self.timed.values():
             machine.now = self.time / 1e9
         #: Whether instances without records for this object need neither ``begin`` nor ``end``.
         self.plain = not self.timed and self.known[0] <= self.in_force
+
+    def clear_news(self) -> None:
+        """Call this when the node has noticed all changes so far."""
+        self.news = False
 
     def _unknown(self, what: str) -> UnknownVersion:
         names = " and ".join(kind.__name__ for kind in self.classes.values())
@@ -135,17 +103,16 @@ class Agreed(StateMachine):
             f"{span_text(self.known)}. Start this node with code that knows version {self.in_force}"
         )
 
-    # -- an instance: begin, take for each record, check, the values, end
+    # -- an instance: begin, the records, check_values, the values, end
 
-    def begin(self, instance: int, runs: Sequence[tuple[int, list[bytes]]]) -> None:
+    def begin(self, instance: int, runs: Runs) -> None:
         """Takes the stamp of an instance, which holds for all its values. Wakes the state machines whose time has come."""
         self._instance = instance
-        if not any([id_ == AGREED for id_, _ in runs]):
+        if not runs or runs[-1][0] != SYSTEM or not runs[-1][1][-1].startswith(Stamp.PREFIX):
             return
-        self.news = True
-        if runs[-1][0] != AGREED or runs[-1][1][-1][:4] != EMPTY[:4]:
+        if not isinstance(stamp := decode(runs[-1][1][-1]), Stamp):
             return
-        _, _, _, version, time = _STAMP.unpack(runs[-1][1][-1])
+        version, time, self.news = stamp.version, stamp.time, True
         self.time = max(self.time, time)
         self._next = max(self.in_force, version)
         self._put_in_force()
@@ -159,21 +126,20 @@ class Agreed(StateMachine):
         self.in_force = self._next
         if self.in_force > self.known[1]:
             raise self._unknown(f"since instance {self._instance}, the cluster uses")
-        self._show()
+        self._update_machines()
 
     def _applies(self, machine: int) -> bool:
         return self._instance > self._last.get(machine, -1)
 
-    def take(self, record: bytes, step: Step) -> Answer | Given:
-        """Takes a record. Raises an error if it is unknown, because other nodes may know it."""
-        if record[1] == STAMP:
-            return _DONE
-        if record[1] == KEYED and len(record) >= KEYED_HEAD:
-            self.keyed = True
-            return self.keys.take(record, self.time, self.in_force, step, self._applies)
-        if record[1] != CHANGE:
-            raise UnknownVersion(f"instance {self._instance} has a record of a newer release of paxos: install it here")
-        change = _change(record[4:])
+    def take_keyed(self, record: KeyedValue, step: Step) -> Answer | Given:
+        """Gives the value to its state machine, unless the key has an outcome already."""
+        if not self.keyed:
+            self.keyed = self.news = True
+        return self.keys.take(record, self.time, self.in_force, step, self._applies)
+
+    def change(self, change: Knows | Raise | Lifetime) -> None:
+        """Applies a record. Raises UnknownVersion if the record names a format that this build does not know."""
+        self.news = True
         if isinstance(change, Knows):
             self.rows = {**self.rows, change.node: change}
         elif isinstance(change, Raise):
@@ -182,8 +148,7 @@ class Agreed(StateMachine):
             self._next = max(self._next, raised.pop(FIRST, 1))
             self.kinds = self.kinds | raised
         else:
-            self.keys.lifetime = change.ns
-        return _DONE
+            self.keys.set_lifetime(change.ns)
 
     def _raise_format(self, number: int) -> None:
         if number > self.newest_format:
@@ -230,8 +195,11 @@ class Agreed(StateMachine):
         common = {kind: min((high for _, high in self.spans(kind, members).values()), default=1) for kind in kinds}
         return {kind: version for kind, version in common.items() if version > self.version_of(kind)}
 
-    def first_of_kind(self, kind: str, voters: Sequence[Incarnation], others: Iterable[int]) -> None:
-        """A kind without groups has no old state. So it begins with the highest version that its nodes know."""
+    def begin_kind(self, kind: str, voters: Sequence[Incarnation], others: Iterable[int]) -> None:
+        """Call this before a kind without groups gets one. ``others`` are all nodes that know the kind.
+
+        Such a kind has no old state. So it begins with the highest version that its nodes know.
+        """
         members = {node: row.incarnation if (row := self.rows.get(node)) else "" for node in others} | dict(voters)
         if (version := self.possible(list(members.items())).get(kind)) is not None:
             self.kinds = self.kinds | {kind: version}
@@ -245,22 +213,21 @@ class Agreed(StateMachine):
         if old or self.in_force > self.known[1]:
             raise self._unknown("the checkpoint was made under")
 
-    def snapshot(self, writer: SnapshotWriter) -> None:
-        text = msgspec.json.encode((self.format, self.in_force, self.time, self.keyed, self.rows, self.kinds))
-        writer.write(_HEAD.pack(1, len(text)) + text)
-        self.keys.snapshot(writer.write)
+    def snapshot(self, write: Callable[[bytes], object]) -> None:
+        """Writes the state to a checkpoint."""
+        text = msgspec.json.encode(_Saved(self.format, self.in_force, self.time, self.keyed, self.rows, self.kinds))
+        write(_SIZE.pack(len(text)) + text)
+        self.keys.snapshot(write)
 
-    def restore(self, reader: SnapshotReader) -> None:
-        def take(size: int) -> bytes:
-            return read_exactly(reader, size, "the versions and keys")
-
-        version, size = _HEAD.unpack(take(_HEAD.size))
-        if version != 1 or size > _LONGEST:
-            raise ValueError(
-                f"the versions in the checkpoint have format {version} and {size} bytes; this release knows 1"
-            )
-        number, self.in_force, self.time, self.keyed, self.rows, self.kinds = _state(take(size))
-        self._raise_format(number)
+    def restore(self, take: Callable[[int], bytes]) -> None:
+        """Reads the state. ``take(size)`` returns the next bytes. Raises ValueError if the data is not valid."""
+        (size,) = _SIZE.unpack(take(_SIZE.size))
+        if size > _LONGEST:
+            raise ValueError(f"the versions in the checkpoint have {size} bytes; the limit is {_LONGEST}")
+        saved = msgspec.json.decode(take(size), type=_Saved)
+        self._raise_format(saved.format)
+        self.in_force = self._next = saved.in_force
+        self.time, self.keyed, self.rows, self.kinds = saved.time, saved.keyed, saved.rows, saved.kinds
         self.keys = KeyTable.restored(take)
-        self._next, self.news = self.in_force, True
-        self._show()
+        self.news = True
+        self._update_machines()

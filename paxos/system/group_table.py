@@ -1,47 +1,31 @@
 """The table of groups: which groups the cluster has, besides the first one.
 
-The table is a hidden state machine of the first group, with the reserved id ``GROUPS``. Its records make and drop groups,
-and say which kinds of state machines each node knows. The effect of a record depends only on this record and the earlier
-ones. So the table is the same on every node that has applied the same instances.
+The table is a part of the first group's system state machine. Its records make and drop groups, and say which kinds of state
+machines each node knows. The effect of a record depends only on this record and the earlier ones. So the table is the same
+on every node that has applied the same instances.
 
-A record is a format byte (1) and a JSON object. Each group gets the next free number as its id. No id is used twice: the
-log of a node may still have records of a dropped group, and they must never belong to a new one.
+Each group gets the next free number as its id. No id is used twice: the log of a node may still have records of a dropped
+group, and these records must never belong to a new group.
 """
 
 from __future__ import annotations
 
-import json
 import re
-from collections.abc import Callable, Collection, Iterable, Sequence
-from dataclasses import asdict, dataclass, replace
-from typing import Any, Final, Protocol
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, replace
+from typing import Final, Protocol
+
+import msgspec
 
 from paxos.errors import ConfigError
-from paxos.machine.statemachine import SnapshotReader, SnapshotWriter, StateMachine
+from paxos.machine.statemachine import SnapshotReader, SnapshotWriter
 from paxos.members.membership import VOTER, Row, Table
+from paxos.system import records as r
 
-__all__ = [
-    "GROUPS",
-    "GroupAnswer",
-    "GroupRow",
-    "GroupTable",
-    "TableListener",
-    "checked_name",
-    "group_of_file",
-    "pack_create",
-    "pack_drop",
-    "pack_hosts",
-    "pack_joining",
-    "pack_kinds",
-    "pack_leaving",
-    "pack_voters",
-]
+__all__ = ["GroupAnswer", "GroupRow", "GroupTable", "TableListener", "checked_name", "group_of_file"]
 
-#: The id of the table among the state machines of the first group.
-GROUPS: Final = 0xFFFF_FFFD
-FORMAT: Final = 1
-#: The version of the snapshot format.
-VERSION: Final = 1
+#: The version of the snapshot.
+VERSION: Final = 2
 #: The longest name of a group or kind, in bytes of UTF-8.
 MAX_NAME: Final = 128
 #: The largest number of groups of a cluster.
@@ -101,51 +85,20 @@ def group_of_file(name: str) -> int:
     return int(match[1]) if match else 0
 
 
-def _pack(do: str, **fields: object) -> bytes:
-    return bytes([FORMAT]) + json.dumps({"do": do, **fields}, sort_keys=True, separators=(",", ":")).encode()
+class _Saved(msgspec.Struct):
+    """The table in a checkpoint. The fields are those of :class:`GroupTable`."""
+
+    next_id: int
+    left: int
+    kinds: dict[int, tuple[str, ...]]
+    leaving: dict[int, int]
+    versions: dict[int, int]
+    joining: dict[int, dict[int, int]]
+    rows: list[GroupRow]
 
 
-def pack_create(
-    name: str, kind: str, members: Iterable[tuple[int, str]], everywhere: bool, seen: int | None = None
-) -> bytes:
-    """Returns the record that makes a group. ``seen`` is the last instance that the caller has applied."""
-    return _pack("create", name=name, kind=kind, members=sorted(members), everywhere=everywhere, seen=seen)
-
-
-def pack_drop(name: str) -> bytes:
-    return _pack("drop", name=name)
-
-
-def pack_kinds(node: int, kinds: Iterable[str]) -> bytes:
-    """Returns the record that says which kinds a node knows."""
-    return _pack("kinds", node=node, kinds=sorted(kinds))
-
-
-def pack_leaving(node: int, instead: int | None) -> bytes:
-    """Returns the record that says that a node is to leave the cluster, and which node takes its place (0: none).
-
-    ``instead`` None: the node has left, or it stays.
-    """
-    return _pack("leaving", node=node, instead=instead)
-
-
-def pack_hosts(group: int, hosts: Iterable[int]) -> bytes:
-    """Returns the record that names the nodes that hold a group from now on."""
-    return _pack("hosts", group=group, hosts=sorted(hosts))
-
-
-def pack_joining(group: int, version: int, node: int) -> bytes:
-    """Returns the record that allows a group to add a learner to this ``version`` of its members. It needs format 2."""
-    return _pack("joining", group=group, version=version, node=node)
-
-
-def pack_voters(group: int, version: int, voters: Iterable[int], learners: Collection[int] = ()) -> bytes:
-    """Returns the record with which the master of a group reports its voters. ``version`` counts the changes.
-
-    ``learners`` are the nodes that are still joining. They need format 2.
-    """
-    more = {"learners": sorted(learners)} if learners else {}
-    return _pack("voters", group=group, version=version, voters=sorted(voters), **more)
+#: Gets a kind without groups, the voters of its first group, and all nodes that know the kind.
+BeginKind = Callable[[str, Sequence[r.Incarnation], Sequence[int]], None]
 
 
 class TableListener(Protocol):
@@ -158,7 +111,7 @@ class TableListener(Protocol):
         """The group was removed from the table."""
 
 
-class GroupTable(StateMachine):
+class GroupTable:
     """All groups besides the first one. Use it on the applying thread only."""
 
     def __init__(self, listener: TableListener | None = None) -> None:
@@ -177,8 +130,6 @@ class GroupTable(StateMachine):
         #: which the group may add it.
         self.joining: dict[int, dict[int, int]] = {}
         self._left = -1  # the last instance at which a node has left
-        #: Called before a kind without groups gets one, with the first voters and all nodes that know the kind.
-        self.first_of_kind: Any = lambda kind, voters, nodes: None
 
     def find(self, name: str) -> GroupRow | None:
         """Returns the group with this name, or None."""
@@ -205,35 +156,41 @@ class GroupTable(StateMachine):
         """Returns whether the table has, or will first get, only dropped groups: those with ids up to ``dropped``."""
         return self.newest < dropped or (self.newest == dropped and bool(self.rows))
 
-    def apply(self, instance: int, value: bytes) -> GroupAnswer:
-        try:
-            if value[:1] != bytes([FORMAT]):
-                raise ValueError("unknown format")
-            record = json.loads(value[1:])
-            actions: dict[str, Callable[..., GroupAnswer]] = {}
-            actions |= {"create": self._create, "drop": self._drop, "kinds": self._knows, "voters": self._report}
-            actions |= {"leaving": self._leave, "hosts": self._move, "joining": self._join}
-            return actions[record.pop("do")](instance, **record)
-        except (ValueError, LookupError, TypeError, AttributeError) as error:
-            return GroupAnswer(refusal=f"a record about groups is not valid: {error}")
+    def change(self, instance: int, record: r.TableRecord, begin_kind: BeginKind | None = None) -> GroupAnswer:
+        """Applies a record. Calls ``begin_kind`` before a kind without groups gets one."""
+        match record:
+            case r.CreateGroup():
+                return self._create(instance, record, begin_kind)
+            case r.DropGroup():
+                return self._drop(record.name)
+            case r.KnownKinds():
+                self.kinds[record.node] = record.kinds
+                return GroupAnswer()
+            case r.NodeLeaving():
+                return self._leave(instance, record.node, record.instead)
+            case r.SetHosts():
+                return self._move(record.group, record.hosts)
+            case r.NodeJoining():
+                return self._join(record.group, record.version, record.node)
+            case r.ReportVoters():
+                return self._report(record.group, record.version, record.voters, record.learners)
+        raise TypeError(f"the table of groups has no rule for {record!r}")
 
-    def _create(
-        self,
-        instance: int,
-        name: str,
-        kind: str,
-        members: Sequence[Any],
-        everywhere: bool,
-        seen: int | None = None,
-    ) -> GroupAnswer:
+    def _create(self, instance: int, record: r.CreateGroup, begin_kind: BeginKind | None) -> GroupAnswer:
+        name, kind, seen = record.name, record.kind, record.seen
         there = self.find(name)
         if there is not None:
             if there.kind == kind:
                 return GroupAnswer(there)
             return GroupAnswer(refusal=f"it exists already, with the kind {there.kind!r}")
-        voters = tuple((int(node), str(incarnation)) for node, incarnation in members)
-        if not voters or any(len(bytes.fromhex(incarnation)) != 16 for _, incarnation in voters):
-            raise ValueError("the members are not valid")
+        voters = tuple(sorted(record.members))
+        if not voters or not all(re.fullmatch("[0-9a-f]{32}", incarnation) for _, incarnation in voters):
+            return GroupAnswer(refusal=f"the members {voters} are not valid")
+        try:
+            checked_name("group", name)
+            checked_name("kind", kind)
+        except ConfigError as error:
+            return GroupAnswer(refusal=str(error))
         if missing := tuple(node for node, _ in voters if kind not in self.kinds.get(node, ())):
             refusal = (
                 f"the nodes {list(missing)} do not know the kind {kind!r}: add it to their kinds=, and restart them"
@@ -247,10 +204,9 @@ class GroupTable(StateMachine):
         if len(self.rows) >= MAX_GROUPS:
             return GroupAnswer(refusal=f"there are {MAX_GROUPS} groups already, which is the limit")
         ids = tuple(node for node, _ in voters)
-        row = GroupRow(self.next_id, checked_name("group", name), checked_name("kind", kind), instance, voters,
-                       bool(everywhere), ids, ids)  # fmt: skip
-        if not any(other.kind == kind for other in reversed(self.rows.values())):
-            self.first_of_kind(kind, voters, [node for node, kinds in self.kinds.items() if kind in kinds])
+        row = GroupRow(self.next_id, name, kind, instance, voters, record.everywhere, ids, ids)
+        if begin_kind is not None and not any(other.kind == kind for other in reversed(self.rows.values())):
+            begin_kind(kind, voters, [node for node, kinds in self.kinds.items() if kind in kinds])
         self.next_id += 1
         self.rows[row.id] = row
         self.names[name] = row.id
@@ -258,7 +214,7 @@ class GroupTable(StateMachine):
             self.listener.made(row)
         return GroupAnswer(row)
 
-    def _drop(self, instance: int, name: str) -> GroupAnswer:
+    def _drop(self, name: str) -> GroupAnswer:
         row = self.find(name)
         if row is None:
             return GroupAnswer(refusal=f"there is no group {name!r}")
@@ -269,10 +225,6 @@ class GroupTable(StateMachine):
             self.listener.dropped(row)
         return GroupAnswer(row)
 
-    def _knows(self, instance: int, node: int, kinds: Sequence[str]) -> GroupAnswer:
-        self.kinds[int(node)] = tuple(checked_name("kind", kind) for kind in kinds)
-        return GroupAnswer()
-
     def _leave(self, instance: int, node: int, instead: int | None) -> GroupAnswer:
         if instead is None:
             self._left = instance
@@ -282,64 +234,50 @@ class GroupTable(StateMachine):
             # If several nodes left at once, a group could lose most of its voters, and then its data.
             return GroupAnswer(refusal=f"node {min(self.leaving)} leaves first")
         else:
-            self.leaving[int(node)] = int(instead)
+            self.leaving[node] = instead
         return GroupAnswer()
 
-    def _move(self, instance: int, group: int, hosts: Sequence[int]) -> GroupAnswer:
+    def _move(self, group: int, hosts: Sequence[int]) -> GroupAnswer:
         row = self.rows.get(group)
         if row is not None:
-            row = self.rows[group] = replace(row, hosts=tuple(map(int, hosts)))
+            row = self.rows[group] = replace(row, hosts=tuple(hosts))
             if self.listener is not None:
                 self.listener.made(row)
         return GroupAnswer(row)
 
-    def _join(self, instance: int, group: int, version: int, node: int) -> GroupAnswer:
+    def _join(self, group: int, version: int, node: int) -> GroupAnswer:
         if self.leaving.get(node) == 0:  # its removal may be under way, and would not wait for this group
             return GroupAnswer(refusal=f"node {node} is leaving the cluster")
         known = self.joining.get(group, {})
         if group in self.rows and version >= max(self.versions.get(group, 0), known.get(node, 0)):
-            self.joining[group] = {**known, int(node): int(version)}
+            self.joining[group] = {**known, node: version}
         return GroupAnswer()
 
-    def _report(
-        self, instance: int, group: int, version: int, voters: Sequence[int], learners: Sequence[int] = ()
-    ) -> GroupAnswer:
+    def _report(self, group: int, version: int, voters: Sequence[int], learners: Sequence[int]) -> GroupAnswer:
         row = self.rows.get(group)
         if row is None or version <= self.versions.get(group, 0):
             return GroupAnswer(row)
         self.versions[group] = version
         if still := {node: at for node, at in self.joining.pop(group, {}).items() if at >= version or node in learners}:
             self.joining[group] = still
-        self.rows[group] = replace(row, voters=tuple(map(int, voters)))
+        self.rows[group] = replace(row, voters=tuple(voters))
         return GroupAnswer(self.rows[group])
 
     # -- checkpoints
 
     def snapshot(self, writer: SnapshotWriter) -> None:
-        state = {
-            "next": self.next_id,
-            "left": self._left,
-            "kinds": sorted(self.kinds.items()),
-            "leaving": sorted(self.leaving.items()),
-            "versions": sorted(self.versions.items()),
-            "groups": [asdict(row) for row in self.rows.values()],
-            "joining": sorted((group, sorted(nodes.items())) for group, nodes in self.joining.items()),
-        }
-        writer.write(bytes([VERSION]) + json.dumps(state, sort_keys=True, separators=(",", ":")).encode())
+        """Writes the table to a checkpoint."""
+        rows = list(self.rows.values())
+        saved = _Saved(self.next_id, self._left, self.kinds, self.leaving, self.versions, self.joining, rows)
+        writer.write(bytes([VERSION]) + msgspec.json.encode(saved))
 
     def restore(self, reader: SnapshotReader) -> None:
+        """Restores the table, without calls of the listener. Raises ValueError if the data is not valid."""
         data = b"".join(iter(lambda: reader.read(1 << 20), b""))
         if data[:1] != bytes([VERSION]):
             raise ValueError(f"the table of groups has format {data[:1].hex()}; this release knows {VERSION}")
-        state = json.loads(data[1:])
-        self.rows, self.names = {}, {}
-        for row in state["groups"]:
-            members = tuple((node, incarnation) for node, incarnation in row.pop("members"))
-            hosts, voters = tuple(row.pop("hosts")), tuple(row.pop("voters"))
-            group = GroupRow(members=members, hosts=hosts, voters=voters, **row)
-            self.rows[group.id] = group
-            self.names[group.name] = group.id
-        self.kinds = {node: tuple(kinds) for node, kinds in state["kinds"]}
-        self.leaving, self.versions = dict(state["leaving"]), dict(state["versions"])
-        self.joining = {group: dict(nodes) for group, nodes in state["joining"]}
-        self.next_id, self._left = state["next"], state["left"]
+        saved = msgspec.json.decode(data[1:], type=_Saved)
+        self.rows = {row.id: row for row in saved.rows}
+        self.names = {row.name: row.id for row in saved.rows}
+        self.kinds, self.leaving, self.versions = saved.kinds, saved.leaving, saved.versions
+        self.joining, self.next_id, self._left = saved.joining, saved.next_id, saved.left

@@ -3,16 +3,7 @@
 The table forgets a key after some agreed time. A forgotten key would look like a new one. So each record has an expiry,
 after which it has no effect, and the table keeps a key at least until the expiry of each record that has named it.
 
-Records are values for the reserved id ``AGREED``, and little-endian. Times are ns since the epoch.
-
-    format u8 = 1, kind u8 = 18, zero u16, skipped u32, since u32, machine u32, kept u64, expiry u64, key 16 bytes,
-    value 16 bytes, the value
-
-``key`` and ``value`` are checksums. ``kept`` is the time at which the lifetime of the key begins. 0: no later call will use
-this key, so it is kept only until the expiry. As for sessions, no decision depends on a result.
-
-``since`` is the version of the rules that the value needs. Before this version the key is not used up, so the call can be
-repeated after an upgrade.
+As for sessions, no decision depends on a result.
 """
 
 from __future__ import annotations
@@ -26,25 +17,12 @@ from typing import Final
 
 import msgspec
 
-from paxos.system.parts import JOIN, JOIN_HEAD, joined_for
-from paxos.system.sessions import (
-    AGREED,
-    EXPIRED,
-    FENCED,
-    FULL,
-    MAX_RESULT,
-    Answer,
-    Given,
-    Step,
-    Verdict,
-    fence_instead,
-)
+from paxos.machine.statemachine import StateMachine
+from paxos.system.answers import EXPIRED, FENCED, FULL, MAX_RESULT, Answer, Given, Step, Verdict
+from paxos.system.records import KeyedValue
 
-__all__ = ["KEYED", "KEYED_HEAD", "MAX_KEYS", "KeyTable", "pack_keyed", "skip_instead"]
+__all__ = ["MAX_KEYS", "KeyTable", "keyed_value"]
 
-KEYED: Final = 18
-_KEYED: Final = struct.Struct("<BBHIIIQQ16s16s")
-KEYED_HEAD: Final = _KEYED.size
 _TABLE: Final = struct.Struct("<QI")  # lifetime, keys
 _ENTRY: Final = struct.Struct("<16s16sQBI")  # key, value, until, verdict, size of the result
 
@@ -59,17 +37,10 @@ def _checksum(data: bytes) -> bytes:
     return hashlib.blake2b(data, digest_size=16).digest()
 
 
-def pack_keyed(key: bytes, kept: int, expiry: int, machine: int, value: bytes, since: int = 1) -> bytes:
-    same = _checksum(_checksum(value) + machine.to_bytes(4, "little"))
-    return _KEYED.pack(1, KEYED, 0, 0, since, machine, kept, expiry, _checksum(key), same) + value
-
-
-def skip_instead(record: bytes) -> bytes:
-    """Returns a record that applies nothing, and that keeps further attempts with the same key or token from being applied."""
-    if record[1] != KEYED and (record[1] != JOIN or joined_for(record) != AGREED):
-        return fence_instead(record)
-    head = record[JOIN_HEAD:][:KEYED_HEAD] if record[1] == JOIN else record[:KEYED_HEAD]
-    return head[:4] + b"\1" + head[5:]
+def keyed_value(key: bytes, kept: int, expiry: int, machine: int, value: bytes, since: int = 1) -> KeyedValue:
+    """Returns the record for a value with a key. Computes the checksums of both."""
+    checksum = _checksum(_checksum(value) + machine.to_bytes(4, "little"))
+    return KeyedValue(0, since, machine, kept, expiry, _checksum(key), checksum, value)
 
 
 def _encoded(result: object) -> bytes | Verdict:
@@ -89,7 +60,7 @@ class _Key:
     until: int
     outcome: bytes | Verdict | Given = Verdict.NOT_KEPT
 
-    def keep(self, result: object) -> Answer:
+    def keep(self, result: object, machine: StateMachine) -> Answer:
         self.outcome = _encoded(result)
         return Answer(Verdict.DONE, result)
 
@@ -102,12 +73,15 @@ class KeyTable:
     def __init__(self) -> None:
         self.lifetime = LIFETIME
         self._keys: dict[bytes, _Key] = {}
-        self._ends: list[
-            tuple[int, bytes]
-        ] = []  # a heap with one entry for each key; the key may be kept longer by now
+        # A heap with one entry for each key. A later record may have extended the time of the key.
+        self._ends: list[tuple[int, bytes]] = []
 
     def __len__(self) -> int:
         return len(self._keys)
+
+    def set_lifetime(self, ns: int) -> None:
+        """Sets the lifetime of new keys."""
+        self.lifetime = ns
 
     def forget(self, time: int) -> None:
         """Forgets the oldest keys whose time is over."""
@@ -120,13 +94,13 @@ class KeyTable:
                 heapq.heappush(self._ends, (self._keys[key].until, key))
 
     def take(
-        self, record: bytes, time: int, version: int, step: Step, applies: Callable[[int], bool]
+        self, record: KeyedValue, time: int, version: int, step: Step, applies: Callable[[int], bool]
     ) -> Answer | Given:
         """Takes a record. ``applies(machine)`` is False if a state machine has stored this instance already."""
-        _, _, _, skipped, since, machine, kept, expiry, key, value = _KEYED.unpack_from(record)
+        key, kept, expiry = record.key, record.kept, record.expiry
         entry = self._keys.get(key)
         if entry is not None and time <= entry.until:
-            if entry.value != value:
+            if entry.value != record.checksum:
                 return Answer(Verdict.OTHER_VALUE)
             entry.until = max(entry.until, expiry)
             if isinstance(entry.outcome, bytes):
@@ -134,20 +108,20 @@ class KeyTable:
             return entry.outcome if isinstance(entry.outcome, Given) else Answer(entry.outcome)
         if time > expiry:
             return EXPIRED
-        if since > version:
+        if record.since > version:
             return Answer(Verdict.TOO_EARLY)
         if entry is None and len(self._keys) >= MAX_KEYS:
             return FULL
         until = max(expiry, max(time, kept) + self.lifetime if kept else 0)
         if entry is None:
             heapq.heappush(self._ends, (until, key))
-        entry = self._keys[key] = _Key(value, until)
-        if skipped:
+        entry = self._keys[key] = _Key(record.checksum, until)
+        if record.skipped:
             entry.outcome = Verdict.FENCED
             return FENCED
-        given = step.give(None, 0, machine, record[KEYED_HEAD:])
-        if applies(machine):
-            entry.outcome, given.keep = given, entry.keep
+        if not applies(record.machine):
+            return step.give(record.machine, record.value)  # this node does not learn the result
+        given = entry.outcome = step.give(record.machine, record.value, entry.keep)
         return given
 
     def snapshot(self, write: Callable[[bytes], object]) -> None:

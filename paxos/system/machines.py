@@ -11,17 +11,18 @@ from paxos.engine._receiver import Batch
 from paxos.errors import ConfigError, StateMachineFailed
 from paxos.machine.statemachine import StateMachine
 from paxos.protocol._codec import checksum
-from paxos.system.agreed import Agreed
-from paxos.system.group_table import GROUPS, GroupTable
+from paxos.system.answers import Runs, Step
+from paxos.system.group_table import GroupTable
+from paxos.system.records import SKIPS, SYSTEM
 from paxos.system.results import Results
-from paxos.system.sessions import AGREED, SESSIONS, SessionTable, Step
-from paxos.system.skip_list import SKIPS, Runs, SkipList, ValueId
+from paxos.system.skip_list import SkipList, ValueId
+from paxos.system.system_machine import SystemMachine
 
 __all__ = ["Machines"]
 
 
 class Machines:
-    """All state machines of a group in a node or a mirror, including those of the library. Applies whole instances.
+    """All state machines of a group in a node or a mirror, including the system state machine. Applies whole instances.
 
     ``last`` has the last instance that each state machine has applied. The state machine gets no earlier instances. Only the
     first group has a ``table`` of groups.
@@ -38,15 +39,11 @@ class Machines:
         self._machines = machines
         #: The id of the state machine, if there is only one.
         self._only = next(iter(machines)) if len(machines) == 1 else None
-        self._sessions = SessionTable()
         self._last = last
         #: Compares the results with those of other nodes. None: the results are not compared.
         self.results = results
-        #: More state machines of the library, by id. They get only the values that are meant for them.
-        self.hidden: Mapping[int, StateMachine] = {} if table is None else {GROUPS: table}
-        self.agreed = Agreed(machines, last)
-        if table is not None:
-            table.first_of_kind = self.agreed.first_of_kind
+        self.system = SystemMachine(machines, last, table)
+        self.agreed = self.system.agreed
         for id_ in self.machines:
             last.setdefault(id_, -1)
         #: The values to leave out (rule 33).
@@ -57,8 +54,8 @@ class Machines:
 
     @property
     def machines(self) -> dict[int, StateMachine]:
-        """The state machines by id, including those of the library."""
-        return {**self._machines, SESSIONS: self._sessions, AGREED: self.agreed, **self.hidden}
+        """The state machines by id, including the system state machine."""
+        return {**self._machines, SYSTEM: self.system}
 
     def apply(self, instance: int, runs: Runs) -> list[Sequence[object]]:
         """Applies all values of an instance. Returns the results for each entry of ``runs``."""
@@ -69,14 +66,16 @@ class Machines:
             runs = self.skips.leave_out(instance, runs)
         step, agreed = None, self.agreed
         try:
-            if agreed.plain:
-                if len(runs) == 1 and runs[0][0] == self._only:  # in a node with many groups, this is the usual case
-                    return [self._apply_one(self._only, instance, runs[0][1])]
-                if not any([id_ in (SESSIONS, AGREED) for id_, _ in runs]):
-                    return self._apply_runs(instance, runs)
+            if (
+                agreed.plain and len(runs) == 1 and runs[0][0] == self._only
+            ):  # the usual case in a node with many groups
+                return [self._apply_one(self._only, instance, runs[0][1])]
+            has_records = any([id_ == SYSTEM for id_, _ in runs])
+            if agreed.plain and not has_records:
+                return self._apply_runs(instance, runs)
             agreed.begin(instance, runs)
-            if any([id_ in (SESSIONS, AGREED) for id_, _ in runs]):
-                step = self._sessions.unwrap(instance, runs, agreed.take)
+            if has_records:
+                step = self.system.unwrap(instance, runs)
             values = runs if step is None else step.runs
             agreed.check_values([id_ for id_, _ in values])
             results = self._apply_runs(instance, values)
@@ -97,7 +96,7 @@ class Machines:
         values: dict[int, list[bytes]] = {id_: [] for id_ in self._machines}
         spans = []
         for id_, run in runs:
-            if id_ not in values and id_ not in self.hidden and id_ != SKIPS:
+            if id_ not in values and id_ != SKIPS:
                 raise ConfigError(
                     f"instance {instance} has values for state machine {id_}, which this node does not have"
                 )
@@ -114,18 +113,17 @@ class Machines:
             return [None] * len(values)  # this state machine has applied the instance already
         batch = Batch(values) if len(values) != 1 else values.copy()
         try:
-            machine = self._machines[id_] if id_ in self._machines else self.hidden[id_]
-            results = machine.apply_batch(instance, batch)
+            results = self._machines[id_].apply_batch(instance, batch)
         except BaseException:
             if (index := batch.last_taken() if isinstance(batch, Batch) else 0) is not None:
                 self._failed_at = id_, index
             raise
         if len(results) != len(values):
-            name = type(self._machines.get(id_)).__name__
+            name = type(self._machines[id_]).__name__
             raise TypeError(
                 f"{name}.apply_batch returned {len(results)} results for {len(values)} values of instance {instance}"
             )
-        if self.results is not None and id_ in self._machines:
+        if self.results is not None:
             self.results.note(id_, instance, results)
         # Copy other sequence types into a list here, because a type with errors could raise exceptions in later code.
         return results if type(results) is list else list(results)

@@ -1,18 +1,11 @@
 """The parts of large values that wait for the record that joins them.
 
 A large value travels in parts, so that a log write of one group never delays the other groups for long; see
-:mod:`paxos.group.large_values`. All nodes apply the whole value at the place of its JOIN record, which also contains the
+:mod:`paxos.group.large_values`. All nodes apply the whole value at the place of its ``JoinParts`` record, which also contains the
 beginning of the value. If parts are missing there, no node applies the value (rule 36).
 
-PART and JOIN records are values for the reserved id ``AGREED``, and the waiting parts are in the checkpoints of the
-session table. Each node proposes one large value at a time in a group. So the first record of another value replaces the
-parts of a value that was never joined.
-
-The records are little-endian:
-
-    format u8 = 1, kind u8, zero u16, and then
-    PART    node u32, number u64, index u32, data
-    JOIN    node u32, number u64, count u32, machine u32, data
+Each node proposes one large value at a time in a group. So the first record of another value replaces the parts of a value
+that was never joined.
 """
 
 from __future__ import annotations
@@ -21,15 +14,11 @@ import io
 import struct
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import Final, NamedTuple
+from typing import Final
 
-__all__ = ["JOIN", "JOIN_HEAD", "PART", "PART_HEAD", "PartTable", "Whole", "joined_for", "pack_join", "pack_part"]
+from paxos.system.records import JoinParts, ValuePart
 
-PART, JOIN = 5, 6
-_PART: Final = struct.Struct("<BBHIQI")
-_JOIN: Final = struct.Struct("<BBHIQII")
-PART_HEAD: Final = _PART.size
-JOIN_HEAD: Final = _JOIN.size
+__all__ = ["PartTable"]
 
 #: The largest size in bytes of the parts of a value, and the number of instances after which they are dropped. Both are
 #: part of the format, because all nodes must use the same limits.
@@ -41,32 +30,11 @@ _ENTRY: Final = struct.Struct("<IQQI")  # node, number of the value, instance of
 _PIECE: Final = struct.Struct("<II")  # index, size
 
 
-def pack_part(node: int, number: int, index: int, data: memoryview) -> bytes:
-    return b"".join((_PART.pack(1, PART, 0, node, number, index), data))
-
-
-def pack_join(node: int, number: int, count: int, machine: int, data: memoryview) -> bytes:
-    return b"".join((_JOIN.pack(1, JOIN, 0, node, number, count, machine), data))
-
-
-def joined_for(record: bytes) -> int:
-    """Returns the id of the state machine that gets the value of a JOIN record."""
-    machine: int = _JOIN.unpack_from(record)[-1]
-    return machine
-
-
-class Whole(NamedTuple):
-    """A value whose parts were joined, and the id of its state machine."""
-
-    machine: int
-    value: bytes
-
-
 @dataclass(slots=True)
 class _Waiting:
     """The parts of one value. ``size`` includes the heads of their records.
 
-    Copying a whole value at its JOIN record would hold up all groups for milliseconds. So each part is copied when it
+    Copying a whole value at its ``JoinParts`` record would hold up all groups for milliseconds. So each part is copied when it
     arrives, to the place that it most likely has in the value.
     """
 
@@ -81,7 +49,7 @@ class _Waiting:
         start = self.data.tell() if self.parts else self.data.seek(len(part))
         self.parts[index] = slice(start, start + self.data.write(part))
 
-    def whole(self, beginning: bytes) -> bytes:
+    def joined(self, beginning: bytes | memoryview) -> bytes:
         places = [self.parts[index] for index in sorted(self.parts)]
         starts = [*(place.start for place in places), self.data.tell()]
         if starts == [len(beginning), *(place.stop for place in places)]:
@@ -93,7 +61,7 @@ class _Waiting:
 
 
 class PartTable:
-    """The parts that wait for their JOIN records. The table is equal on all nodes at the same instance."""
+    """The parts that wait for their ``JoinParts`` records. The table is equal on all nodes at the same instance."""
 
     def __init__(self) -> None:
         self._waiting: dict[int, _Waiting] = {}
@@ -107,33 +75,33 @@ class PartTable:
         for node in [node for node, waiting in self._waiting.items() if instance - waiting.used > LIFETIME]:
             del self._waiting[node]
 
-    def add(self, instance: int, record: bytes) -> bool:
-        """Takes a PART record of at least ``PART_HEAD`` bytes. Returns False if its value is too large."""
-        _, _, _, node, number, index = _PART.unpack_from(record)
+    def add(self, instance: int, record: ValuePart) -> bool:
+        """Stores a part. Returns False if its value is too large."""
+        node, number = record.node, record.number
         waiting = self._waiting.get(node)
         if waiting is None or waiting.number != number:
             waiting = self._waiting[node] = _Waiting(number, instance)
         waiting.used = instance
-        waiting.size += len(record)
+        waiting.size += ValuePart.LAYOUT.size + len(record.data)
         if waiting.size > MOST:
             del self._waiting[node]
             return False
-        waiting.put(index, memoryview(record)[PART_HEAD:])
+        waiting.put(record.index, record.data)
         return True
 
-    def join(self, record: bytes) -> Whole | None:
-        """Takes a JOIN record of at least ``JOIN_HEAD`` bytes. Returns the whole value, or None if parts are missing.
+    def join(self, record: JoinParts) -> bytes | None:
+        """Returns the whole value, or None if parts are missing.
 
         In both cases, the table forgets the parts.
         """
-        _, _, _, node, number, count, machine = _JOIN.unpack_from(record)
+        node, number = record.node, record.number
         waiting = self._waiting.get(node)
         if waiting is None or waiting.number != number:
             return None
         del self._waiting[node]
-        if len(waiting.parts) != count:
+        if len(waiting.parts) != record.count:
             return None
-        return Whole(machine, waiting.whole(record[JOIN_HEAD:]))
+        return waiting.joined(record.beginning)
 
     def decided(self) -> list[tuple[int, int, list[int]]]:
         """Returns the node, the number and the indexes of the parts for each waiting value. This is for tests."""
@@ -159,7 +127,7 @@ class PartTable:
             waiting = table._waiting[node] = _Waiting(number, used)
             for _ in range(parts):
                 index, size = _PIECE.unpack(take(_PIECE.size))
-                waiting.size += PART_HEAD + size
+                waiting.size += ValuePart.LAYOUT.size + size
                 if waiting.size > MOST:
                     raise ValueError(f"the checkpoint has parts of more than {MOST} bytes for one value")
                 waiting.put(index, take(size) if size else b"")

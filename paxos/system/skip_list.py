@@ -4,8 +4,7 @@ A chosen record decides that a value is skipped. The record is a value for the r
 keeps the skipped values in the file ``skipped`` beside its checkpoints. So it knows them before it applies the log
 again. A node that has lost this file learns them again from the log.
 
-The record is little-endian, and later releases refuse other records: format u8 = 1, zero u8 and u16, place u32,
-instance u64, checksum u32. The file has a line for each value: instance, place, checksum, the instance of the record,
+The file has a line for each value: instance, place, checksum, the instance of the record,
 and whether the state of this node contains the value. Before the record is chosen, its instance is ``UNDECIDED``.
 """
 
@@ -13,29 +12,24 @@ from __future__ import annotations
 
 import logging
 import re
-import struct
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from typing import Final, NamedTuple, cast
 
-from paxos.errors import ConfigError, StorageError
-from paxos.log._files import Files
-from paxos.system.keys import skip_instead
-from paxos.system.sessions import AGREED, SESSIONS
+from msgspec.structs import replace
 
-__all__ = ["SKIPS", "UNDECIDED", "Runs", "SkipList", "ValueId", "advice", "pack_skip", "unpack_skip", "value_id"]
+from paxos.errors import ConfigError, StorageError, UnknownVersion
+from paxos.log._files import Files
+from paxos.system.answers import Runs
+from paxos.system.records import SKIPS, SYSTEM, FenceToken, JoinParts, KeyedValue, Skip, TokenValue, decode
+
+__all__ = ["UNDECIDED", "SkipList", "ValueId", "advice", "skipped_by", "value_id"]
 
 logger = logging.getLogger("paxos")
 
-SKIPS: Final = 0xFFFF_FFFE
 UNDECIDED: Final = (1 << 64) - 1
-FORMAT: Final = 1
-_RECORD: Final = struct.Struct("<BBHIQI")
 FILE: Final = "skipped"
 NEW: Final = "skipped.new"
 ASIDE: Final = "spoiled-"
-
-#: The values of an instance in order, as (state machine, values).
-Runs = Sequence[tuple[int, list[bytes]]]
 
 
 class ValueId(NamedTuple):
@@ -59,15 +53,26 @@ def advice(value: ValueId | None) -> tuple[str, str]:
     )
 
 
-def pack_skip(value: ValueId) -> bytes:
-    return _RECORD.pack(FORMAT, 0, 0, value.place, value.instance, int(value.checksum, 16))
+def skipped_by(data: bytes) -> ValueId:
+    """Returns the value that a record for ``SKIPS`` names. Raises UnknownVersion if this build does not know the record."""
+    if not isinstance(record := decode(data), Skip):
+        raise UnknownVersion("a record about a skipped value has an unknown format: install the release that wrote it")
+    return ValueId(record.instance, record.place, record.checksum)
 
 
-def unpack_skip(record: bytes) -> ValueId:
-    if len(record) != _RECORD.size or record[0] != FORMAT:
-        raise ConfigError("a record about a skipped value has an unknown format: install the release that wrote it")
-    _, _, _, place, instance, crc = _RECORD.unpack(record)
-    return ValueId(instance, place, f"{crc:08x}")
+def _without_value(data: bytes) -> bytes:
+    """Returns the replacement for a system record whose value is skipped.
+
+    The replacement applies nothing. It also keeps further attempts with the same key or token from being applied.
+    """
+    record = decode(data)
+    if isinstance(record, JoinParts) and record.machine == SYSTEM:
+        record = decode(bytes(record.beginning))  # the token or key of a large value is at its beginning
+    if isinstance(record, TokenValue):
+        return FenceToken(record.session, record.seq, record.acked).encode()
+    if isinstance(record, KeyedValue):
+        return replace(record, skipped=1, value=b"").encode()
+    return b""
 
 
 def value_id(instance: object, place: object, checksum: object) -> ValueId:
@@ -152,7 +157,7 @@ class SkipList:
             logger.error("a skipped value could not be stored, so the next start has to learn it again: %s", error)
             self.instances.setdefault(value.instance, {})[value] = instance
 
-    def spoils(self, instance: int) -> bool:
+    def contains_skipped(self, instance: int) -> bool:
         """Whether a checkpoint of this instance may contain the effects of a skipped value (rule 34).
 
         This is possible if the checkpoint contains the value, but not the record that has decided to skip it.
@@ -178,7 +183,7 @@ class SkipList:
             return
         # A checkpoint without a manifest is ignored. So the manifest is renamed first.
         for name in sorted(self._files.names(), key=lambda name: not name.endswith(".manifest")):
-            if re.match("[0-9a-f]{16}", name) and self.spoils(int(name[:16], 16)):
+            if re.match("[0-9a-f]{16}", name) and self.contains_skipped(int(name[:16], 16)):
                 self._files.rename(name, ASIDE + name)
         self._files.sync_directory()
 
@@ -192,8 +197,8 @@ class SkipList:
             for place, value in enumerate(values, at):
                 if place not in places:
                     left[-1][1].append(value)
-                elif id_ in (SESSIONS, AGREED):
-                    left[-1][1].append(skip_instead(value))
+                elif id_ == SYSTEM:
+                    left[-1][1].append(_without_value(value))
                 else:
                     left += [(SKIPS, [b""]), (id_, [])]
             at += len(values)

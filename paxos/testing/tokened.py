@@ -13,7 +13,8 @@ from typing import Any
 
 from paxos.errors import Fenced, PaxosError, ResultNotKept, SessionExpired
 from paxos.group.tokens import Outcome, Session, Token, open_session, outcome, propose
-from paxos.system.sessions import SESSIONS, SessionTable
+from paxos.system.records import SYSTEM
+from paxos.system.system_machine import SystemMachine
 from paxos.testing.cluster import MS, Callback, Replica, Violation
 from paxos.testing.workload import Client, Workload
 
@@ -169,9 +170,9 @@ def judge_sessions(replicas: Iterable[Replica], group: int = 0) -> None:
     first: tuple[int, object] | None = None
     for replica in replicas:
         side = replica.side(group)
-        table = side.machines.get(SESSIONS) if side is not None else None
-        if isinstance(table, SessionTable):
-            decided = table.decided(), table.parts.decided()
+        table = side.machines.get(SYSTEM) if side is not None else None
+        if isinstance(table, SystemMachine):
+            decided = table.sessions.decided(), table.parts.decided()
             if first is None:
                 first = (replica.id, decided)
             elif first[1] != decided:

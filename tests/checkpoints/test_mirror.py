@@ -31,9 +31,9 @@ from paxos.errors import CheckpointFailed, ConfigError, StorageError
 from paxos.log._data_dir import DataDir
 from paxos.log._logreader import LogReader
 from paxos.machine.statemachine import make_machines
-from paxos.system.group_table import GROUPS, GroupTable
+from paxos.system.group_table import GroupTable
 from paxos.system.machines import Machines
-from paxos.system.sessions import SESSIONS
+from paxos.system.records import SYSTEM
 from paxos.system.skip_list import SkipList
 from ports import free_port
 
@@ -78,7 +78,7 @@ class Checkpoints:
 
     def restored(self, manifest: Manifest, factory: Any) -> Any:
         made = make_machines(factory)
-        there = any(entry.machine == SESSIONS for entry in manifest.entries)  # a node made the checkpoint
+        there = any(entry.machine == SYSTEM for entry in manifest.entries)  # a node made the checkpoint
         machines = Machines(made, {}, SkipList(), table=GroupTable()).machines if there else made
         restore_machines(self.store, manifest, machines, self.path / "snapshot")
         return made
@@ -157,8 +157,7 @@ def test_a_mirror_makes_a_checkpoint_of_the_nodes_state(tmp_path: Path) -> None:
                 )  # fmt: skip
                 with Checkpoints(path) as checkpoints:
                     assert checkpoints.store.list() == [manifest]
-                    # Releases without groups refuse a checkpoint with a table of groups.
-                    assert {entry.machine for entry in manifest.entries} == {0, SESSIONS}
+                    assert {entry.machine for entry in manifest.entries} == {0, SYSTEM}
                     copy = checkpoints.restored(manifest, machines.Journal)[0]
                     assert copy.values == values
                     assert copy.applied_before == first.cut.instance
@@ -226,7 +225,7 @@ def test_a_mirror_ignores_the_values_of_other_groups(tmp_path: Path) -> None:
             with Checkpoints(tmp_path / "1") as checkpoints:
                 copy = checkpoints.restored(manifest, machines.Journal)[0]
                 assert copy.values == machine_of(nodes[1]).values == [b"%d" % number for number in range(20)]
-                with checkpoints.store.open_stream(manifest, GROUPS) as stream:
+                with checkpoints.store.open_stream(manifest, SYSTEM, "groups") as stream:
                     assert b'"other"' in stream.read()
 
     run(story())

@@ -9,7 +9,7 @@ from pathlib import Path
 import paxos
 from engines import HOUR, Engines
 from frames import membership, row
-from leftovers import BASE, Leftovers
+from leftovers import BASE, Leftovers, add_system_state
 from nodes import DEADLINE, Cluster, run
 from paxos.checkpoints.checkpoint import CheckpointStore
 
@@ -24,6 +24,7 @@ def begin(path: Path, instance: int) -> None:
         with CheckpointStore(log.store.files()).begin(instance, 77, signature, table) as writer:
             with writer.stream(0) as stream:
                 stream.write(b"")
+            add_system_state(writer)
             writer.commit()
         log.store.append(BASE, 0, instance, struct.pack("<QQQIIII", instance, 0, 0, 0, 0, 77, 1) + table)
     old.close()

@@ -14,9 +14,10 @@ import paxos
 from banks import Bank
 from nodes import DEADLINE, Cluster, Journal, book, run, until
 from paxos.system import keys
-from paxos.system.agreed import EMPTY
+from paxos.system.answers import Answer, Verdict
+from paxos.system.keys import keyed_value
 from paxos.system.machines import Machines
-from paxos.system.sessions import AGREED, Answer, Verdict
+from paxos.system.records import EMPTY, SYSTEM
 from paxos.system.skip_list import SkipList
 from paxos.testing import SimCluster, simulate
 
@@ -86,11 +87,11 @@ class Table:
 
     def take(self, time: int, key: bytes, expiry: int) -> Any:
         state = io.BytesIO()
-        self.applier.agreed.snapshot(state)
-        self.applier.agreed.restore(io.BytesIO(state.getvalue()))
+        self.applier.system.snapshot(state)
+        self.applier.system.restore(io.BytesIO(state.getvalue()))
         self.instance += 1
-        records = [keys.pack_keyed(key, 1, expiry, 0, b"x"), EMPTY[:8] + time.to_bytes(8, "little")]
-        return self.applier.apply(self.instance, [(AGREED, records)])[0][0]
+        records = [keyed_value(key, 1, expiry, 0, b"x").encode(), EMPTY[:8] + time.to_bytes(8, "little")]
+        return self.applier.apply(self.instance, [(SYSTEM, records)])[0][0]
 
 
 def test_a_late_copy_does_not_look_like_a_new_key() -> None:

@@ -14,8 +14,10 @@ import pytest
 import mirror_machines
 import paxos
 from nodes import DEADLINE, book, cluster, master_of, until
-from paxos.system import sessions as s
-from paxos.system.sessions import SESSIONS, SessionTable
+from paxos.machine.statemachine import RESERVED
+from paxos.system.answers import Verdict
+from paxos.system.records import SYSTEM, CloseSession, OpenSession, SessionId
+from paxos.system.system_machine import SystemMachine
 from paxos.testing import SimCluster
 
 
@@ -38,9 +40,9 @@ def machine() -> type[Counted]:
 
 
 def decided(node: paxos.Node | paxos.SyncNode) -> Any:
-    table = node._group.machines[SESSIONS]
-    assert isinstance(table, SessionTable)
-    return table.decided()
+    table = node._group.machines[SYSTEM]
+    assert isinstance(table, SystemMachine)
+    return table.sessions.decided()
 
 
 async def level(nodes: dict[int, paxos.Node]) -> None:
@@ -238,10 +240,10 @@ def test_malformed_session_records_are_refused_on_all_nodes(tmp_path: Path, mach
                 b"\x01",
                 b"\x02" * 60,
                 bytes(60),
-                s.pack_open(1, 0),
-                s.pack_close(s.SessionId(1, 2, 3)) + b"x",
+                OpenSession(1, 0).encode(),
+                CloseSession(SessionId(1, 2, 3)).encode() + b"x",
             ):
-                assert (await record(nodes[1], data)).verdict is s.Verdict.MALFORMED
+                assert (await record(nodes[1], data)).verdict is Verdict.MALFORMED
             token = (await nodes[2].open_session(timeout=DEADLINE)).token()
             assert await nodes[3].propose(b"a", token=token, timeout=DEADLINE) == b"0 a"
             await level(nodes)
@@ -330,7 +332,7 @@ def test_a_state_machine_ahead_of_the_cluster_fails_with_sessions_too(tmp_path: 
 
 def test_invalid_session_calls_raise_an_error(tmp_path: Path) -> None:
     with pytest.raises(paxos.ConfigError, match="belong to the library"):
-        paxos.SyncNode.open(tmp_path / "x", node_id=1, cluster=book(1), state_machine={0: Numbers, SESSIONS: Numbers})
+        paxos.SyncNode.open(tmp_path / "x", node_id=1, cluster=book(1), state_machine={0: Numbers, SYSTEM: Numbers})
 
     async def main() -> None:
         async with cluster(tmp_path, 1, machine=Numbers, max_value=1000) as nodes:
@@ -339,7 +341,7 @@ def test_invalid_session_calls_raise_an_error(tmp_path: Path) -> None:
             for lifetime in (0, -1, 1.5, True, 1 << 63):
                 with pytest.raises(paxos.ConfigError, match="lifetime="):
                     await node.open_session(lifetime=lifetime)  # type: ignore[arg-type]
-            for id_ in (SESSIONS, s.RESERVED, 1):
+            for id_ in (SYSTEM, RESERVED, 1):
                 with pytest.raises(paxos.ConfigError, match=f"no state machine {id_} in this group"):
                     node.propose(b"x", machine=id_)
                 with pytest.raises(paxos.ConfigError, match=f"no state machine {id_} in this group"):

@@ -15,7 +15,7 @@ from nodes import DEADLINE, Journal, book
 from paxos.alarm import Alarms
 from paxos.group.group import Group
 from paxos.protocol._codec import checksum
-from paxos.system.skip_list import SKIPS
+from paxos.system.records import SKIPS
 from scripted_engine import group
 
 FAILURES = {b"error": ValueError, b"interrupt": KeyboardInterrupt}

@@ -27,8 +27,8 @@ from paxos.group.master_calls import hand_over, set_lease
 from paxos.group.tokens import propose
 from paxos.log._segments import LogStore
 from paxos.network._engine import Engine
-from paxos.system.sessions import SessionId, pack_open
-from paxos.system.skip_list import ValueId, pack_skip
+from paxos.system.records import OpenSession, SessionId, Skip
+from paxos.system.skip_list import ValueId
 from proof._large_frames import SendQueue
 from scripted_engine import Script, chosen, group
 
@@ -103,8 +103,8 @@ class HandledAtOnce:
     [
         lambda g, result: g.submit(result, b"v", 1.0, 0),
         lambda g, result: g.submit_many(result, [b"v"], 1.0, 0),
-        lambda g, result: g.submit_record(result, pack_open(1, 1), 1.0),
-        lambda g, result: g.propose_skip(result, pack_skip(ValueId(5, 0, "0")), 1),
+        lambda g, result: g.submit_record(result, OpenSession(1, 1).encode(), 1.0),
+        lambda g, result: g.propose_skip(result, Skip(*ValueId(5, 0, "00000000")).encode(), 1),
     ],
     ids=["value", "values", "session", "skip"],
 )

@@ -19,17 +19,11 @@ from nodes import DEADLINE, Journal, cluster
 from paxos.group.events import UNKNOWN
 from paxos.group.group import Group
 from paxos.group.large_values import Budget, LargeValues
-from paxos.system.parts import LIFETIME, PartTable, pack_join, pack_part
-from paxos.system.sessions import (
-    SESSIONS,
-    Answer,
-    SessionId,
-    SessionTable,
-    Verdict,
-    fence_instead,
-    pack_fence,
-    pack_value,
-)
+from paxos.system.answers import Answer, Verdict
+from paxos.system.parts import LIFETIME, PartTable
+from paxos.system.records import SYSTEM, FenceToken, JoinParts, SessionId, TokenValue, ValuePart
+from paxos.system.skip_list import SkipList, ValueId
+from paxos.system.system_machine import SystemMachine
 from paxos.testing.campaign import Plan, run
 from scripted_engine import Script, group
 
@@ -195,7 +189,7 @@ def test_abandoned_parts_are_removed() -> None:
     script.events.append([(1, 0, script.given.pop(0)[0], UNKNOWN)])
     g.drain()
     assert done.exception(0)
-    table: Any = g.machines[SESSIONS]
+    table: Any = g.machines[SYSTEM]
     assert len(table.parts) == 1
     while script.given:
         script.choose(g)
@@ -203,11 +197,11 @@ def test_abandoned_parts_are_removed() -> None:
 
 
 def test_parts_of_a_node_that_failed_expire() -> None:
-    table = SessionTable()
-    table.unwrap(10, [(SESSIONS, [pack_part(1, 5, 0, memoryview(b"x"))])])
-    table.unwrap(10 + LIFETIME, [(SESSIONS, [b""])])
+    table = SystemMachine({}, {})
+    table.unwrap(10, [(SYSTEM, [ValuePart(1, 5, 0, memoryview(b"x")).encode()])])
+    table.unwrap(10 + LIFETIME, [(SYSTEM, [b""])])
     assert len(table.parts) == 1
-    table.unwrap(11 + LIFETIME, [(SESSIONS, [b""])])
+    table.unwrap(11 + LIFETIME, [(SYSTEM, [b""])])
     assert len(table.parts) == 0
 
 
@@ -229,35 +223,46 @@ def test_an_interrupt_does_not_stop_later_large_values() -> None:
     assert journal.values == [LONG]
 
 
-def one(table: SessionTable, record: bytes) -> object:
-    step = table.unwrap(1, [(SESSIONS, [record])])
+def one(table: SystemMachine, record: bytes) -> object:
+    step = table.unwrap(1, [(SYSTEM, [record])])
     results = [[b"result"] * len(values) for _, values in step.runs]
     return step.wrap(results, {0: Journal()})[0][0]
 
 
 def test_parts_of_an_earlier_process_are_not_mixed_in() -> None:
-    table = SessionTable()
-    one(table, pack_part(1, 77, 0, memoryview(b"old")))
-    assert one(table, pack_join(1, 78, 1, 0, memoryview(b"new"))) == Answer(Verdict.LOST)
-    one(table, pack_part(1, 78, 0, memoryview(b"er")))
-    one(table, pack_part(2, 78, 1, memoryview(b"of another node")))
-    assert table.unwrap(1, [(SESSIONS, [pack_join(1, 78, 1, 0, memoryview(b"new"))])]).runs == [(0, [b"newer"])]
+    table = SystemMachine({}, {})
+    one(table, ValuePart(1, 77, 0, memoryview(b"old")).encode())
+    assert one(table, JoinParts(1, 78, 1, 0, memoryview(b"new")).encode()) == Answer(Verdict.LOST)
+    one(table, ValuePart(1, 78, 0, memoryview(b"er")).encode())
+    one(table, ValuePart(2, 78, 1, memoryview(b"of another node")).encode())
+    assert table.unwrap(1, [(SYSTEM, [JoinParts(1, 78, 1, 0, memoryview(b"new")).encode()])]).runs == [(0, [b"newer"])]
 
 
 def test_waiting_parts_are_in_checkpoints() -> None:
-    table, copy = SessionTable(), SessionTable()
-    one(table, pack_part(1, 5, 0, memoryview(b"part")))
+    table, copy = SystemMachine({}, {}), SystemMachine({}, {})
+    one(table, ValuePart(1, 5, 0, memoryview(b"part")).encode())
     file = io.BytesIO()
     table.snapshot(file)
     file.seek(0)
     copy.restore(file)
-    assert copy.unwrap(1, [(SESSIONS, [pack_join(1, 5, 1, 0, memoryview(b"a "))])]).runs == [(0, [b"a part"])]
+    assert copy.unwrap(1, [(SYSTEM, [JoinParts(1, 5, 1, 0, memoryview(b"a ")).encode()])]).runs == [(0, [b"a part"])]
+
+
+def fence_instead(record: bytes) -> bytes:
+    skips = SkipList()
+    skips.add(ValueId(1, 0, "00000000"), 2)
+    return skips.leave_out(1, [(SYSTEM, [record])])[0][1][0]
 
 
 def test_a_skipped_large_value_fences_its_token() -> None:
-    record = pack_value(SessionId(1, 2, 3), 4, 0, 0, LONG)
-    assert fence_instead(pack_join(1, 5, 1, SESSIONS, memoryview(record)[:60])) == pack_fence(SessionId(1, 2, 3), 4, 0)
-    assert one(SessionTable(), fence_instead(pack_join(1, 5, 1, 0, memoryview(LONG)))) == Answer(Verdict.MALFORMED)
+    record = TokenValue(*SessionId(1, 2, 3), 4, 0, 0, LONG).encode()
+    assert (
+        fence_instead(JoinParts(1, 5, 1, SYSTEM, memoryview(record)[:60]).encode())
+        == FenceToken(SessionId(1, 2, 3), 4, 0).encode()
+    )
+    assert one(SystemMachine({}, {}), fence_instead(JoinParts(1, 5, 1, 0, memoryview(LONG)).encode())) == Answer(
+        Verdict.MALFORMED
+    )
 
 
 def test_nodes_take_large_values_with_and_without_tokens(tmp_path: Path) -> None:
@@ -326,13 +331,13 @@ def test_parts_of_any_size_and_order_are_joined_by_index(
 ) -> None:
     table = PartTable()
     for instance, (index, part) in enumerate(parts):
-        table.add(instance, pack_part(1, 7, index, memoryview(part)))
+        table.add(instance, ValuePart(1, 7, index, memoryview(part)))
         if instance == saved:
             table.snapshot((file := io.BytesIO()).write)
             table = PartTable.restored(io.BytesIO(file.getvalue()).read)
     newest = dict(parts)
-    whole = table.join(pack_join(1, 7, len(newest), 0, memoryview(first)))
-    assert whole == (0, first + b"".join(newest[index] for index in sorted(newest)))
+    whole = table.join(JoinParts(1, 7, len(newest), 0, memoryview(first)))
+    assert whole == first + b"".join(newest[index] for index in sorted(newest))
 
 
 def test_a_join_does_not_copy_the_value() -> None:
@@ -340,10 +345,10 @@ def test_a_join_does_not_copy_the_value() -> None:
     tracemalloc.start()
     try:
         for index in range(20):
-            table.add(index, pack_part(1, 7, index, part))
+            table.add(index, ValuePart(1, 7, index, part))
         tracemalloc.reset_peak()
         before = tracemalloc.get_traced_memory()[0]
-        assert table.join(pack_join(1, 7, 20, 0, part)) is not None
+        assert table.join(JoinParts(1, 7, 20, 0, part)) is not None
         assert tracemalloc.get_traced_memory()[1] - before < 10 << 20
     finally:
         tracemalloc.stop()

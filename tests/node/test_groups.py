@@ -20,7 +20,8 @@ from paxos.members.mastership import Master
 from paxos.members.membership import Table
 from paxos.node.group_calls import Creating
 from paxos.node.groups import Groups
-from paxos.system.group_table import GroupRow, GroupTable, pack_create, pack_drop, pack_hosts, pack_kinds
+from paxos.system.group_table import GroupRow, GroupTable
+from paxos.system.records import CreateGroup, DropGroup, KnownKinds, SetHosts
 from paxos.tasks.runner import Tasks
 from scripted_engine import Script, group
 from virtual_time import raise_it
@@ -79,9 +80,9 @@ def groups_of(engine: Other, table: GroupTable) -> Groups:
 
 def fill(table: GroupTable, *names: str) -> None:
     """Makes groups in a table that nobody watches yet, as a checkpoint does."""
-    table.apply(1, pack_kinds(1, ["ledger"]))
+    table.change(1, KnownKinds(1, ("ledger",)))
     for name in names:
-        assert table.apply(2, pack_create(name, "ledger", [(1, "01" * 16)], True)).group
+        assert table.change(2, CreateGroup(name, "ledger", [(1, "01" * 16)], True)).group
 
 
 def restore(groups: Groups, last: int) -> None:
@@ -112,7 +113,7 @@ def test_groups_that_are_newer_than_the_checkpoint_stay() -> None:
     restore(groups, 5)
     assert engine.dropped == []
     fill(table, "g")
-    table.apply(3, pack_drop("g"))
+    table.change(3, DropGroup("g"))
     engine.dropped.clear()
     restore(groups, 6)
     assert engine.dropped == [7]
@@ -190,7 +191,7 @@ def test_a_node_starts_before_its_groups_are_made() -> None:
     with ThreadPoolExecutor() as pool, pytest.raises(NotAvailable, match="'h' does not run on this node yet"):
         pool.submit(groups.get, "h").result()  # only the applying thread may make a group
     assert groups.get("h") is groups._groups[8]
-    table.apply(6, pack_drop("a"))
+    table.change(6, DropGroup("a"))
     for made in ([8, 2, 3], [8, 2, 3, 4, 5], [8, 2, 3, 4, 5, 6, 7]):
         groups.drain()
         assert list(groups._groups) == made
@@ -247,10 +248,10 @@ def test_a_node_that_still_votes_in_a_group_that_moves_away_runs_it() -> None:
     engine, table, own = Other(), GroupTable(), STATUS["node_id"]
     groups = groups_of(engine, table)
     for node in (own, own + 1):
-        table.apply(1, pack_kinds(node, ["ledger"]))
-    row = table.apply(2, pack_create("a", "ledger", [(own, "01" * 16), (own + 1, "02" * 16)], False)).group
+        table.change(1, KnownKinds(node, ("ledger",)))
+    row = table.change(2, CreateGroup("a", "ledger", [(own, "01" * 16), (own + 1, "02" * 16)], False)).group
     assert row is not None
-    table.apply(3, pack_hosts(row.id, [own + 1, own + 2]))
+    table.change(3, SetHosts(row.id, [own + 1, own + 2]))
     groups._groups.clear()  # the node restarts
     restore(groups, 5)
     assert list(groups._groups) == [row.id]
@@ -281,9 +282,9 @@ def test_masterships_go_to_voters_that_take_them() -> None:
     groups = groups_of(engine, GroupTable())
     voters = [(node, f"{node:02x}" * 16) for node in (1, 3, 4)]
     for node in (1, 3, 4):
-        groups.table.apply(node, pack_kinds(node, ["ledger"]))
+        groups.table.change(node, KnownKinds(node, ("ledger",)))
     for name in "abcdefgh":
-        groups.table.apply(5, pack_create(name, "ledger", voters, True))
+        groups.table.change(5, CreateGroup(name, "ledger", voters, True))
     without, *sides = cast("Any", groups._groups.values())
     without.mastership.now = None
     for side in sides:
@@ -340,8 +341,8 @@ def test_a_lost_request_for_another_host_is_repeated() -> None:
     engine, at = Other(), 1
     groups = groups_of(engine, GroupTable())
     for node in (1, 2):
-        groups.table.apply(node, pack_kinds(node, ["ledger"]))
-    groups.table.apply(3, pack_create("a", "ledger", [(1, "01" * 16), (2, "02" * 16)], False))
+        groups.table.change(node, KnownKinds(node, ("ledger",)))
+    groups.table.change(3, CreateGroup("a", "ledger", [(1, "01" * 16), (2, "02" * 16)], False))
     groups.table.leaving[2] = 0
     (side,) = cast("Any", groups._groups.values())
     side.leads.return_value = True

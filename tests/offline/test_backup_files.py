@@ -19,7 +19,7 @@ from paxos.checkpoints.backup_format import MAGIC
 from paxos.offline import restore, save_backup, verify_backup
 from paxos.offline.records import membership_bytes
 from paxos.protocol._codec import checksum
-from paxos.system.group_table import GROUPS
+from paxos.system.records import SYSTEM
 
 GOOD = framed(bodies())
 
@@ -42,7 +42,8 @@ def changed(index: int, old: bytes, new: bytes, **given: Any) -> bytes:
     return framed(records)
 
 
-TABLE = b'\1{"next":1,"kinds":[],"leaving":[],"versions":[],"groups":[]}'
+TABLE = b'\2{"next_id":1,"left":-1,"kinds":{},"leaving":{},"versions":{},"joining":{},"rows":[]}'
+IN_TABLE: dict[str, Any] = {"machine": SYSTEM, "path": "groups"}
 HOSTILE = {
     "announces 4294967295 bytes": MAGIC + b"\xff" * 8,
     "bytes after the last record": GOOD + GOOD,
@@ -57,10 +58,9 @@ HOSTILE = {
     "instance = 18446744073709551615": framed(bodies(instance=2**64 - 1)),
     "mastership = ": framed(bodies(members=membership_bytes(1, {1: (1, 1)}, mastership=2**64 - 1, settled=0))),
     "members are not valid": framed(bodies(members=b"short")),
-    "table of groups is not valid: Rec": framed(bodies(b"\1" + b"[" * 500_000, machine=GROUPS)),
-    "table of groups is not valid: Validation": framed(bodies(TABLE.replace(b":1", b":1.5"), machine=GROUPS)),
-    "has no stream": framed(bodies(TABLE, machine=GROUPS, path="a")),
-    "number of groups is wrong": framed(bodies(TABLE.replace(b":1", b":9999999999"), machine=GROUPS)),
+    "table of groups is not valid: Rec": framed(bodies(b'\2{"deep":' + b"[" * 500_000, **IN_TABLE)),
+    "table of groups is not valid: Validation": framed(bodies(TABLE.replace(b":1", b":1.5"), **IN_TABLE)),
+    "number of groups is wrong": framed(bodies(TABLE.replace(b":1", b":9999999999"), **IN_TABLE)),
 }
 
 

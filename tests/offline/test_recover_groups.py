@@ -18,7 +18,8 @@ from paxos.cli import main
 from paxos.offline import Recovery, make_cluster
 from paxos.offline.log import StoppedNode
 from paxos.offline.records import ballot_bytes, base_bytes, batch_value, incarnation_text, learn_bytes
-from paxos.system.group_table import GROUPS, GroupRow, pack_create, pack_kinds
+from paxos.system.group_table import GroupRow
+from paxos.system.records import SYSTEM, CreateGroup, KnownKinds
 
 OPTIONS: dict[str, Any] = {"kinds": {"journal": Journal}, "mirror": False, "election_timeout": 0.2, "heartbeat": 0.02}
 
@@ -138,9 +139,9 @@ def test_groups_whose_values_are_all_lost_must_be_accepted(tmp_path: Path, capsy
 def test_problems_of_a_group_are_reported_with_its_name(tmp_path: Path) -> None:
     old = Leftovers(tmp_path, 5)
     members = [(node, incarnation_text(*log.incarnation)) for node, log in old.logs.items()]
-    records = [pack_kinds(node, ["kind"]) for node in old.logs]
-    records += [pack_create(name, "kind", members, True) for name in ("cut", "split")]
-    named = batch_value(GROUPS, records)
+    records = [KnownKinds(node, ["kind"]).encode() for node in old.logs]
+    records += [CreateGroup(name, "kind", members, True).encode() for name in ("cut", "split")]
+    named = batch_value(SYSTEM, records)
     old.chosen[0] = named.number, named.count, named.data
     for log in old.logs.values():
         log.learn()

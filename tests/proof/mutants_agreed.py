@@ -109,7 +109,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
         "key-takes-another-value",
         "39: a call with a used key gets the result of another value",
         "system/keys.py:take",
-        "entry.value != value",
+        "entry.value != record.checksum",
         "False",
         hunt="service",
     ),

@@ -26,8 +26,8 @@ SESSIONS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "fence-looks-only",
         "18: the outcome of a token is read, but late copies of the proposal are not fenced off",
-        "system/sessions.py:_take",
-        "            found.kept[seq] = Verdict.FENCED\n            self._keep()\n",
+        "system/sessions.py:fence",
+        "        found.kept[record.seq] = Verdict.FENCED\n        self._count_token()\n",
         "",
     ),
     Mutant(
@@ -40,21 +40,21 @@ SESSIONS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "sessions-not-in-the-checkpoint",
         "18: a checkpoint does not contain the sessions",
-        "checkpoints/snapshot.py:take",
-        "                    machine.snapshot(stream)\n",
-        "                    (SessionTable() if isinstance(machine, SessionTable) else machine).snapshot(stream)\n",
+        "system/system_machine.py:snapshot",
+        "self.sessions.snapshot(",
+        "SessionTable().snapshot(",
     ),
     Mutant(
         "acknowledgements-not-in-the-checkpoint",
         "18: a checkpoint contains the sessions without their acknowledgements",
-        "system/sessions.py:restore",
+        "system/sessions.py:restored",
         "= _Session(lifetime, used, acked)\n",
         "= _Session(lifetime, used)\n",
     ),
     Mutant(
         "sessions-expire-by-process",
         "18: a session from a checkpoint does not keep the time of its last use",
-        "system/sessions.py:restore",
+        "system/sessions.py:restored",
         "= _Session(lifetime, used, acked)\n",
         "= _Session(lifetime, 1 << 60, acked)\n",
     ),

@@ -43,7 +43,7 @@ SKIPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "spoilt-checkpoint-restored",
         "34: a node restores a checkpoint with the effects of a skipped value",
-        "system/skip_list.py:spoils",
+        "system/skip_list.py:contains_skipped",
         "i < instance <= at",
         "i < instance < i",
         hunt="test group/test_skip_vote.py::test_a_node_that_has_applied_the_value_builds_its_state_again",

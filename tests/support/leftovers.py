@@ -4,6 +4,7 @@ promised, accepted and learned."""
 from __future__ import annotations
 
 import hashlib
+import io
 import struct
 from collections.abc import Mapping
 from pathlib import Path
@@ -13,11 +14,15 @@ import pytest
 
 from frames import CHANGE, chunk, membership, row
 from paxos import RecoveryRefused
-from paxos.checkpoints.checkpoint import CheckpointStore
+from paxos.checkpoints.checkpoint import CheckpointStore, CheckpointWriter
 from paxos.checkpoints.manifest import Manifest
+from paxos.checkpoints.snapshot import TABLE_FILE
 from paxos.log._segments import LogStore
 from paxos.offline import Recovery, RecoveryReport
 from paxos.protocol._codec import checksum
+from paxos.system.group_table import GroupTable
+from paxos.system.records import SYSTEM
+from paxos.system.system_machine import SystemMachine
 
 SEGMENT = 1 << 16
 SIGNATURE = (0x1122334455667788, 0x99AABBCCDDEEFF00)
@@ -57,6 +62,14 @@ def flip(file: Path, offset: int) -> None:
     data = bytearray(file.read_bytes())
     data[offset] ^= 4
     file.write_bytes(bytes(data))
+
+
+def add_system_state(writer: CheckpointWriter) -> None:
+    """Adds the system state of a first group that has had no records of the library."""
+    with writer.stream(SYSTEM) as stream:
+        SystemMachine({}, {}).snapshot(stream)
+    GroupTable().snapshot(table := io.BytesIO())
+    writer.add_file(SYSTEM, TABLE_FILE, io.BytesIO(table.getvalue()))
 
 
 class OldLog:
@@ -141,6 +154,7 @@ class OldLog:
         with store.begin(instance, chain, signature, self._membership() if told is None else told) as writer:
             with writer.stream(0) as stream:
                 stream.write(state)
+            add_system_state(writer)
             return writer.commit()
 
     def close(self) -> None:

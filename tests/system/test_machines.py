@@ -10,7 +10,7 @@ import pytest
 import paxos
 from paxos.protocol._codec import checksum
 from paxos.system.machines import Machines
-from paxos.system.sessions import SESSIONS, SessionId, pack_open, pack_value
+from paxos.system.records import SYSTEM, OpenSession, SessionId, TokenValue
 from paxos.system.skip_list import SkipList, ValueId
 
 POISON = b"poison"
@@ -55,9 +55,9 @@ def test_the_failing_value_is_found_among_others_in_its_instance() -> None:
 
 def test_the_failing_value_is_found_among_values_with_tokens() -> None:
     session = SessionId(0, 0, 1)
-    taken, bad = pack_value(session, 0, 0, 0, b"a"), pack_value(session, 1, 0, 0, POISON)
-    runs = [(0, [b"a"]), (SESSIONS, [taken, b"?", taken, bad]), (0, [b"b"])]
-    assert failure(One(), runs, [(SESSIONS, [pack_open(1, 100)])]) == ValueId(7, 4, f"{checksum(bad):08x}")
+    taken, bad = TokenValue(*session, 0, 0, 0, b"a").encode(), TokenValue(*session, 1, 0, 0, POISON).encode()
+    runs = [(0, [b"a"]), (SYSTEM, [taken, b"?", taken, bad]), (0, [b"b"])]
+    assert failure(One(), runs, [(SYSTEM, [OpenSession(1, 100).encode()])]) == ValueId(7, 4, f"{checksum(bad):08x}")
 
 
 @pytest.mark.parametrize(

@@ -15,9 +15,11 @@ import paxos
 from paxos.checkpoints.checkpoint import CheckpointStore
 from paxos.checkpoints.snapshot import Cut, Writing, restore_machines
 from paxos.log._data_dir import DataDir
-from paxos.machine.statemachine import make_machines
+from paxos.machine.statemachine import RESERVED, make_machines
 from paxos.system import sessions as s
-from paxos.system.sessions import SESSIONS, SessionId, SessionTable, Verdict
+from paxos.system.answers import MAX_RESULT, Answer, Verdict
+from paxos.system.records import SYSTEM, CloseSession, FenceToken, OpenSession, SessionId, TokenValue
+from paxos.system.system_machine import SystemMachine
 
 FOREVER = 1 << 40
 Runs = list[tuple[int, list[bytes]]]
@@ -37,11 +39,15 @@ class Machine(paxos.StateMachine):
         return [b"%d %b" % (number, value) for number, value in enumerate(values, first)]
 
 
+def system() -> SystemMachine:
+    return SystemMachine({}, {})
+
+
 class Group:
     """A session table with its state machines, as in ``paxos.group.group`` and in the mirror."""
 
     def __init__(self, *ids: int) -> None:
-        self.table = SessionTable()
+        self.table = system()
         self.machines: dict[int, Any] = {id_: Machine() for id_ in ids or (0,)}
         self.instance = -1
 
@@ -56,13 +62,13 @@ class Group:
         results = {id_: list(self.machines[id_].apply_batch(self.instance, batch)) for id_, batch in batches.items()}
         return step.wrap([results[id_][start : start + count] for id_, start, count in places], self.machines)
 
-    def one(self, record: bytes, at: int | None = None) -> s.Answer:
-        answer = self.apply([(SESSIONS, [record])], at)[0][0]
-        assert isinstance(answer, s.Answer)
+    def one(self, record: bytes, at: int | None = None) -> Answer:
+        answer = self.apply([(SYSTEM, [record])], at)[0][0]
+        assert isinstance(answer, Answer)
         return answer
 
     def open(self, lifetime: int = FOREVER, mark: int = 7, at: int | None = None) -> SessionId:
-        answer = self.one(s.pack_open(mark, lifetime), at)
+        answer = self.one(OpenSession(mark, lifetime).encode(), at)
         assert answer.verdict is Verdict.OPENED
         assert answer.session is not None
         return answer.session
@@ -73,14 +79,14 @@ class Group:
         return found
 
 
-def state(table: SessionTable) -> bytes:
+def state(table: SystemMachine) -> bytes:
     out = io.BytesIO()
     table.snapshot(out)
     return out.getvalue()
 
 
-def copy(table: SessionTable) -> SessionTable:
-    made = SessionTable()
+def copy(table: SystemMachine) -> SystemMachine:
+    made = system()
     made.restore(io.BytesIO(state(table)))
     return made
 
@@ -88,12 +94,12 @@ def copy(table: SessionTable) -> SessionTable:
 def test_a_repeated_token_is_applied_once_and_answered_equally() -> None:
     group = Group()
     session = group.open()
-    record = s.pack_value(session, 0, 0, 0, b"a")
+    record = TokenValue(*session, 0, 0, 0, b"a").encode()
     first = group.one(record)
     assert (first.verdict, first.result) == (Verdict.DONE, b"0 a")
     # The same within one instance: the second copy waits for the result of the first.
-    other = s.pack_value(session, 1, 0, 0, b"b")
-    answers = group.apply([(SESSIONS, [other, record, other])])[0]
+    other = TokenValue(*session, 1, 0, 0, b"b").encode()
+    answers = group.apply([(SYSTEM, [other, record, other])])[0]
     assert [answer.result for answer in answers] == [b"1 b", b"0 a", b"1 b"]  # type: ignore[attr-defined]
     assert group.one(other).result == b"1 b"
     assert group.values == [b"a", b"b"]
@@ -105,11 +111,11 @@ def test_values_with_and_without_tokens_keep_their_order() -> None:
     results = group.apply(
         [
             (0, [b"a", b"b"]),
-            (SESSIONS, [s.pack_value(session, 0, 0, 0, b"c"), s.pack_value(session, 1, 0, 5, b"x"), b"?",
-                        s.pack_value(session, 2, 0, 0, b"d")]),
+            (SYSTEM, [TokenValue(*session, 0, 0, 0, b"c").encode(), TokenValue(*session, 1, 0, 5, b"x").encode(), b"?",
+                        TokenValue(*session, 2, 0, 0, b"d").encode()]),
             (5, [b"y"]),
             (0, [b"e"]),
-            (SESSIONS, [s.pack_value(session, 3, 0, 0, b"f"), s.pack_value(session, 4, 0, 0, b"g")]),
+            (SYSTEM, [TokenValue(*session, 3, 0, 0, b"f").encode(), TokenValue(*session, 4, 0, 0, b"g").encode()]),
         ]
     )  # fmt: skip
     assert group.values == [b"a", b"b", b"c", b"d", b"e", b"f", b"g"]
@@ -123,19 +129,19 @@ def test_values_with_and_without_tokens_keep_their_order() -> None:
 def test_a_fence_settles_a_token_for_good() -> None:
     group = Group()
     session = group.open()
-    assert group.one(s.pack_fence(session, 0, 0)).verdict is Verdict.FENCED
-    assert group.one(s.pack_value(session, 0, 0, 0, b"late")).verdict is Verdict.FENCED
-    assert group.one(s.pack_fence(session, 0, 0)).verdict is Verdict.FENCED
+    assert group.one(FenceToken(session, 0, 0).encode()).verdict is Verdict.FENCED
+    assert group.one(TokenValue(*session, 0, 0, 0, b"late").encode()).verdict is Verdict.FENCED
+    assert group.one(FenceToken(session, 0, 0).encode()).verdict is Verdict.FENCED
     assert group.values == []
-    group.one(s.pack_value(session, 1, 0, 0, b"first"))
-    answer = group.one(s.pack_fence(session, 1, 0))
+    group.one(TokenValue(*session, 1, 0, 0, b"first").encode())
+    answer = group.one(FenceToken(session, 1, 0).encode())
     assert (answer.verdict, answer.result) == (Verdict.DONE, b"0 first")
     # The same within one instance, in either order.
-    value, fence = s.pack_value(session, 2, 0, 0, b"x"), s.pack_fence(session, 2, 0)
-    answers = group.apply([(SESSIONS, [value, fence])])[0]
+    value, fence = TokenValue(*session, 2, 0, 0, b"x").encode(), FenceToken(session, 2, 0).encode()
+    answers = group.apply([(SYSTEM, [value, fence])])[0]
     assert [answer.result for answer in answers] == [b"1 x", b"1 x"]  # type: ignore[attr-defined]
-    value, fence = s.pack_value(session, 3, 0, 0, b"y"), s.pack_fence(session, 3, 0)
-    answers = group.apply([(SESSIONS, [fence, value])])[0]
+    value, fence = TokenValue(*session, 3, 0, 0, b"y").encode(), FenceToken(session, 3, 0).encode()
+    answers = group.apply([(SYSTEM, [fence, value])])[0]
     assert [answer.verdict for answer in answers] == [Verdict.FENCED] * 2  # type: ignore[attr-defined]
     assert group.values == [b"first", b"x"]
 
@@ -145,18 +151,26 @@ def test_a_value_without_a_valid_session_is_not_applied() -> None:
     session = group.open()
     strangers = [session._replace(instance=99), session._replace(place=1), session._replace(mark=8)]
     for stranger in strangers:
-        for record in (s.pack_value(stranger, 0, 0, 0, b"x"), s.pack_fence(stranger, 0, 0), s.pack_close(stranger)):
+        for record in (
+            TokenValue(*stranger, 0, 0, 0, b"x").encode(),
+            FenceToken(stranger, 0, 0).encode(),
+            CloseSession(stranger).encode(),
+        ):
             assert group.one(record).verdict is Verdict.EXPIRED
-    assert group.one(s.pack_close(session)).verdict is Verdict.CLOSED
-    assert group.table.decided() == []
-    assert group.one(s.pack_value(session, 0, 0, 0, b"x")).verdict is Verdict.EXPIRED
+    assert group.one(CloseSession(session).encode()).verdict is Verdict.CLOSED
+    assert group.table.sessions.decided() == []
+    assert group.one(TokenValue(*session, 0, 0, 0, b"x").encode()).verdict is Verdict.EXPIRED
     assert group.values == []
 
 
 def test_sessions_opened_in_one_instance_have_different_ids() -> None:
     group = Group()
     answers = group.apply(
-        [(SESSIONS, [s.pack_open(7, 9)]), (0, [b"x"]), (SESSIONS, [s.pack_open(7, 9), s.pack_open(7, 9)])]
+        [
+            (SYSTEM, [OpenSession(7, 9).encode()]),
+            (0, [b"x"]),
+            (SYSTEM, [OpenSession(7, 9).encode(), OpenSession(7, 9).encode()]),
+        ]
     )
     ids = [answer.session for run in (0, 2) for answer in answers[run]]  # type: ignore[attr-defined]
     assert ids == [SessionId(0, 0, 7), SessionId(0, 1, 7), SessionId(0, 2, 7)]
@@ -165,13 +179,13 @@ def test_sessions_opened_in_one_instance_have_different_ids() -> None:
 def test_a_session_expires_some_instances_after_its_last_use() -> None:
     group = Group()
     session = group.open(lifetime=10, at=100)
-    assert group.one(s.pack_value(session, 0, 0, 0, b"a"), at=110).verdict is Verdict.DONE
-    assert group.one(s.pack_value(session, 0, 0, 0, b"a"), at=120).verdict is Verdict.DONE, (
+    assert group.one(TokenValue(*session, 0, 0, 0, b"a").encode(), at=110).verdict is Verdict.DONE
+    assert group.one(TokenValue(*session, 0, 0, 0, b"a").encode(), at=120).verdict is Verdict.DONE, (
         "a repeated token is a use, too"
     )
-    assert group.one(s.pack_fence(session, 1, 0), at=130).verdict is Verdict.FENCED
-    assert group.one(s.pack_value(session, 2, 0, 0, b"b"), at=141).verdict is Verdict.EXPIRED
-    assert group.table.decided() == []
+    assert group.one(FenceToken(session, 1, 0).encode(), at=130).verdict is Verdict.FENCED
+    assert group.one(TokenValue(*session, 2, 0, 0, b"b").encode(), at=141).verdict is Verdict.EXPIRED
+    assert group.table.sessions.decided() == []
     assert group.values == [b"a"]
 
 
@@ -179,17 +193,19 @@ def test_acknowledged_tokens_are_forgotten_and_not_applied_again() -> None:
     group = Group()
     session = group.open()
     for seq in range(5):
-        group.one(s.pack_value(session, seq, 0, 0, b"%d" % seq))
-    assert group.one(s.pack_value(session, 5, 4, 0, b"5")).verdict is Verdict.DONE
-    ((_, _, _, acked, kept),) = group.table.decided()
+        group.one(TokenValue(*session, seq, 0, 0, b"%d" % seq).encode())
+    assert group.one(TokenValue(*session, 5, 4, 0, b"5").encode()).verdict is Verdict.DONE
+    ((_, _, _, acked, kept),) = group.table.sessions.decided()
     assert (acked, sorted(kept)) == (4, [4, 5])
-    assert group.one(s.pack_value(session, 3, 0, 0, b"3")).verdict is Verdict.ACKNOWLEDGED
-    assert group.one(s.pack_fence(session, 3, 3)).verdict is Verdict.ACKNOWLEDGED
-    assert group.one(s.pack_value(session, 4, 0, 0, b"4")).result == b"4 4"
+    assert group.one(TokenValue(*session, 3, 0, 0, b"3").encode()).verdict is Verdict.ACKNOWLEDGED
+    assert group.one(FenceToken(session, 3, 3).encode()).verdict is Verdict.ACKNOWLEDGED
+    assert group.one(TokenValue(*session, 4, 0, 0, b"4").encode()).result == b"4 4"
     # The same within one instance: the result comes after the token has been forgotten.
-    answers = group.apply([(SESSIONS, [s.pack_value(session, 6, 5, 0, b"6"), s.pack_value(session, 7, 7, 0, b"7")])])[0]
+    answers = group.apply(
+        [(SYSTEM, [TokenValue(*session, 6, 5, 0, b"6").encode(), TokenValue(*session, 7, 7, 0, b"7").encode()])]
+    )[0]
     assert [answer.result for answer in answers] == [b"6 6", b"7 7"]  # type: ignore[attr-defined]
-    ((_, _, _, acked, kept),) = group.table.decided()
+    ((_, _, _, acked, kept),) = group.table.sessions.decided()
     assert (acked, sorted(kept)) == (7, [7])
     assert group.values == [b"%d" % seq for seq in range(8)]
 
@@ -197,10 +213,10 @@ def test_acknowledged_tokens_are_forgotten_and_not_applied_again() -> None:
 def test_a_session_keeps_a_limited_number_of_tokens() -> None:
     group = Group()
     session = group.open()
-    assert group.one(s.pack_value(session, s.WINDOW - 1, 0, 0, b"in")).verdict is Verdict.DONE
-    assert group.one(s.pack_value(session, s.WINDOW, 0, 0, b"out")).verdict is Verdict.FULL
-    assert group.one(s.pack_fence(session, s.WINDOW, 0)).verdict is Verdict.FULL
-    assert group.one(s.pack_value(session, s.WINDOW, 1, 0, b"in again")).verdict is Verdict.DONE
+    assert group.one(TokenValue(*session, s.WINDOW - 1, 0, 0, b"in").encode()).verdict is Verdict.DONE
+    assert group.one(TokenValue(*session, s.WINDOW, 0, 0, b"out").encode()).verdict is Verdict.FULL
+    assert group.one(FenceToken(session, s.WINDOW, 0).encode()).verdict is Verdict.FULL
+    assert group.one(TokenValue(*session, s.WINDOW, 1, 0, b"in again").encode()).verdict is Verdict.DONE
     assert group.values == [b"in", b"in again"]
 
 
@@ -209,34 +225,34 @@ def test_above_the_limits_the_least_recently_used_session_is_removed(monkeypatch
     monkeypatch.setattr(s, "MAX_KEPT", 4)
     group = Group()
     a, b, c = group.open(), group.open(), group.open()
-    group.one(s.pack_value(a, 0, 0, 0, b"a"))
+    group.one(TokenValue(*a, 0, 0, 0, b"a").encode())
     d = group.open()
-    assert [id_ for id_, *_ in group.table.decided()] == [c, a, d]
-    assert group.one(s.pack_fence(b, 0, 0)).verdict is Verdict.EXPIRED
-    group.one(s.pack_value(c, 0, 0, 0, b"c"))
+    assert [id_ for id_, *_ in group.table.sessions.decided()] == [c, a, d]
+    assert group.one(FenceToken(b, 0, 0).encode()).verdict is Verdict.EXPIRED
+    group.one(TokenValue(*c, 0, 0, 0, b"c").encode())
     for seq in range(2):
-        group.one(s.pack_value(d, seq, 0, 0, b"d"))
-    assert [id_ for id_, *_ in group.table.decided()] == [a, c, d]
-    group.one(s.pack_value(d, 2, 0, 0, b"d"))
-    assert [id_ for id_, *_ in group.table.decided()] == [c, d]
+        group.one(TokenValue(*d, seq, 0, 0, b"d").encode())
+    assert [id_ for id_, *_ in group.table.sessions.decided()] == [a, c, d]
+    group.one(TokenValue(*d, 2, 0, 0, b"d").encode())
+    assert [id_ for id_, *_ in group.table.sessions.decided()] == [c, d]
     # A closed session makes room again.
-    group.one(s.pack_close(d))
-    group.apply([(SESSIONS, [s.pack_value(c, seq, 0, 0, b"c") for seq in (1, 2, 3)])])
-    assert [id_ for id_, *_ in group.table.decided()] == [c]
+    group.one(CloseSession(d).encode())
+    group.apply([(SYSTEM, [TokenValue(*c, seq, 0, 0, b"c").encode() for seq in (1, 2, 3)])])
+    assert [id_ for id_, *_ in group.table.sessions.decided()] == [c]
 
 
 def test_acknowledged_tokens_and_closed_sessions_free_their_room(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(s, "MAX_KEPT", 4)
     group = Group()
     idle, busy = group.open(), group.open()
-    group.one(s.pack_fence(idle, 0, 0))
+    group.one(FenceToken(idle, 0, 0).encode())
     for seq in range(20):
-        group.one(s.pack_value(busy, seq, max(seq - 1, 0), 0, b"x"))
+        group.one(TokenValue(*busy, seq, max(seq - 1, 0), 0, b"x").encode())
     for _ in range(5):
         session = group.open()
-        group.one(s.pack_fence(session, 0, 0))
-        group.one(s.pack_close(session))
-    assert [id_ for id_, *_ in group.table.decided()] == [idle, busy]
+        group.one(FenceToken(session, 0, 0).encode())
+        group.one(CloseSession(session).encode())
+    assert [id_ for id_, *_ in group.table.sessions.decided()] == [idle, busy]
 
 
 def test_opening_a_session_removes_expired_ones() -> None:
@@ -244,14 +260,14 @@ def test_opening_a_session_removes_expired_ones() -> None:
     group.open(lifetime=1, at=10)
     group.open(lifetime=100, at=11)
     late = group.open(at=50)
-    assert [id_.instance for id_, *_ in group.table.decided()] == [11, 50]
+    assert [id_.instance for id_, *_ in group.table.sessions.decided()] == [11, 50]
     group.open(at=112)
-    assert next(iter(group.table.decided()))[0] == late
+    assert next(iter(group.table.sessions.decided()))[0] == late
 
 
 class Odd(paxos.StateMachine):
     def apply(self, instance: int, value: bytes) -> object:
-        return {b"none": None, b"int": 5, b"text": "x", b"bytes": b"y", b"long": bytes(s.MAX_RESULT + 1)}[value]
+        return {b"none": None, b"int": 5, b"text": "x", b"bytes": b"y", b"long": bytes(MAX_RESULT + 1)}[value]
 
 
 def test_a_repeated_token_says_if_its_result_was_not_kept() -> None:
@@ -259,34 +275,26 @@ def test_a_repeated_token_says_if_its_result_was_not_kept() -> None:
     group.machines[0] = Odd()
     session = group.open()
     for seq, (value, kind) in enumerate({b"none": "NoneType", b"int": "int", b"text": "str"}.items()):
-        first, again = (group.one(s.pack_value(session, seq, 0, 0, value)) for _ in range(2))
+        first, again = (group.one(TokenValue(*session, seq, 0, 0, value).encode()) for _ in range(2))
         assert first.verdict is Verdict.NOT_KEPT
         assert first.detail.startswith(f"Odd returned a {kind}, ")
         assert (again.verdict, again.result) == (Verdict.NOT_KEPT, None)
-    first, again = (group.one(s.pack_value(session, 5, 0, 0, b"long")) for _ in range(2))
-    assert first.result == bytes(s.MAX_RESULT + 1), "the first caller gets the result all the same"
+    first, again = (group.one(TokenValue(*session, 5, 0, 0, b"long").encode()) for _ in range(2))
+    assert first.result == bytes(MAX_RESULT + 1), "the first caller gets the result all the same"
     assert (again.verdict, again.result) == (Verdict.NOT_KEPT, None)
-    assert group.one(s.pack_fence(session, 0, 0)).verdict is Verdict.NOT_KEPT
+    assert group.one(FenceToken(session, 0, 0).encode()).verdict is Verdict.NOT_KEPT
 
 
-def test_the_record_and_snapshot_formats_have_not_changed() -> None:
-    session = SessionId(0x0102, 3, 0x04050607)
-    name = "02010000000000000300000007060504"
-    assert s.pack_open(0x04050607, 9).hex() == "01010000070605040900000000000000"
-    assert s.pack_close(session).hex() == "01020000" + name
-    assert s.pack_fence(session, 8, 5).hex() == "01030000" + name + "08000000000000000500000000000000"
-    assert s.pack_value(session, 8, 5, 2, b"v").hex() == (
-        "01040000" + name + "0800000000000000" "0500000000000000" "02000000" "76"
-    )  # fmt: skip
-    assert len(s.pack_value(session, 8, 5, 2, b"v")) == s.VALUE_HEAD + 1
-    assert (s.RESERVED, SESSIONS, s.AGREED, s.WINDOW, s.MAX_SESSIONS, s.MAX_KEPT, s.MAX_RESULT) == (
-        0xFFFFFF00, 0xFFFFFFFF, 0xFFFFFFFC, 4096, 16384, 131072, 4096,
-    ), "other limits lead to other decisions, so they need another id"  # fmt: skip
+def test_the_limits_and_the_snapshot_format_have_not_changed() -> None:
+    assert (s.WINDOW, s.MAX_SESSIONS, s.MAX_KEPT, MAX_RESULT) == (4096, 16384, 131072, 4096), (
+        "other limits lead to other decisions, so they need another format"
+    )
     group = Group()
     opened = group.open(lifetime=9, at=2)
-    group.apply([(SESSIONS, [s.pack_value(opened, 1, 1, 0, b"v"), s.pack_fence(opened, 2, 0)])], at=3)
-    assert state(group.table).hex() == (
-        "01000000" "01000000"
+    group.apply([(SYSTEM, [TokenValue(*opened, 1, 1, 0, b"v").encode(), FenceToken(opened, 2, 0).encode()])], at=3)
+    group.table.sessions.snapshot((out := io.BytesIO()).write)
+    assert out.getvalue().hex() == (
+        "01000000"
         "0200000000000000" "00000000" "07000000" "0900000000000000" "0300000000000000" "0100000000000000" "02000000"
         "0100000000000000" "03" "03000000" "302076"
         "0200000000000000" "05" "00000000"
@@ -298,11 +306,11 @@ def test_the_record_and_snapshot_formats_have_not_changed() -> None:
 
 ID = SessionId(0, 0, 7)
 RECORDS = st.one_of(
-    st.builds(s.pack_open, st.just(7), st.integers(0, 20)),
-    st.builds(s.pack_value, st.just(ID), st.integers(0, 3), st.integers(0, 3), st.integers(0, 1), st.just(b"v")),
-    st.builds(s.pack_fence, st.just(ID), st.integers(0, 300), st.integers(0, 3)),
-    st.builds(s.pack_close, st.just(ID)),
-)
+    st.builds(OpenSession, st.just(7), st.integers(0, 20)),
+    st.builds(TokenValue, *map(st.just, ID), st.integers(0, 3), st.integers(0, 3), st.integers(0, 1), st.just(b"v")),
+    st.builds(FenceToken, st.just(ID), st.integers(0, 300), st.integers(0, 3)),
+    st.builds(CloseSession, st.just(ID)),
+).map(lambda record: record.encode())
 
 
 @st.composite
@@ -318,7 +326,7 @@ def spoiled(draw: st.DrawFn) -> bytes:
 @given(st.lists(st.one_of(spoiled(), st.binary(max_size=60)), max_size=30))
 @settings(deadline=None)
 def test_any_record_gets_the_same_answer_on_every_node(records: list[bytes]) -> None:
-    """No record raises an exception. An invalid one changes nothing, and reaches no state machine."""
+    """Only a record of a newer build raises an exception. An invalid one changes nothing, and reaches no state machine."""
     groups = [Group(0, 1), Group(0, 1)]
     for group in groups:
         assert group.open(lifetime=15) == ID
@@ -327,13 +335,16 @@ def test_any_record_gets_the_same_answer_on_every_node(records: list[bytes]) -> 
         given_ = [len(machine.values) for machine in groups[0].machines.values()]
         try:
             answers = [group.one(record) for group in groups]
+        except paxos.UnknownVersion:
+            assert state(groups[0].table) == before
+            return
         except KeyError:
             # A valid record for a state machine that this node does not have. The group stops there, as for a value
             # without a token.
-            assert len(record) >= s.VALUE_HEAD
+            assert len(record) >= TokenValue.LAYOUT.size
             return
         assert answers[0] == answers[1]
-        assert groups[0].table.decided() == groups[1].table.decided()
+        assert groups[0].table.sessions.decided() == groups[1].table.sessions.decided()
         if answers[0].verdict is Verdict.MALFORMED:
             assert state(groups[0].table) == before
             assert [len(machine.values) for machine in groups[0].machines.values()] == given_
@@ -342,18 +353,20 @@ def test_any_record_gets_the_same_answer_on_every_node(records: list[bytes]) -> 
 @pytest.mark.parametrize(
     "record",
     [
-        b"", b"\x01", b"\x01\x04\x00", b"\x02" + s.pack_close(ID)[1:], b"\x01\x05" + s.pack_close(ID)[2:],
-        b"\x01\x02\x01\x00" + s.pack_close(ID)[4:], s.pack_close(ID)[:-1], s.pack_close(ID) + b"x",
-        s.pack_open(7, 0), s.pack_open(7, s.MAX_LIFETIME + 1), s.pack_fence(ID, 1, 2), s.pack_value(ID, 1, 2, 0, b"x"),
-        s.pack_value(ID, 1, 1, SESSIONS, b"x"), s.pack_value(ID, 1, 1, s.RESERVED, b"x"),
+        b"", b"\x01", b"\x01\x04\x00", b"\x02" + CloseSession(ID).encode()[1:], b"\x01\x05\0\0short",
+        b"\x01\x02\x01\x00" + CloseSession(ID).encode()[4:], CloseSession(ID).encode()[:-1], CloseSession(ID).encode() + b"x",
+        OpenSession(7, 0).encode(), OpenSession(7, s.MAX_LIFETIME + 1).encode(),
+        FenceToken(ID, 1, 2).encode(),
+        TokenValue(*ID, 1, 2, 0, b"x").encode(),
+        TokenValue(*ID, 1, 1, SYSTEM, b"x").encode(), TokenValue(*ID, 1, 1, RESERVED, b"x").encode(),
     ],
 )  # fmt: skip
 def test_malformed_records_are_refused(record: bytes) -> None:
     group = Group()
     assert group.open() == ID
-    before = group.table.decided()
+    before = group.table.sessions.decided()
     assert group.one(record).verdict is Verdict.MALFORMED
-    assert group.table.decided() == before
+    assert group.table.sessions.decided() == before
 
 
 # ---- against a model ----
@@ -367,9 +380,7 @@ class Model:
         self.fenced: set[tuple[SessionId, int]] = set()
         self.gone: set[SessionId] = set()
 
-    def check(
-        self, kind: str, session: SessionId, seq: int, answer: s.Answer, given_: list[bytes], value: bytes
-    ) -> None:
+    def check(self, kind: str, session: SessionId, seq: int, answer: Answer, given_: list[bytes], value: bytes) -> None:
         token = (session, seq)
         if session in self.gone:
             assert answer.verdict is Verdict.EXPIRED, "a session that is gone never returns"
@@ -416,9 +427,9 @@ def test_each_token_is_settled_once_across_checkpoints_and_expiry(data: st.DataO
         low = min(acked[session], seq)
         value = b"%d.%d" % (session.instance, seq)
         record = {
-            "value": s.pack_value(session, seq, low, 0, value),
-            "fence": s.pack_fence(session, seq, low),
-            "close": s.pack_close(session),
+            "value": TokenValue(*session, seq, low, 0, value).encode(),
+            "fence": FenceToken(session, seq, low).encode(),
+            "close": CloseSession(session).encode(),
         }[kind]
         before_ = len(group.values)
         answer = group.one(record, at=at)
@@ -443,18 +454,18 @@ def test_decisions_do_not_depend_on_results(records: list[tuple[bytes, bool]]) -
         assert a.verdict == b.verdict or (a.verdict, b.verdict) == (Verdict.DONE, Verdict.NOT_KEPT)
         if checkpoint:
             replays.table = copy(replays.table)
-        assert knows.table.decided() == replays.table.decided()
+        assert knows.table.sessions.decided() == replays.table.sessions.decided()
 
 
 # ---- checkpoints ----
 
 
-def filled() -> SessionTable:
+def filled() -> SystemMachine:
     group = Group()
     session = group.open(lifetime=9)
     group.open(lifetime=99)
-    group.one(s.pack_value(session, 1, 1, 0, b"v"))
-    group.one(s.pack_fence(session, 2, 0))
+    group.one(TokenValue(*session, 1, 1, 0, b"v").encode())
+    group.one(FenceToken(session, 2, 0).encode())
     return group.table
 
 
@@ -471,12 +482,12 @@ def test_a_truncated_snapshot_is_refused_and_changes_nothing(size: int) -> None:
 def test_a_snapshot_of_an_unknown_format_is_refused() -> None:
     data = bytearray(state(filled()))
     data[0] = 3
-    with pytest.raises(ValueError, match="have format 3; this release knows 2"):
-        SessionTable().restore(io.BytesIO(data))
+    with pytest.raises(ValueError, match="has format 3; this release knows 1"):
+        system().restore(io.BytesIO(data))
     data = bytearray(state(filled()))
-    data[8 + 44 + 44 + 8] = 9  # after two sessions, the verdict of the first token
+    data[-4 - 13 - 16 + 8] = 9  # the verdict of the first token; its result, a token and the parts follow
     with pytest.raises(ValueError, match="a token of kind 9"):
-        SessionTable().restore(io.BytesIO(data))
+        system().restore(io.BytesIO(data))
 
 
 class Slow:
@@ -490,7 +501,7 @@ class Slow:
 
 
 def test_restore_accepts_short_reads() -> None:
-    table = SessionTable()
+    table = system()
     table.restore(Slow(state(filled())))
     assert state(table) == state(filled())
 
@@ -507,26 +518,26 @@ def test_a_checkpoint_shows_whether_it_has_a_session_table(tmp_path: Path) -> No
     """An empty table has an entry, too."""
     folder = DataDir(str(tmp_path))
     store = CheckpointStore(folder.files())
-    for instance, table in ((5, filled()), (9, SessionTable()), (12, None)):
-        machines = {0: Saved()} if table is None else {0: Saved(), SESSIONS: table}
+    for instance, table in ((5, filled()), (9, system()), (12, None)):
+        machines = {0: Saved()} if table is None else {0: Saved(), SYSTEM: table}
         with Writing(store, Cut(instance, 1, bytes(16), b""), tmp_path / "work") as writing:
             writing.take(machines)
             writing.commit()
     without, empty, full = store.list()
-    assert [entry.machine for entry in full.entries] == [0, SESSIONS]
-    assert [entry.machine for entry in empty.entries] == [0, SESSIONS]
-    table = SessionTable()
-    restore_machines(store, full, {0: Saved(), SESSIONS: table}, tmp_path / "work")
+    assert [entry.machine for entry in full.entries] == [0, SYSTEM]
+    assert [entry.machine for entry in empty.entries] == [0, SYSTEM]
+    table = system()
+    restore_machines(store, full, {0: Saved(), SYSTEM: table}, tmp_path / "work")
     assert state(table) == state(filled())
-    restore_machines(store, empty, {0: Saved(), SESSIONS: table}, tmp_path / "work")
-    assert table.decided() == []
-    restore_machines(store, full, {0: Saved(), SESSIONS: table}, tmp_path / "work")
+    restore_machines(store, empty, {0: Saved(), SYSTEM: table}, tmp_path / "work")
+    assert table.sessions.decided() == []
+    restore_machines(store, full, {0: Saved(), SYSTEM: table}, tmp_path / "work")
     with pytest.raises(paxos.ConfigError, match="has no stream"):
-        restore_machines(store, without, {0: Saved(), SESSIONS: table}, tmp_path / "work")
+        restore_machines(store, without, {0: Saved(), SYSTEM: table}, tmp_path / "work")
     folder.close()
 
 
-@pytest.mark.parametrize("id_", [s.RESERVED, SESSIONS])
+@pytest.mark.parametrize("id_", [RESERVED, SYSTEM])
 def test_state_machine_ids_of_the_library_are_reserved(id_: int) -> None:
     with pytest.raises(paxos.ConfigError, match=f"has the id {id_}; ids from 4294967040 on belong to the library"):
         make_machines({0: Machine, id_: Machine})
@@ -579,15 +590,15 @@ def test_sessions_do_not_depend_on_their_first_numbers(instance: int, seq: int) 
         for number in range(8):
             # Each token is used twice. The second copy arrives at a node that has restored a checkpoint.
             for _ in range(2):
-                found.append(group.one(s.pack_value(session, seq + number, seq + number // 2, 0, b"v")))
+                found.append(group.one(TokenValue(*session, seq + number, seq + number // 2, 0, b"v").encode()))
                 group.table = copy(group.table)
         found += [
-            group.one(s.pack_fence(session, seq, seq)),
-            group.one(s.pack_fence(session, seq + 7, seq), at=at + 80),
+            group.one(FenceToken(session, seq, seq).encode()),
+            group.one(FenceToken(session, seq + 7, seq).encode(), at=at + 80),
         ]
         return [
             *found,
-            [(id_.instance - at, used - at, acked - seq) for id_, _, used, acked, _ in group.table.decided()],
+            [(id_.instance - at, used - at, acked - seq) for id_, _, used, acked, _ in group.table.sessions.decided()],
         ]
 
     assert life(instance, seq) == life(100, 0)

@@ -1,0 +1,181 @@
+"""The answers to system records, and how a record that contains a value gets the result of this value."""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any, Final
+
+from paxos.machine.statemachine import StateMachine
+from paxos.system.records import SessionId
+
+__all__ = [
+    "ACKNOWLEDGED",
+    "CLOSED",
+    "DONE",
+    "EXPIRED",
+    "FENCED",
+    "FULL",
+    "LOST",
+    "MALFORMED",
+    "MAX_RESULT",
+    "NOT_KEPT",
+    "TAKEN",
+    "Answer",
+    "Given",
+    "Runs",
+    "Step",
+    "Verdict",
+]
+
+#: The values of an instance in order, as (state machine, values).
+Runs = Sequence[tuple[int, list[bytes]]]
+
+#: The size in bytes of the longest result that is kept for a token or a key.
+MAX_RESULT: Final = 4096
+
+
+class Verdict(enum.IntEnum):
+    """The outcome of a record."""
+
+    OPENED = 1
+    CLOSED = 2
+    DONE = 3
+    """The value was applied, now or by an earlier copy of the record. The result is known."""
+    NOT_KEPT = 4
+    """The value was applied, but the result is not known."""
+    FENCED = 5
+    """The value was not applied, and it never will be."""
+    EXPIRED = 6
+    """The session does not exist, or has expired. The value was not applied now, but an earlier copy may have been."""
+    ACKNOWLEDGED = 7
+    """The client has acknowledged the token, so its outcome is not kept any more. The value was not applied now."""
+    FULL = 8
+    """The session has too many tokens that are not acknowledged. No copy of the value was applied."""
+    MALFORMED = 9
+    """The record is not valid. Nothing was applied."""
+    TAKEN = 10
+    """The part of a large value waits for the other parts."""
+    LOST = 11
+    """Parts of the large value are missing. It was not applied, and never will be."""
+    OTHER_VALUE = 12
+    """The key belongs to another value. Nothing was applied."""
+    TOO_EARLY = 13
+    """The value with a key needs a later version of the rules. Nothing was applied."""
+
+
+@dataclass(frozen=True, slots=True)
+class Answer:
+    """What the caller that proposed a record gets as the result."""
+
+    verdict: Verdict
+    result: Any = None
+    session: SessionId | None = None
+    detail: str = ""
+
+
+DONE: Final = Answer(Verdict.DONE)
+CLOSED: Final = Answer(Verdict.CLOSED)
+FENCED: Final = Answer(Verdict.FENCED)
+EXPIRED: Final = Answer(Verdict.EXPIRED)
+ACKNOWLEDGED: Final = Answer(Verdict.ACKNOWLEDGED)
+FULL: Final = Answer(Verdict.FULL)
+MALFORMED: Final = Answer(Verdict.MALFORMED)
+TAKEN: Final = Answer(Verdict.TAKEN)
+LOST: Final = Answer(Verdict.LOST)
+NOT_KEPT: Final = Answer(
+    Verdict.NOT_KEPT, detail="the result was too long, or not of type bytes, or only other nodes know it"
+)
+
+
+@dataclass(slots=True)
+class Given:
+    """A value from a record, which a state machine must apply next.
+
+    Later records with the same token or key in the same instance get the same answer.
+    """
+
+    machine: int
+    run: int
+    place: int
+    keep: Callable[[object, StateMachine], Answer] | None
+    """Stores the result of a state machine for a token or key, and returns the answer. None: the result is the answer."""
+    answer: object = NOT_KEPT
+
+
+class Step:
+    """The values that the state machines must apply for an instance with system records.
+
+    The object also remembers which record gets which result as its answer.
+    """
+
+    __slots__ = ("_given", "_own", "_places", "runs")
+
+    def __init__(self) -> None:
+        #: The values to apply, as (state machine, values), like the runs that the engine delivers.
+        self.runs: list[tuple[int, list[bytes]]] = []
+        self._places: list[int | list[object]] = []  # for each run of the instance: an index in `runs`, or answers
+        self._given: list[Given] = []
+        self._own = False  # whether the newest entry of `runs` has only values from records
+
+    @classmethod
+    def of(cls, runs: Runs) -> Step:
+        """Returns the step for an instance without system records."""
+        step = cls()
+        for machine, values in runs:
+            step.add_values(machine, values)
+        return step
+
+    def place(self, machine: int, index: int) -> int:
+        """Returns the index in the whole instance of a value. ``index`` counts only the values for ``machine``."""
+        run = -1
+        for run, (id_, values) in enumerate(self.runs):  # noqa: B007
+            if id_ == machine and index < len(values):
+                break
+            index -= len(values) if id_ == machine else 0
+        place = 0
+        for at in self._places:
+            if at == run:
+                return place + index
+            if isinstance(at, int):
+                place += len(self.runs[at][1])
+                continue
+            for answer in at:
+                if isinstance(answer, Given) and (answer.run, answer.place) == (run, index):
+                    return place
+                place += 1
+        raise LookupError(f"state machine {machine} has no value {index} in this instance")
+
+    def add_values(self, machine: int, values: list[bytes]) -> None:
+        """Adds a run of values that are not in records."""
+        self._places.append(len(self.runs))
+        self.runs.append((machine, values))
+        self._own = False
+
+    def add_answers(self, answers: list[object]) -> None:
+        """Adds the answers to a run of records. :meth:`wrap` replaces each :class:`Given` among them."""
+        self._places.append(answers)
+
+    def give(self, machine: int, value: bytes, keep: Callable[[object, StateMachine], Answer] | None = None) -> Given:
+        """Adds the value of a record. For ``keep``, see :class:`Given`."""
+        if not self._own or self.runs[-1][0] != machine:
+            self.runs.append((machine, []))
+            self._own = True
+        values = self.runs[-1][1]
+        given = Given(machine, len(self.runs) - 1, len(values), keep)
+        self._given.append(given)
+        values.append(value)
+        return given
+
+    def wrap(self, results: Sequence[Sequence[object]], machines: Mapping[int, StateMachine]) -> list[Sequence[object]]:
+        """Converts ``results``, the results for ``self.runs``, into results for the original runs of the instance."""
+        for given in self._given:
+            result = results[given.run][given.place]
+            given.answer = result if given.keep is None else given.keep(result, machines[given.machine])
+        return [
+            results[place]
+            if isinstance(place, int)
+            else [each.answer if isinstance(each, Given) else each for each in place]
+            for place in self._places
+        ]

@@ -1,0 +1,359 @@
+"""All records that the library writes into the values of a group, and the one function that decodes them.
+
+The records are values for the reserved id ``SYSTEM``; :mod:`paxos.system.system_machine` applies them. Only :class:`Skip`
+has its own id, because a node whose state machine has failed must read this record without applying anything.
+
+Each record begins with four bytes: 1, its kind, and two zeros. The rest has one of two encodings:
+
+- A frequent record has a fixed layout of little-endian numbers. The bytes of a value follow the numbers.
+- A rare record is a JSON object. The field ``type`` names its class.
+
+A new record or a new field needs a new format of the cluster; see :mod:`paxos.engine.formats`.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Callable
+from typing import Annotated, Any, ClassVar, Final, NamedTuple
+
+import msgspec
+from msgspec.structs import astuple
+
+from paxos.errors import ConfigError, UnknownVersion
+from paxos.machine.inspection import Span
+
+__all__ = [
+    "EMPTY",
+    "SKIPS",
+    "SYSTEM",
+    "CloseSession",
+    "CreateGroup",
+    "DropGroup",
+    "FenceToken",
+    "Incarnation",
+    "JoinParts",
+    "KeyedValue",
+    "KnownKinds",
+    "Knows",
+    "Lifetime",
+    "NodeJoining",
+    "NodeLeaving",
+    "OpenSession",
+    "Raise",
+    "Record",
+    "ReportVoters",
+    "SessionId",
+    "SetHosts",
+    "Skip",
+    "Stamp",
+    "TableRecord",
+    "TokenValue",
+    "ValuePart",
+    "decode",
+]
+
+#: The id of the system state machine. protocol/_stamps.pxd repeats this number.
+SYSTEM: Final = 0xFFFF_FFFC
+#: The id for :class:`Skip` records.
+SKIPS: Final = 0xFFFF_FFFE
+
+#: The id of a member, and its incarnation as 32 hexadecimal digits.
+Incarnation = tuple[int, str]
+
+_Unsigned32 = Annotated[int, msgspec.Meta(ge=0, lt=1 << 32)]
+
+
+class SessionId(NamedTuple):
+    """The id of a session. It says where in the log the session was opened, so no two sessions have the same id."""
+
+    instance: int
+    place: int
+    """The index of the record that opened the session, among the system records of this instance."""
+    mark: int
+    """A part of the cluster's signature, so that a token is not valid in another cluster."""
+
+
+def _prefix(kind: int) -> bytes:
+    return bytes([1, kind, 0, 0])
+
+
+# -- frequent records
+
+
+class _Fixed(msgspec.Struct, gc=False):
+    """A record with a fixed layout. Its last field has all bytes after the layout."""
+
+    PREFIX: ClassVar[bytes]
+    #: The prefix, and all fields except the last one.
+    LAYOUT: ClassVar[struct.Struct]
+
+    def encode(self) -> bytes:
+        """Returns the bytes of the record."""
+        fields = astuple(self)
+        record: bytes = self.LAYOUT.pack(self.PREFIX, *fields[:-1]) + fields[-1]
+        return record
+
+
+class Stamp(_Fixed):
+    """The master adds a stamp to the end of a batch; see protocol/_stamps.pxd (rule 37). A field with 0 changes nothing."""
+
+    PREFIX = _prefix(16)
+    LAYOUT = struct.Struct("<4sIq")
+
+    version: int
+    time: int
+    """The time in ns since the epoch."""
+    rest: bytes = b""
+    """Always empty."""
+
+
+#: A record that changes nothing. It gives the master a batch to stamp.
+EMPTY: Final = Stamp(0, 0).encode()
+
+
+class TokenValue(_Fixed):
+    """A value with a token; see :mod:`paxos.system.sessions`. The first three fields are the id of the session."""
+
+    PREFIX = _prefix(4)
+    LAYOUT = struct.Struct("<4sQIIQQI")
+
+    instance: int
+    place: int
+    mark: int
+    seq: int
+    acked: int
+    machine: int
+    value: bytes
+
+    @property
+    def session(self) -> SessionId:
+        """The id of the session."""
+        return SessionId(self.instance, self.place, self.mark)
+
+
+class KeyedValue(_Fixed):
+    """A value with a key; see :mod:`paxos.system.keys`. Times are ns since the epoch."""
+
+    PREFIX = _prefix(18)
+    LAYOUT = struct.Struct("<4sIIIQQ16s16s")
+
+    skipped: int
+    """1 if the cluster has skipped the value, else 0."""
+    since: int
+    """The version of the rules that the value needs. Before this version the key is not used up, so the caller can repeat
+    the call after an upgrade."""
+    machine: int
+    kept: int
+    """The time at which the lifetime of the key begins. 0: no later call will use this key, so the table keeps the key only
+    until the expiry."""
+    expiry: int
+    """After this time the record has no effect."""
+    key: bytes
+    """The checksum of the key."""
+    checksum: bytes
+    """The checksum of the value and of ``machine``."""
+    value: bytes
+
+
+class ValuePart(_Fixed):
+    """A part of the large value ``number`` of a node; see :mod:`paxos.system.parts`."""
+
+    PREFIX = _prefix(5)
+    LAYOUT = struct.Struct("<4sIQI")
+
+    node: int
+    number: int
+    index: int
+    data: bytes | memoryview
+
+
+class JoinParts(_Fixed):
+    """Joins the ``count`` parts of a large value, and gives the value to ``machine``."""
+
+    PREFIX = _prefix(6)
+    LAYOUT = struct.Struct("<4sIQII")
+
+    node: int
+    number: int
+    count: int
+    machine: int
+    beginning: bytes | memoryview
+    """The bytes of the value that come before the first part."""
+
+
+# -- rare records
+
+_JSON: Final = _prefix(17)
+
+
+class _Tagged(msgspec.Struct, tag=True, frozen=True, forbid_unknown_fields=True):
+    """A record in JSON. The name of its class is part of the format."""
+
+    def encode(self) -> bytes:
+        """Returns the bytes of the record. Raises ConfigError if a field has a wrong type or is out of range."""
+        try:
+            text = msgspec.json.encode(self)
+            _decode_json(text)  # all nodes would stop at a chosen record that they cannot decode
+        except (TypeError, ValueError, msgspec.MsgspecError) as error:
+            raise ConfigError(f"{self!r:.200} is not valid: {error}") from error
+        return _JSON + text
+
+
+class OpenSession(_Tagged, frozen=True):
+    """Opens a session that expires after ``lifetime`` instances without use. For ``mark``, see :class:`SessionId`."""
+
+    mark: _Unsigned32
+    lifetime: int
+
+
+class CloseSession(_Tagged, frozen=True):
+    """Closes a session."""
+
+    session: SessionId
+
+
+class FenceToken(_Tagged, frozen=True):
+    """Asks for the outcome of a token. If the token has no outcome yet, no value with this token is ever applied."""
+
+    session: SessionId
+    seq: int
+    acked: int
+
+
+class Knows(_Tagged, frozen=True):
+    """The row of a member: the versions that its code knows, by kind (rule 38)."""
+
+    node: int
+    incarnation: str
+    spans: dict[str, Span]
+
+
+class Raise(_Tagged, frozen=True):
+    """Raises each version to the highest one that all ``members`` know. Raises the format of the cluster to ``format``."""
+
+    members: list[Incarnation]
+    format: int = 0
+
+
+class Lifetime(_Tagged, frozen=True):
+    """Sets the lifetime of new keys."""
+
+    ns: Annotated[int, msgspec.Meta(ge=0, lt=1 << 62)]
+
+
+class Skip(_Tagged, frozen=True):
+    """Decides that all nodes skip a value (rule 33). The fields are those of :class:`paxos.system.skip_list.ValueId`."""
+
+    instance: Annotated[int, msgspec.Meta(ge=0)]
+    place: _Unsigned32
+    checksum: Annotated[str, msgspec.Meta(pattern=r"\A[0-9a-f]{8}\Z")]
+
+
+class TableRecord(_Tagged, frozen=True):
+    """A record for the table of groups; see :mod:`paxos.system.group_table`. Only the first group has such records."""
+
+
+class CreateGroup(TableRecord, frozen=True):
+    """Makes a group. The fields are those of :class:`paxos.system.group_table.GroupRow`."""
+
+    name: str
+    kind: str
+    members: list[Incarnation]
+    everywhere: bool
+    seen: int | None = None
+    """The last instance that the caller has applied. None: the caller knows all changes of the members."""
+
+
+class DropGroup(TableRecord, frozen=True):
+    """Drops a group."""
+
+    name: str
+
+
+class KnownKinds(TableRecord, frozen=True):
+    """Says which kinds a node knows, in alphabetical order."""
+
+    node: int
+    kinds: tuple[str, ...]
+
+
+class NodeLeaving(TableRecord, frozen=True):
+    """Says that a node is to leave the cluster."""
+
+    node: int
+    instead: int | None
+    """The node that takes its place. 0: no node does. None: ``node`` has left, or it stays."""
+
+
+class SetHosts(TableRecord, frozen=True):
+    """Names the nodes that hold a group from now on, in ascending order."""
+
+    group: int
+    hosts: list[int]
+
+
+class NodeJoining(TableRecord, frozen=True):
+    """Allows a group to add a learner to this ``version`` of its members."""
+
+    group: int
+    version: int
+    node: int
+
+
+class ReportVoters(TableRecord, frozen=True):
+    """The master of a group reports this ``version`` of the group's members. The lists are in ascending order."""
+
+    group: int
+    version: int
+    voters: list[int]
+    learners: list[int] = []
+
+
+# -- decoding
+
+_Rare = (
+    OpenSession | CloseSession | FenceToken | Knows | Raise | Lifetime | Skip
+    | CreateGroup | DropGroup | KnownKinds | NodeLeaving | SetHosts | NodeJoining | ReportVoters
+)  # fmt: skip
+Record = Stamp | TokenValue | KeyedValue | ValuePart | JoinParts | _Rare
+
+_decode_json: Final = msgspec.json.Decoder(_Rare).decode
+#: By prefix: the class, the function that reads the fields after the prefix, and the size of the layout.
+_FIXED: Final[dict[bytes, tuple[Callable[..., Record], Callable[[bytes], tuple[Any, ...]], int]]] = {
+    kind.PREFIX: (kind, struct.Struct(kind.LAYOUT.format.replace("4s", "4x", 1)).unpack_from, kind.LAYOUT.size)
+    for kind in (Stamp, TokenValue, KeyedValue, ValuePart, JoinParts)
+}
+
+
+def decode(data: bytes) -> Record | None:
+    """Returns the record in ``data``, or None if no build writes such bytes.
+
+    Raises UnknownVersion if a newer build may have written the record. Other nodes may apply such a record, so this node
+    must not ignore it.
+    """
+    prefix = data[:4]
+    if (fixed := _FIXED.get(prefix)) is not None:
+        kind, unpack, size = fixed
+        if len(data) < size:
+            return None
+        # A part is copied only once, into the whole value.
+        rest = memoryview(data)[size:] if kind is ValuePart else data[size:]
+        return kind(*unpack(data), rest)
+    if prefix == _JSON:
+        try:
+            rare: Record = _decode_json(data[4:])
+        except msgspec.ValidationError as error:
+            raise _unknown(f"{data[4:84]!r}: {error}") from error
+        except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+            return None
+        return rare
+    if len(prefix) == 4 and prefix == _prefix(prefix[1]):
+        raise _unknown(f"kind {prefix[1]}")
+    return None
+
+
+def _unknown(what: str) -> UnknownVersion:
+    return UnknownVersion(
+        f"the log has a record that this release of paxos does not know ({what}). Use the release that wrote the record"
+    )

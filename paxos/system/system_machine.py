@@ -1,0 +1,116 @@
+"""The system state machine: the state that the library keeps in each group, beside the state machines of the user.
+
+The state depends only on the records in the log, which :mod:`paxos.system.records` lists. So the state is the same on all
+nodes, in mirrors, and in each replay.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Mapping
+from typing import Final
+
+from paxos.machine.statemachine import RESERVED, SnapshotReader, SnapshotWriter, StateMachine, read_exactly
+from paxos.system import records as r
+from paxos.system.agreed import Agreed
+from paxos.system.answers import DONE, LOST, MALFORMED, TAKEN, Runs, Step
+from paxos.system.group_table import GroupTable
+from paxos.system.parts import PartTable
+from paxos.system.sessions import SessionTable
+
+__all__ = ["SystemMachine"]
+
+#: The version of the snapshot.
+VERSION: Final = 1
+_VERSION: Final = struct.Struct("<I")
+
+
+class SystemMachine(StateMachine):
+    """The system state of one group. Use it on the applying thread only.
+
+    Some records contain values for other state machines. So the caller uses :meth:`unwrap`, and not ``apply``.
+    ``machines`` and ``last`` are those of :class:`Agreed`. Only the first group has a ``table`` of groups.
+    """
+
+    def __init__(
+        self, machines: Mapping[int, StateMachine], last: Mapping[int, int], table: GroupTable | None = None
+    ) -> None:
+        self.agreed = Agreed(machines, last)
+        self.sessions = SessionTable()
+        self.parts = PartTable()
+        self.table = table
+
+    def unwrap(self, instance: int, runs: Runs) -> Step:
+        """Applies the system records of an instance. Returns the values for the other state machines, in their order.
+
+        Raises UnknownVersion if this build does not know a record.
+        """
+        step = Step()
+        index = 0
+        self.parts.expire(instance)
+        for id_, values in runs:
+            if id_ != r.SYSTEM:
+                step.add_values(id_, values)
+                continue
+            answers = []
+            for data in values:
+                answers.append(self._dispatch(instance, index, r.decode(data), step))
+                index += 1
+            step.add_answers(answers)
+        return step
+
+    def _dispatch(self, instance: int, index: int, record: r.Record | None, step: Step) -> object:
+        """Applies one record, and returns its answer. The most frequent records come first."""
+        if type(record) is r.KeyedValue:
+            return self.agreed.take_keyed(record, step)
+        if type(record) is r.Stamp:
+            return DONE  # Agreed.begin has applied the stamp, because it holds for the whole instance
+        if type(record) is r.TokenValue:
+            return self.sessions.take_value(instance, record, step)
+        match record:
+            case r.OpenSession():
+                return self.sessions.open(r.SessionId(instance, index, record.mark), record.lifetime)
+            case r.FenceToken():
+                return self.sessions.fence(instance, record)
+            case r.CloseSession():
+                return self.sessions.close(instance, record.session)
+            case r.ValuePart():
+                return TAKEN if self.parts.add(instance, record) else LOST
+            case r.JoinParts():
+                return self._join(instance, index, record, step)
+            case r.Knows() | r.Raise() | r.Lifetime():
+                self.agreed.change(record)
+                return DONE
+            case r.TableRecord() if self.table is not None:
+                return self.table.change(instance, record, self.agreed.begin_kind)
+        return MALFORMED
+
+    def _join(self, instance: int, index: int, record: r.JoinParts, step: Step) -> object:
+        value = self.parts.join(record)
+        if value is None:
+            return LOST
+        if record.machine == r.SYSTEM:  # a large value with a token or a key
+            return self._dispatch(instance, index, r.decode(value), step)
+        return step.give(record.machine, value) if record.machine < RESERVED else MALFORMED
+
+    # -- checkpoints
+
+    def snapshot(self, writer: SnapshotWriter) -> None:
+        """Writes everything except the table of groups, which has its own file in a checkpoint."""
+        writer.write(_VERSION.pack(VERSION))
+        self.agreed.snapshot(writer.write)
+        self.sessions.snapshot(writer.write)
+        self.parts.snapshot(writer.write)
+
+    def restore(self, reader: SnapshotReader) -> None:
+        """Restores what :meth:`snapshot` has written. Raises ValueError if the data is not valid."""
+
+        def take(size: int) -> bytes:
+            return read_exactly(reader, size, "the versions, keys and sessions")
+
+        (version,) = _VERSION.unpack(take(_VERSION.size))
+        if version != VERSION:
+            raise ValueError(f"the system state in the checkpoint has format {version}; this release knows {VERSION}")
+        self.agreed.restore(take)
+        self.sessions = SessionTable.restored(take)
+        self.parts = PartTable.restored(take)

@@ -1,0 +1,120 @@
+"""The records of the library: their bytes, and what a node does with bytes that are no known record."""
+
+from __future__ import annotations
+
+import io
+from types import SimpleNamespace
+from typing import Any, get_args
+
+import pytest
+
+import paxos
+from paxos.system import records as r
+from paxos.system.answers import MALFORMED
+from paxos.system.group_table import GroupTable
+from paxos.system.system_machine import SystemMachine
+
+SESSION = r.SessionId(0x0102, 3, 0x04050607)
+MEMBER = 1, "01" * 16
+
+
+def fixed(*words: str) -> bytes:
+    return bytes.fromhex("".join(words))
+
+
+def tagged(text: str) -> bytes:
+    return b"\x01\x11\0\0" + text.encode()
+
+
+#: Logs contain these bytes. A change needs a new format; see CONTRIBUTING.md.
+WRITTEN: list[tuple[r.Record, bytes]] = [
+    (r.Stamp(2, 3), fixed("01100000", "02000000", "0300000000000000")),
+    (r.TokenValue(*SESSION, 8, 5, 2, b"v"), fixed(
+        "01040000", "02010000000000000300000007060504", "0800000000000000", "0500000000000000", "02000000", "76")),
+    (r.KeyedValue(1, 2, 3, 4, 5, b"k" * 16, b"c" * 16, b"v"), fixed(
+        "01120000", "01000000", "02000000", "03000000", "0400000000000000", "0500000000000000", "6b" * 16, "63" * 16, "76")),
+    (r.ValuePart(1, 2, 3, b"v"), fixed("01050000", "01000000", "0200000000000000", "03000000", "76")),
+    (r.JoinParts(1, 2, 3, 4, b"v"), fixed("01060000", "01000000", "0200000000000000", "03000000", "04000000", "76")),
+    (r.OpenSession(7, 9), tagged('{"type":"OpenSession","mark":7,"lifetime":9}')),
+    (r.CloseSession(SESSION), tagged('{"type":"CloseSession","session":[258,3,67438087]}')),
+    (r.FenceToken(SESSION, 8, 5), tagged('{"type":"FenceToken","session":[258,3,67438087],"seq":8,"acked":5}')),
+    (r.Knows(1, "ab", {"": (1, 2)}), tagged('{"type":"Knows","node":1,"incarnation":"ab","spans":{"":[1,2]}}')),
+    (r.Raise([(1, "ab")], 3), tagged('{"type":"Raise","members":[[1,"ab"]],"format":3}')),
+    (r.Lifetime(5), tagged('{"type":"Lifetime","ns":5}')),
+    (r.Skip(1, 2, "0000abcd"), tagged('{"type":"Skip","instance":1,"place":2,"checksum":"0000abcd"}')),
+    (r.CreateGroup("a", "k", [(1, "ab")], True, 4), tagged(
+        '{"type":"CreateGroup","name":"a","kind":"k","members":[[1,"ab"]],"everywhere":true,"seen":4}')),
+    (r.DropGroup("a"), tagged('{"type":"DropGroup","name":"a"}')),
+    (r.KnownKinds(1, ("k",)), tagged('{"type":"KnownKinds","node":1,"kinds":["k"]}')),
+    (r.NodeLeaving(1, None), tagged('{"type":"NodeLeaving","node":1,"instead":null}')),
+    (r.SetHosts(1, [2]), tagged('{"type":"SetHosts","group":1,"hosts":[2]}')),
+    (r.NodeJoining(1, 2, 3), tagged('{"type":"NodeJoining","group":1,"version":2,"node":3}')),
+    (r.ReportVoters(1, 2, [3], [4]), tagged('{"type":"ReportVoters","group":1,"version":2,"voters":[3],"learners":[4]}')),
+]  # fmt: skip
+
+
+def answer(system: SystemMachine, data: bytes) -> Any:
+    return system.unwrap(1, [(r.SYSTEM, [data])]).wrap([], {})[0][0]
+
+
+def state(system: SystemMachine) -> bytes:
+    system.snapshot(out := io.BytesIO())
+    if system.table is not None:
+        system.table.snapshot(out)
+    return out.getvalue()
+
+
+def test_the_bytes_of_all_records_have_not_changed() -> None:
+    assert {type(record) for record, _ in WRITTEN} == set(get_args(r.Record))
+    for record, data in WRITTEN:
+        assert record.encode() == data
+        assert r.decode(data) == record
+    assert (r.SYSTEM, r.SKIPS) == (0xFFFFFFFC, 0xFFFFFFFE)
+
+
+@pytest.mark.parametrize(
+    "data",
+    [b"", b"\x02{}", b"\x01", b"\x01[]", tagged(""), tagged('{"type":"DropGroup"'), r.EMPTY[:-1], WRITTEN[11][1]],
+)
+def test_bytes_that_are_no_system_record_change_nothing(data: bytes) -> None:
+    system = SystemMachine({}, {}, GroupTable())
+    before = state(system)
+    assert answer(system, data) == MALFORMED
+    assert state(system) == before
+
+
+@pytest.mark.parametrize(
+    "data",
+    [
+        b"\x01\x63\0\0",
+        tagged('{"type":"Fly"}'),
+        tagged('{"type":"DropGroup"}'),
+        tagged('{"type":"NodeLeaving","node":1,"instead":0,"new_field":1}'),
+        r.Raise([], 99).encode(),
+    ],
+)
+def test_a_node_stops_at_a_record_that_a_newer_build_may_apply(data: bytes) -> None:
+    system = SystemMachine({}, {}, GroupTable())
+    before = state(system)
+    with pytest.raises(paxos.UnknownVersion, match="release"):
+        answer(system, data)
+    assert state(system) == before
+
+
+@pytest.mark.parametrize("seq", [1.0, True, "1", object()], ids=lambda seq: type(seq).__name__)
+def test_a_record_that_would_stop_all_nodes_is_refused_before_it_is_proposed(seq: Any) -> None:
+    with pytest.raises(paxos.ConfigError, match="is not valid"):
+        r.FenceToken(SESSION, seq, 0).encode()
+
+
+def test_only_the_first_group_takes_records_about_groups() -> None:
+    assert answer(SystemMachine({}, {}), r.KnownKinds(1, ("k",)).encode()) == MALFORMED
+
+
+def test_a_new_kind_has_its_version_when_the_listener_learns_of_its_first_group() -> None:
+    seen = []
+    listener = SimpleNamespace(made=lambda row: seen.append(system.agreed.version_of(row.kind)))
+    system = SystemMachine({}, {}, GroupTable(listener))
+    for record in (r.Knows(*MEMBER, {"k": (1, 3)}), r.KnownKinds(1, ("k",)), r.CreateGroup("a", "k", [MEMBER], True)):
+        answer(system, record.encode())
+    assert seen == [3]
