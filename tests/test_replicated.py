@@ -23,7 +23,7 @@ T = TypeVar("T")
 
 
 def applied(machine: paxos.Replicated, call: paxos.Command[Any]) -> Any:
-    return call._method.result(machine.apply_batch(0, [call.data])[0])
+    return call.method.result(machine.apply_batch(0, [call.data])[0])
 
 
 def test_nodes_take_typed_commands_and_queries(tmp_path: Path) -> None:

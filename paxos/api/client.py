@@ -7,7 +7,7 @@ import concurrent.futures
 import os
 import threading
 import weakref
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Coroutine, Sequence
 from types import TracebackType
 from typing import Any, Final, Self, TypeVar, overload
 
@@ -18,11 +18,11 @@ from paxos.errors import NodeClosed, PartialOutcome, ValueTooLarge
 from paxos.group.executing import checked_key
 from paxos.group.reads import Consistency
 from paxos.group.tokens import LIFETIME, Outcome, Session, Token
-from paxos.machine.commands import Command, Query, typed, typed_many
+from paxos.machine.commands import Command, Query, method_for, typed, typed_many
 from paxos.members.mastership import Master, no_master
 from paxos.members.membership import Members
 from paxos.remote.addresses import give_up
-from paxos.remote.executing import RemoteExecuting
+from paxos.remote.executing import execute
 from paxos.remote.link import Call, Link
 from paxos.remote.loop_thread import LoopThread
 from paxos.remote.replies import LARGEST, VERSION
@@ -44,7 +44,7 @@ _members: Final = msgspec.json.Decoder(Members).decode
 
 
 class _Then:
-    """A completion that gives another one what ``form`` makes of the result."""
+    """A completion that converts the result with ``form``, and passes it to another completion."""
 
     __slots__ = ("_completion", "_form")
 
@@ -77,7 +77,7 @@ def _outcomes(outcomes: list[object]) -> list[object]:
 
 
 def _encoded(value: object, what: str) -> bytes:
-    """Returns the bytes of a value. Raises TypeError if it is none that can be sent to another process."""
+    """Returns the bytes of a value. Raises TypeError if the value cannot be sent to another process."""
     if type(value) is bytes:
         return value
     if isinstance(value, Command | Query):
@@ -92,7 +92,7 @@ def _encoded(value: object, what: str) -> bytes:
 
 def _classes(values: Sequence[object]) -> str:
     """The names of the classes whose commands or queries are among ``values``. The node checks that it takes them."""
-    return " ".join({value._method.owner.__name__ for value in values if isinstance(value, Command | Query)})
+    return " ".join({value.method.owner.__name__ for value in values if isinstance(value, Command | Query)})
 
 
 def _sized(values: Sequence[bytes]) -> Sequence[bytes]:
@@ -117,25 +117,29 @@ class _Calls:
         self, future: Completion, value: bytes | Command[Any], timeout: float, machine: int, token: Token | None
     ) -> None:
         classes = ""
-        if type(value) is bytes:  # the usual case, without detours
+        if type(value) is bytes:  # the fast path
             data = value
         else:
             data = _encoded(value, "propose()")
             if isinstance(value, Command | Query):
-                future, classes = typed(future, value, None), value._method.owner.__name__
+                future, classes = typed(future, value, None), value.method.owner.__name__
         if len(data) > LARGEST:
             _sized((data,))
         self._begin(Call(future, self._name, "PROPOSE", timeout, (machine, classes, str(token or ""), data), True))
 
     def _execute(
-        self, future: Completion, value: bytes | Command[Any], key: str | bytes | None, timeout: float, machine: int
-    ) -> None:
+        self, value: bytes | Command[Any], key: str | bytes | None, timeout: float, machine: int
+    ) -> Callable[[Link], Coroutine[Any, Any, object]]:
+        """Checks the arguments of ``execute``. Returns a function that makes the call in the event loop of a link."""
         (data,) = _sized((_encoded(value, "execute()"),))
-        if isinstance(value, Command | Query):
-            future = typed(future, value, None)
-        RemoteExecuting(
-            self._begin, future, self._name, checked_key(key), timeout, (machine, _classes([value]), data)
-        ).go()
+        method = method_for(value, None) if isinstance(value, Command | Query) else None
+        checked = checked_key(key)
+
+        async def call(link: Link) -> object:
+            result = await execute(link, self._name, checked, timeout, (machine, _classes([value]), data))
+            return result if method is None else method.result(result)
+
+        return call
 
     def _propose_many(
         self, future: Completion, values: Sequence[bytes | Command[Any]], timeout: float, machine: int
@@ -158,7 +162,7 @@ class _Calls:
         machine: int,
     ) -> None:
         staleness = "" if max_staleness is None else max_staleness
-        if single and type(query := queries[0]) is bytes and len(query) <= LARGEST:  # the usual case, without detours
+        if single and type(query := queries[0]) is bytes and len(query) <= LARGEST:  # the fast path
             self._begin(
                 Call(future, self._name, "READ", timeout, (machine, "", consistency, staleness, 1, query), False)
             )
@@ -167,7 +171,7 @@ class _Calls:
             if isinstance(query, Command):
                 raise TypeError(f"{query!r} is a command: give it to propose(), not to read()")
         data = _sized([_encoded(query, "read()") for query in queries])
-        forms = [query._method.result if isinstance(query, Query) else None for query in queries]
+        forms = [query.method.result if isinstance(query, Query) else None for query in queries]
 
         def formed(results: Any) -> object:
             pairs = zip(forms, [results] if single else results, strict=True)
@@ -289,9 +293,9 @@ class ClientGroup(_Calls):
     ) -> Any:
         """Proposes a value until its outcome is known, and applies it only once; see :meth:`paxos.Node.execute`.
 
-        If the node is gone, the call goes on at the next one.
+        If the node is gone, the call continues at the next node.
         """
-        return await self._start(lambda future: self._execute(future, value, key, timeout, machine))
+        return await self._execute(value, key, timeout, machine)(self._link)
 
     async def open_session(self, *, lifetime: int = LIFETIME, timeout: float = 5.0) -> Session:
         """Opens a session, which gives out tokens for proposals; see :meth:`Node.open_session`."""
@@ -329,7 +333,7 @@ class Client(ClientGroup):
     :class:`Replicated`. Results are ``bytes``, an ``int``, a ``bool``, ``None`` or a list of these, or what a call of a
     :class:`Replicated` returns.
 
-    If the node is gone, the client goes on at the next address. A proposal that was under way then ends with
+    If the node is gone, the client continues at the next address. A proposal that was under way then ends with
     :exc:`OutcomeUnknown`, and reads are repeated.
     """
 
@@ -373,7 +377,7 @@ def connect(address: str | Sequence[str], *, timeout: float = 5.0) -> Opening[Cl
     The node must have been opened with the option ``serve``.
 
     :param address: ``unix:PATH`` or ``HOST:PORT``, as in the option ``serve`` of the node. With a list of addresses, the
-        client uses the first node that answers. If that node is gone later, it goes on at the next one.
+        client uses the first node that answers. If that node is gone later, the client continues at the next address.
     :param timeout: time in seconds for the first connection. A node that is starting may need some.
     :raises ConfigError: an address is not valid.
     :raises NotAvailable: no node could be reached in time. The message has the reason for each address.
@@ -385,20 +389,20 @@ def connect(address: str | Sequence[str], *, timeout: float = 5.0) -> Opening[Cl
     return Opening(connected())
 
 
-_homes: weakref.WeakSet[_Home] = weakref.WeakSet()
+_threads: weakref.WeakSet[_ClientThread] = weakref.WeakSet()
 _inherited: list[object] = []
 
 
 def _after_fork() -> None:
     """Lets clients connect again in a forked child process, because threads do not survive a fork."""
-    for home in list(_homes):
-        home.forked()
+    for thread in list(_threads):
+        thread.forked()
 
 
 os.register_at_fork(after_in_child=_after_fork)
 
 
-class _Home:
+class _ClientThread:
     """The thread and the link of a :class:`SyncClient`. In a forked child process, the next call makes new ones."""
 
     def __init__(self, addresses: str | Sequence[str], timeout: float) -> None:
@@ -408,7 +412,7 @@ class _Home:
         self._closed = False
         self._made: tuple[LoopThread, Link] | None = None
         self._make()
-        _homes.add(self)
+        _threads.add(self)
 
     def _make(self) -> tuple[LoopThread, Link]:
         with self._lock:
@@ -434,7 +438,13 @@ class _Home:
         thread, link = self._made or self._make()
         thread.loop.call_soon_threadsafe(link.begin, call)
 
-    def not_here(self) -> None:
+    def run(self, call: Callable[[Link], Coroutine[Any, Any, T]]) -> T:
+        """Runs a coroutine on the thread of the link, and returns its result."""
+        self.refuse_own_thread()
+        thread, link = self._made or self._make()
+        return thread.run(call(link))
+
+    def refuse_own_thread(self) -> None:
         """Raises RuntimeError on the thread of the link."""
         if self._made is not None and threading.current_thread() is self._made[0].thread:
             raise RuntimeError(
@@ -457,13 +467,13 @@ class SyncClientGroup(_Calls):
     It works like :class:`ClientGroup`, but its methods wait for their result. All methods may be called on any thread.
     """
 
-    def __init__(self, home: _Home, name: str) -> None:
-        self._home = home
+    def __init__(self, thread: _ClientThread, name: str) -> None:
+        self._thread = thread
         self._name = name
-        self._begin = home.begin  # type: ignore[method-assign]  # saves a call
+        self._begin = thread.begin  # type: ignore[method-assign]  # saves a call
 
     def _ask(self, begin: Callable[[concurrent.futures.Future[T]], object]) -> T:
-        self._home.not_here()
+        self._thread.refuse_own_thread()
         future: concurrent.futures.Future[T] = concurrent.futures.Future()
         begin(future)
         return future.result()
@@ -549,7 +559,7 @@ class SyncClientGroup(_Calls):
         self, value: bytes | Command[Any], *, key: str | bytes | None = None, timeout: float = 30.0, machine: int = 0
     ) -> Any:
         """Proposes a value until its outcome is known, and applies it only once; see :meth:`paxos.Node.execute`."""
-        return self._ask(lambda future: self._execute(future, value, key, timeout, machine))
+        return self._thread.run(self._execute(value, key, timeout, machine))
 
     def open_session(self, *, lifetime: int = LIFETIME, timeout: float = 5.0) -> Session:
         """Opens a session, which gives out tokens for proposals; see :meth:`Node.open_session`."""
@@ -590,7 +600,7 @@ class SyncClient(SyncClientGroup):
 
     def group(self, name: str) -> SyncClientGroup:
         """Returns a group of the node; see :meth:`Client.group`."""
-        return SyncClientGroup(self._home, checked_name("group", name))
+        return SyncClientGroup(self._thread, checked_name("group", name))
 
     def members(self, *, timeout: float = 5.0) -> Members:
         """Returns the members of the cluster that the node knows; see :meth:`Node.members`."""
@@ -598,8 +608,8 @@ class SyncClient(SyncClientGroup):
 
     def close(self) -> None:
         """Ends the connection. Proposals under way end with OutcomeUnknown. The node stays open."""
-        self._home.not_here()
-        self._home.close()
+        self._thread.refuse_own_thread()
+        self._thread.close()
 
     def __enter__(self) -> Self:
         return self
@@ -613,4 +623,4 @@ class SyncClient(SyncClientGroup):
 def connect_sync(address: str | Sequence[str], *, timeout: float = 5.0) -> SyncClient:
     """Connects to a node of another process, for programs with threads. Parameters and errors are those of
     :func:`connect`."""
-    return SyncClient(_Home(address, timeout), "")
+    return SyncClient(_ClientThread(address, timeout), "")

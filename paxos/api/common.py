@@ -379,7 +379,7 @@ class AnyGroup:
         values = list(values)  # the checks would use up an iterator
         if taker is not None and taker.commands_of is not None:
             for value in values:
-                if not isinstance(value, _CALLS) or value._method.since > 1:
+                if not isinstance(value, _CALLS) or value.method.since > 1:
                     self._encoded(future, value, machine, taker)
         if plain_size(values) < 0 and any(isinstance(value, _CALLS) for value in values):
             future, values = typed_many(future, values, taker)

@@ -14,7 +14,7 @@ from typing import Any, Final
 
 import paxos
 
-#: Only so many clients measure the time of their calls. A sample of every call would slow down the node, and would need
+#: Only this number of clients measure the time of their calls. A sample of every call would slow down the node, and would need
 #: more memory than the node itself.
 TIMED: Final = 32
 

@@ -102,7 +102,7 @@ class Authority:
             if not isinstance(key, ec.EllipticCurvePrivateKey):
                 raise ValueError("the key has another type")
             self._key = key
-            # While an authority is replaced, the file has both.
+            # While an authority is replaced, the file has the old and the new authority.
             everybody = x509.load_pem_x509_certificates(self._trusted)
             self._name = {each.public_key() == key.public_key(): each.subject for each in everybody}[True]
             self.cluster = str(self._name.get_attributes_for_oid(NameOID.ORGANIZATIONAL_UNIT_NAME)[0].value)
@@ -147,7 +147,7 @@ class Authority:
 
 
 def _hosts(folder: Path) -> list[x509.GeneralName]:
-    """Returns the hosts in the certificate in a folder. Returns those of loopback if there is no certificate."""
+    """Returns the hosts in the certificate in a folder. Returns the loopback hosts if there is no certificate."""
     try:
         old = x509.load_pem_x509_certificate((folder / CERTIFICATE).read_bytes())
         names = old.extensions.get_extension_for_class(x509.SubjectAlternativeName).value

@@ -80,7 +80,7 @@ async def _each(old: Target, new: Target, keys: Collection[bytes], do: _Do, done
             for _ in range(min(_WORKERS, len(left))):
                 workers.create_task(_work(old, new, left, do))
     except* (RequestFailed, ReplyError, OSError, TimeoutError) as errors:
-        failures.append(errors.exceptions[0])  # an error raised here would be wrapped in a group
+        failures.append(errors.exceptions[0])  # an error raised here would be wrapped in an ExceptionGroup
     if failures:
         raise RequestFailed(
             f"not all keys were {done}: {failures[0] or type(failures[0]).__name__}. Start a new, empty service, and "

@@ -164,7 +164,7 @@ class Demo:
 
     # -- watching
 
-    async def _look(self) -> None:
+    async def _read_statuses(self) -> None:
         """Asks every node for its status. A node that does not answer has no entry in ``status``."""
 
         async def ask(number: int) -> None:
@@ -187,7 +187,7 @@ class Demo:
         """Lets the load run for some seconds."""
         end = time.monotonic() + self.options.seconds
         while time.monotonic() < end:
-            await self._look()
+            await self._read_statuses()
             await asyncio.sleep(_PERIOD)
 
     async def _until(self, what: str, condition: Callable[[], T | None]) -> T:
@@ -197,7 +197,7 @@ class Demo:
         """
         end = time.monotonic() + _STEP
         while True:
-            await self._look()
+            await self._read_statuses()
             found = condition()
             if found:
                 return found

@@ -131,7 +131,7 @@ def _lines(report: RecoveryReport) -> Iterator[str]:
 
 
 def _groups(report: RecoveryReport) -> Iterator[str]:
-    """Describes the other groups. Those that may lose something come first."""
+    """Describes the other groups. Groups that may lose something come first."""
     for lost in report.lost_groups:
         yield f"  LOST {f'{lost.name!r}: ' if lost.name else ''}{lost.why}"
     worst = sorted(report.groups, key=lambda group: (group.certainly_lost is None, group.may_be_lost_from is None))

@@ -228,12 +228,12 @@ def _replay(options: SimOptions) -> bool:
     begun = time.monotonic()
     entries = 0
 
-    def look(cluster: Any, faults: Any) -> None:
+    def write_trace(cluster: Any, faults: Any) -> None:
         nonlocal entries
         assert options.trace is not None
         entries = timeline.write(options.trace, cluster, faults)
 
-    outcome = campaign.run(options.plan, seed, schedule, look if options.trace is not None else None)
+    outcome = campaign.run(options.plan, seed, schedule, write_trace if options.trace is not None else None)
     wall = time.monotonic() - begun
     found = None
     if outcome.violation is not None:

@@ -2,10 +2,10 @@
 
 Such a client asks one node which nodes have which slots, and sends each command to the node of its key. Here every node
 serves all keys. So each node says that it has all slots itself, and names the other nodes as its replicas. A client that
-loses its node goes on with one of them.
+loses its node continues at one of these replicas.
 
-The nodes find out the addresses of each other in the state machine of the first group, where each node writes its own
-address; see :func:`offer_address`.
+Each node writes its own address to the state machine of the first group, where the other nodes read it;
+see :func:`offer_address`.
 """
 
 from __future__ import annotations

@@ -72,8 +72,8 @@ async def number_of_groups(node: Node) -> int:
 async def key_groups(node: Node, count: int) -> Sequence[NodeGroup]:
     """Returns the groups that have the keys, in the order of their slots. Makes them if the cluster is new.
 
-    ``count``: the number of groups for a new cluster. If the cluster has another number, this number counts, and 1 means
-    the node itself. This function waits until this node knows all groups.
+    ``count``: the number of groups for a new cluster. An existing cluster keeps its number. With the number 1, the
+    first group has the keys. This function waits until this node knows all groups.
 
     :raises NodeClosed: the node was closed.
     """

@@ -8,9 +8,9 @@ error is a result like any other.
 The state also has the memory limit and a count of the bytes that the data needs. So all nodes refuse the same commands
 when the data has reached the limit, whatever else is in the memory of each node.
 
-The keys may be in several groups; see :mod:`paxos.kv.groups`. Then each of these groups has such a state machine. That of
-the node itself only remembers how many groups there are and where the nodes serve clients. It refuses all commands with
-keys.
+The keys may be in several groups; see :mod:`paxos.kv.groups`. Then each of these groups has such a state machine. The state
+machine of the first group only remembers how many groups there are and where the nodes serve clients. It refuses all commands
+with keys.
 """
 
 from __future__ import annotations
@@ -39,8 +39,8 @@ ELSEWHERE: Final = ErrorReply(
 )
 FULL_EXEC: Final = ErrorReply(f"EXECABORT Transaction discarded because of: {FULL.text}")
 
-#: The state counts the changes of this number of keys, those that were watched last. A transaction that watches another
-#: key is not executed.
+#: The state keeps versions for this number of keys, namely for the keys that were watched last. A transaction that watches
+#: an older key is not executed.
 WATCHED_KEYS: Final = 16384
 
 

@@ -49,9 +49,9 @@ def _group_limits(root: Path) -> Iterator[int]:
 
 
 async def offer_memory(node: Node, retry: float = 1.0, groups: Sequence[NodeGroup] = ()) -> None:
-    """Lowers the memory limit of the cluster if this node has too little memory for it.
+    """Lowers the memory limit of the cluster if this node has too little memory for this limit.
 
-    Tries again every ``retry`` seconds until that succeeds. If the keys are in several ``groups``, each of them gets an
+    Tries again every ``retry`` seconds until the proposal succeeds. If the keys are in several ``groups``, each of them gets an
     equal part of the memory.
     """
     parts = groups or (node,)

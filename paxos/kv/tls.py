@@ -23,7 +23,7 @@ from paxos import ConfigError
 
 logger = logging.getLogger("paxos")
 
-#: Seconds between two looks at the files.
+#: Seconds between two checks of the files.
 _WATCH_PERIOD: Final = 1.0
 _DAY: Final = 86400
 #: The most bytes in a TLS record. The buffers of ``ssl`` never shrink, so they get only this many bytes at a time.
@@ -94,7 +94,7 @@ class Certificates:
             try:
                 found = path.stat()
                 versions.append((found.st_ino, found.st_size, found.st_ctime_ns))
-            except OSError as error:  # _load reports it
+            except OSError as error:  # `_load` reports the error
                 versions.append(error.errno)
         return versions
 
@@ -111,7 +111,7 @@ class Certificates:
         self._warn_at = math.inf
         if validity := await asyncio.to_thread(_validity, self._identity[0]):
             issued, self._expires = validity
-            # Tools renew a certificate when a third of its lifetime is left. So the warning means that they have failed.
+            # Tools renew a certificate when a third of its lifetime is left. So a warning means that such a tool has failed.
             self._warn_at = self._expires - min(30 * _DAY, (self._expires - issued) / 5)
 
     def _warn_of_expiry(self) -> None:
@@ -148,7 +148,7 @@ class Certificates:
 class Handshakes:
     """Runs the steps of handshakes in one worker thread, oldest first. Call the methods in the event loop.
 
-    A stranger can send certificates that take seconds to decode. ``ssl`` releases the GIL meanwhile, so the loop goes on.
+    A stranger can send certificates that take seconds to decode. ``ssl`` releases the GIL meanwhile, so the loop keeps running.
     """
 
     def __init__(self) -> None:

@@ -3,12 +3,12 @@
 Clients make transactions with ``MULTI`` and ``EXEC``. The server also makes one from the commands of a pipeline that
 both read and write, so that each read sees the writes before it.
 
-The log has only the commands that write. The commands that read stay in the process that was asked, in :data:`ASKED`.
-Its state machine answers them when it comes to the place of the transaction. So the other nodes do no work for them,
-and neither does a node that applies its log again after a restart.
+The log has only the commands that write. The commands that read stay in the process that got them from the client, in
+:data:`ASKED`. The state machine of this process answers them when it applies the transaction. So the other nodes do no work
+for these commands, and neither does a node that applies its log again after a restart.
 
 ``WATCH`` is a value in the log, too. From then on, all state machines count the changes of the watched keys. The
-version of a key travels with the transaction, and all nodes compare it with their own.
+version of a key is a part of the transaction, and each node compares it with the version in its state.
 """
 
 from __future__ import annotations
@@ -31,8 +31,8 @@ class Transaction:
     ``whole``: the transaction was made with ``EXEC``. It gets one reply with the replies of all commands. The memory
     limit refuses all of its commands or none. Otherwise each command of the pipeline gets its own reply.
 
-    ``watched`` maps keys to versions. It is read when the transaction is sent, because an earlier ``WATCH`` may change
-    it until then. ``group``: the place of the group that has the keys, if there are several.
+    ``watched`` maps keys to versions. ``encode`` reads this mapping late, because an earlier ``WATCH`` may still
+    change it. ``group``: the place of the group that has the keys, if there are several.
     """
 
     __slots__ = ("__weakref__", "_answer", "_entries", "commands", "group", "size", "watched", "whole")

@@ -21,7 +21,7 @@ and without padding. The last field takes the remaining bytes, so the most commo
     MEMORY               nothing
 
 The state machine gets a read-only command as a query, in the same encoding. Such commands are never in the log. In an
-EXEC each has the length 0, which only keeps its place; see :mod:`paxos.kv.transactions`.
+EXEC, an empty command marks the place of each read-only command; see :mod:`paxos.kv.transactions`.
 
 Later releases must be able to read old logs. So a changed encoding needs a new version number.
 """

@@ -21,7 +21,7 @@ import msgspec
 from paxos.errors import InvalidValue, PartialOutcome, StateMachineFailed, VersionRefused
 from paxos.machine.statemachine import StateMachine
 
-__all__ = ["Command", "Query", "command", "query", "typed", "typed_many"]
+__all__ = ["Command", "Query", "command", "method_for", "query", "typed", "typed_many"]
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -34,7 +34,7 @@ _encode: Final = _ENCODER.encode
 RAISED: Final = b"\xc1"
 #: A value with fewer bytes is not nested so deeply that `apply` could exceed the recursion limit of Python.
 _SHALLOW: Final = 400
-#: Lists around such a value, for a test. So 200 levels of the recursion limit are left to `apply`.
+#: A larger value must still be decodable inside these 200 lists. So 200 levels of the recursion limit are left to `apply`.
 _DEEPER: Final = b"\x91" * 200
 _skip: Final = msgspec.msgpack.Decoder(msgspec.Raw).decode
 _parts: Final = msgspec.msgpack.Decoder(list[msgspec.Raw]).decode
@@ -49,29 +49,29 @@ class _Completion(Protocol):
 class Command(Generic[R_co]):
     """A call of a command, ready to be proposed: ``node.propose(Bank.transfer("alice", "bob", 10))``."""
 
-    __slots__ = ("_method", "data")
+    __slots__ = ("data", "method")
 
     def __init__(self, method: Method, data: bytes) -> None:
-        self._method = method
+        self.method = method
         self.data = data
         """The bytes that are proposed. You may also propose them yourself, for example after another process has sent
         them. The result then is the encoded one."""
 
     def __repr__(self) -> str:
-        return self._method.shown(self.data)
+        return self.method.shown(self.data)
 
 
 class Query(Generic[R_co]):
     """A call of a query, ready for ``node.read(Bank.balance("alice"))``."""
 
-    __slots__ = ("_method", "data")
+    __slots__ = ("data", "method")
 
     def __init__(self, method: Method, data: bytes) -> None:
-        self._method = method
+        self.method = method
         self.data = data
 
     def __repr__(self) -> str:
-        return self._method.shown(self.data)
+        return self.method.shown(self.data)
 
 
 def hints_of(annotated: Any, what: str) -> dict[str, Any]:
@@ -125,7 +125,7 @@ class Method:
         tag = name if since == 1 else f"{name}@{since}"
         self.arguments = msgspec.defstruct(name, fields, tag=tag, array_like=True, forbid_unknown_fields=True)
         try:
-            self._decode = msgspec.msgpack.Decoder(self.arguments).decode
+            self.decode = msgspec.msgpack.Decoder(self.arguments).decode
             self._result = msgspec.msgpack.Decoder(hints["return"]).decode
             self._nests = contains(msgspec.inspect.type_info(self.arguments), (msgspec.inspect.AnyType,), set(), True)
         except TypeError as error:
@@ -136,7 +136,7 @@ class Method:
 
         It raises TypeError if the call does not fit the signature, and InvalidValue if an argument has a wrong type.
         """
-        arguments, decode, nests = self.arguments, self._decode, self._nests
+        arguments, decode, nests = self.arguments, self.decode, self._nests
 
         def make(*args: Any, **kwargs: Any) -> object:
             try:
@@ -169,9 +169,9 @@ class Method:
         return self.function(machine, *values)
 
     def raised(self, error: Exception) -> bytes:
-        """Encodes an exception that the command declares. The caller gets one of the same class.
+        """Encodes an exception that the command declares. The caller gets an exception of the same class.
 
-        Its arguments and attributes become plain data: numbers, texts, lists and dicts.
+        The arguments and attributes of the exception become plain data: numbers, texts, lists and dicts.
         """
         kind = type(error).__qualname__
         try:
@@ -205,7 +205,7 @@ class Method:
             raise TypeError(f"{self.what} was applied, but its result does not fit its annotation: {wrong}") from None
 
     def shown(self, data: bytes) -> str:
-        given = zip(self.names, msgspec.structs.astuple(self._decode(data)), strict=True)
+        given = zip(self.names, msgspec.structs.astuple(self.decode(data)), strict=True)
         return f"{self.what}({', '.join(f'{name}={value!r}' for name, value in given)})"
 
 
@@ -329,7 +329,7 @@ class _TypedMany:
 
     def set_exception(self, error: BaseException, /) -> None:
         if isinstance(error, PartialOutcome):
-            error.outcomes = self._decoded(error.outcomes)[0]
+            error = PartialOutcome(str(error), self._decoded(error.outcomes)[0])
         self._completion.set_exception(error)
 
     def _decoded(self, results: Sequence[object]) -> tuple[list[object], int]:
@@ -347,17 +347,17 @@ class _TypedMany:
         return outcomes, errors
 
 
-def _method_for(call: Command[Any] | Query[Any], machine: StateMachine | None) -> Method:
+def method_for(call: Command[Any] | Query[Any], machine: StateMachine | None) -> Method:
     """Returns the method of a command. Raises TypeError if the state machine does not take this command."""
     if not isinstance(call, Command):
         raise TypeError(f"{call!r} is a query: give it to read(), not to propose()")
     if machine is None:
-        return call._method  # the group knows which state machines there are, and refuses the call
+        return call.method  # the group knows which state machines there are, and refuses the call
     owner = machine.commands_of
-    if owner is None or not issubclass(owner, call._method.owner):
+    if owner is None or not issubclass(owner, call.method.owner):
         what = "takes bytes" if owner is None else f"is a {owner.__name__}"
         raise TypeError(f"{call!r} was proposed, but the state machine {what}. Nothing was proposed")
-    return call._method
+    return call.method
 
 
 def typed(completion: _Completion, call: Command[Any] | Query[Any], machine: StateMachine | None) -> _Typed:
@@ -365,7 +365,7 @@ def typed(completion: _Completion, call: Command[Any] | Query[Any], machine: Sta
 
     Raises TypeError if the state machine does not take this command.
     """
-    return _Typed(completion, _method_for(call, machine))
+    return _Typed(completion, method_for(call, machine))
 
 
 def typed_many(
@@ -373,7 +373,7 @@ def typed_many(
 ) -> tuple[_TypedMany, list[bytes]]:
     """Does for ``propose_many`` what :func:`typed` does for ``propose``. Returns the encoded values as well."""
     calls = [value if isinstance(value, Command | Query) else None for value in values]
-    methods = [None if call is None else _method_for(call, machine) for call in calls]
+    methods = [None if call is None else method_for(call, machine) for call in calls]
     return _TypedMany(completion, methods), [value.data if isinstance(value, Command) else value for value in values]
 
 

@@ -240,10 +240,10 @@ class Replicated(StateMachine):
         if not isinstance(query, Query):
             name = type(self).__name__
             raise TypeError(f"{name} answers queries such as {name}.method(...), not a {type(query).__name__}")
-        method = self._rules().queries.get(query._method.name)
+        method = self._rules().queries.get(query.method.name)
         if method is None:
-            raise TypeError(f"{type(self).__name__} has no query {query._method.name!r}")
-        result = method.call(self, method._decode(query.data))
+            raise TypeError(f"{type(self).__name__} has no query {query.method.name!r}")
+        result = method.call(self, method.decode(query.data))
         return result if type(result) in _FIXED else method.result(_encode(result))
 
     def _read_encoded(self, query: bytes) -> bytes:

@@ -118,7 +118,7 @@ class StateMachine:
 
     The node then calls :meth:`apply_batch`, :meth:`snapshot` and :meth:`snapshot_files` on other threads. So a slow method
     delays only its own group. All other methods still run on the thread of the node. Two methods of one group never run at
-    the same time. A fast ``apply`` is better off without this, because each change of the thread takes time. On the other
+    the same time. Leave this off for a fast ``apply``, because each change of the thread takes time. On the other
     threads, do not call a :class:`paxos.Node`.
 
     This attribute works only in groups made by :meth:`paxos.Node.create_group`.
@@ -363,7 +363,7 @@ def make_machines(factory: StateMachineFactory) -> dict[int, StateMachine]:
         machine.check()
     own = [type(machine) for machine in machines.values() if not of_library(type(machine))]
     if len(set(map(known_versions, own))) > 1:
-        # If one of them got its versions later, its new rules would hold at once, and also for old values.
+        # If a state machine got its versions later, its new rules would hold at once, and also for old values.
         names = " and ".join(kind.__name__ for kind in own)
         raise ConfigError(f"the state machines of a group share one version, so give {names} the same `versions`")
     return machines

@@ -10,11 +10,11 @@ from typing import Annotated, Any, Final, TypeAlias
 import msgspec
 
 from paxos import PaxosError, Replicated, Token, command, query
-from paxos.recipes.handle import LOOK, AnyNode, Handle
+from paxos.recipes.handle import POLL_PERIOD, AnyNode, Handle
 
 __all__ = ["AsyncDict", "Change", "Dict", "HistoryLost"]
 
-#: The number of deleted keys that a dict remembers for those who watch it.
+#: The number of deleted keys that a dict remembers for ``watch``.
 REMEMBERED: Final = 10_000
 
 Key: TypeAlias = Annotated[str, msgspec.Meta(max_length=1000)]
@@ -154,7 +154,7 @@ class AsyncDict(Handle):
     async def compare_and_set(self, key: str, expected: Any, value: Any, *, token: Token | None = None) -> bool:
         """Stores ``value`` if the present value is ``expected``. Returns whether it was. ``None`` stands for no value.
 
-        After :exc:`paxos.OutcomeUnknown`, repeat this call with the same token to learn what the first one has done.
+        After :exc:`paxos.OutcomeUnknown`, repeat this call with the same token to learn what the first call has done.
         """
         return await self._propose(Dict.compare_and_set(key, expected, value), token)
 
@@ -179,5 +179,5 @@ class AsyncDict(Handle):
             for change in news.since:
                 yield change
             after = max(after, news.newest)  # a client may reach another node later, which knows fewer changes
-            await asyncio.sleep(LOOK)
+            await asyncio.sleep(POLL_PERIOD)
             news = await self._read(Dict.changes(prefix, after), "stale")

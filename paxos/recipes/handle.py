@@ -1,4 +1,4 @@
-"""The base class of recipes that call their state machine, at a node or at a client of one."""
+"""The base class of recipes that call their state machine, at a node or at a client."""
 
 from __future__ import annotations
 
@@ -8,17 +8,17 @@ import msgspec
 
 from paxos import ClientGroup, Command, Consistency, NodeGroup, NotAvailable, OutcomeUnknown, Overloaded, Query, Token
 
-__all__ = ["LOOK", "PASSING", "AnyNode", "Handle", "Seconds"]
+__all__ = ["POLL_PERIOD", "TEMPORARY_ERRORS", "AnyNode", "Handle", "Seconds"]
 
 R = TypeVar("R")
 
 #: A :class:`paxos.Node`, a client of :func:`paxos.connect`, or a group of one of these.
 AnyNode: TypeAlias = NodeGroup | ClientGroup
 Seconds: TypeAlias = Annotated[float, msgspec.Meta(ge=0.1, le=365 * 86400)]
-#: Seconds between two looks at the state of the node, while a recipe waits for a change.
-LOOK: Final = 0.05
+#: Seconds between two reads of the state, while a recipe waits for a change.
+POLL_PERIOD: Final = 0.05
 #: The errors after which a recipe that waits tries again.
-PASSING: Final = NotAvailable, OutcomeUnknown, Overloaded
+TEMPORARY_ERRORS: Final = NotAvailable, OutcomeUnknown, Overloaded
 
 
 class Handle:

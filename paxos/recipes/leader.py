@@ -43,12 +43,12 @@ async def run_on_master(
         )
     if isinstance(lease, bool) or not isinstance(lease, int | float) or not 0 < lease < float("inf"):
         raise ConfigError(f"lease={lease!r} must be a number of seconds above 0")
-    rested: Master | None = None
+    waited_for: Master | None = None
     try:
-        while (master := await _turn(node)) is not None:
-            if master.version > 1 and master != rested:
+        while (master := await _wait_until_master(node)) is not None:
+            if master.version > 1 and master != waited_for:
                 await asyncio.sleep(lease)  # the job of an earlier master may not have ended yet
-            rested = master
+            waited_for = master
             if (ended := await _lead(node, master, job, lease)) is not None:
                 return ended[0]
     except NodeClosed:
@@ -56,7 +56,7 @@ async def run_on_master(
     return None
 
 
-async def _turn(node: NodeGroup) -> Master | None:
+async def _wait_until_master(node: NodeGroup) -> Master | None:
     """Waits until this node is the master. Returns None if the node was closed."""
     async for master in node.masters():
         if master is not None and node.is_master():
@@ -66,10 +66,10 @@ async def _turn(node: NodeGroup) -> Master | None:
 
 async def _confirm(node: NodeGroup, master: Master, timeout: float) -> float | None:
     """Returns a time of the event loop at which there was no later master than ``master``. None: a majority did not answer,
-    or there is a later one."""
+    or there is a later master."""
     asked = asyncio.get_running_loop().time()
     try:
-        await node.read_many((), timeout=timeout)  # it ends only after a majority has confirmed the master
+        await node.read_many((), timeout=timeout)  # the read ends only after a majority has confirmed the master
     except NodeClosed:
         raise
     except Refused:
@@ -82,8 +82,8 @@ async def _lead(
     node: NodeGroup, master: Master, job: Callable[[int], Coroutine[Any, Any, T]], lease: float
 ) -> tuple[T] | None:
     """Runs the job, and returns its result. Returns None if the job had to be cancelled, or did not begin."""
-    sure = await _confirm(node, master, lease / 8)
-    if sure is None:
+    confirmed_at = await _confirm(node, master, lease / 8)
+    if confirmed_at is None:
         return None
     loop = asyncio.get_running_loop()
     task = loop.create_task(job(master.version))
@@ -91,16 +91,16 @@ async def _lead(
 
     def cancel() -> None:
         nonlocal cancelled
-        if not cancelled:  # a second time would interrupt what the job does to end
+        if not cancelled:  # a second cancellation would interrupt the clean-up of the job
             cancelled = task.cancel()
 
     forget = node.on_master_change(lambda now: cancel() if now != master else None)
     try:
         while not task.done():
-            timer = loop.call_at(sure + lease / 2, cancel)
+            timer = loop.call_at(confirmed_at + lease / 2, cancel)
             await asyncio.wait([task], timeout=lease / 8)
             if not task.done():
-                sure = await _confirm(node, master, lease / 8) or sure
+                confirmed_at = await _confirm(node, master, lease / 8) or confirmed_at
             timer.cancel()
     finally:
         forget()

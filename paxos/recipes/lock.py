@@ -11,17 +11,17 @@ from types import TracebackType
 from typing import Final
 
 from paxos import PaxosError, Replicated, SyncClientGroup, SyncGroup, command, query
-from paxos.recipes.handle import LOOK, PASSING, AnyNode, Handle, Seconds
+from paxos.recipes.handle import POLL_PERIOD, TEMPORARY_ERRORS, AnyNode, Handle, Seconds
 
 __all__ = ["AsyncLock", "Lock", "LockLost"]
 
-#: A holder relies on this share of its lease. The rest is for its clean-up, and for clocks that differ.
+#: The holder of a lock relies on this share of the lease. The rest is for the clean-up of the holder, and for clocks that differ.
 SURE: Final = 0.75
 #: The least time in seconds between two searches for leases that have ended.
 SWEEP: Final = 0.1
 
 _blocks: dict[object, contextlib.AbstractAsyncContextManager[int]] = {}  # the blocks that run now, by task and lock
-_threads: set[object] = set()  # the same for threads
+_threads: set[object] = set()  # the same, by thread and lock
 
 
 class LockLost(PaxosError):
@@ -114,7 +114,7 @@ class Lock(Replicated):
             raise RuntimeError(f"this thread holds the lock {name!r} already, so it would wait for itself")
         while True:
             begun = time.monotonic()
-            with contextlib.suppress(*PASSING):  # if the lock was taken nevertheless, its lease ends by itself
+            with contextlib.suppress(*TEMPORARY_ERRORS):  # if the lock was taken nevertheless, its lease ends by itself
                 token = node.execute(cls.acquire(name, lease), timeout=lease / 4, machine=machine)
                 if token is not None and time.monotonic() < begun + lease / 2:
                     break
@@ -122,8 +122,8 @@ class Lock(Replicated):
                     node.read(cls.holder(name), consistency="stale", machine=machine)
                     and time.monotonic() < begun + lease
                 ):
-                    time.sleep(LOOK)
-            time.sleep(LOOK)
+                    time.sleep(POLL_PERIOD)
+            time.sleep(POLL_PERIOD)
         sure = begun + SURE * lease
         ended = threading.Event()
 
@@ -131,7 +131,7 @@ class Lock(Replicated):
             nonlocal sure
             while not ended.wait(lease / 8):
                 asked = time.monotonic()
-                with contextlib.suppress(PaxosError):  # if no attempt succeeds, the end of the block reports it
+                with contextlib.suppress(PaxosError):  # if no attempt succeeds, the end of the block raises LockLost
                     holds = node.propose(cls.renew(name, token, lease), timeout=lease / 4, machine=machine)
                     sure = asked + SURE * lease if holds else asked
 
@@ -143,7 +143,7 @@ class Lock(Replicated):
             _threads.remove(user)
             ended.set()
             kept = time.monotonic() < sure
-            with contextlib.suppress(PaxosError):  # then the lease ends by itself
+            with contextlib.suppress(PaxosError):  # if the release fails, the lease ends by itself
                 kept = node.execute(cls.release(name, token), timeout=lease / 4, machine=machine)
         if not kept:
             raise _lost(name, token)
@@ -190,14 +190,14 @@ class AsyncLock(Handle):
         """Waits for the lock. Returns the token, and a time of the event loop before the lease began."""
         loop = asyncio.get_running_loop()
         while True:
-            with contextlib.suppress(*PASSING):  # if the lock was taken nevertheless, its lease ends by itself
+            with contextlib.suppress(*TEMPORARY_ERRORS):  # if the lock was taken nevertheless, its lease ends by itself
                 asked = loop.time()
                 token = await self._execute(self._acquire)
                 if token is not None and loop.time() < asked + self._lease / 2:
                     return token, asked
                 while await self._read(Lock.holder(self._name), "stale") and loop.time() < asked + self._lease:
-                    await asyncio.sleep(LOOK)
-            await asyncio.sleep(LOOK)
+                    await asyncio.sleep(POLL_PERIOD)
+            await asyncio.sleep(POLL_PERIOD)
 
     @contextlib.asynccontextmanager
     async def _block(self) -> AsyncIterator[int]:
@@ -213,7 +213,7 @@ class AsyncLock(Handle):
             raise _lost(self._name, token) from None
         finally:
             renewing.cancel()
-            with contextlib.suppress(PaxosError):  # then the lease ends by itself
+            with contextlib.suppress(PaxosError):  # if the release fails, the lease ends by itself
                 await self._execute(Lock.release(self._name, token))
 
     async def _renew(self, token: int, limit: asyncio.Timeout) -> None:

@@ -12,7 +12,7 @@ from typing import Any
 import msgspec
 
 from paxos import Replicated, command, query
-from paxos.recipes.handle import LOOK, PASSING, AnyNode, Handle, Seconds
+from paxos.recipes.handle import POLL_PERIOD, TEMPORARY_ERRORS, AnyNode, Handle, Seconds
 
 __all__ = ["AsyncQueue", "Job", "Queue"]
 
@@ -42,7 +42,7 @@ class Queue(Replicated):
 
     _entries: dict[int, _Entry]
     _ready: dict[str, list[int]]  # for each queue: a heap of the ids that can be taken
-    _taken: list[tuple[float, int]]  # a heap of the times at which items come back. Some were acknowledged since
+    _taken: list[tuple[float, int]]  # a heap of the times at which items come back. Some items are acknowledged
     _newest: int
 
     def __init__(self) -> None:
@@ -129,13 +129,13 @@ class AsyncQueue(Handle):
     async def get(self) -> Job:
         """Waits for an item, also while the cluster has no master. Call :meth:`ack` after the work is done."""
         while True:
-            with contextlib.suppress(*PASSING):  # if an item was taken nevertheless, it comes back
+            with contextlib.suppress(*TEMPORARY_ERRORS):  # if an item was taken nevertheless, it comes back
                 if (job := await self._propose(self._take)) is not None:
                     return job
                 while not await self._read(Queue.waiting(self._name), "stale"):
-                    await asyncio.sleep(LOOK)
+                    await asyncio.sleep(POLL_PERIOD)
                 continue
-            await asyncio.sleep(LOOK)
+            await asyncio.sleep(POLL_PERIOD)
 
     async def ack(self, job: Job) -> bool:
         """Deletes an item, because its work is done. Returns False if another worker has done this before."""

@@ -67,7 +67,7 @@ class Endpoint:
             raise ConfigError(f"serve={address!r}: {_advice(error, self._path)}") from error
 
     def _bind_path(self, address: str, path: str) -> socket.socket:
-        # Processes that start at the same time take turns here. Otherwise one could remove the new socket of another.
+        # Processes that start at the same time take turns here. Otherwise a process could remove another's new socket.
         folder = os.open(os.path.dirname(self._path), os.O_RDONLY | os.O_DIRECTORY)
         try:
             fcntl.flock(folder, fcntl.LOCK_EX)
@@ -134,7 +134,8 @@ def _advice(error: OSError, path: str) -> str:
 def give_up(sockets: Iterable[Any]) -> None:
     """Ends the use of sockets in a forked child process. They stay open in the parent.
 
-    Their objects may still exist, and would close their descriptors later. So the descriptors stay, without the sockets.
+    The socket objects may still exist, and will close their descriptors later. So each descriptor stays open, but refers to
+    /dev/null.
     """
     null = os.open(os.devnull, os.O_RDWR | os.O_CLOEXEC)
     for sock in sockets:

@@ -3,80 +3,50 @@
 from __future__ import annotations
 
 import os
-import time
-from collections.abc import Callable
 from typing import Any, Final
 
-from paxos.errors import NotAvailable, OutcomeUnknown, Overloaded, PaxosError
+from paxos.errors import NotAvailable, OutcomeUnknown, Overloaded
 from paxos.group.executing import in_doubt
-from paxos.remote.link import Call
-from paxos.tasks.completion import Completion, complete, complete_with, nanoseconds
+from paxos.remote.link import Call, Link
+from paxos.tasks.completion import nanoseconds
 
-__all__ = ["RemoteExecuting"]
+__all__ = ["execute"]
 
-#: Seconds for the first attempt. A node that hangs must leave time for the others. Each further attempt gets twice as much.
+#: Seconds for the first attempt. A node that hangs must leave time for the other nodes. After an attempt that has taken
+#: long, the next attempt gets twice as much time.
 FIRST: Final = 2.0
 
 
-class RemoteExecuting:
-    """First asks a node for the expiry of the call, because all attempts must have the same one. Then sends the value.
+async def execute(link: Link, group: str, key: bytes | None, timeout: float, words: tuple[int, str, bytes]) -> object:
+    """Sends a value until its outcome is known, and returns its result. ``words`` are the last arguments of EXECUTE.
 
-    ``begin`` sends a call. ``words`` are the last arguments of the call EXECUTE.
+    All attempts must have the same expiry. So this function first asks a node for the expiry, with the call TERM.
     """
-
-    def __init__(
-        self,
-        begin: Callable[[Call], None],
-        completion: Completion,
-        group: str,
-        key: bytes | None,
-        timeout: float,
-        words: tuple[int, str, bytes],
-    ) -> None:
-        self._begin = begin
-        self._completion = completion
-        self._group = group
-        self._key = key
-        self._words = words
-        self._until = time.monotonic() + nanoseconds(timeout) / 1e9
-        self._length = FIRST
-        self._late_at = 0.0
-        self._keyed: tuple[bytes, int, int] | None = None
-        self._doubt = False
-
-    def go(self) -> None:
-        """Makes the next attempt."""
-        now = time.monotonic()
-        left = max(self._until - now, 0)
-        self._late_at = now + self._length / 2
-        name, words = ("TERM", (left,)) if self._keyed is None else ("EXECUTE", (*self._keyed, *self._words))
+    now = link.loop.time
+    until = now() + nanoseconds(timeout) / 1e9
+    length, doubt = FIRST, False
+    keyed: tuple[bytes, int, int] | None = None
+    while True:
+        begun = now()
+        left = max(until - begun, 0)
+        name, arguments = ("TERM", (left,)) if keyed is None else ("EXECUTE", (*keyed, *words))
+        reply = link.loop.create_future()
+        link.begin(Call(reply, group, name, min(left, length), arguments, keyed is not None))
         try:
-            self._begin(Call(self, self._group, name, min(left, self._length), words, self._keyed is not None))
-        except PaxosError as error:  # the client was closed
-            self._end(error)
-
-    def done(self) -> bool:
-        return self._completion.done()
-
-    def set_result(self, result: Any, /) -> None:
-        if self._keyed is not None:
-            complete(self._completion, result)
-            return
+            result: Any = await reply
+        except Exception as error:
+            unknown = isinstance(error, OutcomeUnknown)
+            late = (
+                now() >= begun + length / 2
+            )  # an early refusal is final: all nodes have stopped, or the call has expired
+            doubt |= unknown
+            length *= 2 if late else 1
+            if now() < until and (unknown or (late and isinstance(error, NotAvailable | Overloaded))):
+                continue
+            if doubt and (doubtful := in_doubt(error)) is not error:
+                raise doubtful from error
+            raise
+        if keyed is not None:
+            return result
         kept, expiry = result
-        self._keyed = (b"c" + os.urandom(16), 0, expiry) if self._key is None else (self._key, kept, expiry)
-        self.go()
-
-    def set_exception(self, error: BaseException, /) -> None:
-        now = time.monotonic()
-        self._doubt |= isinstance(error, OutcomeUnknown)
-        late = now >= self._late_at  # an early refusal is final: all nodes have stopped, or the call has expired
-        self._length *= 2 if late else 1
-        if now < self._until and (
-            isinstance(error, OutcomeUnknown) or (late and isinstance(error, NotAvailable | Overloaded))
-        ):
-            self.go()
-        else:
-            self._end(error)
-
-    def _end(self, error: BaseException) -> None:
-        complete_with(self._completion, in_doubt(error) if self._doubt else error)
+        keyed = (b"c" + os.urandom(16), 0, expiry) if key is None else (key, kept, expiry)

@@ -1,4 +1,4 @@
-"""The client's way to the nodes: it connects to one of several nodes, and goes on at another one when that node is gone.
+"""Connects a client to one of several nodes. When that node is gone, the client continues at another node.
 
 A call is tried again only if it was certainly not executed, or if it changes nothing. All objects belong to one event loop.
 """
@@ -23,7 +23,7 @@ __all__ = ["GRACE", "Call", "Link"]
 #: A call waits this number of seconds longer than its time limit, because the node knows best how the call has ended.
 GRACE: Final = 0.5
 _RECEIVED: Final = 1 << 16  # bytes that are received at once
-_TICK: Final = 0.05  # seconds between two looks for late calls
+_CHECK_PERIOD: Final = 0.05  # seconds between two checks for late calls
 _DIAL: Final = 1.0  # seconds for a connection to one node
 _PAUSE: Final = 0.02, 0.5  # shortest and longest time between two attempts to reach any node
 
@@ -39,7 +39,7 @@ class Call:
     words: tuple[str | bytes | int | float, ...]
     changes: bool
     until: float = 0.0
-    tried: int = 0  # how many connections have not done it
+    tried: int = 0  # number of connections on which the call has failed
 
     def end(self, outcome: object) -> None:
         if isinstance(outcome, Exception):
@@ -65,7 +65,7 @@ class Link:
         self._waiting: dict[Call, None] = {}  # calls that were not sent, in order
         self._reasons: dict[str, str] = {}  # why there is no connection, by address
         self._dialling: asyncio.Task[None] | None = None
-        self._ticking = False  # whether `_tick` will be called
+        self._checking = False  # whether `_end_late_calls` will be called
         self.closed = False
 
     # -- calls
@@ -80,9 +80,9 @@ class Link:
         except TypeError:
             call.end(TypeError(f"timeout={call.timeout!r} must be a number of seconds"))
             return
-        if not self._ticking:
-            self._ticking = True
-            self.loop.call_later(_TICK, self._tick)
+        if not self._checking:
+            self._checking = True
+            self.loop.call_later(_CHECK_PERIOD, self._end_late_calls)
         if self._wire is not None:
             self._wire.send(call, call.timeout)
         else:
@@ -94,31 +94,35 @@ class Link:
         if self._dialling is None:
             self._dialling = self.loop.create_task(self._dial())
 
-    def _tick(self) -> None:
-        """Ends calls after their time limit. A node that has a call gets a little more time for its answer."""
+    def _end_late_calls(self) -> None:
+        """Ends calls after their time limit. A call that was sent gets a little more time, for the answer of the node."""
         now = self.loop.time()
         for call in [call for call in self._waiting if now >= call.until]:
             del self._waiting[call]
-            call.end(NotAvailable(self._nobody()))
+            call.end(NotAvailable(self._why_unreached()))
         for wire in list(self._wires):
             for number in [number for number, call in wire.calls.items() if now >= call.until + GRACE]:
                 call = wire.calls.pop(number)
                 kind = OutcomeUnknown if call.changes else NotAvailable
                 call.end(kind(f"the node at {wire.address} has not answered within {call.timeout:g} s"))
-                self._leave(wire)  # perhaps its machine has died
-        self._ticking = bool(self._waiting or any(wire.calls for wire in self._wires))
-        if self._ticking:
-            self.loop.call_later(_TICK, self._tick)
+                self._leave(wire)  # perhaps the machine of this node has died
+        self._checking = bool(self._waiting or any(wire.calls for wire in self._wires))
+        if self._checking:
+            self.loop.call_later(_CHECK_PERIOD, self._end_late_calls)
 
-    def _nobody(self) -> str:
+    def _why_unreached(self) -> str:
         reasons = [f"{address}: {self._reasons.get(address, 'no connection yet')}" for address in self._addresses]
         return f"no node could be reached in time ({'; '.join(reasons)})"
 
     # -- events of connections
 
+    def opened(self, wire: _Wire) -> None:
+        """Receives the start of a connection."""
+        self._wires.add(wire)
+
     def answered(self, wire: _Wire, call: Call, result: object) -> None:
         """Receives the result of a call, which may be an error."""
-        if isinstance(result, NodeClosed | NotAvailable):  # it was not executed, and perhaps another node can do it
+        if isinstance(result, NodeClosed | NotAvailable):  # the call was not executed, so another node may try
             closed = isinstance(result, NodeClosed)
             if closed or len(self._places) > 1:
                 self._leave(wire)
@@ -130,10 +134,11 @@ class Link:
 
     def lost(self, wire: _Wire, why: str) -> None:
         """Receives the end of a connection, and ends or repeats the calls on it."""
-        calls, wire.calls = wire.calls, {}
+        calls = list(wire.calls.values())
+        wire.calls.clear()
         self._leave(wire)
         self._wires.discard(wire)
-        for call in calls.values():
+        for call in calls:
             call.tried += 1
             if call.changes or self.closed or call.tried > len(self._places):
                 kind = OutcomeUnknown if call.changes else NotAvailable
@@ -236,7 +241,7 @@ class _Wire(asyncio.BufferedProtocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = transport
         self.open = True
-        self._link._wires.add(self)
+        self._link.opened(self)
 
     def connection_lost(self, exc: Exception | None) -> None:
         self.open = False

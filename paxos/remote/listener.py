@@ -23,7 +23,7 @@ _BACKLOG: Final = 4096
 _AT_ONCE: Final = 64
 #: Seconds without accepting after the system has refused a connection.
 _PAUSE: Final = 1.0
-#: If a client is silent for this number of seconds, the system asks it for a sign of life, and repeats the question.
+#: If a client is silent for this number of seconds, the system sends TCP keepalive probes.
 #: Without answers, the connection ends. So clients that have disappeared do not keep their descriptors.
 _SILENT: Final = 300
 _ASK_EVERY: Final = 60
@@ -34,7 +34,7 @@ class Listener:
     """Accepts clients on ``sock``, which must be bound. Each client gets a new protocol from ``make``.
 
     While ``full(starting)`` returns True, clients get an error and are disconnected. ``starting`` is the number of
-    accepted clients whose protocol has not started yet. ``warn`` logs a message, if it has not logged many.
+    accepted clients whose protocol has not started yet. ``warn`` logs a message, at a limited rate.
     """
 
     def __init__(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import concurrent.futures
 import threading
 from collections.abc import Coroutine
 from typing import Any, TypeVar
@@ -17,6 +18,7 @@ class LoopThread:
 
     def __init__(self, name: str) -> None:
         self.loop = asyncio.new_event_loop()
+        self._running: set[concurrent.futures.Future[Any]] = set()
         self.thread = threading.Thread(target=self._run, name=name, daemon=True)
         self.thread.start()
 
@@ -28,9 +30,15 @@ class LoopThread:
 
     def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Runs a coroutine in the loop, and returns its result. Call this on another thread."""
-        return asyncio.run_coroutine_threadsafe(coroutine, self.loop).result()
+        future = asyncio.run_coroutine_threadsafe(coroutine, self.loop)
+        self._running.add(future)
+        try:
+            return future.result()
+        finally:
+            self._running.discard(future)
 
     def close(self) -> None:
-        """Ends the thread."""
+        """Ends the thread. First waits for the coroutines of ``run``, because their callers would wait for ever."""
+        concurrent.futures.wait(self._running.copy())
         self.loop.call_soon_threadsafe(self.loop.stop)
         self.thread.join()

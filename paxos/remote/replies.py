@@ -26,7 +26,7 @@ _WAIT: Final = "expected_wait="
 
 
 def encode(reply: object) -> bytes:
-    """Returns the bytes of a reply. Raises TypeError if the object is none."""
+    """Returns the bytes of a reply. Raises TypeError if the object is no reply."""
     if type(reply) is bytes:
         return b"$%d\r\n%b\r\n" % (len(reply), reply)
     if reply is None:

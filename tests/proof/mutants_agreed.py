@@ -116,9 +116,9 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "new-key-for-each-attempt",
         "39: each attempt of a client has another key",
-        "remote/executing.py:set_exception",
-        "            self.go()\n",
-        "            self._keyed = None\n            self.go()\n",
+        "remote/executing.py:execute",
+        "                continue\n",
+        "                keyed = None\n                continue\n",
         hunt="test cluster/test_keys.py::test_a_client_goes_on_at_another_node",
     ),
     Mutant(
