@@ -16,7 +16,7 @@ from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, T
 from rich.table import Table
 
 from paxos import ConfigError
-from paxos.testing import campaign, spread, timeline
+from paxos.testing import campaign, parallel_seeds, timeline
 from paxos.testing.campaign import Outcome, Plan
 from paxos.testing.faults import GROUPS, KINDS
 
@@ -72,11 +72,13 @@ def _campaign(options: SimOptions) -> bool:
     begun = time.monotonic()
     total, findings, played = Outcome(), [], 0
     if options.ray:
-        lots: Iterator[spread.Lot] = spread.on_ray(
+        lots: Iterator[parallel_seeds.Lot] = parallel_seeds.on_ray(
             options.plan, options.seeds.start, options.seeds.stop, options.ray_address
         )
     else:
-        lots = spread.local(options.plan, options.seeds.start, options.seeds.stop, options.jobs or spread.cores())
+        lots = parallel_seeds.local(
+            options.plan, options.seeds.start, options.seeds.stop, options.jobs or parallel_seeds.cores()
+        )
     stopped = False
     with _progress(options, len(options.seeds)) as step, contextlib.closing(lots):  # type: ignore[type-var]
         try:

@@ -34,17 +34,17 @@ from paxos.group.master_calls import hand_over
 from paxos.log._recovery import recover
 from paxos.testing.cluster import MS, SECOND, Callback, Cluster, Replica, Violation, quiet
 from paxos.testing.faults import KINDS, Fault, Faults, draw, fewest
-from paxos.testing.grouped import KIND, ManyGroups, groups_of
 from paxos.testing.leases import Leases, lease_of
-from paxos.testing.moves import Moves, Operator
+from paxos.testing.many_groups import KIND, ManyGroups, groups_of
+from paxos.testing.member_changes import Moves, Operator
 from paxos.testing.service import Service, ServiceCluster
-from paxos.testing.tokened import TokenClient, judge_sessions
+from paxos.testing.token_clients import TokenClient, judge_sessions
 from paxos.testing.workload import Probe, Registers, Workload, machine_for
 
 __all__ = ["Outcome", "Plan", "run", "schedule_of", "shrink", "workload_of"]
 
 #: A function that gets the cluster and its faults at the end of a run.
-Look: TypeAlias = Callable[[Cluster, Faults], None]
+Inspect: TypeAlias = Callable[[Cluster, Faults], None]
 
 #: Time limits in simulated seconds. CHOSEN_WITHIN: after the last fault, each node must get a value chosen within this
 #: time. LEVEL_WITHIN: then, all nodes must catch up within this time.
@@ -83,7 +83,7 @@ class Plan:
     rate: float = 30.0
     """The number of operations that the workload starts per simulated second."""
     spares: int = 0
-    """The number of additional nodes that are not members at first. With such nodes, ``moves`` changes the membership
+    """The number of additional nodes that are not members at first. With such nodes, the members change
     often."""
     groups: int | None = 0
     """The number of groups besides the first one. None: a part of the seeds has 2 to 20, and a service has 1
@@ -119,6 +119,24 @@ class Outcome:
         self.faults.update(other.faults)
         self.operations.update(other.operations)
         self.world.update(other.world)
+
+    def note_error(self, error: Exception) -> None:
+        """Notes the error that has ended the run."""
+        if isinstance(error, Violation):
+            self.violation = str(error)
+            return
+        at = traceback.extract_tb(error.__traceback__)[-1]
+        self.violation = f"unexpected error: {type(error).__name__} at {at.name} ({at.filename}:{at.lineno}): {error}"
+
+    def note_end(self, cluster: Cluster, faults: Faults, start: int) -> None:
+        """Takes the counts of a run that began at the simulated time ``start``, in ns."""
+        self.world = Counter(cluster.world.counts())
+        self.seconds = (cluster.now - start) / SECOND
+        self.events = self.world["events"]
+        self.chosen = cluster.world.chosen
+        self.elections = cluster.world.ballots
+        self.hash = cluster.world.hash
+        self.faults = faults.hits
 
 
 @dataclass(frozen=True, slots=True)
@@ -245,12 +263,12 @@ def run(
     plan: Plan,
     seed: int,
     schedule: Sequence[Fault] | None = None,
-    look: Look | None = None,
+    inspect: Inspect | None = None,
 ) -> Outcome:
     """Runs one seed. ``schedule`` replaces the faults that follow from the seed.
 
-    At the end of the run, ``look`` is called with the cluster and its faults, even if the run has failed. For example,
-    ``look`` can write a timeline.
+    At the end of the run, ``inspect`` is called with the cluster and its faults, even if the run has failed. For example,
+    ``inspect`` can write a timeline.
     """
     begun = perf_counter()
     outcome = Outcome(seed, schedule=list(schedule_of(plan, seed) if schedule is None else schedule))
@@ -260,39 +278,26 @@ def run(
     gc.disable()  # during a run the collector would find little, because the cluster still needs nearly all objects
     try:
         with quiet():
-            (_run_service if workload_of(plan, seed) == "service" else _run_registers)(plan, outcome, look)
+            (_run_service if workload_of(plan, seed) == "service" else _run_registers)(plan, outcome, inspect)
     finally:
         if collecting:
             gc.enable()
-    outcome.wall = perf_counter() - begun
-    return outcome
+    return replace(outcome, wall=perf_counter() - begun)
 
 
 @contextmanager
-def _recorded(outcome: Outcome, cluster: Cluster, faults: Faults, look: Look | None) -> Iterator[None]:
+def _recorded(outcome: Outcome, cluster: Cluster, faults: Faults, inspect: Inspect | None) -> Iterator[None]:
     """Writes the counts of a run into ``outcome``, and also the error that ends the run."""
     start = cluster.now
     try:
-        if look is not None:
+        if inspect is not None:
             cluster.world.record()
         yield
-    except Violation as error:
-        outcome.violation = str(error)
-    except Exception as error:
-        # Report the error as a finding. If it ended the campaign, the findings of other seeds would be lost.
-        at = traceback.extract_tb(error.__traceback__)[-1]
-        outcome.violation = (
-            f"unexpected error: {type(error).__name__} at {at.name} ({at.filename}:{at.lineno}): {error}"
-        )
-    outcome.world = Counter(cluster.world.counts())
-    outcome.seconds = (cluster.now - start) / SECOND
-    outcome.events = outcome.world["events"]
-    outcome.chosen = cluster.world.chosen
-    outcome.elections = cluster.world.ballots
-    outcome.hash = cluster.world.hash
-    outcome.faults = faults.hits
-    if look is not None:
-        look(cluster, faults)
+    except Exception as error:  # if an error ended the campaign, the findings of other seeds would be lost
+        outcome.note_error(error)
+    outcome.note_end(cluster, faults, start)
+    if inspect is not None:
+        inspect(cluster, faults)
 
 
 def _count_changes(outcome: Outcome, moves: Moves | None, leases: Leases | None) -> None:
@@ -304,7 +309,7 @@ def _count_changes(outcome: Outcome, moves: Moves | None, leases: Leases | None)
         outcome.operations["lengths of leases chosen"] += leases.chosen
 
 
-def _run_service(plan: Plan, outcome: Outcome, look: Look | None) -> None:
+def _run_service(plan: Plan, outcome: Outcome, inspect: Inspect | None) -> None:
     seed = outcome.seed
     first = _life(plan, random.Random(seed)).nodes
     with ServiceCluster(seed, first + plan.spares, first, plan.seconds, outcome.schedule) as sim:
@@ -320,13 +325,13 @@ def _run_service(plan: Plan, outcome: Outcome, look: Look | None) -> None:
                 moves.begin(plan.seconds)
             await service.run()
 
-        with _recorded(outcome, sim.cluster, sim.faults, look):
+        with _recorded(outcome, sim.cluster, sim.faults, inspect):
             sim.run(live())
         outcome.operations.update(service.hits)
         _count_changes(outcome, moves, leases)
 
 
-def _run_registers(plan: Plan, outcome: Outcome, look: Look | None) -> None:
+def _run_registers(plan: Plan, outcome: Outcome, inspect: Inspect | None) -> None:
     seed = outcome.seed
     dice = random.Random(seed)
     life = _life(plan, dice)
@@ -364,12 +369,11 @@ def _run_registers(plan: Plan, outcome: Outcome, look: Look | None) -> None:
     )
     if seed % 2 == 0:
         chance = random.Random(seed * 2 + 3)
-        workload.clients += [TokenClient(workload, number, chance) for number in range(chance.choice([1, 2, 3]))]
+        workload.clients.extend(TokenClient(workload, number, chance) for number in range(chance.choice([1, 2, 3])))
     leases = lease_of(seed)
     if leases is not None:
         leases.begin(cluster, plan.seconds, changing=plan.spares > 0)
-        workload.leases = leases.dice
-        workload.read_share = max(workload.read_share, 0.5)
+        workload.use_leases(leases.dice)
     moves = (Operator if count else Moves)(seed, cluster, faults) if plan.spares else None
     if moves is not None:
         moves.begin(plan.seconds)
@@ -386,7 +390,7 @@ def _run_registers(plan: Plan, outcome: Outcome, look: Look | None) -> None:
 
     cluster.on_ended = ended
     with closing(cluster):
-        with _recorded(outcome, cluster, faults, look):
+        with _recorded(outcome, cluster, faults, inspect):
             drifts = life.drifts if leases is None else leases.drifts(len(life.modes))
             for replica, drift in zip(cluster.replicas, drifts, strict=True):
                 cluster.world.clock(replica.index, ppm=drift)
@@ -517,12 +521,12 @@ class _Calls:
 
         call = Callback(done, refused)
         self._waiting.append(entry)
-        self._workload.written += 1
+        value = self._workload.probe_value()
         try:
             if reads:
                 replica.read(call, b"probe")
             else:
-                replica.submit(call, b"set:probe:%d:" % self._workload.written)
+                replica.submit(call, value)
         except Refused as error:
             refused(error)
 

@@ -204,21 +204,21 @@ def _compare(
 def _where(factory: Factory) -> tuple[str, str, str]:
     """Returns the module, file and name from which another process can import the factory. Raises ConfigError."""
     module_name, qualified = getattr(factory, "__module__", None), getattr(factory, "__qualname__", None)
-    wish = "define a class or function at the top of a module, or check in this process only (hash_seeds=())"
+    advice = "define a class or function at the top of a module, or check in this process only (hash_seeds=())"
     if not module_name or not qualified:
-        raise ConfigError(f"{factory!r} cannot be imported by another process; {wish}")
+        raise ConfigError(f"{factory!r} cannot be imported by another process; {advice}")
     if "<" in qualified:
         raise ConfigError(
-            f"{qualified} cannot be imported by another process: it is a lambda or local to a function; {wish}"
+            f"{qualified} cannot be imported by another process: it is a lambda or local to a function; {advice}"
         )
     module = sys.modules.get(module_name)
     file = getattr(module, "__file__", None)
     if file is None or not Path(file).exists():
         raise ConfigError(
-            f"{qualified} cannot be imported by another process: its module {module_name} has no file; {wish}"
+            f"{qualified} cannot be imported by another process: its module {module_name} has no file; {advice}"
         )
     if _find(module, qualified) is not factory:
-        raise ConfigError(f"{module_name}.{qualified} is not {factory!r}; {wish}")
+        raise ConfigError(f"{module_name}.{qualified} is not {factory!r}; {advice}")
     return module_name, os.path.abspath(file), qualified
 
 

@@ -17,8 +17,8 @@ from typing import Any, Final, TypeVar
 from paxos.errors import PaxosError
 from paxos.group.master_calls import hand_over
 from paxos.testing.cluster import MS, SECOND, Callback, Cluster, Replica, Violation
-from paxos.testing.contradictions import contradict
-from paxos.testing.forged import FORGED
+from paxos.testing.contradictory_logs import contradict
+from paxos.testing.forged_frames import FORGED
 
 __all__ = ["GROUPS", "KINDS", "Fault", "Faults", "draw", "fewest"]
 
@@ -202,8 +202,19 @@ class Faults:
         self.held: set[int] = set()  # nodes that a test has stopped, and will start itself
         self.cut_number = 0
         self.lasting: list[Callable[[], None]] = []  # ends the faults that would otherwise outlive ``stop``
-        #: in simulations with membership changes, a function that decides whether a node may lose its log now
-        self.may_rot: Callable[[Replica], bool] | None = None
+        self._rot_limits: list[Callable[[Replica], bool]] = [self._is_minority]
+
+    def limit_rot(self, may_rot: Callable[[Replica], bool], *, changing_members: bool = False) -> None:
+        """Lets a node lose its log only if ``may_rot`` agrees.
+
+        By default, a minority of all nodes may lose their logs. With ``changing_members``, this default does not hold.
+        """
+        if changing_members:
+            self._rot_limits.remove(self._is_minority)
+        self._rot_limits.append(may_rot)
+
+    def _may_rot(self, replica: Replica) -> bool:
+        return all(may_rot(replica) for may_rot in self._rot_limits)
 
     def play(self, schedule: Sequence[Fault]) -> None:
         """Schedules the faults. Their start times are relative to the present simulated time."""
@@ -287,7 +298,7 @@ class Faults:
         if done:
             return known  # the last start failed
         del self.older[replica.id]
-        if not known or replica.id in self.rotten or not (self.may_rot or self.is_minority)(replica):
+        if not known or replica.id in self.rotten or not self._may_rot(replica):
             return True
         self.older[replica.id] = snapshot, True, members
         self.rotten[replica.id] = self.world.incarnation(replica.index)
@@ -481,11 +492,11 @@ class Faults:
             life = world.life(index)
             world.pause_python(index, True)
 
-            def go_on() -> None:
+            def resume() -> None:
                 if replica.up and world.life(index) == life:
                     world.pause_python(index, False)
 
-            self._until(fault, go_on)
+            self._until(fault, resume)
         elif kind == "disk-hang":
             world.disk(index, hang=fault.length)
         elif kind == "sync-fails":
@@ -531,7 +542,7 @@ class Faults:
             for other, lost in list(self.rotten.items()):
                 if self.cluster.votes(self.cluster.replicas[other - 1]) and world.incarnation(other - 1) != lost:
                     del self.rotten[other]
-            if replica.id in self.rotten or not world.chosen or not (self.may_rot or self.is_minority)(replica):
+            if replica.id in self.rotten or not world.chosen or not self._may_rot(replica):
                 return False
             incarnation = world.incarnation(index)
             if kind == "wipe":
@@ -598,7 +609,7 @@ class Faults:
         (self._until if only else self._after)(fault, correct)
         return True
 
-    def is_minority(self, replica: Replica) -> bool:
+    def _is_minority(self, replica: Replica) -> bool:
         return len(self.rotten) < (len(self.cluster.replicas) - 1) // 2
 
     def _transfer(self, replica: Replica, fault: Fault) -> bool:

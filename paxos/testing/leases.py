@@ -21,7 +21,7 @@ from paxos.testing.cluster import MS, SECOND, Callback, Cluster
 
 __all__ = ["DRIFT", "Leases", "lease_of"]
 
-#: The largest error of a simulated clock, in millionths. The holder of a lease stops using the lease when 1/64 of the
+#: The largest error of a simulated clock, in millionths. A master stops using its lease when 1/64 of the
 #: granted time is left. So leases are safe while any two clocks differ by at most 1.5 percent. This allows each clock
 #: to be up to 0.7 percent fast or slow.
 DRIFT: Final = 5_000
@@ -65,7 +65,7 @@ class Leases:
         """
         end = cluster.now + int(seconds * SECOND)
 
-        def turn() -> None:
+        def set_length() -> None:
             group = self._group(cluster)
             master = cluster.master(group)
             wait = 100 * MS
@@ -76,9 +76,9 @@ class Leases:
                 except PaxosError:
                     pass  # the node is no longer master
             if cluster.now < end:
-                cluster.world.call_at(cluster.now + wait, turn)
+                cluster.world.call_at(cluster.now + wait, set_length)
 
-        cluster.world.call_at(cluster.now + 300 * MS, turn)
+        cluster.world.call_at(cluster.now + 300 * MS, set_length)
         if self.races:
             cluster.world.call_at(cluster.now + SECOND, lambda: self._race(cluster, end, changing))
 

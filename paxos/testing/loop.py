@@ -55,7 +55,7 @@ class _Selector(selectors.BaseSelector):
         self.ready: dict[int, None] = {}  # an ordered set
         self.woken = False
         self.horizon = world.now
-        self.look: Callable[[], None] = lambda: None
+        self.check: Callable[[], None] = lambda: None
         self.open_for_self_pipe = True
         self.frozen = False
 
@@ -87,6 +87,24 @@ class _Selector(selectors.BaseSelector):
         self.keys.clear()
         self.ready.clear()
 
+    def refuse_real_descriptors(self) -> None:
+        """Call this after the loop has registered its own pipe."""
+        self.open_for_self_pipe = False
+
+    def check_with(self, check: Callable[[], None]) -> None:
+        self.check = check
+
+    def allow_seconds(self, seconds: float) -> None:
+        """Makes ``select`` raise NotEnded after this much more simulated time."""
+        self.horizon = self.world.now + int(seconds * SECOND)
+
+    def freeze(self) -> None:
+        """Stops the simulated time for good."""
+        self.frozen = True
+
+    def wake(self) -> None:
+        self.woken = True
+
     def interrupted(self) -> bool:
         return self.woken or bool(self.ready)
 
@@ -95,7 +113,7 @@ class _Selector(selectors.BaseSelector):
             if timeout is None or timeout > 0:
                 raise NotEnded("this simulation is over: no more time passes in it")
             return []
-        self.look()
+        self.check()
         world = self.world
         if not self.ready:
             until = self.horizon
@@ -103,7 +121,7 @@ class _Selector(selectors.BaseSelector):
                 until = min(until, world.now + max(TURN, math.ceil(timeout * SECOND)))
             self.woken = False
             late = not world.run(until, self.interrupted) and until >= self.horizon
-            self.look()
+            self.check()
             if late:
                 raise NotEnded
         found = [(self.keys[number], selectors.EVENT_READ) for number in self.ready]
@@ -125,24 +143,24 @@ class SimLoop(asyncio.SelectorEventLoop):
         self._numbers = itertools.count(FIRST_DESCRIPTOR)
         self.failure: BaseException | None = None
         super().__init__(self._sim)
-        self._sim.open_for_self_pipe = False
+        self._sim.refuse_real_descriptors()
         self.set_exception_handler(self._unseen)
 
     def time(self) -> float:
         """The simulated time in seconds."""
         return self._world.now / SECOND
 
-    def on_turn(self, look: Callable[[], None]) -> None:
-        """Makes the loop call ``look`` before and after each period of simulated time. An exception in ``look`` ends
+    def on_turn(self, check: Callable[[], None]) -> None:
+        """Makes the loop call ``check`` before and after each period of simulated time. An exception in ``check`` ends
         the run."""
-        self._sim.look = look
+        self._sim.check_with(check)
 
     def run_for(self, work: asyncio.Future[Any], seconds: float) -> Any:
         """Runs the loop until ``work`` is done, for at most this many simulated seconds.
 
         If ``work`` takes longer, raises :class:`NotEnded` with the place in the code where ``work`` waits.
         """
-        self._sim.horizon = self._world.now + int(seconds * SECOND)
+        self._sim.allow_seconds(seconds)
         try:
             return self.run_until_complete(work)
         except NotEnded as error:
@@ -152,7 +170,7 @@ class SimLoop(asyncio.SelectorEventLoop):
 
     def abandon(self) -> None:
         """Cancels all tasks and closes the loop. Simulated time stands still while the tasks clean up."""
-        self._sim.frozen = True
+        self._sim.freeze()
         # Cancel the tasks in the order of their numbered names. all_tasks() returns a set, whose order differs between
         # processes.
         tasks = sorted(asyncio.all_tasks(self), key=lambda task: (len(task.get_name()), task.get_name()))
@@ -180,7 +198,7 @@ class SimLoop(asyncio.SelectorEventLoop):
 
     def wake(self) -> None:
         """Makes the loop handle the callbacks that were scheduled while the simulated world was running."""
-        self._sim.woken = True
+        self._sim.wake()
 
     # -- differences from asyncio's loop
 

@@ -29,8 +29,8 @@ from paxos.machine.replicated import Replicated
 from paxos.system.keys import LIFETIME
 from paxos.testing.cluster import EPOCH, SECOND, Machines, Replica, Violation
 from paxos.testing.faults import Fault
-from paxos.testing.grouped import Majorities
-from paxos.testing.moves import ASKED_FOR
+from paxos.testing.many_groups import Majorities
+from paxos.testing.member_changes import ASKED_FOR
 from paxos.testing.simcluster import SimCluster
 
 __all__ = ["Answers", "Entry", "Ledger", "NewLedger", "Service", "ServiceCluster", "judge"]
@@ -121,6 +121,9 @@ class Answers:
     """The requests that were reported as not executed."""
     length: int = 0
     """The largest number of entries that any answer has shown."""
+
+    def saw(self, length: int) -> None:
+        self.length = max(self.length, length)
 
 
 def judge(group: str, answers: Answers, entries: Sequence[Entry]) -> None:
@@ -274,7 +277,7 @@ class Service:
             raise Violation(f"request {request} in group {group!r} got the result of another value: {entry}")
         answers = self._answers[group]
         answers.results.append(entry)
-        answers.length = max(answers.length, entry.place + 1)
+        answers.saw(entry.place + 1)
         self.hits["answered"] += 1
         self.hits[f"answered under version {entry.version}"] += 1
 
@@ -360,7 +363,7 @@ class Service:
             raise Violation(
                 f"a read at node {node} shows {length} entries of group {group!r}, but a client had seen {known} before"
             )
-        answers.length = max(answers.length, length)
+        answers.saw(length)
         self.hits["read"] += 1
 
     # -- the operator

@@ -6,9 +6,10 @@ value, and notices if a value is applied twice.
 
 from __future__ import annotations
 
+import itertools
 import random
 from collections import Counter, defaultdict
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 
 from paxos.errors import PartialOutcome, PaxosError, Refused
@@ -22,11 +23,11 @@ class Registers(StateMachine):
     """A state machine with a register for each key. Each value has the form ``kind:key:word:word``. The result of a
     value is (instance, answer)."""
 
-    def __init__(self) -> None:
-        self.state: dict[bytes, bytes] = {}
-        self.instance = -1
+    def __init__(self, instance: int = -1, state: Mapping[bytes, bytes] | None = None) -> None:
+        self.state = dict(state or {})
+        self.instance = instance
         self.journal: list[Sequence[bytes]] = []
-        self.base: tuple[int, dict[bytes, bytes]] = (-1, {})  # instance and state of the restored checkpoint
+        self.base = (instance, dict(self.state))  # instance and state of the restored checkpoint
 
     def last_applied(self) -> int:
         return self.instance
@@ -62,12 +63,10 @@ class Registers(StateMachine):
 
     def back(self, instance: int) -> Registers:
         """Returns a copy with the state after ``instance``, as if all later changes had been lost."""
-        earlier = Registers()
         first, state = self.base
         if instance < first:
-            return earlier  # the state before the checkpoint is unknown, so the copy is empty
-        earlier.base = self.base
-        earlier.state, earlier.instance = dict(state), first
+            return Registers()  # the state before the checkpoint is unknown, so the copy is empty
+        earlier = Registers(first, state)
         for number, values in enumerate(self.journal[: instance - first], first + 1):
             earlier.apply_batch(number, values)
         return earlier
@@ -150,8 +149,7 @@ class PlainClient(Client):
             self.later(20 * MS)
             return
         key = b"k%d" % dice.randrange(workload.keys)
-        workload.written += 1
-        new = b"%d" % workload.written
+        new = b"%d" % workload.next_number()
         kind = dice.random()
         # Some values are longer than a sector, so that a torn write can contain only a part of such a value.
         padding = b"." * dice.choice(workload.paddings)
@@ -250,8 +248,7 @@ class Probe:
         if self.replica.side(self.workload.group) is None:
             self.again()
             return
-        self.workload.written += 1
-        value = b"set:probe:%d:" % self.workload.written
+        value = self.workload.probe_value()
         try:
             self.replica.submit(self, value, 2.0, group=self.workload.group)
         except Refused as error:
@@ -303,8 +300,21 @@ class Workload:
         self.reads: defaultdict[tuple[int, int], list[tuple[bytes, object]]] = defaultdict(list)
         self.outcomes: Counter[str] = Counter()
         self.probes: list[Probe] = []
-        self.written = 0
         self.over = False
+        self._numbers = itertools.count(1)
+
+    def use_leases(self, dice: random.Random) -> None:
+        """Makes the clients read often, and mostly under leases. ``dice`` decides which reads use a lease."""
+        self.leases = dice
+        self.read_share = max(self.read_share, 0.5)
+
+    def next_number(self) -> int:
+        """Returns a number that no other value of this workload has."""
+        return next(self._numbers)
+
+    def probe_value(self) -> bytes:
+        """Returns a new value that changes no register of the clients."""
+        return b"set:probe:%d:" % self.next_number()
 
     def start(self) -> None:
         """Starts all clients."""
@@ -342,8 +352,7 @@ class Workload:
         padding = b"x" * self.dice.choice([0, 0, 200, 4000])  # state machines ignore the padding, but the log stores it
         values = []
         for _ in range(self.dice.choice([20, 100, 300])):
-            self.written += 1
-            values.append(b"app:burst:+%d:%b" % (self.written, padding))
+            values.append(b"app:burst:+%d:%b" % (self.next_number(), padding))
 
         def settled(outcomes: Sequence[object]) -> None:
             for value, outcome in zip(values, outcomes, strict=True):

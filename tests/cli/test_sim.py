@@ -18,7 +18,7 @@ import pytest
 
 from paxos.cli.app import run
 from paxos.cli.sim import parse_faults, parse_keep, parse_seeds
-from paxos.testing import campaign, spread
+from paxos.testing import campaign, parallel_seeds
 from paxos.testing.campaign import Outcome, Plan
 from paxos.testing.faults import GROUPS, KINDS, Fault
 
@@ -78,14 +78,14 @@ def test_a_violation_is_reported_with_faults_and_a_command_to_repeat_it(
 ) -> None:
     """The simulation of this test reports a violation whenever seed 3 has its faults 1 and 4."""
 
-    def judge(plan: Plan, seed: int, schedule: Sequence[Fault] | None = None, look: object = None) -> Outcome:
+    def judge(plan: Plan, seed: int, schedule: Sequence[Fault] | None = None, inspect: object = None) -> Outcome:
         full = campaign.schedule_of(plan, seed)
         faults = full if schedule is None else list(schedule)
         bad = seed == 3 and full[1] in faults and full[4] in faults
         return Outcome(seed, seconds=1, wall=0.001, chosen=1, violation="it is so" if bad else None, schedule=faults)
 
     monkeypatch.setattr(campaign, "run", judge)
-    monkeypatch.setattr(spread, "run", judge)
+    monkeypatch.setattr(parallel_seeds, "run", judge)
     status, out, _ = sim(capsys, "--seeds", "0:8", "--jobs", "1")
     assert status == 1
     assert "VIOLATION with seed 3: it is so" in out
@@ -170,7 +170,7 @@ def test_ctrl_c_is_delayed_until_the_workers_are_started(threads: int) -> None:
     made: list[str] = []
 
     def make() -> None:
-        with spread._undisturbed():
+        with parallel_seeds._undisturbed():
             os.kill(os.getpid(), signal.SIGINT)
             run = subprocess.run([sys.executable, "-c", command], capture_output=True, text=True, check=True)
             made.append(run.stdout)

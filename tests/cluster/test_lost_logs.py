@@ -25,7 +25,7 @@ from paxos.log.quarantine_mark import NONE_WRONG
 from paxos.members.members_copy import keep_copy
 from paxos.members.membership import ChangeKind
 from paxos.testing.cluster import Callback, Cluster, quiet
-from paxos.testing.contradictions import contradict
+from paxos.testing.contradictory_logs import contradict
 from virtual_time import VirtualTime
 
 FORM = 3  # the frame with which the first node asks the others to store the formation

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from typing import Final
 
 from paxos.protocol._codec import checksum
-from paxos.testing.contradictions import BLOCK, RECORD, seal, seed_of, writes_of
+from paxos.testing.contradictory_logs import BLOCK, RECORD, seal, seed_of, writes_of
 
 __all__ = ["BODY", "FILES", "HEADERS", "WRITES", "Newest", "seal_header", "substitute"]
 

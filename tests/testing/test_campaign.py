@@ -129,7 +129,7 @@ def test_a_seed_gives_the_same_timeline_twice() -> None:
 
     def trace() -> list[object]:
         kept: list[object] = []
-        run(Plan(seconds=3), 5, look=lambda cluster, faults: kept.extend(events(cluster, faults)))
+        run(Plan(seconds=3), 5, inspect=lambda cluster, faults: kept.extend(events(cluster, faults)))
         return kept
 
     first = trace()
@@ -419,7 +419,7 @@ def test_a_value_acknowledged_without_a_majority_is_found(make_registers) -> Non
 def test_a_schedule_is_shrunk_to_the_faults_that_matter(monkeypatch: pytest.MonkeyPatch) -> None:
     from paxos.testing import campaign
 
-    def judge(plan: Plan, seed: int, schedule: object = None, look: object = None) -> Outcome:
+    def judge(plan: Plan, seed: int, schedule: object = None, inspect: object = None) -> Outcome:
         faults = list(schedule or [])  # type: ignore[call-overload]
         wrong = {f.number for f in faults} >= {3, 11}
         return Outcome(seed, violation="both are in it" if wrong else None, schedule=faults)

@@ -1,4 +1,4 @@
-"""Simulated clusters whose members change all the time (``paxos.testing.moves``)."""
+"""Simulated clusters whose members change all the time (``paxos.testing.member_changes``)."""
 
 from __future__ import annotations
 

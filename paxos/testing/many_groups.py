@@ -19,8 +19,8 @@ from paxos.group.group import Group
 from paxos.system.group_table import GroupRow
 from paxos.testing.cluster import MS, SECOND, Callback, Cluster, Replica, Violation
 from paxos.testing.faults import Faults
-from paxos.testing.moves import ASKED_FOR
-from paxos.testing.tokened import TokenClient, judge_sessions
+from paxos.testing.member_changes import ASKED_FOR
+from paxos.testing.token_clients import TokenClient, judge_sessions
 from paxos.testing.workload import Probe, Workload
 
 __all__ = ["KIND", "Majorities", "ManyGroups", "groups_of"]
@@ -50,16 +50,15 @@ class Majorities:
         self.cluster = cluster
         self.faults = faults
         self.asked: list[tuple[int, ...]] = []  # the voters of the newest groups that are not on all nodes
-        self.shaky_until = 0  # until then, a group may come whose members include a log that is lost
-        self.may_rot = faults.may_rot or faults.is_minority
-        faults.may_rot = self._may_rot
+        self.no_rot_until = 0  # until then, a group may come whose members include a log that is lost
+        faults.limit_rot(self._may_rot)
 
     def note_new_group(self, voters: tuple[int, ...] | None) -> None:
         """Call this before a node is asked to make a group."""
         if voters is not None:
             self.asked = [*self.asked[-9:], voters]
         if self.faults.rotten:
-            self.shaky_until = self.cluster.now + 3 * SECOND
+            self.no_rot_until = self.cluster.now + 3 * SECOND
 
     def _may_rot(self, replica: Replica) -> bool:
         """Whether this node may lose its log now. Afterwards, a majority of each group must still have theirs."""
@@ -68,8 +67,7 @@ class Majorities:
         if (newest := self.cluster.newest()) is not None:  # the voters after the next node has left
             sets.append(tuple(set(newest.groups.first.changes.members.voters) - newest.groups.table.leaving.keys()))
         return (
-            self.may_rot(replica)
-            and self.cluster.now >= self.shaky_until
+            self.cluster.now >= self.no_rot_until
             and all(2 * len(lost.intersection(voters)) < len(voters) for voters in sets)
             and all(self._survives(side, lost) for each in self.cluster.replicas for side in each.sides.values())
         )
@@ -110,10 +108,10 @@ class ManyGroups:
     def begin(self, seconds: float) -> None:
         """Makes the groups as soon as there is a master. Drops some of them and makes new ones, until the faults end."""
         self.end = self.cluster.now + int(seconds * SECOND)
-        self.cluster.world.call_at(self.cluster.now + 200 * MS, self._turn)
+        self.cluster.world.call_at(self.cluster.now + 200 * MS, self._make_or_drop)
 
-    def _turn(self) -> None:
-        self._look()
+    def _make_or_drop(self) -> None:
+        self._update_clients()
         if self.cluster.now >= self.end or self.faults.over:
             return
         rows = self.cluster.rows()
@@ -125,7 +123,7 @@ class ManyGroups:
         elif up:
             self._drop(self.dice.choice(up), self.dice.choice(sorted(rows.values(), key=lambda row: row.id)))
             wait = int(self.dice.expovariate(1 / self.gap)) + MS
-        self.cluster.world.call_at(self.cluster.now + wait, self._turn)
+        self.cluster.world.call_at(self.cluster.now + wait, self._make_or_drop)
 
     def _make(self, replica: Replica, name: str) -> None:
         voters = None
@@ -148,7 +146,7 @@ class ManyGroups:
     def _hit(self, what: str, result: object) -> None:
         self.hits[what] += 1
 
-    def _look(self) -> None:
+    def _update_clients(self) -> None:
         """Starts the clients of new groups, and stops those of dropped groups."""
         rows = self.cluster.rows()
         for id_ in rows:
@@ -171,8 +169,7 @@ class ManyGroups:
             group=group,
         )
         if self.leased:
-            load.leases = random.Random(f"leases {group} {load.mean}")
-            load.read_share = max(load.read_share, 0.5)
+            load.use_leases(random.Random(f"leases {group} {load.mean}"))
         if not idle and dice.random() < 0.3:
             load.clients.append(TokenClient(load, 1, dice))
         load.start()
@@ -211,7 +208,7 @@ class ManyGroups:
 
     def peace(self, replicas: Sequence[Replica]) -> None:
         """Checks that all groups work on these nodes. They have applied the same instances of the first group."""
-        self._look()
+        self._update_clients()
         rows = dict(self.cluster.rows())
         for replica in replicas:
             if replica.groups.table.rows != rows:
@@ -257,9 +254,8 @@ class ManyGroups:
         for id_ in sorted(self.cluster.rows().keys() & self.loads.keys()):  # without a group that was made only now
             replica = self.dice.choice(self._hosts(id_, replicas))
             call = Callback(failed=partial(self._refused, id_, replica))
-            self.loads[id_].written += 1
             try:
-                replica.submit(call, b"set:probe:%d:" % self.loads[id_].written, group=id_)
+                replica.submit(call, self.loads[id_].probe_value(), group=id_)
             except Refused as error:
                 self._refused(id_, replica, error)
             begun = self.cluster.now

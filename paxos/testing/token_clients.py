@@ -74,8 +74,7 @@ class TokenClient(Client):
                 self.session.acknowledge(token)
             self.unsaid = []
         self.token = Token.parse(str(self.session.token()))
-        workload.written += 1
-        self.value = b"tok:%b:+%d:%b" % (self.key, workload.written, b"." * self.dice.choice(workload.paddings))
+        self.value = b"tok:%b:+%d:%b" % (self.key, workload.next_number(), b"." * self.dice.choice(workload.paddings))
         self.fencing = False
         self.attempt()
 

@@ -1,0 +1,298 @@
+"""Random changes of the membership in simulated clusters.
+
+A change may add learners and followers, replace a node, or replace the set of voters by a different set. As soon as a
+change is in force, the disks of removed nodes may be destroyed. Only runs with spare nodes (``Plan.spares``) have
+membership changes. This module has its own random generator.
+
+The module does not use the library's functions to change a table of members. So it can also ask for unusual changes.
+For example, the old and the new voters have no node in common, a master removes itself, or a new voter knows no
+instances yet.
+"""
+
+from __future__ import annotations
+
+import random
+from collections import Counter
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import replace
+from typing import Final
+
+from paxos.errors import PaxosError
+from paxos.members.membership import (
+    FOLLOWER,
+    HEAD,
+    LEARNER,
+    LEAVING,
+    NOBODY,
+    VOTER,
+    ChangeKind,
+    MembershipChange,
+    Row,
+    Table,
+)
+from paxos.testing.cluster import MS, SECOND, Callback, Cluster, Replica, Violation
+from paxos.testing.faults import Faults
+
+__all__ = ["ASKED_FOR", "Moves", "Operator"]
+
+#: All membership changes must be complete this many simulated seconds after the last fault.
+SETTLED_WITHIN: Final = 30
+#: The time limit of an operator's requests in seconds.
+ASKED_FOR: Final = 5.0
+
+
+class Moves:
+    """Makes random membership changes during one simulated run. ``hits`` counts them by kind."""
+
+    def __init__(self, seed: int, cluster: Cluster, faults: Faults) -> None:
+        self.dice = random.Random(seed * 2 + 5)
+        self.cluster = cluster
+        self.faults = faults
+        self.hits: Counter[str] = Counter()
+        self.gap = self.dice.choice([50, 300, 1000, 3000]) * MS
+        self.destroys = self.dice.choice([0.0, 0.5, 1.0])
+        self.been: set[int] = set()  # nodes that have become members after their disk was last wiped
+        self.end = 0
+        self.asked: list[Table] = []  # the most recently proposed tables; each of them may still be chosen
+        faults.limit_rot(self._may_rot, changing_members=True)
+
+    def begin(self, seconds: float) -> None:
+        """Asks the master for a membership change from time to time, until the faults end."""
+        self.end = self.cluster.now + int(seconds * SECOND)
+        self.cluster.world.call_at(self.cluster.now + 200 * MS, self._change_if_settled)
+
+    def _change_if_settled(self) -> None:
+        master = self.cluster.master()
+        if master is not None and master.handle is not None and not self.faults.over:
+            table = Table.decode(master.handle.membership())
+            self.been |= {row.node for row in table.rows if row.node and (row.inc_hi or row.inc_lo)}
+            # Ignore a master with an outdated table. A node that is missing in this table may be a member again.
+            if master.status()["chosen"] > table.in_force and table.version == self._newest().version:
+                self._settled(table)
+                self._change(master, table)
+        if self.cluster.now < self.end:
+            wait = 1 + int(self.dice.expovariate(1 / self.gap))
+            self.cluster.world.call_at(self.cluster.now + wait, self._change_if_settled)
+
+    def _change(self, master: Replica, table: Table) -> None:
+        """Asks the master for a random change."""
+        rows = self._draw(table)
+        if rows is not None and master.handle is not None:
+            self.asked = [*self.asked[-4:], replace(table, rows=tuple(rows))]
+            master.handle.change(self.asked[-1].change())
+
+    # -- after a change is in force
+
+    def _settled(self, table: Table) -> None:
+        """Updates the configured list of nodes after a change of the membership, as an operator would.
+
+        Also destroys the disks of some nodes that are no longer members.
+        """
+        present = [row.node for row in table.rows if row.node]
+        self.cluster.world.configured = present
+        for replica in self.cluster.replicas:
+            if replica.id not in present and replica.id in self.been and self.dice.random() < self.destroys:
+                self._destroy(replica)
+
+    def _destroy(self, replica: Replica) -> None:
+        self.hits["destroyed"] += 1
+        self.been.discard(replica.id)
+        self.faults.contradicted.discard(replica.id)
+        self.faults.rotten.pop(replica.id, None)
+        if replica.up:
+            self.cluster.crash(replica)
+        replica.error = None
+        self.cluster.world.wipe(replica.index)
+        self.cluster.world.call_at(self.cluster.now + 20 * MS, lambda: self.faults.revive(replica))
+
+    def _restart(self, replica: Replica) -> None:
+        """Restarts a node that was never a member, so that it gets the present list of nodes."""
+        if replica.up and replica.id not in self.been:
+            self.cluster.crash(replica)
+
+    def _fresh(self, replica: Replica) -> bool:
+        """Whether a node has not become a member since its disk was last wiped. Only such a node may be added."""
+        if replica.id in self.been:
+            return False
+        if replica.handle is not None and replica.handle.status()["replaced"]:
+            self.been.add(replica.id)  # the node was added and removed since the last check
+            return False
+        return True
+
+    # -- the changes
+
+    def _here(self, row: Row) -> bool:
+        """Whether the incarnation in the row is the present incarnation of the node."""
+        incarnation = (row.inc_hi, row.inc_lo)
+        return incarnation != (0, 0) and self.cluster.world.incarnation(row.node - 1) == incarnation
+
+    def _may_rot(self, replica: Replica) -> bool:
+        """Whether this node may lose its log now.
+
+        After the loss, a majority of the present voters must still have their logs. The same holds for each set of
+        voters that may replace the present voters.
+        """
+        membership = self._membership()
+        newest, before = Table.decode(membership), HEAD.unpack_from(membership)[-1]
+        lost = {*self.faults.rotten, replica.id}
+        tables = [newest, *self.asked]
+        if any(row.node == replica.id and row.role == LEARNER for table in tables for row in table.rows):
+            return False  # a learner may become a voter at any moment
+        sets = [{row.node for i, row in enumerate(newest.rows) if before >> i & 1}, *(table.voters for table in tables)]
+        return all(2 * len(voters & lost) < len(voters) for voters in sets if voters)
+
+    def _sound(self, rows: Sequence[Row]) -> bool:
+        """Whether a majority of the proposed voters are present and still have their logs."""
+        voters = [row for row in rows if row.node and row.role == VOTER]
+        well = [row for row in voters if self._here(row) and row.node not in self.faults.rotten]
+        return 2 * len(well) > len(voters)
+
+    def _draw(self, table: Table) -> list[Row] | None:
+        dice = self.dice
+        rows = list(table.rows)
+        kind = dice.choice(["add", "add", "remove", "set", "set", "role", "replace", "address"])
+        absent = [replica for replica in self.cluster.replicas if table.find(replica.id) is None]
+        if kind == "add" or kind == "replace":
+            fresh = [replica for replica in absent if self._fresh(replica)]
+            voters = [row.node for row in rows if row.node and row.role == VOTER]
+            if not fresh or (kind == "replace" and len(voters) < 2):
+                return None
+            new = dice.choice(fresh)
+            instead = dice.choice(voters) if kind == "replace" else 0
+            role = LEARNER if kind == "replace" else dice.choice([LEARNER, LEARNER, FOLLOWER])
+            row = Row(new.id, role, instead=instead, address=f"node{new.id}:7101")
+            vacant = next((i for i, place in enumerate(rows) if not place.node), None)
+            if vacant is None:
+                rows.append(row)
+            else:
+                rows[vacant] = row
+            self._restart(new)
+        else:
+            present = [i for i, row in enumerate(rows) if row.node]
+            if kind == "remove":
+                self._remove(rows, dice.choice(present))
+            elif kind == "set":
+                for i in present:
+                    self._set(rows, i, dice.random() < 0.6)
+            elif kind == "role":
+                i = dice.choice(present)
+                self._set(rows, i, rows[i].role != VOTER)
+            else:
+                i = dice.choice(present)
+                rows[i] = replace(rows[i], address=f"elsewhere{dice.randint(1, 9)}:7101")
+        if not self._sound(rows):
+            return None
+        self.hits[kind] += 1
+        return rows
+
+    @staticmethod
+    def _remove(rows: list[Row], i: int) -> None:
+        rows[i] = replace(rows[i], role=LEAVING, instead=0) if rows[i].role == VOTER else NOBODY
+
+    def _set(self, rows: list[Row], i: int, votes: bool) -> None:
+        """Makes a member a voter, or takes its vote away.
+
+        A member that loses its vote is removed, or becomes a follower or a learner.
+        """
+        row = rows[i]
+        if votes:
+            if row.role != VOTER and self._here(row):
+                rows[i] = replace(row, role=VOTER, instead=0)
+        elif self.dice.random() < 0.5:
+            self._remove(rows, i)
+        elif row.role == VOTER:
+            rows[i] = replace(row, role=self.dice.choice([FOLLOWER, LEARNER]))
+
+    # -- after the last fault
+
+    def _membership(self) -> bytes:
+        """The newest membership that any running node knows, as the node encodes it."""
+        handles = [replica.handle for replica in self.cluster.replicas if replica.handle is not None]
+        newest = max(handles, key=lambda handle: (handle.status()["membership_version"], handle.status()["chosen"]))
+        return newest.membership()
+
+    def _newest(self) -> Table:
+        return Table.decode(self._membership())
+
+    def versions(self) -> int:
+        """The number of membership changes that were chosen."""
+        return self._newest().version if any(replica.up for replica in self.cluster.replicas) else 0
+
+    def _comes(self, row: Row) -> bool:
+        """Whether the row contains the present incarnation of the node, or will soon contain it."""
+        replica = self.cluster.replicas[row.node - 1]
+        if replica.damaged is not None:
+            return False  # it cannot read who the members are, so it waits for its operator
+        return self._here(row) or row.node in self.faults.rotten or self._fresh(replica)
+
+    def _unrest(self) -> list[int]:
+        """The ids of the members whose removal, promotion or first start is not complete."""
+        return [row.node for row in self._newest().rows if row.node and (
+            row.role == LEAVING or ((row.role == LEARNER or not (row.inc_hi or row.inc_lo)) and self._comes(row)))]  # fmt: skip
+
+    def peace(self) -> list[Replica]:
+        """Waits until all changes of the membership are complete, and returns the members.
+
+        Other nodes need not catch up.
+        """
+        self.cluster.run(5.0)  # in this time, the last proposed change is either chosen or lost
+        if not self.cluster.run_until(lambda: not self._unrest(), SETTLED_WITHIN):
+            raise Violation(
+                f"membership changes of nodes {self._unrest()} are unfinished {SETTLED_WITHIN} s after the last "
+                f"fault: {self._newest()}"
+            )
+        rows = {row.node: row for row in self._newest().rows if row.node}
+        return [r for r in self.cluster.replicas if r.id in rows and self._comes(rows[r.id])]
+
+    def voters(self) -> list[Replica]:
+        """The members that have a vote."""
+        voters = self._newest().voters
+        return [replica for replica in self.cluster.replicas if replica.id in voters]
+
+
+class Operator(Moves):
+    """Changes the members as an operator does, with the methods of a node.
+
+    Clusters with many groups need this: a node may leave only after all groups do without it.
+    """
+
+    def begin(self, seconds: float) -> None:
+        super().begin(seconds)
+        self.cluster.world.call_at(self.end + int(3 * ASKED_FOR * SECOND), self._renew)
+
+    def _renew(self) -> None:
+        """Gives a new disk to each node that one request has removed and another one has added, as its alarm advises."""
+        table, newest = self._newest(), self.cluster.newest()
+        for replica in self.cluster.replicas:
+            row = table.find(replica.id)
+            awaited = replica.up and newest is not None and replica.id in newest.groups.table.leaving.values()
+            if awaited and row is not None and not self._here(row) and replica.groups.first.changes.removed:
+                self.cluster.world.configured = [row.node for row in table.rows if row.node]
+                self._destroy(replica)
+
+    def _change(self, master: Replica, table: Table) -> None:
+        dice = self.dice
+        voters = sorted(table.voters)
+        fresh = [
+            replica for replica in self.cluster.replicas if table.find(replica.id) is None and self._fresh(replica)
+        ]
+        kind = dice.choice([ChangeKind.ADD, ChangeKind.REMOVE, ChangeKind.REPLACE])
+        if (kind is ChangeKind.REMOVE and len(voters) < 4) or (kind is not ChangeKind.REMOVE and not fresh):
+            return
+        gone = 0 if kind is ChangeKind.ADD else dice.choice(voters)
+        left = [row for row in table.rows if row.node != gone]
+        if not self._sound(left) or self.faults.rotten:
+            return
+        new = None if kind is ChangeKind.REMOVE else dice.choice(fresh)
+        if new is not None:
+            self._restart(new)
+        self.asked = [*self.asked[-4:], replace(table, rows=tuple(left))]
+        change = MembershipChange.checked(
+            kind, gone if new is None else new.id, gone, "" if new is None else f"node{new.id}:7101"
+        )
+        if master.group is not None:
+            with suppress(PaxosError):
+                master.group.changes.wish(
+                    Callback(lambda members: self.hits.update([kind.name.lower()])), change, ASKED_FOR
+                )
