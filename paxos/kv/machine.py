@@ -99,7 +99,6 @@ class KvStateMachine(StateMachine):
             v.OP_ADDRESS: self._addresses,
         }
         self._writes: dict[int, Callable[[bytes], Reply]] = {
-            **dict.fromkeys(v.READ_ONLY, self._unanswered),
             v.OP_SET: self._set,
             v.OP_DEL: self._del,
             v.OP_APPEND: self._append,
@@ -136,7 +135,7 @@ class KvStateMachine(StateMachine):
         """Replaces the whole state by a snapshot. If this method raises an error, the state does not change.
 
         :raises MalformedSnapshot: the bytes are not a valid snapshot of this service.
-        :raises UnsupportedSnapshot: a newer release wrote this state.
+        :raises UnsupportedSnapshot: the snapshot has another version.
         """
         self._take(read_snapshot(reader))
 
@@ -278,10 +277,6 @@ class KvStateMachine(StateMachine):
             self._watched[name] = self._state.next_version()
 
     # -- one method for each operation. The callers have checked the version and the operation of the value.
-
-    def _unanswered(self, value: bytes) -> Reply:
-        """Does nothing. Earlier builds wrote such commands to the log, and nobody waits for their answers any more."""
-        return None
 
     def _put(self, key: bytes, old: Value | None, new: Value) -> None:
         """Stores a value in place of ``old``."""
@@ -449,7 +444,7 @@ class KvStateMachine(StateMachine):
     def _address(self, value: bytes) -> Reply:
         node, address = v.decode_address(value)
         if not self._state.groups:
-            return MALFORMED  # older releases could not read a snapshot with addresses
+            return MALFORMED  # only a cluster with several groups serves clients of Redis Cluster
         self._state.addresses[node] = address
         return OK
 

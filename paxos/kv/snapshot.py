@@ -6,8 +6,8 @@ Numbers are little-endian and without padding::
     memory limit u64  1 if an operator has chosen it u8  last version of a watched key u64  watched keys u32
     for each watched key, the one that was watched first comes first:
         version u64  length u32, its name
-    from version 3 on: number of groups that have the keys u32
-    in version 4: number of addresses u32, and for each, ordered by node:
+    number of groups that have the keys u32, or 0
+    number of addresses u32, and for each, ordered by node:
         id of the node u32  length u32, HOST:PORT
     then, in the order of their keys:
         kind u8   1: a string, 2: a list
@@ -15,9 +15,7 @@ Numbers are little-endian and without padding::
         a string: length u32, bytes
         a list:   number of elements u64 (1 at least), and for each: length u32, bytes
 
-No bytes follow the last key. Equal states have equal bytes. A later format gets a new version number. Version 1 has
-neither the memory limit nor the watched keys. Versions 3 and 4 are used only if the keys are in several groups, so an
-older release can read all other snapshots.
+No bytes follow the last key. Equal states have equal bytes. A later format gets a new version number.
 """
 
 from __future__ import annotations
@@ -31,12 +29,12 @@ from paxos import SnapshotReader, SnapshotWriter
 from .values import MAX_STRING
 
 MAGIC: Final = b"PXKV"
-VERSION: Final = 4
+VERSION: Final = 5
 
 _HEAD: Final = struct.Struct("<4sIqQ")
 _LIMITS: Final = struct.Struct("<QBQI")
 _WATCHED: Final = struct.Struct("<QI")
-_GROUPS: Final = struct.Struct("<I")
+_GROUPS: Final = struct.Struct("<II")
 _ADDRESS: Final = struct.Struct("<II")
 _KEY: Final = struct.Struct("<BI")
 _LENGTH: Final = struct.Struct("<I")
@@ -77,7 +75,7 @@ class State:
     """If other groups have the keys: where each node serves clients, as ``HOST:PORT``."""
 
     def unused(self) -> bool:
-        """Returns whether nothing is stored here. This ends when the first node proposes a memory limit."""
+        """Returns whether nothing is stored here. The first proposal of a memory limit makes this False."""
         return not (self.data or self.fixed or self.version or self.groups) and self.limit == NO_LIMIT
 
     def next_version(self) -> int:
@@ -97,20 +95,19 @@ class MalformedSnapshot(ValueError):
 
 
 class UnsupportedSnapshot(RuntimeError):
-    """A newer release wrote this state, and this release cannot read it."""
+    """Another release wrote this state, and this release cannot read it."""
 
 
 def write_snapshot(writer: SnapshotWriter, state: State) -> None:
     """Writes a state in pieces, so that no second copy of the whole state is in memory."""
     data = state.data
-    out = bytearray(_HEAD.pack(MAGIC, VERSION if state.groups else 2, state.applied, len(data)))
+    out = bytearray(_HEAD.pack(MAGIC, VERSION, state.applied, len(data)))
     out += _LIMITS.pack(state.limit, state.fixed, state.version, len(state.watched))
     for key, version in state.watched.items():
         out += _WATCHED.pack(version, len(key)) + key
-    if state.groups:
-        out += _GROUPS.pack(state.groups) + _GROUPS.pack(len(state.addresses))
-        for node, address in sorted(state.addresses.items()):
-            out += _ADDRESS.pack(node, len(address)) + address
+    out += _GROUPS.pack(state.groups, len(state.addresses))
+    for node, address in sorted(state.addresses.items()):
+        out += _ADDRESS.pack(node, len(address)) + address
 
     def put(item: bytes | bytearray) -> None:
         nonlocal out
@@ -175,7 +172,7 @@ def read_snapshot(reader: SnapshotReader) -> State:
     """Reads a state that :func:`write_snapshot` wrote.
 
     :raises MalformedSnapshot: the bytes are not in the format of :func:`write_snapshot`.
-    :raises UnsupportedSnapshot: a newer release wrote the state.
+    :raises UnsupportedSnapshot: the state has another version.
     """
     source = _Source(reader)
     magic, version, applied, count = _HEAD.unpack(source.take(_HEAD.size, "the head"))
@@ -183,33 +180,29 @@ def read_snapshot(reader: SnapshotReader) -> State:
         raise MalformedSnapshot(
             f"the state begins with {magic!r}, not with {MAGIC!r}: another state machine has written it"
         )
-    if not 1 <= version <= VERSION:
+    if version != VERSION:
         raise UnsupportedSnapshot(
-            f"the state has version {version}, this release knows those up to {VERSION}: "
-            "install the release that wrote it, or a later one"
+            f"the state has version {version}, this release knows only version {VERSION}: install the release that wrote it"
         )
     if applied < -1:
         raise MalformedSnapshot(f"the last instance is {applied}")
-    state = State(applied)
-    if version > 1:
-        state.limit, fixed, state.version, watched = _LIMITS.unpack(source.take(_LIMITS.size, "the limits"))
-        if fixed > 1:
-            raise MalformedSnapshot(f"the byte before {source.offset - 12} is {fixed}, not 0 or 1")
-        state.fixed = bool(fixed)
-        for _ in range(watched):
-            number, length = _WATCHED.unpack(source.take(_WATCHED.size, "a watched key"))
-            key = source.take(length, "a watched key")
-            if key in state.watched:
-                raise MalformedSnapshot(f"a key is watched twice, at byte {source.offset}")
-            state.watched[key] = number
-    if version > 2:
-        (state.groups,) = _GROUPS.unpack(source.take(_GROUPS.size, "the number of groups"))
-        if state.groups < 2:
-            raise MalformedSnapshot(f"the keys are in {state.groups} other groups, but the smallest number is 2")
-    if version > 3:
-        for _ in range(_GROUPS.unpack(source.take(_GROUPS.size, "the number of addresses"))[0]):
-            node, length = _ADDRESS.unpack(source.take(_ADDRESS.size, "an address"))
-            state.addresses[node] = source.take(length, "an address")
+    limit, fixed, newest, watched_count = _LIMITS.unpack(source.take(_LIMITS.size, "the limits"))
+    if fixed > 1:
+        raise MalformedSnapshot(f"the byte before {source.offset - 12} is {fixed}, not 0 or 1")
+    watched: dict[bytes, int] = {}
+    for _ in range(watched_count):
+        number, length = _WATCHED.unpack(source.take(_WATCHED.size, "a watched key"))
+        key = source.take(length, "a watched key")
+        if key in watched:
+            raise MalformedSnapshot(f"a key is watched twice, at byte {source.offset}")
+        watched[key] = number
+    groups, address_count = _GROUPS.unpack(source.take(_GROUPS.size, "the numbers of groups and addresses"))
+    if groups == 1:
+        raise MalformedSnapshot("the keys are in 1 other groups, but the smallest number is 2")
+    addresses: dict[int, bytes] = {}
+    for _ in range(address_count):
+        node, length = _ADDRESS.unpack(source.take(_ADDRESS.size, "an address"))
+        addresses[node] = source.take(length, "an address")
 
     def item(what: str) -> bytes:
         (length,) = _LENGTH.unpack(source.take(_LENGTH.size, "a length"))
@@ -219,7 +212,7 @@ def read_snapshot(reader: SnapshotReader) -> State:
             )
         return source.take(length, what)
 
-    data = state.data
+    data: dict[bytes, Value] = {}
     before: bytes | None = None
     for _ in range(count):
         at = source.offset
@@ -241,4 +234,4 @@ def read_snapshot(reader: SnapshotReader) -> State:
             raise MalformedSnapshot(f"the key at byte {at} has the unknown kind {kind}")
     if not source.ended():
         raise MalformedSnapshot(f"there are more bytes after the last key, at byte {source.offset}")
-    return state
+    return State(applied, data, limit, bool(fixed), newest, watched, groups, addresses)

@@ -283,9 +283,7 @@ def restore(data: bytes) -> KvStateMachine:
 def test_snapshots_keep_the_addresses_of_the_nodes() -> None:
     machine = KvStateMachine()
     machine.apply_batch(0, [v.encode_groups(4)])
-    data = snapshot(machine)
-    older = data[:4] + b"\x03" + data[5:-4]  # version 3 ended with the number of groups
-    assert snapshot(restore(older)) == data
+    assert restore(snapshot(machine)).read(v.encode_bare(v.OP_GROUPS)) == 4
     machine.apply_batch(
         1, [v.encode_address(2, b"old:1"), v.encode_address(1, b"one:1"), v.encode_address(2, b"two:2")]
     )

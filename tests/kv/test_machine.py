@@ -232,7 +232,7 @@ def test_reads_change_nothing_and_in_the_log_do_nothing() -> None:
     assert plain(list(answers)) == [b"12", WRONGTYPE, 2, 2, [b"a", b"b"], [b"12", None], 2, 2]
     assert [machine.read(query) for query in queries] == answers
     assert machine.last_applied() == 0
-    assert machine.apply_batch(1, queries) == [None] * len(queries), "as earlier builds have written them"
+    assert machine.apply_batch(1, queries) == [MALFORMED] * len(queries), "queries do not belong in the log"
     # Earlier replies do not change.
     machine.apply_batch(2, [v.encode_append(b"k", b"3"), v.encode_many(v.OP_RPUSH, [b"l", b"c"])])
     assert plain(list(answers)) == [b"12", WRONGTYPE, 2, 2, [b"a", b"b"], [b"12", None], 2, 2]

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import io
-import struct
 from pathlib import Path
 
 import pytest
@@ -16,7 +15,7 @@ from kv_fakes import FakeNode
 from paxos.kv import OK, KvStateMachine, memory, offer_memory
 from paxos.kv import values as v
 from paxos.kv.machine import FULL, FULL_EXEC
-from paxos.kv.snapshot import NO_LIMIT, bytes_of
+from paxos.kv.snapshot import bytes_of
 
 MEMORY = v.encode_bare(v.OP_MEMORY)
 KEYS = st.sampled_from([b"a", b"b", b"c"])
@@ -100,14 +99,6 @@ def test_the_smallest_node_decides_until_an_operator_does() -> None:
         machine.apply(at, v.encode_maxmemory(limit, fixed))
         assert machine.read(MEMORY) == wanted
         assert restored(machine).read(MEMORY) == wanted
-
-
-def test_snapshots_of_earlier_builds_have_no_limit() -> None:
-    data = struct.pack("<4sIqQBI1sI2s", b"PXKV", 1, 6, 1, 1, 1, b"k", 2, b"ab")
-    machine = KvStateMachine()
-    machine.restore(io.BytesIO(data))
-    assert (machine.last_applied(), machine._data, machine._limit) == (6, {b"k": b"ab"}, NO_LIMIT)
-    assert machine.read(MEMORY) == [bytes_of(b"k", b"ab"), 0, 0]
 
 
 @pytest.mark.parametrize(

@@ -16,7 +16,7 @@ from hypothesis import strategies as st
 from paxos.kv import KvStateMachine, MalformedSnapshot, UnsupportedSnapshot
 from paxos.kv import values as v
 from paxos.kv.replies import Part
-from paxos.kv.snapshot import State, write_snapshot
+from paxos.kv.snapshot import VERSION, State, write_snapshot
 
 
 class Narrow:
@@ -159,15 +159,20 @@ def test_each_changed_bit_gives_another_state_or_an_error() -> None:
             assert snapshot(machine) == changed
 
 
+def head(keys: int, applied: int = 0, groups: int = 0) -> bytes:
+    """Returns the bytes of a snapshot before its first key."""
+    return struct.pack("<4sIqQQBQIII", b"PXKV", VERSION, applied, keys, 0, 0, 0, 0, groups, 0)
+
+
 @given(st.binary(max_size=100))
 def test_random_bytes_are_refused_and_leave_the_state_unchanged(data: bytes) -> None:
     machine = restored(snapshot(WHOLE))
-    for head in (b"", b"PXKV\x01\0\0\0", b"PXKV\x01\0\0\0" + bytes(8) + b"\2" + bytes(7)):
+    for start in (b"", head(0)[:8], head(2)):
         try:
-            KvStateMachine().restore(io.BytesIO(head + data))
+            KvStateMachine().restore(io.BytesIO(start + data))
         except (MalformedSnapshot, UnsupportedSnapshot):
             with pytest.raises((MalformedSnapshot, UnsupportedSnapshot)):
-                machine.restore(io.BytesIO(head + data))
+                machine.restore(io.BytesIO(start + data))
             assert snapshot(machine) == snapshot(WHOLE)
 
 
@@ -175,16 +180,16 @@ def test_random_bytes_are_refused_and_leave_the_state_unchanged(data: bytes) -> 
     ("data", "message"),
     [
         (b"PXKW" + bytes(20), "another state machine"),
-        (struct.pack("<4sIqQ", b"PXKV", 1, -2, 0), "last instance is -2"),
-        (struct.pack("<4sIqQBI", b"PXKV", 1, 0, 1, 1, 0xFFFFFFFF), "above the limit"),
-        (struct.pack("<4sIqQBII", b"PXKV", 1, 0, 1, 1, 0, 0xFFFFFFFF), "above the limit"),
-        (struct.pack("<4sIqQBII", b"PXKV", 1, 0, 1, 1, 0, 1 << 29), "ends at byte"),
-        (struct.pack("<4sIqQBIQ", b"PXKV", 1, 0, 1, 2, 0, 1 << 63), "ends at byte"),
-        (struct.pack("<4sIqQBIQ", b"PXKV", 1, 0, 1, 2, 0, 0), "empty"),
-        (struct.pack("<4sIqQBI", b"PXKV", 1, 0, 1, 3, 0), "unknown kind 3"),
-        (struct.pack("<4sIqQBIIBII", b"PXKV", 1, 0, 2, 1, 0, 0, 1, 0, 0), "not in order"),
-        (struct.pack("<4sIqQ", b"PXKV", 1, 0, 1 << 63), "ends at byte"),
-        (struct.pack("<4sIqQQBQII", b"PXKV", 3, 0, 0, 0, 0, 0, 0, 1), "in 1 other groups"),
+        (head(0, applied=-2), "last instance is -2"),
+        (head(1) + struct.pack("<BI", 1, 0xFFFFFFFF), "above the limit"),
+        (head(1) + struct.pack("<BII", 1, 0, 0xFFFFFFFF), "above the limit"),
+        (head(1) + struct.pack("<BII", 1, 0, 1 << 29), "ends at byte"),
+        (head(1) + struct.pack("<BIQ", 2, 0, 1 << 63), "ends at byte"),
+        (head(1) + struct.pack("<BIQ", 2, 0, 0), "empty"),
+        (head(1) + struct.pack("<BI", 3, 0), "unknown kind 3"),
+        (head(2) + struct.pack("<BIIBII", 1, 0, 0, 1, 0, 0), "not in order"),
+        (head(1 << 63), "ends at byte"),
+        (head(0, groups=1), "in 1 other groups"),
     ],
 )
 def test_the_error_names_the_fault_of_a_snapshot(data: bytes, message: str) -> None:
@@ -197,9 +202,10 @@ def test_the_error_names_the_fault_of_a_snapshot(data: bytes, message: str) -> N
         tracemalloc.stop()
 
 
-def test_a_later_snapshot_version_is_named_in_the_error() -> None:
-    with pytest.raises(UnsupportedSnapshot, match="version 5, this release knows those up to 4"):
-        restored(struct.pack("<4sIqQ", b"PXKV", 5, 0, 0))
+@pytest.mark.parametrize("version", [VERSION - 1, VERSION + 1])
+def test_another_snapshot_version_is_named_in_the_error(version: int) -> None:
+    with pytest.raises(UnsupportedSnapshot, match=f"version {version}, this release knows only version {VERSION}"):
+        restored(struct.pack("<4sIqQ", b"PXKV", version, 0, 0))
 
 
 def test_small_values_share_a_piece_and_large_ones_fill_one() -> None:
