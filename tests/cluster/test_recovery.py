@@ -13,6 +13,7 @@ import pytest
 import paxos
 from mirror_machines import Bare, Filed, Journal
 from nodes import DEADLINE, SMALL, VALUE, Cluster, book, flip, other_than, run, until
+from paxos.tasks.messages import AskOffer, Piece
 
 
 @pytest.fixture
@@ -339,14 +340,10 @@ class Counting:
 
     @classmethod
     def watch(cls, node: paxos.Node) -> None:
-        manager = node._group.manager
-        receive = manager.receive
+        def counted(source: int, piece: Piece) -> None:
+            cls.pieces += len(piece.data) > 1000
 
-        def counted(source: int, data: bytes) -> None:
-            cls.pieces += len(data) > 1000
-            receive(source, data)
-
-        manager.receive = counted  # type: ignore[method-assign]
+        node._group.peers.on(Piece, counted)
 
 
 def test_a_sync_node_makes_checkpoints(tmp_path: Path) -> None:
@@ -435,18 +432,18 @@ def test_a_master_makes_a_checkpoint_only_at_the_third_request(tmp_path: Path) -
         manager = c.nodes[master]._group.manager  # type: ignore[attr-defined]
         needed = c.nodes[master].status().applied
         for number, makes in ((1, False), (2, False), (3, True)):
-            manager._offer(asker, number, needed)
+            manager._offer(asker, AskOffer(number, needed))
             assert manager._making == makes, number
         follower = c.nodes[other]._group.manager  # type: ignore[attr-defined]
-        follower._offer(asker, 1, needed + 1)
+        follower._offer(asker, AskOffer(1, needed + 1))
         assert not follower._making, "it has not applied so much itself"
-        follower._offer(asker, 1, needed)
+        follower._offer(asker, AskOffer(1, needed))
         assert follower._making
         await until(
             lambda: all(c.nodes[id_].status().checkpoint == needed for id_ in (other, master)),
             "both have made a checkpoint",
         )
-        manager._offer(asker, 3, needed)
+        manager._offer(asker, AskOffer(3, needed))
         assert not manager._making, "the master already has a new enough checkpoint"
 
     run(tmp_path, story)
@@ -468,8 +465,9 @@ def test_proposals_inside_an_installed_checkpoint_have_an_unknown_outcome(tmp_pa
         shutil.rmtree(tmp_path / str(lost) / "checkpoints")
         managers = [node._group.manager for node in c.nodes.values()]  # type: ignore[attr-defined]
         numbers: list[int] = []
-        offer = managers[0]._offer
-        managers[0]._offer = lambda node, number, needed: (numbers.append(number), offer(node, number, needed))[1]
+        handlers = next(iter(c.nodes.values()))._group.peers._handlers  # type: ignore[attr-defined]
+        offer = handlers[AskOffer]
+        handlers[AskOffer] = lambda node, question: (numbers.append(question.number), offer(node, question))
         for manager in managers:
             manager.able = False
         await c.start(lost)
@@ -507,9 +505,8 @@ def test_proposals_above_an_installed_checkpoint_are_answered(tmp_path: Path) ->
         await c.stop(lost)
         shutil.rmtree(tmp_path / str(lost) / "checkpoints")
         assert await c.nodes[other].checkpoint() == made
-        managers = [node._group.manager for node in c.nodes.values()]  # type: ignore[attr-defined]
-        for manager in managers:
-            manager.receive = lambda *question: None  # so the fetch takes long
+        handlers = [node._group.peers._handlers for node in c.nodes.values()]  # type: ignore[attr-defined]
+        offers = [each.pop(AskOffer) for each in handlers]  # so the fetch takes long
         await c.start(lost)
         node = c.nodes[lost]
         behind = [node.propose(VALUE, timeout=DEADLINE) for _ in range(20)]
@@ -517,8 +514,8 @@ def test_proposals_above_an_installed_checkpoint_are_answered(tmp_path: Path) ->
         await until(
             lambda: node.status().chosen == c.nodes[other].status().chosen, "the node knows that they are chosen"
         )
-        for manager in managers:
-            del manager.receive
+        for each, offer in zip(handlers, offers, strict=True):
+            each[AskOffer] = offer
         assert all(result is not None for result in await asyncio.gather(*behind))
         assert node.status().checkpoint == made
 
