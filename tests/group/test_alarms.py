@@ -22,6 +22,7 @@ from nodes import DEADLINE, Cluster, Journal, book, cluster, flip, run, table, u
 from paxos.alarm import Alarms, Kind
 from paxos.checkpoints.scrub import Scrub
 from paxos.errors import DamagedLog
+from paxos.group.divergence import MARK_AGAIN
 from paxos.protocol._codec import checksum
 from paxos.testing.cluster import Cluster as SimulatedNodes
 from paxos.testing.simcluster import SimCluster
@@ -235,16 +236,16 @@ def test_a_node_in_the_minority_raises_alarms(quiet: pytest.LogCaptureFixture, m
     net = Net({1: RIGHT, 2: wrong_from(37), 3: RIGHT})
     heard: list[paxos.Alarm] = []
     stub = net.nodes[2]
-    stub.reconcile._alarms = Alarms(2, heard.append)
+    stub.divergence._alarms = Alarms(2, heard.append)
     if not marks:
-        stub.run = lambda work, done: done(None, OSError("a read-only file system"))  # type: ignore[method-assign]
+        net.time.run = lambda work, done: done(None, OSError("a read-only file system"))  # type: ignore[method-assign]
     net.tick(4)
-    assert "restart this node" in str(stub.reconcile.diverged), "the group raises an alarm with this text"
+    assert "restart this node" in str(stub.divergence.diverged), "the group raises an alarm with this text"
     assert {alarm.kind for alarm in heard} == (set() if marks else {"heal-failed"})
     assert all("Do not restart the node before" in alarm.text for alarm in heard)
     assert lines(quiet) == [alarm.text for alarm in heard]
-    stub.run = lambda work, done: done(work(), None)  # type: ignore[method-assign]
-    net.tick(4)
+    net.time.run = lambda work, done: done(work(), None)  # type: ignore[method-assign]
+    net.tick(3 * MARK_AGAIN)
     assert len(stub.marks) == 1, "the mark is written once, as soon as the disk takes it"
 
 
