@@ -60,7 +60,7 @@ EXPLORED = {
 
 
 #: The workload "service" must find these mutants as well.
-FOUND_BY_THE_SERVICE = ("parts-not-in-checkpoints",)
+FOUND_BY_THE_SERVICE = ("parts-not-in-checkpoints", "time-goes-back")
 
 
 @pytest.mark.mutants
