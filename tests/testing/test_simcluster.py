@@ -49,6 +49,18 @@ def test_the_simulation_runs_real_nodes(sim_cluster: MakeSimCluster) -> None:
     cluster.run(story())
 
 
+def test_a_read_ends_when_its_node_crashes(sim_cluster: MakeSimCluster) -> None:
+    cluster = sim_cluster(Counter)
+
+    async def story() -> None:
+        waiting = cluster.node(1).read(None)
+        await cluster.crash(1)
+        with pytest.raises(NodeClosed):
+            await waiting
+
+    cluster.run(story(), limit=10)
+
+
 def test_a_crashed_node_can_be_started_again(sim_cluster: MakeSimCluster) -> None:
     cluster = sim_cluster(Counter)
 
