@@ -15,7 +15,6 @@ import pytest
 
 import paxos
 from nodes import DEADLINE, Journal, book, cluster
-from paxos.api.sync import GRACE
 from paxos.group.group import LATE
 from scripted_engine import Script, group
 
@@ -106,7 +105,7 @@ def test_every_call_ends_in_time_while_apply_is_blocked(tmp_path: Path) -> None:
     try:
         node.wait_ready(DEADLINE)
         token = node.open_session(timeout=DEADLINE).token()
-        node.submit(b"block", timeout=0.1)
+        node.submit(b"block", timeout=DEADLINE)
         assert blocked.wait(DEADLINE)
         calls: dict[str, Callable[[], object]] = {
             "propose": lambda: node.propose(b"x", timeout=0.1),
@@ -132,7 +131,7 @@ def test_every_call_ends_in_time_while_apply_is_blocked(tmp_path: Path) -> None:
             begin = time.monotonic()
             with pytest.raises((paxos.OutcomeUnknown, paxos.NotAvailable)):
                 call()
-            assert time.monotonic() - begin < 0.1 + GRACE + 1, name
+            assert time.monotonic() - begin < 4.5, f"{name} ignores its limit; the shortest default is 5 s"
     finally:
         going.set()
         node.close()

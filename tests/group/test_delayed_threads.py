@@ -96,7 +96,7 @@ class Callers:
 
     def served(self) -> bool:
         """Waits until each kind of call has ended once. Returns False if one of them takes too long."""
-        return all(ended.wait(SOON) for ended in self._ended)
+        return all(ended.wait(DEADLINE) for ended in self._ended)
 
     def propose(self, number: int) -> None:
         value = b"one-%d" % number

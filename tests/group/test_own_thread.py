@@ -182,7 +182,7 @@ def test_calls_end_in_time_while_apply_is_slow(tmp_path: Path) -> None:
     async def story(c: Cluster) -> None:
         (slow,) = await make(c, "slow")
         assert await slow.propose(b"a", timeout=DEADLINE) == 1
-        first = slow.propose(b"stop", timeout=0.5)
+        first = slow.propose(b"stop", timeout=2)  # enough to reach apply() on a busy machine
         await stopped(slow)
         later = slow.propose(b"later", timeout=0.1)
         read = slow.read(None, timeout=0.1)
