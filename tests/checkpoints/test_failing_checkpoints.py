@@ -101,7 +101,6 @@ def test_the_mastership_moves_while_the_masters_checkpoint_hangs(
 ) -> None:
     """The disk has no room beyond the budget, so at first new values have to wait. Later the child is killed."""
     monkeypatch.setattr(manager, "STALLS", 1.0)
-    monkeypatch.setattr(manager, "HANGS", 6.0)
     heard: list[paxos.Alarm] = []
 
     async def story(c: Cluster) -> None:
@@ -114,6 +113,9 @@ def test_the_mastership_moves_while_the_masters_checkpoint_hangs(
         await c.write(1)
         begun = asyncio.create_task(c.nodes[1].checkpoint())
         await until((tmp_path / "stuck").exists, "the child is at work")
+        monkeypatch.setattr(
+            manager, "HANGS", 6.0
+        )  # only now, because a busy machine may hold up the start of the child
         await asyncio.wait_for(c.write(20_000), DEADLINE)  # more than twice the budget
         await until(lambda: c.master() in (2, 3), "another node leads")
         with pytest.raises(paxos.CheckpointFailed, match="no progress"):

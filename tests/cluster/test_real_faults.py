@@ -208,6 +208,7 @@ class FakeServer:
         asyncio.run_coroutine_threadsafe(self.kv.close(grace=0), self.loop).result()
         self.loop.call_soon_threadsafe(self.loop.stop)
         self.thread.join()
+        self.loop.run_until_complete(self.loop.shutdown_default_executor())
         self.loop.close()
 
     def client(self, timeout: float = 30.0) -> redis.Redis:

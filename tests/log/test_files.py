@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import itertools
+import multiprocessing
 import os
 import struct
 import threading
@@ -208,14 +209,21 @@ def test_a_dropped_data_directory_leaves_no_open_descriptor(tmp_path: Path) -> N
     assert len(descriptors()) == before
 
 
+@pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
 def test_a_forked_child_that_abandons_the_log_closes_its_files(tmp_path: Path) -> None:
+    def in_child() -> None:
+        log.abandon()
+        refused(errno.EBADF, "a", file.sync)
+        assert not any("checkpoints" in name for name in descriptors())
+
     folder = DataDir(str(tmp_path / "data"))
-    log = LogStore(folder, 1, segment_size=65536)
-    file = folder.files().create("a")
-    assert any("checkpoints" in name for name in descriptors())
-    log.abandon()
-    refused(errno.EBADF, "a", file.sync)
-    assert not any("checkpoints" in name for name in descriptors())
+    with LogStore(folder, 1, segment_size=65536) as log:
+        file = folder.files().create("a")
+        assert any("checkpoints" in name for name in descriptors())
+        child = multiprocessing.get_context("fork").Process(target=in_child)
+        child.start()
+        child.join()
+        assert child.exitcode == 0
 
 
 def test_a_running_call_ends_before_its_descriptor_is_closed(tmp_path: Path) -> None:

@@ -17,7 +17,8 @@ from paxos.testing import plugin
 
 TOP = Path(__file__).resolve().parent.parent.parent
 
-QUICK = "-p no:hypothesispytest"  # this plugin takes almost half of the time that pytest needs to start
+# These plugins take most of the time that pytest needs to start.
+QUICK = "-p no:hypothesispytest -p no:anyio -p no:benchmark -p no:xdist -p no:xdist.looponfail"
 
 PLANTED = """
 import paxos
