@@ -18,7 +18,7 @@
 #   make docs         the reference pages that come from docstrings
 #   make debug-test   unit tests on a build with sanitizers and with checks of bounds, overflow and None
 #   make sim-coverage what simulations alone reach of protocol and log                ARGS="--seeds 300"
-#   make bench        the benchmarks
+#   make bench        `pytest --benchmark`: about 3 minutes                           ARGS="-m long" runs the others
 #   make instructions instructions per value against the baseline; needs valgrind     ARGS=--record
 #   make peers        the library beside dragonboat, etcd, PySyncObj and Redis        ARGS=--help
 #   make wheel        a wheel, repaired, in wheelhouse/
@@ -128,7 +128,7 @@ bench: build
 peers: build $(VENV)/.peers
 	PYTHONPATH=benchmarks $(PY) -m peers $(ARGS)
 
-# Each benchmark once and untimed, so that they cannot rot.
+# Each benchmark once and untimed, also the long ones, so that they cannot rot.
 bench-once: build
 	$(PY) -m pytest --benchmark --benchmark-disable $(ARGS)
 

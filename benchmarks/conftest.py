@@ -1,23 +1,31 @@
-"""Shared parts of the benchmarks: a tiny mode that only shows that they still work, and a table of the counted figures.
+"""Chooses the benchmarks and their length, and ends a run with their figures.
 
-The important figures are round trips, log writes, syncs, messages and bytes per value, and latencies as a caller sees
-them. Each benchmark puts them into ``extra_info``. pytest-benchmark writes that to its JSON but does not print it, so
-it is printed here.
+Each file ``test_*.py`` of this folder has benchmarks. ``harness/`` has what they share, and ``peers/`` is ``make peers``.
 """
 
 from __future__ import annotations
 
+import contextlib
 import os
+import shutil
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Generator
 from pathlib import Path
 
 import pytest
+from pytest_benchmark.fixture import BenchmarkFixture
 
-# Helpers are plain modules beside the benchmarks. With --import-mode=importlib pytest does not make them importable.
+# With --import-mode=importlib, pytest does not make the package harness importable.
 sys.path.insert(0, str(Path(__file__).resolve().parent))
 
-from bench_nodes import Nodes
+from harness.machines import Length
+from harness.nodes import Nodes
+from harness.report import Report, other_figures, table
+from harness.service import Service, running_service
+
+LEFT_OUT = pytest.StashKey[int]()
+#: The figures of each benchmark that has reported some, by its name.
+FIGURES = pytest.StashKey[dict[str, dict[str, object]]]()
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -25,8 +33,14 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         "--benchmark-tiny",
         action="store_true",
         default=os.environ.get("PAXOS_BENCH_TINY", "") not in ("", "0"),
-        help="run each benchmark as briefly as possible: the times mean nothing, but counts are still checked "
-        "(also PAXOS_BENCH_TINY=1, and with --benchmark-disable)",
+        help="run all benchmarks, also the long ones, as briefly as possible: the times mean nothing, but counts are "
+        "still checked (also PAXOS_BENCH_TINY=1, and with --benchmark-disable)",
+    )
+    parser.addoption(
+        "--benchmark-checkout",
+        type=Path,
+        metavar="FOLDER",
+        help="test_groups.py also measures the first group of the library in this built checkout",
     )
 
 
@@ -37,24 +51,53 @@ def _tiny(config: pytest.Config) -> bool:
 # This runs before pytest-benchmark creates its session from these options.
 @pytest.hookimpl(tryfirst=True)
 def pytest_configure(config: pytest.Config) -> None:
+    config.stash[FIGURES] = {}
+    config.option.benchmark_columns = config.option.benchmark_columns or ["min", "median", "max", "ops", "rounds"]
     if _tiny(config):
         config.option.benchmark_min_rounds = 1
         config.option.benchmark_min_time = 0.0001
         config.option.benchmark_max_time = 0.01
 
 
-def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter, config: pytest.Config) -> None:
-    session = getattr(config, "_benchmarksession", None)
-    found = [bench for bench in session.benchmarks if bench.extra_info] if session is not None else []
-    if not found:
+@pytest.hookimpl(trylast=True)  # after -k has chosen, so that the message counts only benchmarks that were asked for
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    """Leaves out the long benchmarks, unless ``-m`` names them or the run is tiny. Gives ``report`` its clock."""
+    if not config.getoption("--benchmark"):
         return
-    terminalreporter.section("figures" + (" (tiny run: the times mean nothing)" if _tiny(config) else ""))
-    for bench in found:
-        terminalreporter.write_line(bench.name)
-        for name, value in bench.extra_info.items():
-            shown = f"{value:,.4g}" if isinstance(value, float) and value < 1000 else value
-            shown = f"{value:,.0f}" if isinstance(value, float) and value >= 1000 else shown
-            terminalreporter.write_line(f"    {name:34} {shown}")
+    if not _tiny(config) and "long" not in config.option.markexpr:
+        long = [item for item in items if item.get_closest_marker("long")]
+        items[:] = [item for item in items if item not in long]
+        config.hook.pytest_deselected(items=long)
+        config.stash[LEFT_OUT] = len(long)
+    for item in items:
+        if "report" in item.fixturenames:
+            item.add_marker(pytest.mark.benchmark(timer=Report.timer))
+
+
+def pytest_report_collectionfinish(config: pytest.Config) -> list[str]:
+    count = config.stash.get(LEFT_OUT, 0)
+    return [f"left out: {count} long benchmarks; -m long runs them"] if count else []
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter, config: pytest.Config) -> Generator[None]:
+    """Prints the figures after the tables of pytest-benchmark, even if --benchmark-compare-fail raises its error."""
+    try:
+        return (yield)
+    finally:
+        note = " (tiny run: the times mean nothing)" if _tiny(config) else ""
+        results = config.stash[FIGURES]
+        for title, lines in (("figures", other_figures(results, 120)), ("three nodes under load", table(results))):
+            if lines:
+                terminalreporter.section(title + note)
+                terminalreporter.write_line("\n".join(lines))
+
+
+@pytest.fixture(autouse=True)
+def keep_figures(request: pytest.FixtureRequest, benchmark: BenchmarkFixture) -> Generator[None]:
+    yield
+    if benchmark.extra_info:
+        request.config.stash[FIGURES][benchmark.name.removeprefix("test_")] = benchmark.extra_info
 
 
 @pytest.fixture(scope="session")
@@ -63,8 +106,47 @@ def tiny(pytestconfig: pytest.Config) -> bool:
     return _tiny(pytestconfig)
 
 
-@pytest.fixture(scope="module")
-def nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Nodes]:
-    """Three node processes with a master. All loads of a test module run on the same processes."""
-    with Nodes(tmp_path_factory.mktemp("nodes")) as started:
+@pytest.fixture
+def report(request: pytest.FixtureRequest, benchmark: BenchmarkFixture) -> Generator[Report]:
+    """Takes the results of a benchmark that measures its own times."""
+    failed_before = request.session.testsfailed
+    yield Report(benchmark)
+    # Otherwise pytest-benchmark would add a second error to a failure: that nothing was measured.
+    benchmark.skipped = request.session.testsfailed > failed_before
+
+
+def _scope_of_nodes(fixture_name: str, config: pytest.Config) -> str:
+    """Each benchmark gets new nodes, so its figures do not depend on the benchmarks before it. But a tiny run uses the
+    same nodes again, because their start would take most of its time."""
+    return "session" if _tiny(config) else "function"
+
+
+def _remove(folder: Path) -> None:
+    """The logs of a whole run would take many GB. The mirror of a killed node may still write; pytest removes the rest."""
+    shutil.rmtree(folder, ignore_errors=True)
+
+
+@pytest.fixture(scope=_scope_of_nodes)
+def start_nodes(tmp_path_factory: pytest.TempPathFactory) -> Generator[Callable[..., Nodes]]:
+    """Gives a function that starts three nodes with default options, unless such nodes run already."""
+    running: dict[object, Nodes] = {}
+
+    def start(machine: type = Length, *, threads: bool = False, group_count: int = 0) -> Nodes:
+        if (kind := (machine, threads, group_count)) not in running:
+            nodes = Nodes(folder / str(len(running)), machine, threads=threads, group_count=group_count)
+            running[kind] = stack.enter_context(nodes)
+        return running[kind]
+
+    folder = tmp_path_factory.mktemp("nodes")
+    with contextlib.ExitStack() as stack:
+        yield start
+    _remove(folder)
+
+
+@pytest.fixture(scope=_scope_of_nodes)
+def service(tmp_path_factory: pytest.TempPathFactory) -> Generator[Service]:
+    """Three nodes of ``paxos serve``."""
+    folder = tmp_path_factory.mktemp("service")
+    with running_service(folder) as started:
         yield started
+    _remove(folder)

@@ -1,93 +1,133 @@
-"""Three nodes in three processes, on loopback and this disk. The load runs in the master's process, through asyncio.
+"""Three nodes in three processes, on loopback and this disk. The clients run in the master's process.
 
-The time columns of pytest-benchmark only show the length of the measured windows, which is an input. The results are in
-``extra_info``, and are printed below the tables: those of the median window. Counts are differences of ``NodeStatus``
-between the two ends of a window, never the result of a formula.
+Each benchmark is one way to call the library, with values of 100 bytes. Its time is that of one value: the length of a
+window, divided by the values that were completed in it. Its counts come from ``NodeStatus``, never from a formula.
 """
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
 import pytest
-from bench_nodes import NODES, Nodes, figures
-from floor import measure_floor
-from pytest_benchmark.fixture import BenchmarkFixture
 
-SIZE = 100
-TRIES = 5
+from harness.floor import measure_floor
+from harness.nodes import NODES, Nodes
+from harness.report import Report
+from harness.store import Store
 
-
-@dataclass(frozen=True)
-class Length:
-    """Seconds of a window, seconds of the warm-up before it, and the number of windows."""
-
-    seconds: float
-    warmup: float
-    windows: int
+APIS = ("asyncio", "threads")
+OUTSTANDING = (1, 1000)
+Windows = list[dict[str, Any]]
+Measure = Callable[..., Windows]
+StartNodes = Callable[..., Nodes]
 
 
-@pytest.fixture(scope="module")
-def length(tiny: bool) -> Length:
-    return Length(0.05, 0.02, 1) if tiny else Length(2.0, 0.5, 3)
+@pytest.fixture
+def measure(report: Report, tiny: bool) -> Measure:
+    """Gives a function that measures some windows of a load, and reports them."""
+    count, seconds, warmup = (1, 0.03, 0.0) if tiny else (5, 0.8, 0.2)
 
+    def windows(window: Callable[..., dict[str, Any]], call: str, outstanding: int, batch: int = 1) -> Windows:
+        clients = max(1, outstanding // batch)
+        found = [window(call, clients=clients, batch=batch, seconds=seconds, warmup=warmup) for _ in range(count)]
+        report.windows(f"three nodes, {outstanding:,} outstanding", found)
+        return found
 
-def measure(
-    benchmark: BenchmarkFixture, nodes: Nodes, length: Length, *, clients: int, batch: int
-) -> list[dict[str, Any]]:
-    """Measures windows without an election or a refusal. Puts latencies and costs of the median one into extra_info."""
-    windows: list[dict[str, Any]] = []
-
-    def window() -> None:
-        # A machine too busy for its heartbeats can cause an election. Only the steady state is to be counted.
-        for _ in range(TRIES):
-            found = nodes.load(
-                clients=clients, batch=batch, value_size=SIZE, seconds=length.seconds, warmup=length.warmup
-            )
-            if found["calm"]:
-                windows.append(found)
-                return
-        pytest.fail(f"each of {TRIES} windows had an election or a refusal: {found}")
-
-    benchmark.group = f"cluster, {SIZE} bytes"
-    benchmark.pedantic(window, rounds=length.windows, iterations=1)
-    benchmark.extra_info.update(figures(windows))
     return windows
 
 
-@pytest.mark.parametrize("batch", [1, 100], ids=["propose", "propose_many_100"])
-def test_one_client(benchmark: BenchmarkFixture, nodes: Nodes, length: Length, batch: int) -> None:
-    """One call at a time: the cost of a value that shares its round trip and its log write with no other."""
-    for window in measure(benchmark, nodes, length, clients=1, batch=batch):
-        assert window["rtts_per_value"] == pytest.approx(1.0, abs=1e-9), "not one message round per value"
+def total(window: dict[str, Any], name: str) -> float:
+    return sum(counts[name] for counts in window["counts"].values())
+
+
+def check_rounds(windows: Windows) -> None:
+    for window in windows:
+        assert total(window, "rounds") == total(window, "proposed_values"), "not one message round per value"
+
+
+def check_one_write_per_call(windows: Windows, batch: int) -> None:
+    for window in windows:
+        calls = window["all_values"] / batch
+        # The nodes write the watermark after the last value. Now and then the log starts a new segment.
+        slack = 3 + calls / 100
         for node, counts in window["counts"].items():
-            calls = counts["commits"] / batch
-            # At either end of a window a value may be written but not yet counted as chosen, or the other way round.
-            # Now and then the log starts a new segment.
-            slack = 3 + calls / 100
             assert counts["log_writes"] <= calls + slack, f"more than one log write per value on node {node}: {counts}"
             # A follower that is late catches up by writing two values at once. The master waits for each value.
             if node == window["master"]:
                 assert counts["log_writes"] >= calls - slack, f"values without a write of their own: {counts}"
 
 
-@pytest.mark.parametrize(("clients", "batch"), [(1000, 1), (10, 100)], ids=["propose", "propose_many_100"])
-def test_1000_outstanding(benchmark: BenchmarkFixture, nodes: Nodes, length: Length, clients: int, batch: int) -> None:
-    """1,000 values under way at any time: as single calls, and as 10 calls of 100 values."""
-    windows = measure(benchmark, nodes, length, clients=clients, batch=batch)
-    per_value = benchmark.extra_info["log_writes_per_value_per_node"]
-    benchmark.extra_info["log_writes_per_1000_values"] = per_value * 1000
+def check_sharing(windows: Windows) -> None:
+    """How many values share a write depends on the speed of disk and processor. That most of them do does not."""
     for window in windows:
-        assert window["rtts_per_value"] == pytest.approx(1.0, abs=1e-9)
-        # How many values share a write depends on the speed of disk and processor. That most of them do does not.
-        assert window["log_writes_per_value_per_node"] < 0.5, "values do not share their log writes"
+        assert window["syncs_per_value"] < 0.5, "values do not share their log writes"
         assert window["messages_per_value"] < 2, "values do not share their messages"
 
 
-def test_floor(benchmark: BenchmarkFixture, tmp_path: Path, tiny: bool) -> None:
+def check_writes(windows: Windows, outstanding: int, batch: int = 1) -> None:
+    check_rounds(windows)
+    if outstanding == batch:
+        check_one_write_per_call(windows, batch)
+
+
+@pytest.mark.parametrize("outstanding", OUTSTANDING)
+@pytest.mark.parametrize("api", APIS)
+def test_propose_bytes(measure: Measure, start_nodes: StartNodes, api: str, outstanding: int) -> None:
+    """``propose(bytes)``, the fastest call for one value."""
+    nodes = start_nodes(threads=api == "threads")
+    windows = measure(nodes.steady_window, "propose(bytes)", outstanding)
+    check_writes(windows, outstanding)
+    # Threads and commands make their values more slowly, so a fast disk could keep up with them.
+    if (api, outstanding) == ("asyncio", 1000):
+        check_sharing(windows)
+
+
+@pytest.mark.parametrize("outstanding", [100, 1000])
+def test_propose_many_by_100(measure: Measure, start_nodes: StartNodes, outstanding: int) -> None:
+    """One call and ten calls with 100 values each. The latencies are those of a whole call."""
+    windows = measure(start_nodes().steady_window, "propose_many(bytes)", outstanding, batch=100)
+    check_writes(windows, outstanding, batch=100)
+    check_sharing(windows)
+
+
+def test_propose_bytes_in_100_groups(measure: Measure, start_nodes: StartNodes, tiny: bool) -> None:
+    """1,000 clients at one node share the groups. The masters are spread over all nodes."""
+    nodes = start_nodes(group_count=5 if tiny else 100)
+    if not tiny:
+        nodes.window(clients=1000, seconds=3, warmup=0)  # the nodes spread the busy groups meanwhile
+    # The nodes may still hand over a group, so an election is a part of this load.
+    for window in measure(nodes.window, "propose(bytes)", 1000):
+        assert window["syncs_per_value"] < 0.5, "groups do not share their log writes"
+
+
+@pytest.mark.parametrize("outstanding", OUTSTANDING)
+def test_propose_command(measure: Measure, start_nodes: StartNodes, outstanding: int) -> None:
+    """``propose(Store.put(key, value))``: a typed command, which is not tried again after a change of the master."""
+    check_writes(measure(start_nodes(Store).steady_window, "propose(command)", outstanding), outstanding)
+
+
+@pytest.mark.parametrize("outstanding", OUTSTANDING)
+@pytest.mark.parametrize("api", APIS)
+def test_execute_command(measure: Measure, start_nodes: StartNodes, api: str, outstanding: int) -> None:
+    """``execute(Store.put(key, value))``, the call of the README's example."""
+    nodes = start_nodes(Store, threads=api == "threads")
+    check_writes(measure(nodes.steady_window, "execute(command)", outstanding), outstanding)
+
+
+@pytest.mark.parametrize("outstanding", OUTSTANDING)
+@pytest.mark.parametrize("api", APIS)
+def test_read_query(measure: Measure, start_nodes: StartNodes, api: str, outstanding: int) -> None:
+    """``read(Store.get(key))``, which is linearizable."""
+    nodes = start_nodes(Store, threads=api == "threads")
+    for window in measure(nodes.steady_window, "read(query)", outstanding):
+        assert total(window, "log_writes") == 0, f"reads cost log writes: {window}"
+        assert total(window, "reads") == window["all_values"], f"the node did not answer each read once: {window}"
+        assert window["rtts_per_value"] < 1.5, "more than one round per read"
+
+
+def test_floor(report: Report, tmp_path: Path, tiny: bool) -> None:
     """The lower bound for any design: three bare synchronous writes of 4 KiB at once, and a bare round trip."""
-    benchmark.group = f"cluster, {SIZE} bytes"
-    seconds = 0.02 if tiny else 1.5
-    benchmark.extra_info.update(benchmark.pedantic(measure_floor, args=(tmp_path, NODES, seconds), rounds=1))
+    floor = measure_floor(tmp_path, NODES, 0.02 if tiny else 1.5)
+    report.times("three nodes, 1 outstanding", [(floor["floor_write_ms"] + floor["floor_rtt_ms"]) / 1000], floor)

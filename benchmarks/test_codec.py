@@ -7,8 +7,9 @@ import random
 
 import pytest
 import zstandard
-from bench_cores import Trio, check_frame, checksum, frames
 from pytest_benchmark.fixture import BenchmarkFixture
+
+from harness.cores import Trio, check_frame, checksum, frames
 
 SIZES = {"100B": 100, "4KiB": 4096, "1MiB": 1 << 20}
 ACCEPT = 22

@@ -7,28 +7,36 @@ docs/explanation/benchmarks.md says what a profile shows of the rest.
 
 from __future__ import annotations
 
+import gc
+import time
 import timeit
 from typing import Any
 
 import pytest
-from bench_cores import Call, Core, Step, Trio, replay
-from pytest_benchmark.fixture import BenchmarkFixture
+
+from harness.cores import Call, Step, Trio, replay
+from harness.report import Report
 
 VALUE = b"v" * 100
-# The recorded run consists of tens of thousands of objects. A garbage collection would take most of a timed round.
-pytestmark = pytest.mark.benchmark(disable_gc=True)
 
 RECORD_ACCEPT = 6
 MASTER, ACCEPTOR = 1, 2
 
 
-def go(core: Core, steps: list[Step]) -> Core:
-    for step, args in steps:
-        step(*args)
-    return core
+def timed(steps: list[Step]) -> float:
+    """Makes the steps, and returns their seconds."""
+    # The recorded run consists of tens of thousands of objects. A garbage collection would take most of the time.
+    gc.disable()
+    try:
+        began = time.perf_counter()
+        for step, args in steps:
+            step(*args)
+        return time.perf_counter() - began
+    finally:
+        gc.enable()
 
 
-def run(benchmark: BenchmarkFixture, node: int, batch: int, tiny: bool) -> list[tuple[Any, ...]]:
+def run(report: Report, node: int, batch: int, tiny: bool) -> list[tuple[Any, ...]]:
     """Times the calls on one core of a trio through which 500 proposals went (20 if tiny). Returns its effects."""
     values = 20 if tiny else 500
     trio = Trio()
@@ -38,41 +46,35 @@ def run(benchmark: BenchmarkFixture, node: int, batch: int, tiny: bool) -> list[
     for _ in range(values):
         trio.propose([VALUE] * batch)
     then = trio.calls[node][len(before) :]
-    reached: list[Core] = []
-
-    def setup() -> tuple[tuple[Core, list[Step]], dict[str, Any]]:
-        return replay(node, before, then), {}
-
-    def timed(core: Core, steps: list[Step]) -> None:
-        reached[:] = [go(core, steps)]
-
-    benchmark.group = "core"
-    benchmark.pedantic(timed, setup=setup, rounds=2 if tiny else 40)
-    state = reached[0].state()
+    times = []
+    for _ in range(2 if tiny else 40):
+        core, steps = replay(node, before, then)
+        times.append(timed(steps) / (values * batch))
+    state = core.state()
     recorded = trio.cores[node].state()
     assert (state["chosen"], state["chain"]) == (recorded["chosen"], recorded["chain"]), "the replay differs"
     # An acceptor learns that a value is chosen from the next message of the master.
     assert state["chosen"] - first >= values - 1
 
-    idle, count = reached[0], 1000 if tiny else 100_000
-    now = trio.now
-    benchmark.extra_info["calls_per_value"] = len(then) / values
-    benchmark.extra_info["empty_call_ns"] = timeit.timeit(lambda: idle.pump(now), number=count) / count * 1e9
-    if benchmark.stats is not None:
-        benchmark.extra_info["ns_per_value"] = benchmark.stats.stats.median / (values * batch) * 1e9
+    now, count = trio.now, 1000 if tiny else 100_000
+    figures = {
+        "calls_per_value": len(then) / values,
+        "empty_call_ns": timeit.timeit(lambda: core.pump(now), number=count) / count * 1e9,
+    }
     effects = trio.effects[node][since:]
     accepts = [effect for effect in effects if effect[0] == "log" and effect[2] == RECORD_ACCEPT]
     assert len(accepts) == values, "not one record per node and instance"
-    benchmark.extra_info["records_per_value"] = len(accepts) / (values * batch)
+    figures["records_per_value"] = len(accepts) / (values * batch)
     if node == MASTER:
         assert state["rounds"] == state["proposed"], "not one message round per value"
-        benchmark.extra_info["rtts_per_value"] = state["rounds"] / state["proposed"]
+        figures["rtts_per_value"] = state["rounds"] / state["proposed"]
+    report.times("core", times, figures)
     return effects
 
 
-def test_accept_on_an_acceptor(benchmark: BenchmarkFixture, tiny: bool) -> None:
+def test_accept_on_an_acceptor(report: Report, tiny: bool) -> None:
     """An Accept arrives, is checked and logged. Its record becomes durable, and the answer leaves."""
-    effects = run(benchmark, ACCEPTOR, 1, tiny)
+    effects = run(report, ACCEPTOR, 1, tiny)
     sends = [effect for effect in effects if effect[0] == "send"]
     logs = [effect for effect in effects if effect[0] == "log"]
     assert len(sends) == len(logs)
@@ -80,9 +82,9 @@ def test_accept_on_an_acceptor(benchmark: BenchmarkFixture, tiny: bool) -> None:
 
 
 @pytest.mark.parametrize("batch", [1, 100])
-def test_value_through_a_master(benchmark: BenchmarkFixture, tiny: bool, batch: int) -> None:
+def test_value_through_a_master(report: Report, tiny: bool, batch: int) -> None:
     """From the proposal until the values are chosen, at a master whose followers answer at once."""
-    effects = run(benchmark, MASTER, batch, tiny)
+    effects = run(report, MASTER, batch, tiny)
     chosen = [effect for effect in effects if effect[0] == "chosen"]
     sends = [effect for effect in effects if effect[0] == "send"]
     assert [effect[3] for effect in chosen] == [batch] * len(chosen)

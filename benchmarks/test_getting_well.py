@@ -1,65 +1,39 @@
 """Nodes that were away, are new, or have lost their directory: how fast they catch up, and what that costs the clients.
 
 The node that catches up has its own process, as in real use. The other nodes share this process with the clients.
+The reported time is that of the recovery, or of the checkpoint. For ``test_soak``, it is the time of one value.
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
-import json
-import os
 import resource
 import shutil
-import socket
 import statistics
-import sys
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable
 from pathlib import Path
 from typing import Any
 
 import pytest
-from pytest_benchmark.fixture import BenchmarkFixture
 
 import paxos
+from harness.machines import MIB, Counting
+from harness.nodes import Member
+from harness.report import Report
+from ports import free_ports
 
-MIB = 1 << 20
+pytestmark = pytest.mark.long
 
-
-class Counting(paxos.StateMachine):
-    """Does as little as possible. PAXOS_BENCH_STATE_MIB sets the size of its state."""
-
-    size = 0
-    block = os.urandom(MIB)
-
-    def __init__(self) -> None:
-        self.count = 0
-
-    def apply_batch(self, instance: int, values: Sequence[bytes]) -> Sequence[object]:
-        self.count += len(values)
-        return values
-
-    def snapshot(self, writer: paxos.SnapshotWriter) -> None:
-        writer.write(self.count.to_bytes(8, "little"))
-        for number in range(int(os.environ.get("PAXOS_BENCH_STATE_MIB", "0"))):
-            writer.write(number.to_bytes(8, "little") + self.block[8:])
-
-    def restore(self, reader: paxos.SnapshotReader) -> None:
-        self.count = int.from_bytes(reader.read(8), "little")
-        while reader.read(MIB):
-            pass
+#: The seconds that a benchmark reports, and its figures.
+Found = tuple[float, dict[str, Any]]
 
 
 class Cluster:
     def __init__(self, path: Path, **options: Any) -> None:
         self.path, self.options = path, options
-        sockets = [socket.socket() for _ in range(3)]
-        for s in sockets:
-            s.bind(("127.0.0.1", 0))
-        self.addresses = {i + 1: f"127.0.0.1:{s.getsockname()[1]}" for i, s in enumerate(sockets)}
-        for s in sockets:
-            s.close()
+        self.addresses = {id_: f"127.0.0.1:{port}" for id_, port in enumerate(free_ports(3), 1)}
         self.nodes: dict[int, paxos.Node] = {}
         self.latencies: list[float] = []
 
@@ -73,20 +47,13 @@ class Cluster:
     @contextlib.asynccontextmanager
     async def apart(self, id_: int, **options: Any) -> AsyncIterator[Apart]:
         """Runs a node in its own process."""
-        arguments = [str(self.path / str(id_)), id_, self.addresses, self.options | options]
-        process = await asyncio.create_subprocess_exec(
-            sys.executable,
-            __file__,
-            json.dumps(arguments),
-            stdin=asyncio.subprocess.PIPE,
-            stdout=asyncio.subprocess.PIPE,
-        )
+        member = Member(id_, self.addresses, self.path, Counting, **(self.options | options))
+        member.spawn()
         try:
-            yield Apart(process)
+            yield Apart(member)
+            await asyncio.to_thread(member.close)
         finally:
-            assert process.stdin is not None
-            process.stdin.close()
-            assert await process.wait() == 0
+            member.kill()
 
     async def stop(self, *ids: int) -> None:
         for id_ in ids:
@@ -144,62 +111,41 @@ class Cluster:
         found, self.latencies = self.latencies, []
         return statistics.quantiles(found, n=100)[98] * 1e3 if len(found) > 100 else float("nan")
 
-    async def until(self, condition: Callable[[], bool], seconds: float = 300) -> float:
+
+class Apart:
+    """A node in its own process. Other threads wait for it, so that the nodes and clients of this process continue."""
+
+    def __init__(self, member: Member) -> None:
+        self._member = member
+
+    async def opened(self) -> float:
+        """Waits until the node is open. Returns the seconds that this took."""
         begun = time.perf_counter()
-        while not condition():
-            assert time.perf_counter() - begun < seconds, "not in time"
-            await asyncio.sleep(0.002)
+        await asyncio.to_thread(self._member.result)
+        return time.perf_counter() - begun
+
+    async def until(self, condition: Callable[[dict[str, int]], bool]) -> float:
+        """Waits until the condition holds for the status. Returns the seconds that this took."""
+        begun = time.perf_counter()
+        names = ("installed", "votes", "commits", "applied", "checksum")
+        async with asyncio.timeout(300):
+            while not condition(await asyncio.to_thread(self._member.status, *names)):
+                await asyncio.sleep(0.005)
         return time.perf_counter() - begun
 
 
-class Apart:
-    """A node in its own process, which prints its state every few ms: see ``apart``."""
-
-    def __init__(self, process: asyncio.subprocess.Process) -> None:
-        self._process = process
-
-    async def until(self, condition: Callable[[dict[str, int]], bool]) -> float:
-        """Waits until the condition holds. Returns the seconds that this took."""
-        begun = time.perf_counter()
-        assert self._process.stdout is not None
-        async with asyncio.timeout(300):
-            while True:
-                line = await self._process.stdout.readline()
-                assert line, "the node's process has ended"
-                if condition(json.loads(line)):
-                    return time.perf_counter() - begun
-
-
-async def apart(directory: str, id_: int, addresses: dict[str, str], options: dict[str, Any]) -> None:
-    """The process of one node. It runs until its standard input ends."""
-    cluster = {int(node): address for node, address in addresses.items()}
-    ended = asyncio.get_running_loop().run_in_executor(None, sys.stdin.read)
-    async with await paxos.Node.open(
-        directory, node_id=id_, cluster=cluster, state_machine=Counting, **options
-    ) as node:
-        while not ended.done():
-            status = node.status()
-            told = {key: getattr(status, key) for key in ("installed", "votes", "commits", "applied", "checksum")}
-            print(json.dumps(told), flush=True)
-            await asyncio.sleep(0.005)
-
-
-def run(
-    benchmark: BenchmarkFixture, path: Path, story: Callable[[Cluster], Awaitable[dict[str, Any]]], **options: Any
-) -> None:
-    figures: dict[str, Any] = {}
-
-    async def main() -> None:
+def run(report: Report, path: Path, story: Callable[[Cluster], Awaitable[Found]], **options: Any) -> None:
+    async def main() -> Found:
         cluster = Cluster(path, **options)
         await cluster.start(1, 2, 3)
         await cluster.ready()
         try:
-            figures.update(await story(cluster))
+            return await story(cluster)
         finally:
             await cluster.stop(*list(cluster.nodes))
 
-    benchmark.pedantic(lambda: asyncio.run(main()), rounds=1)
-    benchmark.extra_info.update(figures)
+    seconds, figures = asyncio.run(main())
+    report.times("recovery", [seconds], figures)
     shutil.rmtree(path)
 
 
@@ -215,11 +161,11 @@ async def wiped(c: Cluster, path: Path) -> int:
     return lost
 
 
-def test_alignment(benchmark: BenchmarkFixture, tmp_path: Path, tiny: bool) -> None:
+def test_alignment(report: Report, tmp_path: Path, tiny: bool) -> None:
     """A node missed 1,000,000 values of 100 bytes. It catches up under 5,000 writes/s: goal 300,000 values/s."""
     values = 20_000 if tiny else 1_000_000
 
-    async def story(c: Cluster) -> dict[str, Any]:
+    async def story(c: Cluster) -> Found:
         away = follower(c)
         await c.stop(away)
         await c.fill(values)
@@ -227,7 +173,7 @@ def test_alignment(benchmark: BenchmarkFixture, tmp_path: Path, tiny: bool) -> N
         await asyncio.sleep(0.1 if tiny else 3)
         before = c.p99()
         async with c.apart(away) as node:
-            opened = await node.until(lambda status: True)
+            opened = await node.opened()
             aligned = await node.until(
                 lambda status: (
                     status["commits"] >= values and status["applied"] + 50 >= max(s.applied for s in c.statuses())
@@ -236,18 +182,18 @@ def test_alignment(benchmark: BenchmarkFixture, tmp_path: Path, tiny: bool) -> N
             during = c.p99()
         clients.cancel()
         figures = {"open_s": opened, "align_s": aligned, "values_per_s": values / aligned}
-        return figures | {"p99_ms_before": before, "p99_ms_during": during}
+        return aligned, figures | {"p99_ms_before": before, "p99_ms_during": during}
 
-    run(benchmark, tmp_path, story, log_budget=8 << 30)
+    run(report, tmp_path, story, log_budget=8 << 30)
 
 
-def test_transfer(benchmark: BenchmarkFixture, tmp_path: Path, tiny: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_transfer(report: Report, tmp_path: Path, tiny: bool, monkeypatch: pytest.MonkeyPatch) -> None:
     """A checkpoint of 1 GB is sent over loopback to a node that lost its directory: goal 150 MB/s. Then the transfer is
     limited to 50 MB/s, beside clients: goal at most 3 times their p99 without a transfer."""
     size = 4 if tiny else 1024
     monkeypatch.setenv("PAXOS_BENCH_STATE_MIB", str(size))
 
-    async def story(c: Cluster) -> dict[str, Any]:
+    async def story(c: Cluster) -> Found:
         await c.fill(1000)
         made: list[float] = []
         for node in c.nodes.values():
@@ -261,7 +207,7 @@ def test_transfer(benchmark: BenchmarkFixture, tmp_path: Path, tiny: bool, monke
             await asyncio.sleep(0.1 if tiny else 3)
             before = c.p99()
             async with c.apart(lost, fetch_rate=rate) as node:
-                await node.until(lambda status: True)
+                await node.opened()
                 took = await node.until(lambda status: bool(status["installed"] and status["votes"]))
                 during = c.p99()
             clients.cancel()
@@ -269,19 +215,17 @@ def test_transfer(benchmark: BenchmarkFixture, tmp_path: Path, tiny: bool, monke
             figures |= {f"{name}MB_per_s": size * 1.048 / took, f"{name}p99_ms_before": before}
             figures[f"{name}p99_ms_during"] = during
             await c.start(lost)
-        return figures
+        return size * 1.048 / figures["MB_per_s"], figures
 
-    run(benchmark, tmp_path, story, log_hold=0)
+    run(report, tmp_path, story, log_hold=0)
 
 
-def test_paced_checkpoint(
-    benchmark: BenchmarkFixture, tmp_path: Path, tiny: bool, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_paced_checkpoint(report: Report, tmp_path: Path, tiny: bool, monkeypatch: pytest.MonkeyPatch) -> None:
     """A mirror makes a checkpoint of a 1 GB state at a limited rate: goal at most 3 times the clients' usual p99."""
     size = 4 if tiny else 1024
     monkeypatch.setenv("PAXOS_BENCH_STATE_MIB", str(size))
 
-    async def story(c: Cluster) -> dict[str, Any]:
+    async def story(c: Cluster) -> Found:
         clients = asyncio.create_task(c.clients(1000))
         await asyncio.sleep(0.1 if tiny else 5)
         before = c.p99()
@@ -289,16 +233,16 @@ def test_paced_checkpoint(
         await c.nodes[follower(c)].checkpoint()
         took = time.perf_counter() - begun
         clients.cancel()
-        return {"seconds": took, "p99_ms_before": before, "p99_ms_during": c.p99()}
+        return took, {"seconds": took, "p99_ms_before": before, "p99_ms_during": c.p99()}
 
-    run(benchmark, tmp_path, story, checkpoint_rate=50_000_000)
+    run(report, tmp_path, story, checkpoint_rate=50_000_000)
 
 
-def test_restart(benchmark: BenchmarkFixture, tmp_path: Path, tiny: bool) -> None:
+def test_restart(report: Report, tmp_path: Path, tiny: bool) -> None:
     """A node starts with a 2 GB log, most of it below the checkpoint: goal 2 s plus the time to apply the rest."""
     gigabytes = 0.02 if tiny else 2
 
-    async def story(c: Cluster) -> dict[str, Any]:
+    async def story(c: Cluster) -> Found:
         await c.fill(int(gigabytes * 1e9 / 1000), 980)
         node = follower(c)
         await c.nodes[node].checkpoint()
@@ -308,32 +252,33 @@ def test_restart(benchmark: BenchmarkFixture, tmp_path: Path, tiny: bool) -> Non
         begun = time.perf_counter()
         await c.start(node)
         took = time.perf_counter() - begun
-        return {"log_MB": log / 1e6, "open_s": took}
+        return took, {"log_MB": log / 1e6, "open_s": took}
 
-    run(benchmark, tmp_path, story, log_budget=16 << 30, log_hold=1 << 40)
+    run(report, tmp_path, story, log_budget=16 << 30, log_hold=1 << 40)
 
 
-def test_soak(benchmark: BenchmarkFixture, tmp_path: Path, tiny: bool) -> None:
+def test_soak(report: Report, tmp_path: Path, tiny: bool) -> None:
     """20 times the log budget is written: the log stays near its budget, and memory constant."""
     budget, segment = (32 * MIB, 4 * MIB) if tiny else (128 * MIB, 8 * MIB)
 
-    async def story(c: Cluster) -> dict[str, Any]:
-        most, memory = 0.0, []
+    async def story(c: Cluster) -> Found:
+        most, memory, begun = 0.0, [], time.perf_counter()
         for _ in range(2 if tiny else 20):
             await c.fill(budget // 1000, 1000)
             for node in c.nodes.values():
                 most = max(most, node.status().log_segments * segment / budget)
             with open("/proc/self/statm", encoding="ascii") as file:
                 memory.append(int(file.read().split()[1]) * resource.getpagesize() / MIB)
-        return {"most_of_budget": most, "rss_MiB_first": memory[len(memory) // 4], "rss_MiB_last": memory[-1]}
+        each = (time.perf_counter() - begun) / (len(memory) * (budget // 1000))
+        return each, {"most_of_budget": most, "rss_MiB_first": memory[len(memory) // 4], "rss_MiB_last": memory[-1]}
 
-    run(benchmark, tmp_path, story, log_budget=budget, segment_bytes=segment, max_value=1 << 20)
+    run(report, tmp_path, story, log_budget=budget, segment_bytes=segment, max_value=1 << 20)
 
 
-def test_swap(benchmark: BenchmarkFixture, tmp_path: Path, tiny: bool) -> None:
+def test_swap(report: Report, tmp_path: Path, tiny: bool) -> None:
     """A node that lost its directory, under 5,000 writes/s: seconds until it has caught up and has a vote."""
 
-    async def story(c: Cluster) -> dict[str, Any]:
+    async def story(c: Cluster) -> Found:
         await c.fill(20_000 if tiny else 500_000)
         for node in c.nodes.values():
             await node.checkpoint()
@@ -342,7 +287,7 @@ def test_swap(benchmark: BenchmarkFixture, tmp_path: Path, tiny: bool) -> None:
         await asyncio.sleep(0.1 if tiny else 2)
         before = c.p99()
         async with c.apart(lost) as node:
-            await node.until(lambda status: True)
+            await node.opened()
             took = await node.until(lambda status: bool(status["votes"]))
             during = c.p99()
             clients.cancel()
@@ -351,10 +296,6 @@ def test_swap(benchmark: BenchmarkFixture, tmp_path: Path, tiny: bool) -> None:
                     {(status["applied"], status["checksum"])} == {(s.applied, s.checksum) for s in c.statuses()}
                 )
             )
-        return {"seconds": took, "p99_ms_before": before, "p99_ms_during": during}
+        return took, {"seconds": took, "p99_ms_before": before, "p99_ms_during": during}
 
-    run(benchmark, tmp_path, story, log_hold=0)
-
-
-if __name__ == "__main__":
-    asyncio.run(apart(*json.loads(sys.argv[1])))
+    run(report, tmp_path, story, log_hold=0)

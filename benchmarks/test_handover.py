@@ -14,15 +14,16 @@ import statistics
 import time
 from collections.abc import Sequence
 from pathlib import Path
-from typing import Any
 
 import pytest
-from pytest_benchmark.fixture import BenchmarkFixture
 
 import paxos
+from harness.report import Report
 from paxos.cli.demo_load import Load
 from paxos.cli.processes import NodeProcess, free_ports
 from paxos.cli.resp_client import RespClient
+
+pytestmark = pytest.mark.long
 
 CLIENTS = 4  # at each node
 
@@ -84,19 +85,12 @@ class Live:
         return max(b - a for a, b in itertools.pairwise(times))
 
 
-def _figures(benchmark: BenchmarkFixture, gaps: list[float], name: str = "gap") -> None:
-    milliseconds = sorted(gap * 1000 for gap in gaps)
-    benchmark.extra_info.update(
-        {
-            "times": len(gaps),
-            f"{name} p50 ms": round(statistics.median(milliseconds), 1),
-            f"{name} max ms": round(milliseconds[-1], 1),
-        }
-    )
+def _figures(gaps: list[float], name: str) -> dict[str, float]:
+    return {"times": len(gaps), f"{name} p50 ms": 1000 * statistics.median(gaps), f"{name} max ms": 1000 * max(gaps)}
 
 
 @pytest.mark.parametrize("how", ["transfer", "resign", "close"])
-def test_hand_over(benchmark: BenchmarkFixture, tmp_path: Path, tiny: bool, how: str) -> None:
+def test_hand_over(report: Report, tmp_path: Path, tiny: bool, how: str) -> None:
     """The master hands over or closes while 12 clients write. No proposal at another node fails."""
 
     async def main() -> tuple[list[float], int]:
@@ -125,15 +119,12 @@ def test_hand_over(benchmark: BenchmarkFixture, tmp_path: Path, tiny: bool, how:
                 await live.stop(i)
         return gaps, live.failed
 
-    found: list[tuple[list[float], int]] = []
-    benchmark.pedantic(lambda: found.append(asyncio.run(main())), rounds=1, iterations=1)
-    gaps, failed = found[0]
-    _figures(benchmark, gaps)
-    benchmark.extra_info["failed proposals"] = failed
+    gaps, failed = asyncio.run(main())
+    report.times("pauses of writes", gaps, _figures(gaps, "gap") | {"failed proposals": failed})
     assert failed == 0
 
 
-def test_killed(benchmark: BenchmarkFixture, tmp_path: Path, tiny: bool) -> None:
+def test_killed(report: Report, tmp_path: Path, tiny: bool) -> None:
     """The master's process is killed (``kill -9``) several times, under the load of ``paxos demo``."""
     ports = free_ports(6)
     addresses = {i: f"127.0.0.1:{ports[i - 1]}" for i in (1, 2, 3)}
@@ -182,6 +173,5 @@ def test_killed(benchmark: BenchmarkFixture, tmp_path: Path, tiny: bool) -> None
                 node.kill()
         return pauses
 
-    found: list[Any] = []
-    benchmark.pedantic(lambda: found.append(asyncio.run(main())), rounds=1, iterations=1)
-    _figures(benchmark, found[0], "pause")
+    pauses = asyncio.run(main())
+    report.times("pauses of writes", pauses, _figures(pauses, "pause"))

@@ -2,18 +2,21 @@
 
 A round is what the engine does with so many writers waiting: it appends a record of each, then makes one durable write.
 In the steady state all writers have their next record ready when the write ends. ``bare`` is the disk alone: it writes
-the same number of bytes in the same way, over space that was written before.
+the same number of bytes in the same way, over space that was written before. The reported time is that of one
+record: the time of a round, divided by the number of writers.
 """
 
 from __future__ import annotations
 
 import mmap
 import os
+import statistics
+import timeit
 from pathlib import Path
 
 import pytest
-from pytest_benchmark.fixture import BenchmarkFixture
 
+from harness.report import Report
 from paxos.log._segments import LogStore
 from spares import wait_for_spares
 
@@ -38,7 +41,7 @@ def rounds_for(writers: int, tiny: bool) -> int:
 
 @pytest.mark.parametrize("direct", MODES.values(), ids=MODES)
 @pytest.mark.parametrize("writers", WRITERS)
-def test_waiting_writers(benchmark: BenchmarkFixture, tmp_path: Path, tiny: bool, writers: int, direct: bool) -> None:
+def test_waiting_writers(report: Report, tmp_path: Path, tiny: bool, writers: int, direct: bool) -> None:
     rounds = rounds_for(writers, tiny)
     with LogStore(tmp_path, 1, segment_size=1 << 20 if tiny else SEGMENT, direct=direct) as log:
         # Otherwise the preparation of the next segment would share the disk with the first rounds.
@@ -53,8 +56,7 @@ def test_waiting_writers(benchmark: BenchmarkFixture, tmp_path: Path, tiny: bool
             log.flush()
 
         before = log.counters()
-        benchmark.group = f"log, {writers} waiting"
-        benchmark.pedantic(write, rounds=rounds, iterations=1)
+        times = timeit.repeat(write, repeat=rounds, number=1)
         after = log.counters()
         assert not log.pending, "records are not durable after a flush"
         mode = log.mode
@@ -64,19 +66,19 @@ def test_waiting_writers(benchmark: BenchmarkFixture, tmp_path: Path, tiny: bool
     assert counts["bytes"] == done * write_size(writers), (
         "more was written than records, a head, and padding to a block"
     )
-    benchmark.extra_info.update(
-        mode=mode,
-        writes_per_record=counts["writes"] / instance,
-        bytes_per_record=counts["bytes"] / instance,
-        share_in_sync=counts["time_ns"] / (benchmark.stats.stats.total * 1e9) if benchmark.stats is not None else 0.0,
-    )
-    if benchmark.stats is not None:
-        benchmark.extra_info["records_per_s"] = writers / benchmark.stats.stats.median
+    figures = {
+        "mode": mode,
+        "writes_per_record": counts["writes"] / instance,
+        "bytes_per_record": counts["bytes"] / instance,
+        "share_in_sync": counts["time_ns"] / (sum(times) * 1e9),
+        "records_per_s": writers / statistics.median(times),
+    }
+    report.times(f"log, {writers} waiting", (each / writers for each in times), figures)
 
 
 @pytest.mark.parametrize("direct", MODES.values(), ids=MODES)
 @pytest.mark.parametrize("writers", WRITERS)
-def test_bare(benchmark: BenchmarkFixture, tmp_path: Path, tiny: bool, writers: int, direct: bool) -> None:
+def test_bare(report: Report, tmp_path: Path, tiny: bool, writers: int, direct: bool) -> None:
     """The lower bound: a write of as many bytes, without a log."""
     size, rounds = write_size(writers), rounds_for(writers, tiny)
     path = tmp_path / "bare"
@@ -107,8 +109,7 @@ def test_bare(benchmark: BenchmarkFixture, tmp_path: Path, tiny: bool, writers: 
                     os.fdatasync(descriptor)
                 at += size
 
-            benchmark.group = f"log, {writers} waiting"
-            benchmark.pedantic(write, rounds=rounds, iterations=1)
+            times = timeit.repeat(write, repeat=rounds, number=1)
     finally:
         os.close(descriptor)
-    benchmark.extra_info["mode"] = mode
+    report.times(f"log, {writers} waiting", (each / writers for each in times), {"mode": mode})

@@ -1,7 +1,8 @@
 """Clients write while the members change: three nodes become five and three again, then each is replaced once.
 
 For each kind of change, the figures are the longest time between two acknowledged writes of a steady load, and how long
-the change took. Both are measured from just before the change until it is in force at all nodes.
+the change took. Both are measured from just before the change until it is in force at all nodes. The
+reported times are the pauses of all changes.
 """
 
 from __future__ import annotations
@@ -14,10 +15,13 @@ from collections import defaultdict
 from collections.abc import Awaitable, Sequence
 from pathlib import Path
 
-from pytest_benchmark.fixture import BenchmarkFixture
+import pytest
 
 import paxos
-from paxos.cli.processes import free_ports
+from harness.report import Report
+from ports import free_ports
+
+pytestmark = pytest.mark.long
 
 CLIENTS = 4  # at each of the first three nodes, and later at their replacements
 
@@ -135,25 +139,20 @@ class Fleet:
                 await node.close()
 
 
-def test_members(benchmark: BenchmarkFixture, tmp_path: Path, tiny: bool) -> None:
+def test_members(report: Report, tmp_path: Path, tiny: bool) -> None:
     """Clients write at three nodes during the changes. No write fails, and no acknowledged write is lost."""
-    fleets: list[Fleet] = []
-
-    def play() -> None:
-        fleets.append(Fleet(tmp_path / str(len(fleets))))
-        asyncio.run(fleets[-1].run())
-
-    benchmark.pedantic(play, rounds=1 if tiny else 5, iterations=1)
+    fleets = [Fleet(tmp_path / str(number)) for number in range(1 if tiny else 5)]
+    for fleet in fleets:
+        asyncio.run(fleet.run())
+    failed = sum(fleet.failed for fleet in fleets)
+    figures = {"writes": sum(len(fleet.written) for fleet in fleets), "failed writes": failed}
+    pauses = []
     for kind in ("add", "remove", "replace"):
-        gaps = [gap * 1000 for fleet in fleets for gap in fleet.gaps[kind]]
-        times = [length * 1000 for fleet in fleets for length in fleet.times[kind]]
-        benchmark.extra_info.update(
-            {
-                f"{kind}: gap p50 ms": round(statistics.median(gaps), 1),
-                f"{kind}: gap max ms": round(max(gaps), 1),
-                f"{kind}: in force after p50 ms": round(statistics.median(times), 1),
-            }
-        )
-    benchmark.extra_info["writes"] = sum(len(fleet.written) for fleet in fleets)
-    benchmark.extra_info["failed writes"] = failed = sum(fleet.failed for fleet in fleets)
+        gaps = [gap for fleet in fleets for gap in fleet.gaps[kind]]
+        times = [length for fleet in fleets for length in fleet.times[kind]]
+        figures[f"{kind}: gap p50 ms"] = 1000 * statistics.median(gaps)
+        figures[f"{kind}: gap max ms"] = 1000 * max(gaps)
+        figures[f"{kind}: in force after p50 ms"] = 1000 * statistics.median(times)
+        pauses += gaps
+    report.times("pauses of writes", pauses, figures)
     assert failed == 0

@@ -21,15 +21,18 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from bench_overload import NODES, Overloaded
-from pytest_benchmark.fixture import BenchmarkFixture
-from slow_disk import Delays
 
-from paxos.cli.bench_load import percentile
+from harness import overload
+from harness.load import percentile, run
+from harness.machines import LengthWithoutCheckpoints
+from harness.nodes import NODES, TRIES, Nodes
+from harness.report import Report
+from harness.slow_disk import Delays
+
+pytestmark = pytest.mark.long
 
 SIZE = 100
 TIMES = 10
-TRIES = 5
 
 
 @dataclass(frozen=True)
@@ -58,42 +61,43 @@ CASES = {
 class Turns:
     """Measures the peak and the overload in turns."""
 
-    def __init__(self, nodes: Overloaded, case: Case, tiny: bool) -> None:
+    def __init__(self, nodes: Nodes, case: Case, tiny: bool) -> None:
         self.nodes = nodes
         self.case = case
-        self.peak_seconds = 0.3 if tiny else 2.0
+        self.peak_seconds = 0.2 if tiny else 2.0
         self.seconds = 3 * case.max_wait if tiny else max(5.0, 8 * case.max_wait)
+        call = "propose(bytes)" if case.batch == 1 else "propose_many(bytes)"
+        self.calls = {"call": call, "size": SIZE, "batch": case.batch}
         self.found: list[dict[str, Any]] = []
         self.clients = case.clients[0] if tiny else max(case.clients, key=lambda clients: self.peak(clients)[0])
 
     def at(self) -> list[int]:
-        return list(self.nodes.processes) if self.case.everywhere else [self.nodes.master()]
+        return list(self.nodes.members) if self.case.everywhere else [self.nodes.master()]
 
     def peak(self, clients: int) -> tuple[float, int]:
         """Values a second, and the number of refused calls."""
-        found = self.nodes.tell(
-            self.at(), do="peak", size=SIZE, batch=self.case.batch, clients=clients,
-            seconds=self.peak_seconds,
-        )  # fmt: skip
-        return sum(one["per_s"] for one in found), sum(one["refused"] for one in found)
+        found = self.nodes.call_at(
+            self.at(), run, **self.calls, clients=clients, seconds=self.peak_seconds, warmup=self.peak_seconds / 4,
+            timeout=overload.TIMEOUT,
+        ).values()  # fmt: skip
+        return sum(one["values_per_s"] for one in found), sum(sum(one["errors"].values()) for one in found)
 
     def turn(self) -> None:
         for _ in range(TRIES):
             before = self._elections()
             peak, refused = self.peak(self.clients)
             at = self.at()
-            loads = self.nodes.tell(
-                at, do="offer", size=SIZE, batch=self.case.batch, rate=TIMES * peak / len(at),
-                seconds=self.seconds,
-            )  # fmt: skip
+            loads = self.nodes.call_at(
+                at, overload.offer, **self.calls, rate=TIMES * peak / len(at), seconds=self.seconds
+            )
             # If the master changes, calls under way may end with an unknown outcome. Such a turn does not count.
             if self._elections() == before and not refused:
-                self.found.append(self._judged(peak, loads))
+                self.found.append(self._judged(peak, list(loads.values())))
                 return
         pytest.fail(f"each of {TRIES} turns had an election, or a refusal at the peak")
 
     def _elections(self) -> int:
-        return sum(int(status["elections"]) for status in self.nodes.statuses().values())
+        return sum(counts["elections"] for counts in self.nodes.counters().values())
 
     def _judged(self, peak: float, loads: list[dict[str, Any]]) -> dict[str, Any]:
         case = self.case
@@ -121,21 +125,21 @@ class Turns:
 
 
 @pytest.mark.parametrize("name", CASES)
-def test_ten_times_the_peak(benchmark: BenchmarkFixture, tmp_path: Path, tiny: bool, name: str) -> None:
+def test_ten_times_the_peak(report: Report, tmp_path: Path, tiny: bool, name: str) -> None:
+    """The reported time is that of one completed value during the overload."""
     case = CASES[name]
     if tiny:
         case = replace(case, max_wait=min(case.max_wait, 0.2))
     delays = Delays(tmp_path, range(1, NODES + 1))
     options = {"max_wait": case.max_wait, **case.options}
-    with Overloaded(tmp_path, options, delays.environments) as nodes:
-        nodes.master()
-        for node in nodes.processes:
+    with Nodes(tmp_path, LengthWithoutCheckpoints, each=delays.settings, **options) as nodes:
+        for node in nodes.members:
             delays.set(node, case.delay)
         turns = Turns(nodes, case, tiny)
-        benchmark.group = "overload"
-        benchmark.pedantic(turns.turn, rounds=1 if tiny else 5, iterations=1)
+        for _ in range(1 if tiny else 5):
+            turns.turn()
     found = turns.found
-    benchmark.extra_info.update(
+    figures = dict(
         max_wait=case.max_wait,
         peak_per_s=statistics.median(one["peak"] for one in found),
         offered_over_peak=statistics.median(one["offered"] for one in found),
@@ -148,3 +152,5 @@ def test_ten_times_the_peak(benchmark: BenchmarkFixture, tmp_path: Path, tiny: b
         most_calls_under_way=max(one["most"] for one in found),
         turns=len(found),
     )
+    # On a very busy machine, no call may end within the short overload of a tiny run.
+    report.times("overload", (1 / max(one["goodput"] * one["peak"], 1) for one in found), figures)

@@ -26,8 +26,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from pytest_benchmark.fixture import BenchmarkFixture
 
+from harness.report import Report
 from netns import Network
 from paxos import Options
 from paxos.cli.resp_client import ReplyError, RespClient
@@ -243,7 +243,7 @@ class Trial:
             begun = time.monotonic()
             await asyncio.to_thread(self.network.cut_all, links)
             cutting = time.monotonic() - begun
-            found = await self._look(clients, able, ballots, begun, cutting, peace, master)
+            found = await self._watch(clients, able, ballots, begun, cutting, peace, master)
             await asyncio.to_thread(self.network.heal)
             load.cancel()
             await self.calm(clients, links=False)
@@ -256,7 +256,7 @@ class Trial:
             await clients.close()
             self.network.heal()
 
-    async def _look(
+    async def _watch(
         self, clients: Clients, able: set[int], ballots: int, begun: float, cutting: float, peace: float, master: int
     ) -> Found:
         behind = begun + cutting
@@ -272,7 +272,10 @@ class Trial:
                 masters += known != int(name)
                 known = int(name)
             served = clients.first(behind, able)
-            if now - max(last, behind) >= peace and clients.first(max(last, behind), able).keys() == able:
+            # A master may be handing over just now, before its successor has raised a ballot.
+            leading = [node for node, info in infos.items() if info["paxos_role"] == "master" and node in able]
+            peaceful = now - max(last, behind) >= peace and len(leading) == 1
+            if peaceful and clients.first(max(last, behind), able).keys() == able:
                 break
             if now - begun > DEADLINE:
                 assert served, f"no node that reaches a majority acknowledges a write: {clients.outcomes}"
@@ -280,10 +283,9 @@ class Trial:
                     f"of nodes {able} only {set(served)} acknowledge writes: {clients.outcomes}"
                 )
                 assert now - last >= peace, f"the master keeps changing: {raised - ballots} new ballots, {infos}"
+                assert len(leading) == 1, f"{leading} of {able} are masters"
                 raise AssertionError(f"the master stays the same, but not all of {able} acknowledge writes: {infos}")
             await asyncio.sleep(0.02)
-        leading = [node for node, info in infos.items() if info["paxos_role"] == "master" and node in able]
-        assert len(leading) == 1, f"{leading} of {able} are masters"
         return Found(
             cutting, min(served.values()) - begun, max(served.values()) - begun, last - begun, raised - ballots, masters
         )
@@ -328,20 +330,18 @@ CASES = [
 ]
 
 
+@pytest.mark.long
 @pytest.mark.namespaces
 @pytest.mark.parametrize(("size", "cut"), CASES, ids=lambda of: str(getattr(of, "__name__", of)))
-def test_cut_in_part(
-    benchmark: BenchmarkFixture, trial_of: Callable[[int], Trial], tiny: bool, size: int, cut: Cut
-) -> None:
+def test_cut_in_part(report: Report, trial_of: Callable[[int], Trial], tiny: bool, size: int, cut: Cut) -> None:
+    """The reported times are those until all nodes that reach a majority acknowledge writes."""
     peace, times = (0.3, 1) if tiny else (3.0, 7)
-    benchmark.group = "partial partitions"
     if tiny and cut in (constrained, master_does_not_hear, one_link_out):
         # These take seconds each, and the other cases are of the same kinds.
-        benchmark.pedantic(time.perf_counter, rounds=1)
+        report.times("partial partitions", [0.0], {})
         return
     trial = trial_of(5 if tiny else size)  # a tiny run uses one cluster for all cases
-    found: list[Found] = []
-    benchmark.pedantic(lambda: found.append(asyncio.run(trial.cut(cut, peace))), rounds=times, iterations=1)
+    found = [asyncio.run(trial.cut(cut, peace)) for _ in range(times)]
     figures: dict[str, Any] = {"times": times, "goal ms": GOAL * 1000}
     for name, values in (
         ("writes continue", [one.first for one in found]),
@@ -355,4 +355,4 @@ def test_cut_in_part(
     figures["changes of the master: most"] = max(one.masters for one in found)
     figures["ballots raised: most"] = max(one.ballots for one in found)
     figures["last ballot after the goal: times"] = sum(one.settled > GOAL for one in found)
-    benchmark.extra_info.update(figures)
+    report.times("partial partitions", (one.all for one in found), figures)

@@ -1,6 +1,7 @@
 """Linearizable reads through the service beside writes, single reads in a node's process, and reads under a lease.
 
-Windows of both kinds take turns, so that other work on the machine affects both.
+Windows of both kinds take turns, so that other work on the machine affects both. ``test_cluster.py`` has the reads
+of the default set.
 """
 
 from __future__ import annotations
@@ -8,29 +9,27 @@ from __future__ import annotations
 import asyncio
 import statistics
 import time
-from collections.abc import Iterator
+from collections.abc import Callable
 from pathlib import Path
-from typing import Any
 
 import hiredis
 import pytest
-from bench_nodes import Nodes
-from bench_running import Running
-from pytest_benchmark.fixture import BenchmarkFixture
 
 import paxos
+from harness.nodes import STEP, TRIES, Nodes
+from harness.report import Report
+from harness.service import Service
 from nodes import cluster, master_of
 from paxos import Options
-from paxos.cli.processes import NodeProcess, free_ports
-from paxos.cli.resp_client import ReplyError, RespClient
+from paxos.cli.resp_client import ReplyError
 
 CONNECTIONS = 50
 SIZE = 100
-STEP = 30.0  # seconds for each step whose time does not depend on the length of a window
-TRIES = 5
 # Three times the frames a second of three idle nodes: heartbeats to two followers every 50 ms, and their answers.
 BACKGROUND = 3 * 2 * 2 / Options().heartbeat
 LEASE = 5.0  # seconds; a shorter pause of the whole machine does not end the lease
+
+pytestmark = pytest.mark.long
 
 
 class Client(asyncio.Protocol):
@@ -56,103 +55,51 @@ class Client(asyncio.Protocol):
             self.transport.write(self.command)
 
 
-class Service(Running):
-    """Three ``paxos serve`` processes. Use it as a context manager."""
+async def service_window(service: Service, at: int, command: bytes, seconds: float, warmup: float) -> dict[str, float]:
+    """Runs CONNECTIONS clients at a node. Returns replies a second, and the growth of the counters of all nodes."""
+    loop, port = asyncio.get_running_loop(), service.ports[at]
+    clients = [
+        (await loop.create_connection(lambda: Client(command), "127.0.0.1", port))[1] for _ in range(CONNECTIONS)
+    ]
+    await asyncio.sleep(warmup)
+    before = await service.info()
+    began, earlier = time.perf_counter(), sum(client.replies for client in clients)
+    await asyncio.sleep(seconds)
+    async with asyncio.timeout(STEP):
+        while not (replies := sum(client.replies for client in clients) - earlier):
+            await asyncio.sleep(0.01)
+    spent = time.perf_counter() - began
+    after = await service.info()
+    for client in clients:
+        client.transport.abort()
+        assert not client.errors, client.errors[0]
 
-    def __init__(self, directory: Path) -> None:
-        super().__init__()
-        ports = free_ports(6)
-        cluster = {number: f"127.0.0.1:{port}" for number, port in enumerate(ports[:3], 1)}
-        self.nodes = {number: NodeProcess(number, cluster, ports[2 + number], directory) for number in cluster}
-        self.master = 0
+    def grown(name: str) -> int:
+        return sum(int(after[number][name]) - int(before[number][name]) for number in before)
 
-    async def _stop(self) -> None:
-        for node in self.nodes.values():
-            node.kill()
-
-    async def _start(self) -> None:
-        for node in self.nodes.values():
-            node.start(detached=False)
-        async with asyncio.timeout(STEP):
-            while True:
-                try:
-                    found = await self.info()
-                    named = {fields["paxos_master_id"] for fields in found.values()}
-                    if len(named) == 1 and "0" not in named:
-                        self.master = int(named.pop())
-                        client = await RespClient.connect(self.nodes[self.master].resp_port)
-                        await client.call("SET", "k", b"v" * SIZE)
-                        client.close()
-                        return
-                except (OSError, ReplyError):
-                    pass
-                await asyncio.sleep(0.05)
-
-    async def info(self) -> dict[int, dict[str, str]]:
-        found = {}
-        for number, node in self.nodes.items():
-            client = await RespClient.connect(node.resp_port)
-            found[number] = await client.info()
-            client.close()
-        return found
-
-    def window(self, at: int, command: bytes, seconds: float, warmup: float) -> dict[str, float]:
-        """Runs CONNECTIONS clients at a node. Returns replies a second, and the growth of the counters of all nodes."""
-        return self._runner.run(self._window(at, command, seconds, warmup))
-
-    async def _window(self, at: int, command: bytes, seconds: float, warmup: float) -> dict[str, float]:
-        loop = asyncio.get_running_loop()
-        port = self.nodes[at].resp_port
-        clients = [
-            (await loop.create_connection(lambda: Client(command), "127.0.0.1", port))[1] for _ in range(CONNECTIONS)
-        ]
-        await asyncio.sleep(warmup)
-        before = await self.info()
-        began, replies = time.perf_counter(), sum(client.replies for client in clients)
-        await asyncio.sleep(seconds)
-        replies = sum(client.replies for client in clients) - replies
-        spent = time.perf_counter() - began
-        after = await self.info()
-        for client in clients:
-            client.transport.abort()
-            assert not client.errors, client.errors[0]
-
-        def grown(name: str) -> int:
-            return sum(int(after[number][name]) - int(before[number][name]) for number in before)
-
-        names = ("paxos_log_writes", "paxos_commits", "paxos_reads", "paxos_read_rounds", "paxos_elections")
-        return {"replies_per_s": replies / spent, **{name.removeprefix("paxos_"): grown(name) for name in names}}
-
-
-@pytest.fixture(scope="module")
-def service(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Service]:
-    with Service(tmp_path_factory.mktemp("service")) as started:
-        yield started
+    names = ("paxos_log_writes", "paxos_commits", "paxos_reads", "paxos_read_rounds", "paxos_elections")
+    return {"replies_per_s": replies / spent, **{name.removeprefix("paxos_"): grown(name) for name in names}}
 
 
 @pytest.mark.parametrize("where", ["master", "follower"])
-def test_get_beside_set(benchmark: BenchmarkFixture, service: Service, tiny: bool, where: str) -> None:
-    """50 connections, each with one command under way."""
+def test_get_beside_set(report: Report, service: Service, tiny: bool, where: str) -> None:
+    """50 connections, each with one command under way. The reported time is that of one GET."""
     seconds, warmup, turns = (0.1, 0.3, 1) if tiny else (2.0, 0.5, 5)
-    at = service.master if where == "master" else next(number for number in service.nodes if number != service.master)
+    at = asyncio.run(service.master() if where == "master" else service.follower())
     commands = {
         "set": hiredis.pack_command(("SET", "k", b"v" * SIZE)),
         "get": hiredis.pack_command(("GET", "k")),
     }
     windows: dict[str, list[dict[str, float]]] = {"set": [], "get": []}
-
-    def turn() -> None:
+    for _ in range(turns):
         for kind, command in commands.items():
             for _ in range(TRIES):
-                found = service.window(at, command, seconds, warmup)
+                found = asyncio.run(service_window(service, at, command, seconds, warmup))
                 if not found["elections"]:
                     windows[kind].append(found)
                     break
             else:
                 pytest.fail(f"each of {TRIES} windows had an election: {found}")
-
-    benchmark.group = f"service, {CONNECTIONS} connections, {SIZE} bytes"
-    benchmark.pedantic(turn, rounds=turns, iterations=1)
     for found in windows["get"]:
         assert found["log_writes"] == 0, f"reads cost log writes: {found}"
         assert found["commits"] == 0
@@ -160,7 +107,7 @@ def test_get_beside_set(benchmark: BenchmarkFixture, service: Service, tiny: boo
         share = 1.0 if tiny else 0.2
         assert found["read_rounds"] <= share * found["reads"], f"reads do not share their rounds: {found}"
     rates = {kind: statistics.median(found["replies_per_s"] for found in windows[kind]) for kind in windows}
-    benchmark.extra_info.update(
+    figures = dict(
         set_per_s=rates["set"],
         get_per_s=rates["get"],
         get_over_set=rates["get"] / rates["set"],
@@ -169,56 +116,39 @@ def test_get_beside_set(benchmark: BenchmarkFixture, service: Service, tiny: boo
         / sum(found["reads"] for found in windows["get"]),
         turns=turns,
     )
+    times = (1 / found["replies_per_s"] for found in windows["get"])
+    report.times(f"service, {CONNECTIONS} connections", times, figures)
 
 
-@pytest.mark.parametrize("at_master", [True, False], ids=["master", "follower"])
-def test_one_client(benchmark: BenchmarkFixture, nodes: Nodes, tiny: bool, at_master: bool) -> None:
+@pytest.mark.parametrize("where", ["master", "follower"])
+def test_one_reader(report: Report, start_nodes: Callable[..., Nodes], tiny: bool, where: str) -> None:
     """One call at a time: ``await node.read(…)`` at a node, beside ``await node.propose(…)`` at the master."""
-    seconds, warmup, turns = (0.05, 0.3, 1) if tiny else (1.0, 0.5, 5)
-    proposals: list[dict[str, Any]] = []
-    reads: list[dict[str, Any]] = []
-
-    def turn() -> None:
-        for _ in range(TRIES):
-            proposed = nodes.load(clients=1, value_size=SIZE, seconds=seconds, warmup=warmup)
-            read = nodes.reads(clients=1, at_master=at_master, seconds=seconds, warmup=warmup)
-            if proposed["calm"] and read["calm"]:
-                proposals.append(proposed)
-                reads.append(read)
-                return
-        pytest.fail(f"each of {TRIES} turns had an election or a refusal")
-
-    benchmark.group = "one client"
-    benchmark.pedantic(turn, rounds=turns, iterations=1)
+    seconds, warmup, turns = (0.05, 0.0, 1) if tiny else (1.0, 0.5, 5)
+    nodes = start_nodes()
+    proposals, reads = [], []
+    for _ in range(turns):
+        proposals.append(nodes.steady_window(clients=1, seconds=seconds, warmup=warmup))
+        at = nodes.master() if where == "master" else nodes.follower()
+        reads.append(nodes.steady_window("read(bytes)", at=at, clients=1, seconds=seconds, warmup=warmup))
     for found in reads:
-        assert found["log_writes"] == 0, f"reads cost log writes: {found}"
-        # The nodes' counters are not read at the same moment, so a few reads or rounds are in one count only.
-        assert found["read_rounds_per_read"] < 1.5, "more than one round per read"
+        assert found["syncs_per_value"] == 0, f"reads cost log writes: {found}"
+        assert found["rtts_per_value"] < 1.5, "more than one round per read"
         # A round goes to two followers and back. A read at another node also goes to the master and back.
-        heartbeats = BACKGROUND / found["reads_per_s"]
-        assert found["messages_per_read"] < 1.5 * (4 if at_master else 6) + heartbeats, f"too many messages: {found}"
-    for name in ("p50_ms", "p99_ms"):
-        benchmark.extra_info[f"read_{name}"] = statistics.median(found[name] for found in reads)
-        benchmark.extra_info[f"propose_{name}"] = statistics.median(found[name] for found in proposals)
-    for name in ("reads_per_s", "read_rounds_per_read", "messages_per_read"):
-        benchmark.extra_info[name] = statistics.median(found[name] for found in reads)
-    benchmark.extra_info["turns"] = turns
+        most = 1.5 * (4 if where == "master" else 6) + BACKGROUND * found["all_seconds"] / found["all_values"]
+        assert found["messages_per_value"] < most, f"too many messages: {found}"
+    beside = {f"propose_{name}": statistics.median(one[name] for one in proposals) for name in ("p50_ms", "p99_ms")}
+    report.windows("three nodes, 1 outstanding", reads, **beside)
 
 
-@pytest.mark.parametrize("clients", [1000])
-def test_1000_clients(benchmark: BenchmarkFixture, nodes: Nodes, tiny: bool, clients: int) -> None:
+def test_1000_readers(report: Report, start_nodes: Callable[..., Nodes], tiny: bool) -> None:
     """Many calls at the master, which share the rounds."""
-    seconds, warmup, turns = (0.05, 0.3, 1) if tiny else (2.0, 0.5, 3)
-    found: list[dict[str, Any]] = []
-    benchmark.group = "1,000 clients"
-    benchmark.pedantic(
-        lambda: found.append(nodes.reads(clients=clients, seconds=seconds, warmup=warmup)), rounds=turns, iterations=1
-    )
-    for window in found:
-        assert window["log_writes"] == 0
-        assert window["read_rounds_per_read"] < 0.2
-    middle = sorted(found, key=lambda window: float(window["reads_per_s"]))[len(found) // 2]
-    benchmark.extra_info.update(middle, turns=turns)
+    seconds, warmup, turns = (0.05, 0.0, 1) if tiny else (2.0, 0.5, 3)
+    nodes = start_nodes()
+    windows = [nodes.steady_window("read(bytes)", clients=1000, seconds=seconds, warmup=warmup) for _ in range(turns)]
+    for window in windows:
+        assert window["syncs_per_value"] == 0
+        assert window["rtts_per_value"] < 0.2
+    report.windows("three nodes, 1,000 outstanding", windows)
 
 
 class Table(paxos.StateMachine):
@@ -265,7 +195,7 @@ async def _leased_reads(master: paxos.Node, nodes: list[paxos.Node], batch: int,
 
 
 @pytest.mark.parametrize("batch", [1, 100], ids=["read", "read_many_100"])
-def test_leased(benchmark: BenchmarkFixture, tmp_path: Path, tiny: bool, batch: int) -> None:
+def test_leased(report: Report, tmp_path: Path, tiny: bool, batch: int) -> None:
     """Reads under a lease at the master, whose state machine looks up a key. The idle other nodes share the process."""
     seconds, turns = (0.1, 1) if tiny else (2.0, 5)
     windows: list[dict[str, float]] = []
@@ -294,15 +224,14 @@ def test_leased(benchmark: BenchmarkFixture, tmp_path: Path, tiny: bool, batch: 
             for _ in range(turns):
                 windows.append(await _leased_reads(master, list(nodes.values()), batch, seconds))
 
-    benchmark.group = "leases"
-    benchmark.pedantic(lambda: asyncio.run(main()), rounds=1, iterations=1)
+    asyncio.run(main())
     for found in windows:
         assert found["reads"] == found["asked"], f"the state machine did not answer all reads: {found}"
         assert found["log_writes"] == found["commits"] == 0, f"reads cost log writes: {found}"
         assert found["read_rounds"] == 0, f"reads under a lease needed rounds: {found}"
         assert found["frames_sent"] <= BACKGROUND * found["seconds"] + 50, f"reads cost messages: {found}"
     rates = [found["reads_per_s"] for found in windows]
-    benchmark.extra_info.update(
+    figures = dict(
         reads_per_s=statistics.median(rates),
         reads_per_s_worst=min(rates),
         ns_per_read=1e9 / statistics.median(rates),
@@ -311,3 +240,4 @@ def test_leased(benchmark: BenchmarkFixture, tmp_path: Path, tiny: bool, batch: 
         read_rounds=sum(found["read_rounds"] for found in windows),
         turns=turns,
     )
+    report.times("leases", (1 / rate for rate in rates), figures)

@@ -13,9 +13,8 @@ from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import Any
 
-from pytest_benchmark.fixture import BenchmarkFixture
-
 import paxos
+from harness.report import Report
 from nodes import DEADLINE, book
 
 VALUE = b"v" * 100
@@ -47,8 +46,8 @@ class Caller(Echo):
         self.answer.set_result(data)
 
 
-async def measure(path: Path, rounds: int) -> dict[str, float]:
-    """Returns the median time of each kind of call in microseconds."""
+async def measure(path: Path, rounds: int) -> dict[str, list[float]]:
+    """Returns the seconds of all calls, by kind."""
     loop = asyncio.get_running_loop()
     serve = f"unix:{path}/node.sock"
     times: dict[str, list[float]] = {}
@@ -72,14 +71,12 @@ async def measure(path: Path, rounds: int) -> dict[str, float]:
                 await call()
                 times.setdefault(name, []).append(time.perf_counter() - began)
         echo.transport.close()
-    return {f"{name}_us": 1e6 * statistics.median(found) for name, found in times.items()}
+    return times
 
 
-def test_one_call_of_a_client(benchmark: BenchmarkFixture, tmp_path: Path, tiny: bool) -> None:
-    found: dict[str, float] = {}
-    benchmark.group = "other processes"
-    benchmark.pedantic(
-        lambda: found.update(asyncio.run(measure(tmp_path, 20 if tiny else 5000))), rounds=1, iterations=1
-    )
+def test_one_call_of_a_client(report: Report, tmp_path: Path, tiny: bool) -> None:
+    """The reported time is that of one proposal of the client."""
+    times = asyncio.run(measure(tmp_path, 20 if tiny else 5000))
+    found = {f"{name}_us": 1e6 * statistics.median(each) for name, each in times.items()}
     added = found["propose_by_client_us"] - found["propose_here_us"]
-    benchmark.extra_info.update(found, added_over_echo=added / found["echo_us"])
+    report.times("other processes", times["propose_by_client"], found | {"added_over_echo": added / found["echo_us"]})

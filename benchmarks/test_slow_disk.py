@@ -5,9 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 import pytest
-from bench_nodes import NODES, Nodes, figures
-from pytest_benchmark.fixture import BenchmarkFixture
-from slow_disk import Delays
+
+from harness.nodes import NODES, Nodes
+from harness.report import Report
+from harness.slow_disk import Delays
+
+pytestmark = pytest.mark.long
 
 
 class SlowDisks:
@@ -21,7 +24,7 @@ class SlowDisks:
         """``all=`` sets the delay of every disk. ``follower=`` sets it for one follower, and 0 for the other nodes."""
         slow = set(self._delays.files)
         if "follower" in microseconds:
-            slow = {max(slow - {self.nodes.master})}
+            slow = {self.nodes.follower()}
         (delay,) = microseconds.values()
         for node in self._delays.files:
             self._delays.set(node, delay if node in slow else 0)
@@ -34,7 +37,7 @@ class SlowDisks:
 def slow_disks(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SlowDisks]:
     folder = tmp_path_factory.mktemp("slow")
     delays = Delays(folder, range(1, NODES + 1))
-    with Nodes(folder, delays.environments) as nodes:
+    with Nodes(folder, each=delays.settings) as nodes:
         yield SlowDisks(nodes, delays)
 
 
@@ -42,25 +45,15 @@ def slow_disks(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SlowDisks]:
 @pytest.mark.parametrize("delay", [2000, 10_000], ids=["2ms", "10ms"])
 @pytest.mark.parametrize("where", ["all", "follower"])
 def test_slow_disk(
-    benchmark: BenchmarkFixture, slow_disks: SlowDisks, tiny: bool, where: str, delay: int, clients: int, batch: int
+    report: Report, slow_disks: SlowDisks, tiny: bool, where: str, delay: int, clients: int, batch: int
 ) -> None:
     slow_disks.set(**{where: delay})
-    windows = []
-
-    def window() -> None:
-        windows.append(
-            slow_disks.nodes.load(
-                clients=clients, batch=batch, seconds=0.1 if tiny else 1.5, warmup=0.02 if tiny else 0.5
-            )
-        )
-
-    benchmark.group = f"disk of {delay // 1000} ms a sync, {where}"
-    benchmark.pedantic(window, rounds=1)
-    (found,) = windows
-    benchmark.extra_info.update(figures(windows), elections=found["elections"])
-    assert found["rtts_per_value"] == pytest.approx(1.0, abs=1e-9) or found["elections"], (
-        "not one message round per value"
-    )
+    seconds, warmup = (0.05, 0.0) if tiny else (1.5, 0.5)
+    call = "propose(bytes)" if batch == 1 else "propose_many(bytes)"
+    found = slow_disks.nodes.window(call, clients=clients, batch=batch, seconds=seconds, warmup=warmup)
+    report.windows(f"disk of {delay // 1000} ms a sync, {where}", [found])
+    at_master = found["counts"][found["master"]]
+    assert at_master["rounds"] == at_master["proposed_values"] or found["elections"], "not one message round per value"
     for node, microseconds in slow_disks.delays().items():
         counts = found["counts"][node]
         if microseconds and counts["log_writes"] > 1:

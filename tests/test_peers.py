@@ -50,9 +50,20 @@ def test_goals_are_judged_by_medians(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.programs
+def test_the_readme_has_the_rows_that_publish_writes(monkeypatch: pytest.MonkeyPatch) -> None:
+    """``--publish`` replaces the table. So a row without a system would be lost, and each row must name its call."""
+    monkeypatch.syspath_prepend(TOP / "benchmarks")
+    systems = importlib.import_module("peers.systems")
+    titles = [system.title for system in (systems.ours("", TOP, {}) | systems.PEERS).values() if "1" in system.loads]
+    table = (TOP / "README.md").read_text().partition("<!-- peers: summary -->")[2].partition("<!-- end -->")[0]
+    assert [row.split("|")[1].strip() for row in table.strip().splitlines()[2:]] == titles
+    assert {"this library, propose(bytes), asyncio", "this library, execute(command), asyncio"} <= set(titles)
+
+
+@pytest.mark.programs
 @pytest.mark.processes
 def test_a_run_measures_what_it_can_and_names_the_rest(tmp_path: Path) -> None:
-    names = ["uvloop", "serve-asyncio", "pysyncobj", "redis"]
+    names = ["uvloop", "execute", "serve-asyncio", "pysyncobj", "redis"]
     # This checkout fails at its import, which shows that the nodes load it.
     other = tmp_path / "other/paxos"
     other.mkdir(parents=True)

@@ -91,7 +91,7 @@ Examples:
 @click.option("--checkout", type=click.Path(exists=True, file_okay=False, path_type=Path),
               help="Add another built checkout, as the systems other-asyncio, other-serve-asyncio and so on.")  # fmt: skip
 @click.option("--option", multiple=True, metavar="NAME=VALUE",
-              help="Add the library with this option of Node.open, as tuned-asyncio and tuned-uvloop.")  # fmt: skip
+              help="Add the library with this option of Node.open, as tuned-asyncio and so on.")  # fmt: skip
 @click.option("--windows", type=click.IntRange(1), default=WINDOWS, show_default=True, help="Windows for each figure.")
 @click.option("--seconds", type=click.FloatRange(0.1), default=1.3, show_default=True, help="Length of a window.")
 @click.option("--warmup", type=click.FloatRange(0), default=0.3, show_default=True, help="Seconds before a window.")

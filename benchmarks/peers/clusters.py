@@ -6,13 +6,18 @@ import asyncio
 import contextlib
 import csv
 import json
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import asdict
 from pathlib import Path
 from subprocess import PIPE
+from typing import Any
 
 import psutil
 
+from harness import probes
+from harness.load import run
+from harness.store import Store
+from harness.worker import request, settings
 from paxos.cli.bench import STEP, BenchFailed, Worker, find_master
 from paxos.cli.bench_load import LoadOptions
 from paxos.cli.processes import free_ports
@@ -101,6 +106,54 @@ class Embedded(Cluster):
         if result["values"]:
             figures["cpu_s"] = (after - before) / result["values"] * 100_000
         return figures | {name: value for name, value in result.items() if value and name != "loop"}
+
+
+class Commands(Cluster):
+    """Three nodes of ``harness.worker``. The load calls ``execute`` with a typed command, in the master's process."""
+
+    async def start(self) -> None:
+        cluster = addresses()
+        self._nodes = {
+            number: await self.spawn(settings(number, cluster, self.directory / str(number), Store, **self.options))
+            for number in cluster
+        }
+        for number in cluster:
+            await self._result(number, STEP)
+        for number in cluster:
+            await self._call(number, 2 * STEP, probes.wait_ready, timeout=STEP)
+
+    async def _result(self, number: int, limit: float) -> Any:
+        try:
+            line = await asyncio.wait_for(self._nodes[number].stdout.readline(), limit)
+        except TimeoutError:
+            raise BenchFailed(f"node {number} has not answered within {limit:.0f} s") from None
+        if not line:
+            raise BenchFailed(f"node {number} has ended")
+        return json.loads(line)
+
+    async def _call(self, number: int, limit: float, function: Callable[..., object], **arguments: object) -> Any:
+        self._nodes[number].stdin.write(request(function, **arguments))
+        return await self._result(number, limit)
+
+    async def _master(self) -> int:
+        for _ in range(int(STEP / 0.05)):
+            named = {(await self._call(n, STEP, probes.status, names=["master_id"]))["master_id"] for n in self._nodes}
+            if len(named) == 1 and 0 not in named:
+                return named.pop()
+            await asyncio.sleep(0.05)
+        raise BenchFailed(f"no master within {STEP:.0f} s")
+
+    async def window(self, load: Load, seconds: float, warmup: float) -> dict[str, float]:
+        master = await self._master()
+        before, _ = self.usage()
+        arguments = {"clients": load.clients, "size": load.size, "seconds": seconds, "warmup": warmup}
+        result = await self._call(master, warmup + seconds + STEP, run, call="execute(command)", **arguments)
+        after, memory = self.usage()
+        if errors := result.pop("errors"):
+            raise BenchFailed(f"calls of execute have failed: {errors}")
+        # The processor time includes the warm-up, so the values must include it, too.
+        cpu = (after - before) / result.pop("all_values") * 100_000
+        return result | {"cpu_s": cpu, "memory_mb": memory}
 
 
 class RedisPort(Cluster):

@@ -71,6 +71,13 @@ def library(checkout: Path) -> Program:
     return _python(checkout, f"{generator}; runpy.run_module('paxos.cli.bench_worker', run_name='__main__')")
 
 
+def commands(checkout: Path) -> Program:
+    """The nodes of the benchmarks, which can also call ``execute``."""
+    return _python(
+        checkout, f"sys.path.append({str(HERE.parent)!r}); runpy.run_module('harness.worker', run_name='__main__')"
+    )
+
+
 def service(checkout: Path, uvloop: bool) -> Program:
     redis_program("redis-benchmark")
     hide = "" if uvloop else "sys.modules['uvloop'] = None; "

@@ -11,10 +11,10 @@ import tempfile
 from dataclasses import dataclass
 from pathlib import Path
 
-from floor import measure_floor
 from rich.console import Console
 from rich.progress import Progress
 
+from harness.floor import measure_floor
 from paxos.cli.bench import BenchFailed
 from paxos.cli.processes import cancel_on_sigterm
 

@@ -1,4 +1,4 @@
-"""Measures what the load generator of ``paxos bench`` adds to a plain loop: ``python benchmarks/bench_generator.py``.
+"""Measures what the load generator of ``paxos bench`` adds to a plain loop.
 
 The node is a stand-in that settles its futures in the next turn of the loop, so no disk hides the cost.
 """
@@ -11,10 +11,14 @@ import time
 import tracemalloc
 from collections.abc import Callable
 
+import pytest
+
+from harness.report import Report
 from paxos.cli.bench_load import LoadOptions, run_load
 
+pytestmark = pytest.mark.long
+
 CLIENTS = 1000
-ROUNDS = 31
 
 
 class StandIn:
@@ -59,20 +63,20 @@ async def measure(way: Callable, seconds: float) -> tuple[float, int]:
     """Returns the nanoseconds of processor time for each value, and the number of values."""
     node, start = StandIn(), time.thread_time_ns()
     await way(node, seconds)
-    return (time.thread_time_ns() - start) / node.values, node.values
+    return (time.thread_time_ns() - start) / max(node.values, 1), node.values
 
 
-def main(*ways: Callable) -> None:
-    rounds = [{way: asyncio.run(measure(way, 0.15))[0] for way in ways} for _ in range(ROUNDS)]
-    for way in ways:
+def test_load_generator(report: Report, tiny: bool) -> None:
+    """The reported time is the processor time of one value with the generator."""
+    count, seconds, traced_seconds = (1, 0.01, 0.01) if tiny else (31, 0.15, 2)
+    rounds = [{way: asyncio.run(measure(way, seconds))[0] for way in (plain, generator)} for _ in range(count)]
+    figures = {"added ns for a value": statistics.median(one[generator] - one[plain] for one in rounds)}
+    for way in (plain, generator):
         tracemalloc.start()
-        _, values = asyncio.run(measure(way, 2))
-        peak = tracemalloc.get_traced_memory()[1] / 1e6
-        tracemalloc.stop()
-        more = statistics.median(one[way] - one[plain] for one in rounds)
-        cost = statistics.median(one[way] for one in rounds)
-        print(f"{way.__name__}: {cost:.0f} ns for a value ({more:+.0f}), {peak:.1f} MB after {values:,} values")
-
-
-if __name__ == "__main__":
-    main(plain, generator)
+        try:
+            _, values = asyncio.run(measure(way, traced_seconds))
+            peak = tracemalloc.get_traced_memory()[1] / 1e6
+        finally:
+            tracemalloc.stop()
+        figures |= {f"{way.__name__}: MB": peak, f"{way.__name__}: values": values}
+    report.times("load generator", (one[generator] / 1e9 for one in rounds), figures)

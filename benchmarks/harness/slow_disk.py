@@ -33,9 +33,10 @@ class Delays:
         self.files = {node: folder / f"delay{node}" for node in nodes}
         for node in self.files:
             self.set(node, 0)
-        #: The variables to add to the environment of each node's process.
-        self.environments = {
-            node: {"LD_PRELOAD": str(library), "SLOW_DISK": str(path)} for node, path in self.files.items()
+        #: The argument ``each`` of ``Nodes``, which makes the nodes load the library.
+        self.settings = {
+            node: {"environment": {"LD_PRELOAD": str(library), "SLOW_DISK": str(path)}}
+            for node, path in self.files.items()
         }
 
     def set(self, node: int, microseconds: int) -> None:

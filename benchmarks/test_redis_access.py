@@ -1,4 +1,4 @@
-"""Measures what a password and TLS cost on the Redis port: ``python benchmarks/bench_redis_access.py``.
+"""Measures what a password and TLS cost on the Redis port.
 
 The server has a node in memory, so no disk hides the cost. The figures are processor time of the server's thread.
 """
@@ -7,22 +7,18 @@ from __future__ import annotations
 
 import asyncio
 import statistics
-import sys
-import tempfile
 import time
-import timeit
 from pathlib import Path
 
+import pytest
 import redis
 
-sys.path.insert(0, str(Path(__file__).resolve().parent.parent / "tests" / "support"))
-
+from harness.report import Report
 from kv_certificates import certificate
 from kv_fakes import FakeNode
 from paxos.kv import Access, KvServer
-from paxos.kv.session import Session
 
-ROUNDS = 9
+pytestmark = pytest.mark.long
 
 
 def load(client: redis.Redis, calls: int, depth: int) -> None:
@@ -46,25 +42,18 @@ async def measure(access: Access, url: str, calls: int, depth: int) -> float:
     return used / calls / depth * 1e6
 
 
-def main(folder: Path) -> None:
-    authority, _ = certificate(folder)
-    password = folder / "password"
+@pytest.mark.parametrize(("calls", "depth"), [(1000, 1), (100, 100)], ids=["no_pipeline", "pipeline_of_100"])
+def test_redis_access(report: Report, tmp_path: Path, tiny: bool, calls: int, depth: int) -> None:
+    """The reported time is that of one SET with a password and TLS."""
+    authority, _ = certificate(tmp_path)
+    password = tmp_path / "password"
     password.write_text("p")
     ways = {
         "open": (Access(), "redis://{}"),
         "password": (Access(password_file=password), "redis://:p@{}"),
-        "TLS": (Access(password_file=password, tls=folder), "rediss://:p@{}?ssl_ca_certs=" + authority),
+        "TLS": (Access(password_file=password, tls=tmp_path), "rediss://:p@{}?ssl_ca_certs=" + authority),
     }
-    for calls, depth in ((1000, 1), (100, 100)):
-        rounds = [{name: asyncio.run(measure(*way, calls, depth)) for name, way in ways.items()} for _ in range(ROUNDS)]
-        for name in ways:
-            print(f"pipeline of {depth}, {name}: {statistics.median(one[name] for one in rounds):.2f} µs for a SET")
-    # An open server makes this check, too.
-    names = {"session": Session(KvServer(FakeNode()), 1, "")}
-    seconds = min(timeit.repeat("b'SET' not in session.user.unchecked", globals=names, timer=time.thread_time))
-    print(f"the check of rights: {seconds * 1000:.0f} ns")
-
-
-if __name__ == "__main__":
-    with tempfile.TemporaryDirectory() as made:
-        main(Path(made))
+    calls, count = (2, 1) if tiny else (calls, 9)
+    rounds = [{name: asyncio.run(measure(*way, calls, depth)) for name, way in ways.items()} for _ in range(count)]
+    figures = {f"{name}: µs for a SET": statistics.median(one[name] for one in rounds) for name in ways}
+    report.times("Redis port", (one["TLS"] / 1e6 for one in rounds), figures)

@@ -28,7 +28,7 @@ def measure_floor(directory: Path, writers: int, seconds: float) -> dict[str, fl
     """Measures disk writes in ``directory`` with ``writers`` processes, and then round trips, each for ``seconds``.
     Returns median times in ms, and the latency that a node should reach with one client."""
     with ProcessPoolExecutor(writers, multiprocessing.get_context("spawn")) as pool:
-        start = time.time() + 1.0  # all writers begin at this time, so they have a second to start
+        start = time.time() + min(1.0, 10 * seconds)  # all writers begin at this time, so they have a while to start
         writes = [pool.submit(time_writes, directory / f"floor{number}", start, seconds) for number in range(writers)]
         times, modes = zip(*(write.result() for write in writes), strict=True)
         with socket.create_server(("127.0.0.1", 0)) as server:

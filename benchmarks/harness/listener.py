@@ -1,32 +1,17 @@
-"""Large values beside small ones: how long the small ones take, and how long a slow peer hears nothing from the master.
+"""A listener that takes the place of a node behind a slow link.
 
-One of three nodes is replaced by a listener. It answers each HELLO as that node would, and then only reads. It reads the
-master's stream at a given rate, which has the same effect on the sender as a slow link, and notes when each heartbeat
-comes out of the stream. The other two nodes are a majority. The master proposes large values, and the follower small
-ones.
-
-    python benchmarks/bench_large.py DIRECTORY [MIB_PER_SECOND] [SECONDS]
+The listener answers each HELLO as that node would, and then only reads. It reads the master's stream at a given rate,
+which has the same effect on the sender as a slow link. It notes when each heartbeat comes out of the stream.
 """
 
 from __future__ import annotations
 
-import asyncio
-import itertools
-import json
 import socket
 import struct
-import sys
-import tempfile
 import threading
 import time
-from dataclasses import asdict
-from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
-from bench_nodes import Nodes
-
-from paxos.cli.bench import STEP, find_master
-from paxos.cli.bench_load import LoadOptions
 from paxos.protocol._codec import checksum
 
 #: Header of a frame, and the part of a HELLO before the two starts that it names.
@@ -36,7 +21,6 @@ HELLO_HEAD: Final = struct.Struct("<QQIIIIII")
 START: Final = 48
 HELLO: Final = 1
 HEARTBEAT: Final = 24
-LARGE: Final = 10 << 20
 #: Receive buffer of the listener. Bytes in it have left the sender, but their heartbeats have not been noted yet.
 BUFFER: Final = 1 << 17
 SLICE: Final = 1 << 14
@@ -128,56 +112,3 @@ class Listener:
         for thread in self._threads:
             thread.join()
         self._socket.close()
-
-
-class Pair(Nodes):
-    """Three nodes. A listener takes the place of one follower."""
-
-    def measure(self, rate: int, seconds: float, warmup: float = 0.5) -> dict[str, Any]:
-        """Measures one window. The listener reads ``rate`` bytes a second; 0 means no limit."""
-        return self._runner.run(self._measure(rate, seconds, warmup))
-
-    async def _measure(self, rate: int, seconds: float, warmup: float) -> dict[str, Any]:
-        master = await find_master(self._workers)
-        if len(self._workers) == len(self.cluster):
-            await self._workers.pop(next(number for number in self._workers if number != master)).stop()
-        (gone,) = self.cluster.keys() - self._workers.keys()
-        (small,) = self._workers.keys() - {master}
-        host, port = self.cluster[gone].rsplit(":", 1)
-        listener = await asyncio.to_thread(Listener, (host, int(port)), rate)
-        try:
-            loads = {master: LoadOptions(1, LARGE, 1, seconds, warmup), small: LoadOptions(4, 100, 1, seconds, warmup)}
-            for number, load in loads.items():
-                self._workers[number].tell(do="load", options=asdict(load))
-            before = [(await self._workers[n].hear("opened", warmup + STEP))["status"] for n in loads]
-            for number in loads:
-                self._workers[number].tell(do="measure")
-            begin, had = time.perf_counter(), listener.bytes
-            after = [(await self._workers[n].hear("closed", seconds + STEP))["status"] for n in loads]
-            end, has = time.perf_counter(), listener.bytes
-            results = [(await self._workers[n].hear("result", STEP))["result"] for n in loads]
-        finally:
-            await asyncio.to_thread(listener.close)
-        times = [begin, *(at for at in listener.heartbeats if begin < at < end), end]
-        return {
-            "heartbeat_gap_ms": max(b - a for a, b in itertools.pairwise(times)) * 1000,
-            "heartbeats_per_s": (len(times) - 2) / (end - begin),
-            "small_p50_ms": results[1]["p50_ms"],
-            "small_p99_ms": results[1]["p99_ms"],
-            "small_per_s": results[1]["values"] / results[1]["seconds"],
-            "large_per_s": results[0]["values"] / results[0]["seconds"],
-            "large_p50_ms": results[0]["p50_ms"],
-            "listener_mib_per_s": (has - had) / (end - begin) / 2**20,
-            "elections": sum(b["elections"] - a["elections"] for a, b in zip(before, after, strict=True)),
-        }
-
-
-def main(directory: Path, rate: int, seconds: float) -> None:
-    """Measures one window and prints it as a line of JSON."""
-    with tempfile.TemporaryDirectory(dir=directory) as folder, Pair(Path(folder)) as pair:
-        print(json.dumps({name: round(value, 2) for name, value in pair.measure(rate, seconds).items()}))
-
-
-if __name__ == "__main__":
-    given = [*sys.argv[2:], "0", "4"]
-    main(Path(sys.argv[1]), int(float(given[0]) * 2**20), float(given[1] if len(sys.argv) > 3 else 4))

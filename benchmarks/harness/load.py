@@ -1,0 +1,152 @@
+"""Loads in the process of a node. Each client waits for its call, and then makes the next one.
+
+The clients of a ``Node`` are tasks, and the clients of a ``SyncNode`` are threads.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import math
+import random
+import threading
+import time
+from array import array
+from collections import Counter
+from collections.abc import Callable, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+from typing import Any
+
+import paxos
+
+#: Only so many clients measure the time of their calls. A sample of every call would slow down the node.
+TIMED = 32
+#: Seconds that a client waits after an error.
+PAUSE = 0.001
+#: A client counts these errors and continues. Any other error ends the process.
+COUNTED = (paxos.Refused, paxos.OutcomeUnknown, paxos.PartialOutcome)
+
+
+def percentile(ordered: Sequence[float], share: float) -> float:
+    """Returns a percentile of sorted samples, or 0.0 if there are none."""
+    return ordered[max(math.ceil(len(ordered) * share), 1) - 1] if ordered else 0.0
+
+
+def caller(group: Any, call: str, size: int, batch: int, options: dict[str, float]) -> Callable[[], Any]:
+    """Returns a function that makes one call. ``call`` is a method and its argument, such as ``execute(command)``."""
+    name, _, argument = call.removesuffix(")").partition("(")
+    method, value = getattr(group, name), b"v" * size
+    if argument == "bytes":
+        return partial(method, [value] * batch if name.endswith("_many") else value, **options)
+    # Not at the top, so that loads of bytes also run with a checkout that has no typed commands.
+    from .store import KEYS, Store
+
+    numbers = itertools.count()
+    return {
+        "command": lambda: method(Store.put(next(numbers) % KEYS, value), **options),
+        "query": lambda: method(Store.get(next(numbers) % KEYS), **options),
+    }[argument]
+
+
+class Clients:
+    """The clients of one load, and their counts."""
+
+    def __init__(self, calls: list[Callable[[], Any]]) -> None:
+        self.calls = calls
+        # The choice is random, because every n-th client could be in a group with the same master.
+        self.timed = set(random.Random(0).sample(range(len(calls)), min(TIMED, len(calls))))
+        self.completed = [0] * len(calls)  # each client has its own count, so threads need no lock
+        self.samples = array("d")
+        self.errors: list[str] = []
+        self.stopping = False
+
+    async def task(self, number: int) -> None:
+        call, timed, completed = self.calls[number], number in self.timed, self.completed
+        while not self.stopping:
+            try:
+                if timed:
+                    began = time.perf_counter()
+                    await call()
+                    self.samples.append(time.perf_counter() - began)
+                else:
+                    await call()
+                completed[number] += 1
+            except COUNTED as error:
+                self.errors.append(type(error).__name__)
+                await asyncio.sleep(PAUSE)
+
+    def thread(self, number: int, started: threading.Event) -> None:
+        call, timed, completed = self.calls[number], number in self.timed, self.completed
+        started.wait()
+        while not self.stopping:
+            try:
+                if timed:
+                    began = time.perf_counter()
+                    call()
+                    self.samples.append(time.perf_counter() - began)
+                else:
+                    call()
+                completed[number] += 1
+            except COUNTED as error:
+                self.errors.append(type(error).__name__)
+                time.sleep(PAUSE)
+
+    async def measure(self, running: asyncio.Future[Any], seconds: float, warmup: float) -> dict[str, Any]:
+        """Measures one window after the warm-up. Then stops the clients, and waits until ``running`` has ended."""
+        try:
+            await asyncio.sleep(warmup)
+            del self.samples[:], self.errors[:]
+            before, began = sum(self.completed), time.perf_counter()
+            await asyncio.sleep(seconds)
+            # A window without a completed call would have no rate and no latency.
+            while not (self.samples and sum(self.completed) > before) and not self.errors and not running.done():
+                await asyncio.sleep(0.01)
+            calls, seconds = sum(self.completed) - before, time.perf_counter() - began
+            ordered = sorted(self.samples)
+        finally:
+            self.stopping = True
+            await running
+        latencies = {f"p{share}_ms": 1000 * percentile(ordered, share / 100) for share in (50, 95, 99)}
+        return {"calls": calls, "seconds": seconds, **latencies, "errors": Counter(self.errors)}
+
+
+async def run(
+    node: Any,
+    *,
+    call: str = "propose(bytes)",
+    clients: int,
+    seconds: float,
+    warmup: float,
+    size: int = 100,
+    batch: int = 1,
+    groups: Sequence[str] = (),
+    **options: float,
+) -> dict[str, Any]:
+    """Runs a load, and returns its figures. The clients are spread over ``groups``, or use the first group.
+
+    ``size`` is the size of a value in bytes, and ``batch`` the number of values in a call of ``propose_many``.
+    ``options`` go to each call. The rate and the latencies are those of the window. ``all_values`` also counts the
+    warm-up and the calls that ended after the window. So it matches the growth of the counters of the nodes.
+    """
+    # A single client calls at the master, as it does without groups.
+    used = sorted((node.group(name) for name in groups), key=lambda group: not group.is_master()) or [node]
+    calls = [caller(group, call, size, batch, options) for group in used]
+    load = Clients([calls[number % len(calls)] for number in range(clients)])
+    if isinstance(node, paxos.SyncNode):
+        with ThreadPoolExecutor(clients) as pool:
+            # Busy threads would hold up the start of the other threads.
+            started = threading.Event()
+            threads = [asyncio.wrap_future(pool.submit(load.thread, number, started)) for number in range(clients)]
+            started.set()
+            window = await load.measure(asyncio.gather(*threads), seconds, warmup)
+    else:
+        window = await load.measure(asyncio.gather(*map(load.task, range(clients))), seconds, warmup)
+    values = window.pop("calls") * batch
+    counts = {"values": values, "values_per_s": values / window["seconds"], "all_values": sum(load.completed) * batch}
+    return window | counts
+
+
+async def run_together(node: paxos.Node, loads: list[dict[str, Any]]) -> list[dict[str, Any]]:
+    """Runs several loads at the same time. Each item has the arguments of :func:`run`."""
+    return await asyncio.gather(*(run(node, **arguments) for arguments in loads))

@@ -1,0 +1,59 @@
+"""Three processes of the key-value service."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+from paxos.cli.processes import NodeProcess
+from paxos.cli.resp_client import ReplyError, RespClient
+from ports import free_ports
+
+from .nodes import NODES, STEP
+
+
+class Service:
+    """``ports`` has the Redis port of each node."""
+
+    def __init__(self, ports: dict[int, int]) -> None:
+        self.ports = ports
+
+    async def call(self, node: int, *words: str | bytes) -> Any:
+        with contextlib.closing(await RespClient.connect(self.ports[node])) as client:
+            return await client.call(*words, timeout=10 * STEP)
+
+    async def info(self) -> dict[int, dict[str, str]]:
+        found = {}
+        for node, port in self.ports.items():
+            with contextlib.closing(await RespClient.connect(port)) as client:
+                found[node] = await client.info()
+        return found
+
+    async def master(self) -> int:
+        """Waits until all nodes name the same master, and that master takes a write. Returns its id."""
+        async with asyncio.timeout(STEP):
+            while True:
+                with contextlib.suppress(OSError, ReplyError):  # a node does not listen yet, or is not ready
+                    named = {int(fields["paxos_master_id"]) for fields in (await self.info()).values()}
+                    if len(named) == 1 and (master := named.pop()):
+                        await self.call(master, "SET", "ready", "yes")
+                        return master
+                await asyncio.sleep(0.05)
+
+    async def follower(self) -> int:
+        return min(self.ports.keys() - {await self.master()})
+
+
+@contextlib.contextmanager
+def running_service(directory: Path) -> Iterator[Service]:
+    cluster = {number: f"127.0.0.1:{port}" for number, port in enumerate(free_ports(NODES), 1)}
+    service = Service(dict(enumerate(free_ports(NODES), 1)))
+    with contextlib.ExitStack() as stack:
+        for number, port in service.ports.items():
+            node = NodeProcess(number, cluster, port, directory)
+            stack.callback(node.kill)
+            node.start(detached=False)
+        yield service

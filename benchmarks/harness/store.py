@@ -1,0 +1,24 @@
+"""A state machine with typed commands, like that of the README's example."""
+
+from __future__ import annotations
+
+import paxos
+
+#: The loads use this many different keys.
+KEYS = 100_000
+
+
+class Store(paxos.Replicated):
+    items: dict[int, bytes]
+
+    def __init__(self) -> None:
+        self.items = {}
+
+    @paxos.command
+    def put(self, key: int, value: bytes) -> int:
+        self.items[key] = value
+        return len(value)
+
+    @paxos.query
+    def get(self, key: int) -> bytes | None:
+        return self.items.get(key)
