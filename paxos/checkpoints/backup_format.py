@@ -13,7 +13,8 @@ from typing import Annotated, Final, Literal, TypeVar
 import msgspec
 
 from paxos.checkpoints.manifest import MAX_MANIFEST, Manifest
-from paxos.errors import DamagedBackup, DamagedCheckpoint, StorageError
+from paxos.errors import DamagedBackup, DamagedCheckpoint
+from paxos.log.disk_formats import unknown_version
 from paxos.protocol._codec import checksum
 from paxos.status import BackupInfo
 from paxos.system.group_table import MAX_GROUPS, MAX_NAME
@@ -22,7 +23,7 @@ __all__ = ["END", "MAGIC", "BackupHead", "BackupReader", "Framer", "GroupHead", 
 
 T = TypeVar("T")
 
-VERSION: Final = 1
+VERSION: Final = 2
 MAGIC: Final = b"PXBACKUP"
 #: The body of the last record.
 END: Final = b"end"
@@ -85,7 +86,7 @@ class BackupReader:
     """Reads and verifies a backup. ``read(size)`` returns up to ``size`` bytes, and none at the end.
 
     ``name`` stands for the backup in errors. ``progress(what, done, total)`` counts groups and bytes. The constructor and
-    the methods raise DamagedBackup, or StorageError if a later release has written the backup.
+    the methods raise DamagedBackup, or StorageError if the backup has a format that this build does not know.
     """
 
     def __init__(
@@ -103,10 +104,7 @@ class BackupReader:
             raise DamagedBackup(f"{name}, offset 0: this is no backup. Name a file that `paxos backup` has written")
         body = self._record("the head", _MAX_TEXT)
         if (version := self._decode(body, _Version).version) != VERSION:
-            raise StorageError(
-                f"{name}: format version {version}; this release knows {VERSION}. Use the release that wrote the "
-                "backup, or a later one"
-            )
+            raise unknown_version(name, version, VERSION)
         self.head = self._decode(body, BackupHead)
 
     def sections(self) -> Iterator[Section]:

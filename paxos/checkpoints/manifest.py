@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from paxos.errors import DamagedCheckpoint, StorageError
+from paxos.log.disk_formats import MANIFEST_MAGIC, MANIFEST_VERSION, MAX_MANIFEST, unknown_version
 from paxos.protocol._codec import checksum
 
 __all__ = [
@@ -30,7 +31,6 @@ __all__ = [
 PIECE: Final = 1 << 20
 PLAIN: Final = 0
 ZSTD: Final = 1
-MAX_MANIFEST: Final = 16 << 20
 MAX_MEMBERSHIP: Final = 16384
 MAX_PATH: Final = 1024
 MAX_PARTS: Final = 32
@@ -39,8 +39,6 @@ MAX_PARTS: Final = 32
 INFLATES: Final = 1000
 SMALL: Final = 64 << 20
 
-_MAGIC: Final = b"PXCP"
-_VERSION: Final = 1
 # The head is the same in every version: magic, checksum of all bytes after the checksum, length of the whole manifest,
 # version, zeros.
 _HEAD: Final = struct.Struct("<4sIIB3s")
@@ -144,15 +142,15 @@ class Manifest:
                 f"the manifest of checkpoint {self.instance} would have {size} bytes for {count} files of "
                 f"{self.stored} bytes; the limit is {MAX_MANIFEST}. Use fewer, larger files"
             )
-        head = _HEAD.pack(_MAGIC, 0, size, _VERSION, bytes(3))
+        head = _HEAD.pack(MANIFEST_MAGIC, 0, size, MANIFEST_VERSION, bytes(3))
         data = head[_COVERED:] + body
-        return _MAGIC + struct.pack("<I", checksum(data)) + data
+        return MANIFEST_MAGIC + struct.pack("<I", checksum(data)) + data
 
     @classmethod
     def decode(cls, data: bytes, name: str = "a manifest") -> Manifest:
         """Decodes the complete content of the manifest file ``name``.
 
-        Raises DamagedCheckpoint if the content is damaged, and StorageError if a later version has written the file.
+        Raises DamagedCheckpoint if the content is damaged, and StorageError if the file has another version.
         """
         _verify(data, name)
         reader = _Reader(data, name)
@@ -194,17 +192,14 @@ def _verify(data: bytes, name: str) -> None:
     if len(data) < _HEAD.size:
         raise DamagedCheckpoint(f"{name}: {len(data)} bytes are too few for a manifest")
     magic, crc, size, version, zeros = _HEAD.unpack_from(data)
-    if magic != _MAGIC:
+    if magic != MANIFEST_MAGIC:
         raise DamagedCheckpoint(f"{name}, offset 0: this is not the manifest of a checkpoint")
     if size != len(data):
         raise DamagedCheckpoint(f"{name}, offset 8: the manifest has {len(data)} bytes, but its head says {size}")
     if checksum(memoryview(data)[_COVERED:]) != crc:
         raise DamagedCheckpoint(f"{name}, offset 4: the checksum of the manifest is wrong")
-    if version != _VERSION:
-        raise StorageError(
-            f"{name}: format version {version}; this release knows {_VERSION}. Use the release that wrote it, or a "
-            "later one"
-        )
+    if version != MANIFEST_VERSION:
+        raise unknown_version(name, version, MANIFEST_VERSION)
     if any(zeros):
         raise DamagedCheckpoint(f"{name}, offset 13: bytes that must be zero are not")
 

@@ -187,7 +187,7 @@ class Mirror:
         try:
             with theirs:
                 self._start(theirs)
-            return self._talk(ours)
+            return self._exchange_messages(ours)
         except (EOFError, BrokenPipeError, ConnectionResetError):
             raise self._failure(self._how_it_ended()) from None
         finally:
@@ -195,7 +195,7 @@ class Mirror:
             if self._process is not None:
                 self._process.kill()
                 self._process.wait()
-            with_reserve(self._clear)
+            with_reserve(self._remove_leftovers)
 
     def progress(self) -> tuple[int, int]:
         """Returns how many bytes the child has read and written, and its CPU time. The numbers are 0 before the child
@@ -236,7 +236,7 @@ class Mirror:
             except OSError as error:
                 raise self._failure(f"the child process could not be started: {error}") from error
 
-    def _talk(self, ours: Connection) -> Manifest:
+    def _exchange_messages(self, ours: Connection) -> Manifest:
         job = self._job
         main = _main_module() if b"__main__" in bytes(ForkingPickler.dumps(job.factory)) else None
         ours.send(search_path())
@@ -270,7 +270,7 @@ class Mirror:
     def _failure(self, why: str) -> CheckpointFailed:
         return CheckpointFailed(f"the checkpoint at instance {self._job.cut.instance} was not made: {why}")
 
-    def _clear(self) -> None:
+    def _remove_leftovers(self) -> None:
         """Removes the files that a killed child has left."""
         if self._job.work.exists():
             shutil.rmtree(self._job.work)
@@ -298,7 +298,7 @@ def _serve(connection: Connection) -> None:
     if os.getppid() != parent:
         os._exit(1)  # the parent died before the prctl() call
     os.nice(NICE)
-    _end_before_the_node()
+    _raise_oom_score()
     status = 0
     answer: tuple[str, bytes | str, str]
     try:
@@ -307,13 +307,13 @@ def _serve(connection: Connection) -> None:
         job = connection.recv()
         _check_code(job.code)
         connection.send(("begun", "", ""))
-        answer = ("made", _make(job).encode(), "")
+        answer = ("made", _make_checkpoint(job).encode(), "")
     except OtherCode as error:
         status = 1
         answer = ("other code", str(error), "")
     except BaseException as error:  # includes SystemExit, because the main script may end during its import
         status = 1
-        answer = ("failed", _in_words(error), traceback.format_exc())
+        answer = ("failed", _error_text(error), traceback.format_exc())
     with suppress(BrokenPipeError, ConnectionResetError):  # the parent has stopped waiting, and kills this process
         connection.send(answer)
     sys.stdout.flush()
@@ -327,7 +327,7 @@ def _check_code(code: Code | None) -> None:
         raise OtherCode(file)
 
 
-def _end_before_the_node() -> None:
+def _raise_oom_score() -> None:
     """If memory runs out, the kernel ends the process with the highest score. This must be the child, because the node
     survives without a checkpoint. A process may always raise its own score."""
     try:
@@ -336,7 +336,7 @@ def _end_before_the_node() -> None:
         logger.warning("if memory runs out, the kernel may end the node and not this process: %s", error)
 
 
-def _in_words(error: BaseException) -> str:
+def _error_text(error: BaseException) -> str:
     if isinstance(error, SystemExit):
         return f"the main script ended while the child process imported it (status {error.code}): {GUARD}"
     return f"{type(error).__name__}: {error}"
@@ -353,23 +353,23 @@ def _import_main(how: str, what: str) -> None:
     sys.modules["__main__"] = sys.modules[main.__name__] = main
 
 
-def _make(job: MirrorJob) -> Manifest:
+def _make_checkpoint(job: MirrorJob) -> Manifest:
     folder = DataDir(job.directory)
     files = job.files(folder)
     store = CheckpointStore(files, rate=job.rate)
     with Writing(store, job.cut, job.work) as writing:
-        applier, first, chain = _begin(job, store, SkipList(files))
+        state, first, chain = _restore_newest(job, store, SkipList(files))
         with LogReader(
             job.directory, job.node_id, job.incarnation, first=first, chain=chain,
             end=job.cut.instance, end_chain=job.cut.chain, group=job.group,
         ) as log:  # fmt: skip
-            _replay(log, applier, job.cut.instance)
-        writing.take(applier.machines)
+            _replay(log, state, job.cut.instance)
+        writing.take(state.machines)
         _check_code(job.code)  # again, because methods may import further modules
         return writing.commit()
 
 
-def _begin(job: MirrorJob, store: CheckpointStore, skips: SkipList) -> tuple[Machines, int, int]:
+def _restore_newest(job: MirrorJob, store: CheckpointStore, skips: SkipList) -> tuple[Machines, int, int]:
     """Returns the state machines, the next instance that they need, and the chain checksum before this instance.
 
     The state machines are restored from the newest undamaged checkpoint. If there is no such checkpoint, they are new.
@@ -377,17 +377,17 @@ def _begin(job: MirrorJob, store: CheckpointStore, skips: SkipList) -> tuple[Mac
     for manifest in store.list():
         if manifest.instance > job.cut.instance or manifest.signature != job.cut.signature:
             continue
-        applier = _fresh(job, skips)
+        state = _new_machines(job, skips)
         try:
-            restore_machines(store, manifest, applier.machines, job.work)
+            restore_machines(store, manifest, state.machines, job.work)
         except DamagedCheckpoint as error:
             logger.warning("a checkpoint is damaged, so the mirror starts from an older one: %s", error)
             continue
-        return applier, manifest.instance, manifest.chain
-    return _fresh(job, skips), 0, 0
+        return state, manifest.instance, manifest.chain
+    return _new_machines(job, skips), 0, 0
 
 
-def _fresh(job: MirrorJob, skips: SkipList) -> Machines:
+def _new_machines(job: MirrorJob, skips: SkipList) -> Machines:
     machines = make_machines(job.factory)
     for machine in machines.values():
         if (last := machine.last_applied()) != -1:
@@ -399,12 +399,12 @@ def _fresh(job: MirrorJob, skips: SkipList) -> Machines:
     return Machines(machines, {}, skips, table=None if job.group else GroupTable())
 
 
-def _replay(log: LogReader, applier: Machines, end: int) -> None:
+def _replay(log: LogReader, state: Machines, end: int) -> None:
     heard = time.monotonic()
     while not log.done:
         part = log.read()
         for instance, runs in part:
-            applier.apply(instance, runs)
+            state.apply(instance, runs)
         if part:
             heard = time.monotonic()
         elif time.monotonic() - heard > LOG_LIMIT:

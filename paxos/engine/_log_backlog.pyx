@@ -131,7 +131,7 @@ cdef void log_too_small(Host *h, uint32_t sender) noexcept nogil:
         return
     h.too_large = True
     snprintf(text, sizeof(text), "node %u has sent a value that does not fit into this node's log, which has segments "
-             "of %llu bytes. An older build has made this log. This node can learn no more values, but it still votes. "
+             "of %llu bytes. This node can learn no more values, but it still votes. "
              "Keep it running, and let a node with a new id take its place: `paxos member replace`. Keep its data "
              "directory until the new node votes", sender, <unsigned long long>h.store.writer.segment_size)
     queues_alarm(&h.queues, ALARM_TOO_LARGE, 40, text)

@@ -36,7 +36,6 @@ from paxos.protocol._types cimport (
 )
 
 from paxos.engine._replay import voters_in
-from paxos.engine import formats
 from paxos.engine.known_members import Others, decide, newest, others_of, save
 from paxos.log.quarantine_mark import NONE_WRONG, distrusted, mark, set_aside
 from paxos.log._scrub import SegmentScrub
@@ -227,7 +226,7 @@ cdef class NodeBase:
                             longest=max(segment_size, largest), least=self.least_segment, direct=direct)
         kept = self.log.store.writer.segment_size
         if kept < largest:
-            # An older build has made this log. A record that is too large for a segment would end this process. It would
+            # No node makes such a log, but a tool may. A record that is too large for a segment would end this process. It would
             # also end every other node that receives the record and has segments of this size.
             raise ConfigError(f"the log in {directory} has segments of {kept} bytes, and this size cannot change. Such "
                               f"segments hold values of {kept - RECORD_ROOM - sizeof(ChunkHead) - 4} bytes at most: "
@@ -248,7 +247,6 @@ cdef class NodeBase:
         h.queues.inc_hi = self.log.incarnation_hi
         h.queues.inc_lo = self.log.incarnation_lo
         h.seed = seed
-        fresh_hi = formats.marked(fresh_hi)
         queues_forget(&h.queues)        # a log that was set aside may have had other groups, and belonged to a cluster
         h.queues.status.formed = False
         groups_add(h, 0).delivers = True

@@ -9,15 +9,8 @@ from __future__ import annotations
 
 from typing import Final
 
-__all__ = ["NEWEST", "OLDEST", "marked"]
+__all__ = ["NEWEST", "OLDEST"]
 
 #: The oldest and the newest format that this build knows.
 OLDEST: Final = 3
 NEWEST: Final = 3
-#: Bytes 4 to 6 of a signature that names a format. Byte 7 is the format.
-_MARK: Final = b"fmt"
-
-
-def marked(high: int) -> int:
-    """Returns the first half of the signature for a new cluster. ``high`` has 64 random bits."""
-    return high >> 32 << 32 | int.from_bytes(_MARK + bytes([NEWEST]))

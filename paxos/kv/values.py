@@ -23,7 +23,7 @@ and without padding. The last field takes the remaining bytes, so the most commo
 The state machine gets a read-only command as a query, in the same encoding. Such commands are never in the log. In an
 EXEC, an empty command marks the place of each read-only command; see :mod:`paxos.kv.transactions`.
 
-Later releases must be able to read old logs. So a changed encoding needs a new version number.
+A changed encoding needs a new version number.
 """
 
 from __future__ import annotations

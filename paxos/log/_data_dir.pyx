@@ -17,9 +17,10 @@ from paxos.log._disk cimport Disk, disk_real
 from paxos.log._files cimport files_on
 from paxos.log._reserve cimport reserve_close, reserve_open
 from paxos.log._segment_pool cimport CHUNK
-from paxos.protocol._types cimport BLOCK
+from paxos.protocol._types cimport BLOCK, SEGMENT_VERSION
 
 from paxos.errors import DamagedLog, DirectoryInUse, StorageError
+from paxos.log.disk_formats import refuse_unknown_formats
 
 cdef enum:
     READERS = 4                         # number of threads that read segments when the log is opened
@@ -111,7 +112,8 @@ cdef class DataDir:
         self.disk.directory = -1
 
     def open(self):
-        """Creates missing directories durably and takes the lock."""
+        """Creates missing directories durably and takes the lock. Raises StorageError for an unknown format."""
+        refuse_unknown_formats(self.path, self.log, SEGMENT_VERSION)
         _make_directory(self.path)
         self.lock = _lock(self.path)
         self.reserving = True
@@ -299,10 +301,11 @@ cdef class StoppedDataDir(DataDir):
         """Takes a shared lock if the file LOCK exists. Creates nothing.
 
         Raises :class:`~paxos.errors.DirectoryInUse` if a node holds the lock, and NotADirectoryError if there is no
-        log.
+        log. Raises StorageError if the directory has a format that this build does not know.
         """
         if not os.path.isdir(self.log):
             raise NotADirectoryError(errno.ENOTDIR, os.strerror(errno.ENOTDIR), self.log)
+        refuse_unknown_formats(self.path, self.log, SEGMENT_VERSION)
         try:
             self.lock = os.open(os.path.join(self.path, "LOCK"), os.O_RDONLY)
         except FileNotFoundError:

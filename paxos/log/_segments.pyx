@@ -59,8 +59,7 @@ cdef uint64_t _end(const RecordTable *found, uint64_t durable) noexcept nogil:
         if r.type == RECORD_STARTS and r.size >= sizeof(Start):
             memcpy(&start, r.body, sizeof(Start))       # the first one after an identity record is the start itself
         elif r.type == RECORD_IDENTITY and start.node != 0:     # 0: a crash has interrupted this start
-            # If the position is 0, an older build has made this start. It has told other nodes a higher position.
-            return start.began if start.position != 0 else durable
+            return start.began
     return durable
 
 
@@ -115,8 +114,7 @@ cdef class LogStore:
         if found.outcome in ("damaged", "unsupported"):
             number, offset = found.where
             if found.outcome == "unsupported":
-                raise StorageError(f"{self._path(number)}, offset {offset}: {found.why}. Use the version that wrote "
-                                   "it, or a later one")
+                raise StorageError(f"{self._path(number)}, offset {offset}: {found.why}. Use the release that wrote it")
             if found.node not in (0, node_id):
                 # This error must not be DamagedLog. After DamagedLog a node replaces the log, but the log of another
                 # node must not be replaced.

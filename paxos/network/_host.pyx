@@ -129,8 +129,8 @@ cdef void refuse(Native *n, Conn *conn, int reason, const Frame *frame) noexcept
         snprintf(text, sizeof(text), "node %u was given other members: compare the cluster= settings", h.options.node)
     elif reason == REFUSE_NO_VERSION:
         snprintf(text, sizeof(text), "node %u speaks versions %d to %d of the protocol, and node %u speaks versions %u "
-                 "to %u: they have none in common. Upgrade in two steps, each one node at a time: first to a release "
-                 "that shares a version with both, then to the newer release",
+                 "to %u: they have none in common. Run the same release on both nodes. To upgrade a cluster, use only "
+                 "a release that shares a version with the present one",
                  h.options.node, <int>WIRE_OLDEST, <int>WIRE_VERSION, frame.sender, hello.oldest, hello.newest)
     else:
         snprintf(text, sizeof(text), "the handshake was refused (reason %d)", reason)

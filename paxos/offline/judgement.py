@@ -79,6 +79,7 @@ __all__ = [
     "NoBeginning",
     "RecoveryReport",
     "Source",
+    "beyond_lost_nodes",
 ]
 
 #: This number is added to the highest round found. The new cluster uses only rounds above the sum. The lost nodes
@@ -294,7 +295,7 @@ def _voters(rows: list[dict[str, Any]]) -> tuple[list[int], set[Who]]:
 class Judgement:
     """Examines what the surviving logs and checkpoints have of one group.
 
-    ``first`` is the encoded table of the first members. The first group has it in its logs instead.
+    ``first`` is the encoded table of the first members. The first group has this table in its logs instead.
     """
 
     def __init__(
@@ -355,8 +356,10 @@ class Judgement:
     def _tables(self) -> Iterator[_Known]:
         """Yields all memberships in the logs and checkpoints."""
         if self._first is not None:
-            told = membership_fields(self._first)
-            yield _Known(True, told["version"], 0, told["members"], told["in_force"], told["before"], told["as_of"])
+            fields = membership_fields(self._first)
+            yield _Known(
+                True, fields["version"], 0, fields["members"], fields["in_force"], fields["before"], fields["as_of"]
+            )
         for survivor in self.survivors:
             system, trusted = survivor.system, survivor.state != "distrusted"
             if system.formed:
@@ -366,10 +369,10 @@ class Judgement:
                 )  # fmt: skip
             for checkpoint in survivor.checkpoints:
                 with suppress(struct.error, ValueError):
-                    told = membership_fields(checkpoint.manifest.membership)
+                    fields = membership_fields(checkpoint.manifest.membership)
                     yield _Known(
-                        trusted, told["version"], checkpoint.manifest.instance, told["members"], told["in_force"],
-                        told["before"], told["as_of"],
+                        trusted, fields["version"], checkpoint.manifest.instance, fields["members"], fields["in_force"],
+                        fields["before"], fields["as_of"],
                     )  # fmt: skip
 
     def _electorates(self, known: _Known) -> list[_Voters]:
@@ -393,7 +396,7 @@ class Judgement:
 
     # -- checking that the logs agree
 
-    def contradictions(self) -> None:
+    def check_agreement(self) -> None:
         """Raises RecoveryRefused if two logs or checkpoints have different chain checksums for the same instance."""
         runs = [(survivor, run) for survivor in self.survivors for run in survivor.runs]
         for index, (one, run) in enumerate(runs):
@@ -424,15 +427,15 @@ class Judgement:
             [self._source(survivor, (survivor.id, survivor.incarnation) in counting) for survivor in self.survivors],
             [text for survivor in self.survivors for text in survivor.bad_checkpoints], 0, 0, None, 0, 0,
         )  # fmt: skip
-        self._known(report)
+        self._keep_chosen(report)
         if report.certainly_lost is None:
-            self._accepted(report, sets)
+            self._keep_accepted(report, sets)
         if self._copies or any(electorate.lost_majority for electorate in electorates):
             report.may_be_lost_from = report.certain
         elif report.certainly_lost is not None:
             report.may_be_lost_from = report.kept
-        report.round = carried_on(self._rounds())
-        report.mastership = carried_on(self._masterships())
+        report.round = beyond_lost_nodes(self._highest_round())
+        report.mastership = beyond_lost_nodes(self._highest_mastership())
         named = [change["version"] for survivor in self.survivors for _, change in survivor.changes()]
         report.membership = 1 + max([*(table.version for table in self._tables()), *(version + 1 for version in named)])
         self.report = report
@@ -468,7 +471,7 @@ class Judgement:
             [checkpoint.manifest.instance for checkpoint in survivor.checkpoints],
         )  # fmt: skip
 
-    def _known(self, report: RecoveryReport) -> None:
+    def _keep_chosen(self, report: RecoveryReport) -> None:
         """Finds the instances that are known to be chosen. Takes their values from a checkpoint and, for instances that
         the checkpoint does not cover, from the logs."""
         there = sorted(
@@ -517,7 +520,7 @@ class Judgement:
         for first, end, _, run in self._pieces:
             report.bytes += sum(run.sizes[first - run.first : end - run.first]) + RECORD * (end - first)
 
-    def _accepted(self, report: RecoveryReport, sets: list[_Voters]) -> None:
+    def _keep_accepted(self, report: RecoveryReport, sets: list[_Voters]) -> None:
         """Finds the accepted values for the instances that follow those that are known to be chosen."""
         above = sorted({instance for s in self.survivors for instance in s.slots if instance >= report.kept})
         ends = False
@@ -528,17 +531,17 @@ class Judgement:
                 if (slot := survivor.slots.get(instance)) is not None:
                     by.setdefault(slot.ballot, []).append(survivor)
             for same in by.values():
-                self._same(instance, same)
+                self._check_same_value(instance, same)
             ballot = max(by)
-            holder = by[ballot][0]
-            value = holder.value(holder.slots[instance].index)
+            acceptor = by[ballot][0]
+            value = acceptor.value(acceptor.slots[instance].index)
             size = len(value.data)
             nodes = sorted({s.id for s in by[ballot]})
             found = Found(instance, ballot[0], ballot[1], nodes, value.kind, value.count, size)
             if ends:
                 report.dropped.append(found)
                 continue
-            self._above.append((holder, holder.slots[instance].index))
+            self._above.append((acceptor, acceptor.slots[instance].index))
             report.kept += 1
             report.bytes += size + RECORD
             # If the logs of a majority have the value under one ballot, the value is chosen, even if no node knew this.
@@ -549,12 +552,11 @@ class Judgement:
                 report.certain += 1
             else:
                 report.unknown.append(found)
-        alpha = ALPHA if self._first is None else membership_fields(self._first)["alpha"]
-        if above and above[-1] - alpha >= report.kept:
-            report.certainly_lost = report.kept, above[-1] - alpha + 1
+        if above and above[-1] - ALPHA >= report.kept:
+            report.certainly_lost = report.kept, above[-1] - ALPHA + 1
 
     @staticmethod
-    def _same(instance: int, survivors: list[Survivor]) -> None:
+    def _check_same_value(instance: int, survivors: list[Survivor]) -> None:
         """Raises RecoveryRefused if these logs have different values for the instance, although they accepted them
         under the same ballot."""
         first, *others = survivors
@@ -564,7 +566,7 @@ class Judgement:
                     first.path, other.path, f"in what they accepted under one ballot at instance {instance}"
                 )
 
-    def _masterships(self) -> int:
+    def _highest_mastership(self) -> int:
         """Returns the highest mastership version found."""
         heads = [checkpoint.manifest.membership for survivor in self.survivors for checkpoint in survivor.checkpoints]
         return max([s.system.mastership for s in self.survivors] + [mastership_of(head) for head in heads])
@@ -574,7 +576,7 @@ class Judgement:
         """The length of leases in ns, from the log with the highest watermark."""
         return max(self.survivors, key=lambda survivor: survivor.system.chosen).system.lease_ns
 
-    def _rounds(self) -> int:
+    def _highest_round(self) -> int:
         """Returns the highest round of all ballots found.
 
         Rounds that no cluster ever reaches do not count (rule 32). The new cluster has a new signature, so its rounds
@@ -585,7 +587,7 @@ class Judgement:
         return max((round_ for round_ in rounds if round_ <= ROUND_MAX - LEAP), default=0)
 
 
-def carried_on(highest: int) -> int:
+def beyond_lost_nodes(highest: int) -> int:
     """Returns a number that the lost nodes cannot have reached: ``highest`` plus 2**32.
 
     The rounds of ballots and the versions of the mastership must never be used twice. The lost nodes may have used

@@ -28,7 +28,6 @@ from paxos.checkpoints.checkpoint import CheckpointStore
 from paxos.checkpoints.manifest import PIECE, PLAIN, Entry, Manifest
 from paxos.checkpoints.snapshot import TABLE_FILE
 from paxos.config import MAX_ID
-from paxos.engine.formats import marked
 from paxos.errors import ConfigError, DirectoryInUse, RecoveryRefused, StorageError
 from paxos.log._data_dir import sync_directory
 from paxos.log._files import Files
@@ -94,7 +93,7 @@ class Kept:
 
     source: Checkpoint | None
     values: Iterable[tuple[int, Value]]
-    """The instances after the checkpoint and below ``end``. They are read only once."""
+    """The instances after the checkpoint and below ``end``. The iterable can be read only once."""
     end: int
     round: int
     mastership: int
@@ -118,7 +117,7 @@ class Origin:
     membership: int
     """The version of the new membership."""
     table_in_log: bool = False
-    """Whether ``first.values`` has records for the table. They must never be applied to the new table."""
+    """Whether ``first.values`` has records for the table. These records must never be applied to the new table."""
 
 
 def check_place(recovery: Recovery, to: str | os.PathLike[str], nodes: Sequence[int]) -> Path:
@@ -191,7 +190,7 @@ def make_cluster(
     origin = Origin(Kept.of(recovery.first), groups, recovery.table, report.membership, recovery.table_in_log)
     with building(place, f"Each node needs about {report.bytes} bytes and one more segment of the log") as folder:
         made = write_nodes(origin, folder, place, nodes, progress)
-        _report(recovery, made, folder, place)
+        _write_report(recovery, made, folder, place)
     return replace(made, lost_groups=tuple(group.name for group in report.lost_groups))
 
 
@@ -208,7 +207,7 @@ def building(place: Path, needs: str) -> Iterator[Path]:
     Raises StorageError instead of OSError. If the disk is full, the message includes the sentence ``needs``.
     """
     try:
-        with _aside(place) as folder:
+        with _unfinished_folder(place) as folder:
             yield folder
             sync_directory(folder)
             os.rename(folder, place)
@@ -224,7 +223,7 @@ def building(place: Path, needs: str) -> Iterator[Path]:
 
 
 @contextmanager
-def _aside(place: Path) -> Iterator[Path]:
+def _unfinished_folder(place: Path) -> Iterator[Path]:
     """Creates and locks the temporary directory for the new cluster. Removes it after an error. If an earlier run has
     crashed, its directory is removed first."""
     folder = place.with_name(place.name + ".unfinished")
@@ -232,7 +231,7 @@ def _aside(place: Path) -> Iterator[Path]:
         marker = folder / MARKER
         if marker.is_file():
             with marker.open("rb") as old:
-                _hold(old.fileno(), folder)
+                _lock(old.fileno(), folder)
                 _remove(folder)
         elif any(folder.iterdir()):
             raise ConfigError(f"{folder} exists, but this command did not make it: move it to another place")
@@ -241,7 +240,7 @@ def _aside(place: Path) -> Iterator[Path]:
     folder.mkdir()
     try:
         with (folder / MARKER).open("xb") as mark:
-            _hold(mark.fileno(), folder)
+            _lock(mark.fileno(), folder)
             yield folder
     except BaseException:
         # If the directory cannot be removed now, the next run removes it.
@@ -262,7 +261,7 @@ def _remove(folder: Path) -> None:
     folder.rmdir()
 
 
-def _hold(handle: int, folder: Path) -> None:
+def _lock(handle: int, folder: Path) -> None:
     try:
         fcntl.flock(handle, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except BlockingIOError:
@@ -271,16 +270,16 @@ def _hold(handle: int, folder: Path) -> None:
         ) from None
 
 
-def _report(recovery: Recovery, made: NewCluster, folder: Path, place: Path) -> None:
+def _write_report(recovery: Recovery, made: NewCluster, folder: Path, place: Path) -> None:
     """Writes the report next to the data directories. It documents which instances were kept and which were lost."""
-    told = {
+    content = {
         "new_signature": made.signature,
         "nodes": sorted(made.directories),
         "made": str(place),
         **asdict(recovery.report),
     }
     with (folder / REPORT).open("x", encoding="utf-8") as file:
-        json.dump(told, file, indent=1)
+        json.dump(content, file, indent=1)
         file.write("\n")
         file.flush()
         os.fsync(file.fileno())
@@ -350,7 +349,7 @@ class _Maker:
         self.folder = folder
         self.nodes = nodes
         self.progress = progress
-        self.signature = marked(secrets.randbits(64)).to_bytes(8) + secrets.token_bytes(8)
+        self.signature = secrets.token_bytes(16)
         self.incarnations: Incarnations = {}
         self.written: dict[int, _Written] = {}
 
@@ -373,19 +372,19 @@ class _Maker:
             kept = self.origin.first
             if records and not self.origin.table_in_log:
                 # With the old table in the checkpoint, a node would hand out the old groups until it applies the records.
-                self._group(0, kept, logs, self._membership(), [], table)
+                self._write_group(0, kept, logs, self._membership(), [], table)
             else:
-                self._group(0, kept, logs, self._membership(), group_values(records))
+                self._write_group(0, kept, logs, self._membership(), group_values(records))
             if before:
                 for log in logs.values():
                     log.append(DROPPED, 0, 0, dropped_bytes(1, before))
             for row, kept in groups:
                 there = {node: logs[node] for node in row.hosts}
-                self._group(row.id, kept, there, self._members_of(row, kept), [])
-            self._form(logs)
+                self._write_group(row.id, kept, there, self._members_of(row, kept), [])
+            self._write_formation(logs)
         for node in self.nodes:
-            self._tidy(self.folder / str(node))
-            self._prove(node)
+            self._remove_spares(self.folder / str(node))
+            self._verify_node(node)
         first = self.written[0]
         return NewCluster(
             self.signature.hex(), {node: str(self.folder / str(node)) for node in self.nodes}, first.end, first.chain
@@ -414,7 +413,7 @@ class _Maker:
             mastered=kept.end, lease=kept.lease, settled=0,
         )  # fmt: skip
 
-    def _group(
+    def _write_group(
         self,
         group: int,
         kept: Kept,
@@ -431,7 +430,7 @@ class _Maker:
         """
         more = mastership_values(kept.mastership, kept.lease) + more
         places = [log.files().part(f"g{group}-") if group else log.files() for log in logs.values()]
-        chain = self._checkpoint(kept, places, membership, table)
+        chain = self._copy_checkpoint(kept, places, membership, table)
         first, end = kept.source.manifest.instance if kept.source else 0, kept.end
         # Every log needs a BASE record, even a log that begins at instance 0. This record contains the members and the
         # mastership of the new cluster.
@@ -442,14 +441,14 @@ class _Maker:
         if group:
             # Old changes of the members would bring old members back.
             values = ((instance, NOTHING if value.kind == "change" else value) for instance, value in values)
-        chain, skips = self._values(group, values, chain, (first, end), list(logs.values()))
+        chain, skips = self._write_values(group, values, chain, (first, end), list(logs.values()))
         for files in places:
             known = SkipList(files)
             for skipped, decided in skips.items():
                 known.add(skipped, decided)
         self.written[group] = _Written(first, end + len(more), chain, sorted(logs))
 
-    def _values(
+    def _write_values(
         self, group: int, values: Iterator[tuple[int, Value]], chain: int, span: tuple[int, int], logs: list[LogStore]
     ) -> tuple[int, dict[ValueId, int]]:
         """Writes the values to the logs. Returns the chain checksum after them, and the values to skip."""
@@ -475,8 +474,8 @@ class _Maker:
         self.progress("writing the logs", end - first, end - first)
         return chain, skips
 
-    def _checkpoint(self, kept: Kept, places: list[Files], membership: bytes, table: GroupTable | None) -> int:
-        """Copies the checkpoint to each new node. It gets the new signature, the new members, and ``table`` if there is
+    def _copy_checkpoint(self, kept: Kept, places: list[Files], membership: bytes, table: GroupTable | None) -> int:
+        """Copies the checkpoint to each new node. The copy gets the new signature, the new members, and ``table`` if there is
         one. Returns the chain checksum after the checkpoint."""
         if (source := kept.source) is None:
             return 0
@@ -499,7 +498,7 @@ class _Maker:
                 incoming.finish()
         return old.chain
 
-    def _form(self, logs: dict[int, LogStore]) -> None:
+    def _write_formation(self, logs: dict[int, LogStore]) -> None:
         """Writes the formation records. Nodes cannot start with logs that lack them."""
         form = formation_bytes(self.signature, ALPHA, self.incarnations)
         for log in logs.values():
@@ -515,7 +514,7 @@ class _Maker:
             log.flush()
 
     @staticmethod
-    def _tidy(directory: Path) -> None:
+    def _remove_spares(directory: Path) -> None:
         """Removes spare segments, which would only take time to copy. A node makes new spare segments when it
         starts."""
         log = directory / "log"
@@ -524,7 +523,7 @@ class _Maker:
         sync_directory(log)
         sync_directory(directory)
 
-    def _prove(self, node: int) -> None:
+    def _verify_node(self, node: int) -> None:
         """Verifies a new directory, and compares its content with the data that was written."""
         directory = self.folder / str(node)
         checked = verify(directory, self.progress)

@@ -110,10 +110,10 @@ class Value:
         node that made this change, and the new length in ns. If the value comes from `paxos recover`, the version of the
         mastership is higher than ``above`` after this value."""
         node, takeover, high, low, number = _MASTER.unpack(self.data)
-        told: dict[str, Any] = {"node": node, "incarnation": incarnation_text(high, low)}
+        fields: dict[str, Any] = {"node": node, "incarnation": incarnation_text(high, low)}
         if takeover:
-            return told | {"above": number} if number else told
-        return told | {"lease_ns": number}
+            return fields | {"above": number} if number else fields
+        return fields | {"lease_ns": number}
 
 
 @dataclass(frozen=True, slots=True)
@@ -175,32 +175,32 @@ class Record:
 
     def _fields(self) -> dict[str, Any]:
         body, type_ = self.body, self.type
-        told: dict[str, Any] = {}
+        fields: dict[str, Any] = {}
         if (ballot := self.ballot) is not None:
-            told["ballot"] = ballot_text(*ballot[:2])
-            told["incarnation"] = ballot[2]
+            fields["ballot"] = ballot_text(*ballot[:2])
+            fields["incarnation"] = ballot[2]
         if type_ == "identity":
             high, low, node, restart_count = _IDENTITY.unpack(body)
-            told.update(incarnation=incarnation_text(high, low), node=node, restart_count=restart_count)
+            fields.update(incarnation=incarnation_text(high, low), node=node, restart_count=restart_count)
         elif type_ == "starts":
-            told["starts"] = [
+            fields["starts"] = [
                 {"node": node, "incarnation": incarnation_text(high, low), "restart_count": restart_count,
                  "number": f"{number:016x}", "began": began, "position": position}
                 for high, low, number, began, position, node, restart_count in _START.iter_unpack(body)
             ]  # fmt: skip
         elif type_ == "dropped":
-            told["groups"] = [{"first": first, "last": last} for first, last in self.dropped()]
+            fields["groups"] = [{"first": first, "last": last} for first, last in self.dropped()]
         elif type_ == "formation":
-            told.update(formation_fields(body))
+            fields.update(formation_fields(body))
         elif type_ == "base":
             chain, was_member = _BASE.unpack_from(body, _BALLOT.size)
-            told.update(chain=f"{chain:08x}", was_member=bool(was_member))
-            told.update(membership_fields(body[_BALLOT.size + _BASE.size :]))
+            fields.update(chain=f"{chain:08x}", was_member=bool(was_member))
+            fields.update(membership_fields(body[_BALLOT.size + _BASE.size :]))
         elif (known := self.known) is not None:
-            told.update(chosen=known[0], chain=f"{known[1]:08x}")
+            fields.update(chosen=known[0], chain=f"{known[1]:08x}")
             if (value := self.value) is not None:
-                told.update(kind=value.kind, values=value.count, bytes=len(value.data))
-        return told
+                fields.update(kind=value.kind, values=value.count, bytes=len(value.data))
+        return fields
 
 
 def formation_fields(body: bytes) -> dict[str, Any]:

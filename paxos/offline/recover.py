@@ -141,7 +141,7 @@ class Recovery:
             )
         return next(iter(of))
 
-    def _strangers(self, members: list[dict[str, Any]]) -> None:
+    def _check_logs_belong(self, members: list[dict[str, Any]]) -> None:
         """Raises RecoveryRefused if the cluster of a log is unknown, or if two directories have copies of the same
         log."""
         known = {(member["node"], member["incarnation"]) for member in members}
@@ -152,7 +152,7 @@ class Recovery:
             if survivor.id == 0:
                 continue
             stranger = survivor.system.signature is None and (survivor.id, survivor.incarnation) not in known
-            if stranger and survivor.holds:
+            if stranger and survivor.has_values:
                 raise RecoveryRefused(
                     f"{survivor.path}: the readable part of this log does not say which cluster it belongs to "
                     f"({survivor.why}). Leave it out (if it is in quarantine/: with --no-quarantine)"
@@ -167,8 +167,8 @@ class Recovery:
 
     def _judge(self) -> RecoveryReport:
         self.first = Judgement(self.survivors, self._signature(), self._copies, self._progress)
-        self._strangers(self.first.known.rows)
-        self.first.contradictions()
+        self._check_logs_belong(self.first.known.rows)
+        self.first.check_agreement()
         if not self._copies and self.first.reached:
             electorate = self.first.electorates[0]
             raise RecoveryRefused(
@@ -176,13 +176,13 @@ class Recovery:
                 f"{', '.join(map(str, electorate.here))} are undamaged. If these are the "
                 "directories that the nodes last ran on, nothing is lost: start these nodes, and start each lost node "
                 "with its id and a new directory. An older copy, such as a backup or a snapshot of a disk, may lack "
-                f"acknowledged writes: to make a new cluster from such copies, add --copies{self._stuck()}"
+                f"acknowledged writes: to make a new cluster from such copies, add --copies{self._advice_for_groups()}"
             )
         report = self.first.judge()
         self._read_table()
-        for row, judgement in self._others():
+        for row, judgement in self._other_groups():
             try:
-                judgement.contradictions()
+                judgement.check_agreement()
                 found = judgement.judge()
             except NoBeginning as error:
                 report.lost_groups.append(LostGroup(row.name, str(error)))
@@ -202,13 +202,13 @@ class Recovery:
                 report.lost_groups.append(LostGroup("", why))
         return report
 
-    def _stuck(self) -> str:
+    def _advice_for_groups(self) -> str:
         """Returns what to do about groups without a majority, if the first group has one."""
         if not any(survivor.others for survivor in self.survivors):
             return ""
         self.first.judge()
         self._read_table()
-        names = [repr(row.name) for row, judgement in self._others() if not judgement.reached]
+        names = [repr(row.name) for row, judgement in self._other_groups() if not judgement.reached]
         if not names:
             return ""
         return (
@@ -226,10 +226,10 @@ class Recovery:
                 self.table_in_log = True
 
     def _dropped(self, group: int) -> bool:
-        """Returns whether a node has dropped the group. Its last records may be missing in the table."""
+        """Returns whether a node has dropped the group. The table may lack the record that has dropped it."""
         return any(s.log.has_dropped(group) for s in self.survivors if s.state != "distrusted")
 
-    def _others(self) -> Iterator[tuple[GroupRow, Judgement]]:
+    def _other_groups(self) -> Iterator[tuple[GroupRow, Judgement]]:
         """Yields all groups except the first one and dropped ones."""
         signature = self._signature()
         for row in sorted(self.table.rows.values(), key=lambda row: row.id):

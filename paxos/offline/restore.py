@@ -27,7 +27,7 @@ from paxos.checkpoints.snapshot import TABLE_FILE, table_in
 from paxos.errors import ConfigError, DamagedBackup, RecoveryRefused, StorageError
 from paxos.log._data_dir import DataDir, segment_number
 from paxos.log._files import Files
-from paxos.offline.judgement import carried_on
+from paxos.offline.judgement import beyond_lost_nodes
 from paxos.offline.log import Progress, silent
 from paxos.offline.newcluster import Kept, NewCluster, Origin, building, free_place, write_nodes
 from paxos.offline.records import membership_fields
@@ -98,7 +98,7 @@ def restore(
                     unpacked.add(reader)
                 lost = unpacked.lost()
                 if lost and not accept_loss:
-                    raise _lacking(lost)
+                    raise _groups_missing(lost)
                 made = write_nodes(unpacked.origin(), folder, place, nodes, progress)
             shutil.rmtree(directory.path)
     return replace(made, lost_groups=tuple(row.name for row in lost))
@@ -109,7 +109,7 @@ def _has_log(directory: Path) -> bool:
     return any(segment_number(file.name) is not None for file in directory.glob("log/*"))
 
 
-def _lacking(lost: list[GroupRow]) -> RecoveryRefused:
+def _groups_missing(lost: list[GroupRow]) -> RecoveryRefused:
     named = ", ".join(f"{row.name!r} (on the nodes {list(row.voters)})" for row in lost[:_NAMED])
     more = f" and {len(lost) - _NAMED} more" if len(lost) > _NAMED else ""
     return RecoveryRefused(
@@ -164,8 +164,8 @@ class _Unpacked:
                     incoming.put(*piece)
                 incoming.finish()
             self._kept[id_] = Kept(
-                Checkpoint(reader.name, store.files, manifest), (), manifest.instance, carried_on(0),
-                carried_on(numbers["mastership"]), numbers["lease_ns"],
+                Checkpoint(reader.name, store.files, manifest), (), manifest.instance, beyond_lost_nodes(0),
+                beyond_lost_nodes(numbers["mastership"]), numbers["lease_ns"],
             )  # fmt: skip
             if id_ == 0:
                 self._table = _table(reader, manifest, partial(table_in, store, manifest))
@@ -184,10 +184,10 @@ def _check(reader: BackupReader, section: Section) -> None:
     if (manifest := section.manifest) is not None:
         _numbers(reader, manifest)
         if section.head.id == 0:
-            _table(reader, manifest, partial(_passing_table, section, manifest))
+            _table(reader, manifest, partial(_table_in_section, section, manifest))
 
 
-def _passing_table(section: Section, manifest: Manifest) -> GroupTable:
+def _table_in_section(section: Section, manifest: Manifest) -> GroupTable:
     """Like ``table_in``, for a checkpoint that is not unpacked."""
     table = GroupTable()
     if (found := _table_index(manifest)) is not None:
@@ -245,7 +245,7 @@ def _table(reader: BackupReader, manifest: Manifest, read: Callable[[], GroupTab
             if not row.hosts or not 0 < row.id <= table.newest:
                 raise ValueError(f"group {row.name!r} has no nodes, or a wrong id")
     except DamagedBackup:
-        raise  # it names its place already
+        raise  # this error names its offset already
     except (ValueError, RecursionError, msgspec.MsgspecError, StorageError) as error:
         raise reader.damaged(f"the table of groups is not valid: {error!r:.200}") from error
     return table

@@ -98,7 +98,7 @@ class _Walk:
         self.runs: list[Run] = []
         self.slots: dict[int, Accepted] = {}
         if from_zero:
-            self._run(0, 0)
+            self._begin_run(0, 0)
 
     def take(self, index: int, record: Record) -> None:
         """Handles the next record."""
@@ -109,21 +109,21 @@ class _Walk:
         if known is None:
             return
         if record.type == "base":
-            self._base(*known)
+            self._take_base(*known)
             return
-        self._watermark(*known)
+        self._take_watermark(*known)
         if record.type == "watermark":
             return
         if (value := record.value) is None:
             raise _Contradiction
         if ballot is not None:
-            self._accept(record.instance, Accepted(ballot, index))
+            self._take_accepted(record.instance, Accepted(ballot, index))
         elif record.instance == self.runs[-1].end:
             self._choose(index, value)
         else:
             raise _Contradiction
 
-    def _run(self, first: int, chain: int) -> None:
+    def _begin_run(self, first: int, chain: int) -> None:
         """Begins a new run. The log does not have the instances between two runs: they were deleted, or a checkpoint
         replaced them."""
         self.runs.append(Run(first, array("I", [chain])))
@@ -137,25 +137,25 @@ class _Walk:
         run.records.append(index)
         run.sizes.append(len(value.data))
 
-    def _watermark(self, chosen: int, chain: int) -> None:
+    def _take_watermark(self, chosen: int, chain: int) -> None:
         if not self.runs:
-            self._run(chosen, chain)
+            self._begin_run(chosen, chain)
             return
         run = self.runs[-1]
         while run.end < chosen and (slot := self.slots.get(run.end)) is not None:
             self._choose(slot.index, value_of(self.node, slot.index))
         if run.end < chosen:
-            self._run(chosen, chain)
+            self._begin_run(chosen, chain)
         elif run.end > chosen or run.chains[-1] != chain:
             raise _Contradiction
 
-    def _base(self, first: int, chain: int) -> None:
+    def _take_base(self, first: int, chain: int) -> None:
         if not self.runs or first > self.runs[-1].end:
-            self._run(first, chain)
+            self._begin_run(first, chain)
         elif first >= self.runs[-1].first and self.runs[-1].chain_at(first) != chain:
             raise _Contradiction
 
-    def _accept(self, instance: int, new: Accepted) -> None:
+    def _take_accepted(self, instance: int, new: Accepted) -> None:
         if instance < self.runs[-1].end:
             return
         old = self.slots.get(instance)
@@ -201,9 +201,9 @@ class Survivor:
         return self.state in ("good", "torn") and not self.quarantined
 
     @property
-    def holds(self) -> bool:
+    def has_values(self) -> bool:
         """Whether the log has any value that a new cluster could use."""
-        return bool(self.slots) or any(run.end for run in self.runs) or any(o.holds for o in self.others.values())
+        return bool(self.slots) or any(run.end for run in self.runs) or any(o.has_values for o in self.others.values())
 
     @property
     def chosen(self) -> int:
@@ -234,7 +234,7 @@ class Survivor:
         return self.others[group]
 
     def read(self, progress: Progress = silent) -> None:
-        """Reads the whole log. Raises RecoveryRefused if a later version of the library wrote the log, or if the disk
+        """Reads the whole log. Raises RecoveryRefused if another release wrote the log, or if the disk
         cannot read it."""
         try:
             found = self.log.read(progress)
@@ -246,8 +246,7 @@ class Survivor:
         if found.outcome == "unsupported":
             number, offset = found.where or (0, 0)
             raise RecoveryRefused(
-                f"{self.log.folder.where(self.log.name_of(number))}, offset {offset}: {found.why}. Use the version of "
-                "the library that wrote it, or a later one"
+                f"{self.log.folder.where(self.log.name_of(number))}, offset {offset}: {found.why}. Use the release that wrote it"
             )
         if found.outcome == "empty":
             self.state = "empty"
@@ -268,7 +267,7 @@ class Survivor:
         for one in (*self.others.values(), self):
             if self.state == "damaged":
                 one.state, one.why = self.state, self.why
-            one._beside()
+            one._read_checkpoint_folder()
         if self.state in ("good", "torn") and not self.system.formed:
             self.state = "not formed"
 
@@ -289,11 +288,11 @@ class Survivor:
                 walk.take(index, record)
         except _Contradiction:
             assert record is not None
-            self._contradicts(record)
+            self._note_contradiction(record)
         self.runs, self.slots = walk.runs, walk.slots
         system = self.system
         if self.state in ("good", "torn") and system.contradiction is not None:
-            self._contradicts(system.contradiction)
+            self._note_contradiction(system.contradiction)
         elif self.state in ("good", "torn") and system.formed:
             end = (self.runs[-1].end, self.runs[-1].chains[-1]) if self.runs else (0, 0)
             if end != (system.chosen, system.chain):
@@ -304,7 +303,7 @@ class Survivor:
                     "report it"
                 )
 
-    def _contradicts(self, record: Record) -> None:
+    def _note_contradiction(self, record: Record) -> None:
         number, offset = self.log.place(record.position)
         self.state = "damaged"
         self.why = (
@@ -312,7 +311,7 @@ class Survivor:
             "contradicts the records before it"
         )
 
-    def _beside(self) -> None:
+    def _read_checkpoint_folder(self) -> None:
         """Finds the checkpoints. If the node's values are marked as wrong from some instance on, drops these values."""
         if self.quarantined:
             return

@@ -106,10 +106,10 @@ def verify(directory: str | os.PathLike[str] | DataDir, progress: Progress = sil
     ``OSError``."""
     with StoppedNode(directory) as node:
         report = Report(node.path)
-        _Log(node, report, progress).look()
+        _LogCheck(node, report, progress).check()
         for group in _groups(node, report):
-            _Checkpoints(node, report, progress, group).look()
-        _beside(node, report)
+            _CheckpointsCheck(node, report, progress, group).check()
+        _check_other_files(node, report)
     return report
 
 
@@ -131,7 +131,7 @@ def newest_checkpoint(node: StoppedNode, group: int = 0) -> int | None:
     return next((manifest.instance for manifest in CheckpointStore(files).list()), None)
 
 
-class _Log:
+class _LogCheck:
     """Checks the segments, and the state that the next start would compute from their records."""
 
     def __init__(self, node: StoppedNode, report: Report, progress: Progress) -> None:
@@ -142,16 +142,16 @@ class _Log:
     def find(self, name: str, offset: int | None, level: str, what: str, meaning: str, way_out: str = "") -> None:
         self.report.find(f"log/{name}", offset, level, what, meaning, way_out)
 
-    def look(self) -> None:
+    def check(self) -> None:
         node, report = self.node, self.report
         try:
             log = node.read(self.progress)
         except DamagedLog as error:
-            self._unreadable(error)
+            self._report_unreadable(error)
             return
         report.records = log.legible
         if log.outcome == "empty":
-            self._empty()
+            self._check_empty()
             return
         system = node.system(self.progress)
         report.node, report.chosen, report.first_kept = log.node, system.chosen, system.first_kept
@@ -160,28 +160,28 @@ class _Log:
         if log.outcome == "unsupported":
             number, offset = log.where or (0, 0)
             self.find(node.name_of(number), offset, "damage", log.why, "The node refuses to start and changes nothing.",
-                      "Use the version of the library that wrote it, or a later one.")  # fmt: skip
+                      "Use the release that wrote it.")  # fmt: skip
         elif log.outcome == "damaged":
             number, offset = log.where or (0, 0)
-            self._damage(node.name_of(number), offset, log.why)
-            self._others(number)
+            self._report_damaged_log(node.name_of(number), offset, log.why)
+            self._check_other_segments(number)
         elif (record := self._contradiction()) is not None:
             number, offset = node.place(record.position)
             what = f"the record here ({record.type}, instance {record.instance}) contradicts the records before it"
-            self._damage(node.name_of(number), offset, what)
+            self._report_damaged_log(node.name_of(number), offset, what)
         elif log.outcome == "torn":
-            self._torn(log.cut or (0, 0), log.drop)
-        self._files()
+            self._report_torn(log.cut or (0, 0), log.drop)
+        self._list_segments()
 
     def _contradiction(self) -> Record | None:
         """Returns a record that contradicts earlier records of its group, or None."""
         systems = (self.node.system(group=group) for group in (0, *self.node.groups()))
         return next((system.contradiction for system in systems if system.contradiction is not None), None)
 
-    def _unreadable(self, error: DamagedLog) -> None:
+    def _report_unreadable(self, error: DamagedLog) -> None:
         path, _, rest = str(error).partition(", offset ")
         offset, _, why = rest.partition(": ")
-        self._damage(os.path.basename(path), int(offset), why.partition(". ")[0])
+        self._report_damaged_log(os.path.basename(path), int(offset), why.partition(". ")[0])
         for number in self.node.numbers():
             name = self.node.name_of(number)
             if name == os.path.basename(path):
@@ -189,7 +189,7 @@ class _Log:
             else:
                 self.report.check(f"log/{name}", 0, "not checked", "the log is checked as a whole")
 
-    def _empty(self) -> None:
+    def _check_empty(self) -> None:
         """Handles a log without segments. This is normal for a new node. But if there are other files of the node, the
         log was lost."""
         if self.node.folder.lived():
@@ -200,7 +200,7 @@ class _Log:
             what = "there are other files of this node, but no segment: the log has been lost"
             self.find("", None, "damage", what, meaning, way_out)
 
-    def _damage(self, name: str, offset: int, what: str) -> None:
+    def _report_damaged_log(self, name: str, offset: int, what: str) -> None:
         meaning, way_out = self._without_log(
             "At the next start the node moves the whole log to quarantine/ and fetches the data from the other nodes. "
             "It is then a new incarnation, and has no vote until it has caught up (with quarantine=False it refuses "
@@ -217,7 +217,7 @@ class _Log:
         meaning = "The node refuses to start and changes nothing. paxos log shows the undamaged part of the log."
         return meaning, f"Keep this directory. The reason: {others.value}."
 
-    def _others(self, known: int) -> None:
+    def _check_other_segments(self, known: int) -> None:
         """Checks each of the remaining segments by itself, because recovery stops at the first damage."""
         node = self.node
         for number in node.numbers():
@@ -228,7 +228,7 @@ class _Log:
                 self.find(node.name_of(number), (alone.where or (0, 0))[1], "damage", alone.why,
                           "The same as above: the node uses or replaces the whole log.")  # fmt: skip
 
-    def _torn(self, cut: tuple[int, int], drop: list[int]) -> None:
+    def _report_torn(self, cut: tuple[int, int], drop: list[int]) -> None:
         number, offset = cut
         self.find(self.node.name_of(number), offset, "torn",
                   "the write here is not complete: it was under way when the process ended",
@@ -238,7 +238,7 @@ class _Log:
             self.find(self.node.name_of(other), 0, "torn", "this segment was started, but nothing was written to it",
                       "It becomes a spare at the next start.")  # fmt: skip
 
-    def _files(self) -> None:
+    def _list_segments(self) -> None:
         for segment in self.node.segments():
             path = f"log/{segment.name}"
             levels = {finding.level for finding in self.report.findings if finding.path == path}
@@ -247,7 +247,7 @@ class _Log:
             self.report.check(path, segment.size, state, what)
 
 
-class _Checkpoints:
+class _CheckpointsCheck:
     """Checks the checkpoints of a group, and the other files with their names."""
 
     def __init__(self, node: StoppedNode, report: Report, progress: Progress, group: int) -> None:
@@ -266,11 +266,11 @@ class _Checkpoints:
             self.good = []
         self.bad: dict[int, list[tuple[str, int | None, str]]] = {}
 
-    def look(self) -> None:
+    def check(self) -> None:
         try:
             files = self.node.folder.files()
         except FileNotFoundError:
-            self._missing()
+            self._report_missing()
             return
         if self.group:
             files = files.part(f"g{self.group}-")
@@ -279,13 +279,13 @@ class _Checkpoints:
                     what = f"{self._size(files, name)} bytes of a group that was dropped"
                     self.report.find(f"{self.place}{name}", None, "left over", what, "Removed after the next start.")
                 return
-        self._unapplied(files)
+        self._check_unapplied(files)
         store = CheckpointStore(files)
         there = store.list()
-        self._foreign(there)
+        self._check_signatures(there)
         total, done = sum(manifest.stored for manifest in there), 0
         for instance, text in store.damaged:
-            self._note(instance, text)
+            self._note_damage(instance, text)
             name = file_name(instance, MANIFEST)
             self.report.check(f"{self.place}{name}", self._size(files, name), "damage", "a checkpoint")
         for manifest in there:
@@ -295,7 +295,7 @@ class _Checkpoints:
             self.report.check(f"{self.place}{name}", self._size(files, name), "good", what)
             for index, entry in enumerate(manifest.entries):
                 name = file_name(manifest.instance, DATA, index)
-                whole = self._data(files, manifest, index, done, total)
+                whole = self._check_data_file(files, manifest, index, done, total)
                 good = good and whole
                 done += entry.stored
                 what = f"{entry.path or 'the stream'} of state machine {entry.machine}"
@@ -305,11 +305,11 @@ class _Checkpoints:
                 self.good.append(manifest.instance)
                 self.report.all_checkpoints += 1
         self.progress("reading checkpoints", done, total)
-        self._tell()
-        self._missing()
-        self._left_over(files, store, {manifest.instance for manifest in there})
+        self._report_damage()
+        self._report_missing()
+        self._report_left_over(files, store, {manifest.instance for manifest in there})
 
-    def _unapplied(self, files: Files) -> None:
+    def _check_unapplied(self, files: Files) -> None:
         """Finds the values that a failed state machine has not applied. The log does not have them any more."""
         if self.report.node is not None and any(name.startswith(FILE) for name in files.names()):
             ends, damaged = unapplied_in(files, self.node.system().incarnation)
@@ -328,12 +328,12 @@ class _Checkpoints:
         except FileNotFoundError:
             return 0
 
-    def _note(self, instance: int, text: str) -> None:
+    def _note_damage(self, instance: int, text: str) -> None:
         match = _OFFSET.match(text)
         name, offset, why = match.groups() if match else (file_name(instance, MANIFEST), None, text)
         self.bad.setdefault(instance, []).append((name, None if offset is None else int(offset), why))
 
-    def _data(self, files: Files, manifest: Manifest, index: int, done: int, total: int) -> bool:
+    def _check_data_file(self, files: Files, manifest: Manifest, index: int, done: int, total: int) -> bool:
         """Reads a whole data file. Returns whether it is undamaged."""
         entry = manifest.entries[index]
         name = file_name(manifest.instance, DATA, index)
@@ -343,11 +343,11 @@ class _Checkpoints:
                     done += len(piece)
                     self.progress("reading checkpoints", done, total)
         except DamagedCheckpoint as error:
-            self._note(manifest.instance, str(error))
+            self._note_damage(manifest.instance, str(error))
             return False
         return True
 
-    def _foreign(self, there: list[Manifest]) -> None:
+    def _check_signatures(self, there: list[Manifest]) -> None:
         log = self.node
         signature = log.system().signature if self.report.node is not None else None
         for manifest in there:
@@ -358,7 +358,7 @@ class _Checkpoints:
                     f"{self.refuses}.", "Move this checkpoint to the directory that it belongs to.",
                 )  # fmt: skip
 
-    def _tell(self) -> None:
+    def _report_damage(self) -> None:
         """Reports the damaged checkpoints. The effect of the damage depends on the undamaged checkpoints."""
         report = self.report
         reach = [instance for instance in self.good if instance >= self.first_kept]
@@ -380,7 +380,7 @@ class _Checkpoints:
             for name, offset, why in places:
                 report.find(f"{self.place}{name}", offset, "damage", why, meaning, way_out)
 
-    def _missing(self) -> None:
+    def _report_missing(self) -> None:
         """Reports a missing checkpoint. A log that begins above instance 0 needs a checkpoint of the earlier
         instances."""
         report = self.report
@@ -400,7 +400,7 @@ class _Checkpoints:
                         f"The node fetches a checkpoint from the others, {own}.",
                         "Start the node while a majority of the others runs.")  # fmt: skip
 
-    def _left_over(self, files: Files, store: CheckpointStore, good: set[int]) -> None:
+    def _report_left_over(self, files: Files, store: CheckpointStore, good: set[int]) -> None:
         transfers = {manifest.instance for manifest in store.resumable()}
         for instance, names in sorted(found(files).items()):
             for name, text in sorted(names.items(), key=lambda item: item[1]):
@@ -412,7 +412,7 @@ class _Checkpoints:
                     self.report.find(path, None, "left over", what, "Removed at the next start.")
 
 
-def _beside(node: StoppedNode, report: Report) -> None:
+def _check_other_files(node: StoppedNode, report: Report) -> None:
     """Checks the files in the directory that belong neither to the log nor to the checkpoints."""
     for name in sorted(node.folder.names()):
         if segment_number(name) is not None or parse_name(name) is not None or group_of_file(name):

@@ -21,7 +21,7 @@ cdef inline void stamp_write(Value *batch, const Stamp *stamp) noexcept nogil:
     memset(&head, 0, sizeof(ChunkHead))
     head.size = 4 + length
     head.count = 1
-    head.machine = 0xFFFFFFFCU      # AGREED in runtime/agreed.py
+    head.machine = 0xFFFFFFFCU      # SYSTEM in system/records.py
     memcpy(at, &head, sizeof(ChunkHead))
     memcpy(at + sizeof(ChunkHead), &length, 4)
     memcpy(at + sizeof(ChunkHead) + 4, stamp, sizeof(Stamp))

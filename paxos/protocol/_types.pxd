@@ -366,14 +366,14 @@ cdef inline int ballot_compare(const Ballot *a, const Ballot *b) noexcept nogil:
 # ---- constants of the protocol and its formats: changing one between releases can corrupt data ----
 cdef enum:
     # Frames and log records have separate versions. So a new frame version leaves existing data directories readable.
-    WIRE_VERSION = 1                # newest frame version that this release speaks
-    WIRE_OLDEST = 1                 # oldest frame version that this release speaks
+    WIRE_VERSION = 2                # newest frame version that this release speaks
+    WIRE_OLDEST = 2                 # oldest frame version that this release speaks
     RECORD_VERSION = 1
-    SEGMENT_VERSION = 1             # version of the header of a log segment
+    SEGMENT_VERSION = 2             # version of a log segment; it also covers the library's records in values
     FRAME_MAGIC = 0x31465850        # "PXF1"
     SEGMENT_MAGIC = 0x31535850      # "PXS1"
     BLOCK = 4096                    # every write to the log starts and ends at a multiple of this many bytes
-    ALPHA = 64                      # the alpha of the first group, and the largest one of other groups (rule 7)
+    ALPHA = 64                      # a change of the voters is in force after this many instances (rule 7)
     RING = 1024                     # a node stores values for at most this many instances above its watermark
     MAX_MEMBERS = 31
     PLACES = 32                     # number of rows in the table of members, including row NOWHERE

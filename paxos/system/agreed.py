@@ -50,13 +50,13 @@ def _wake_at(machine: StateMachine) -> float:
 
 
 class Agreed:
-    """The agreed state of one group. It sets ``version`` and ``now`` of ``machines``, and wakes them.
+    """The agreed state of one group. It sets ``version`` and ``now`` of the ``machines``, and calls their ``wake``.
 
     ``last`` has the last instance that each state machine has stored itself. Other threads may read the attributes.
     """
 
     def __init__(self, machines: Mapping[int, StateMachine], last: Mapping[int, int]) -> None:
-        # The simulator wraps state machines, to check what they do.
+        # The simulator wraps state machines, to check their results.
         bare = {id_: getattr(machine, "__wrapped__", machine) for id_, machine in machines.items()}
         self.classes: dict[int, type] = {id_: type(machine) for id_, machine in bare.items()}
         #: The versions that the code of this process knows.
@@ -159,7 +159,7 @@ class Agreed:
         self.format = max(self.format, number)
 
     def check_values(self, machines: Iterable[int]) -> None:
-        """Raises UnknownVersion if one of these state machines would get values under rules that it no longer knows."""
+        """Raises UnknownVersion if one of these state machines would get values under rules that its code no longer knows."""
         if self.in_force < self.known[0] and any(id_ in self.classes and self._applies(id_) for id_ in machines):
             raise self._unknown(f"instance {self._instance} needs")
 

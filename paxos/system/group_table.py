@@ -167,13 +167,13 @@ class GroupTable:
                 self.kinds[record.node] = record.kinds
                 return GroupAnswer()
             case r.NodeLeaving():
-                return self._leave(instance, record.node, record.instead)
+                return self._note_leaving(instance, record.node, record.instead)
             case r.SetHosts():
-                return self._move(record.group, record.hosts)
+                return self._set_hosts(record.group, record.hosts)
             case r.NodeJoining():
-                return self._join(record.group, record.version, record.node)
+                return self._note_joining(record.group, record.version, record.node)
             case r.ReportVoters():
-                return self._report(record.group, record.version, record.voters, record.learners)
+                return self._set_voters(record.group, record.version, record.voters, record.learners)
         raise TypeError(f"the table of groups has no rule for {record!r}")
 
     def _create(self, instance: int, record: r.CreateGroup, begin_kind: BeginKind | None) -> GroupAnswer:
@@ -199,7 +199,7 @@ class GroupTable:
         if leaving := tuple(node for node, _ in voters if node in self.leaving):
             return GroupAnswer(refusal=f"the nodes {list(leaving)} are leaving the cluster", missing=leaving)
         if seen is not None and seen < self._left:
-            # A voter may have left, and come back with another disk. Its old incarnation would never vote.
+            # A voter may have left, and come back with another disk. The old incarnation of that voter would never vote.
             return GroupAnswer(refusal="the members have changed meanwhile", missing=tuple(node for node, _ in voters))
         if len(self.rows) >= MAX_GROUPS:
             return GroupAnswer(refusal=f"there are {MAX_GROUPS} groups already, which is the limit")
@@ -225,7 +225,7 @@ class GroupTable:
             self.listener.dropped(row)
         return GroupAnswer(row)
 
-    def _leave(self, instance: int, node: int, instead: int | None) -> GroupAnswer:
+    def _note_leaving(self, instance: int, node: int, instead: int | None) -> GroupAnswer:
         if instead is None:
             self._left = instance
             self.leaving.pop(node, None)
@@ -237,7 +237,7 @@ class GroupTable:
             self.leaving[node] = instead
         return GroupAnswer()
 
-    def _move(self, group: int, hosts: Sequence[int]) -> GroupAnswer:
+    def _set_hosts(self, group: int, hosts: Sequence[int]) -> GroupAnswer:
         row = self.rows.get(group)
         if row is not None:
             row = self.rows[group] = replace(row, hosts=tuple(hosts))
@@ -245,15 +245,15 @@ class GroupTable:
                 self.listener.made(row)
         return GroupAnswer(row)
 
-    def _join(self, group: int, version: int, node: int) -> GroupAnswer:
-        if self.leaving.get(node) == 0:  # its removal may be under way, and would not wait for this group
+    def _note_joining(self, group: int, version: int, node: int) -> GroupAnswer:
+        if self.leaving.get(node) == 0:  # the removal of the node may be under way, and would not wait for this group
             return GroupAnswer(refusal=f"node {node} is leaving the cluster")
         known = self.joining.get(group, {})
         if group in self.rows and version >= max(self.versions.get(group, 0), known.get(node, 0)):
             self.joining[group] = {**known, node: version}
         return GroupAnswer()
 
-    def _report(self, group: int, version: int, voters: Sequence[int], learners: Sequence[int]) -> GroupAnswer:
+    def _set_voters(self, group: int, version: int, voters: Sequence[int], learners: Sequence[int]) -> GroupAnswer:
         row = self.rows.get(group)
         if row is None or version <= self.versions.get(group, 0):
             return GroupAnswer(row)

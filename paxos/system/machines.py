@@ -1,6 +1,6 @@
-"""Applies the values of an instance to the state machines. If this fails, finds the value that caused the failure.
+"""Applies the values of an instance to the state machines. If a state machine fails, finds the value that caused it.
 
-Nodes and mirrors use the same code, so that they get the same state.
+Nodes and mirrors use the same code, so that both get the same state.
 """
 
 from __future__ import annotations

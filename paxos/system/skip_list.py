@@ -1,8 +1,8 @@
 """The values that the cluster has skipped, because no node could apply them (rules 33 and 34).
 
 A chosen record decides that a value is skipped. The record is a value for the reserved id ``SKIPS``. Each node also
-keeps the skipped values in the file ``skipped`` beside its checkpoints. So it knows them before it applies the log
-again. A node that has lost this file learns them again from the log.
+keeps the skipped values in the file ``skipped`` beside its checkpoints. So the node knows the skipped values before it
+applies the log again. A node that has lost this file learns the values again from the log.
 
 The file has a line for each value: instance, place, checksum, the instance of the record,
 and whether the state of this node contains the value. Before the record is chosen, its instance is ``UNDECIDED``.
@@ -90,7 +90,7 @@ class SkipList:
 
     def __init__(self, files: Files | None = None) -> None:
         self._files = files
-        #: For each instance with skipped values: the values, and the instance of the record that has decided it.
+        #: For each instance with skipped values: the values, and the instance of the record that has decided to skip each.
         self.instances: dict[int, dict[ValueId, int]] = {}
         #: The skipped values whose effects are in the state of this node.
         self._applied: frozenset[ValueId] = frozenset()
@@ -149,7 +149,7 @@ class SkipList:
     def decide(self, value: ValueId, instance: int, applied: bool) -> None:
         """Notes that the record in ``instance`` has decided to skip a value. ``applied``: see :meth:`add`.
 
-        If the disk is full, the entry is only in memory. The next start then learns it from the log again.
+        If the disk is full, the entry is only in memory. The next start then learns the entry from the log again.
         """
         try:
             self.add(value, instance, applied=applied)
@@ -167,8 +167,8 @@ class SkipList:
     def begin(self, last: Mapping[int, int]) -> None:
         """Makes sure that the node starts from a state without the effects of skipped values (rule 34).
 
-        Renames the checkpoints that may contain such effects, so that no node uses them. ``last`` is the last instance
-        that each state machine has applied. Raises StorageError if a state machine has stored such effects itself.
+        Renames the checkpoints that may contain such effects, so that no node uses these checkpoints. ``last`` is the last
+        instance that each state machine has applied. Raises StorageError if a state machine has stored such effects itself.
         """
         for value in self._applied:
             if wrong := [id_ for id_, instance in last.items() if instance >= value.instance]:
@@ -188,7 +188,7 @@ class SkipList:
         self._files.sync_directory()
 
     def leave_out(self, instance: int, runs: Runs) -> Runs:
-        """Returns the values of an instance without the skipped ones. All others keep their place."""
+        """Returns the values of an instance without the skipped ones. The other values keep their places."""
         places = {value.place for value in self.instances.get(instance, {})}
         left: list[tuple[int, list[bytes]]] = []
         at = 0

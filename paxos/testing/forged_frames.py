@@ -82,7 +82,7 @@ FORGED: Final[list[Forged]] = [
     (REFUSE, struct.pack("<II", 1, 2000) + bytes(2000), False, {}),
     (HEARTBEAT, _HEARTBEAT + bytes(8), False, {}),
     (LEARN, bytes(24), False, {"flags": 1}),
-    (LEARN, bytes(24), False, {"version": 2}),
+    (LEARN, bytes(24), False, {"version": 1}),
     (LEARN, bytes(24), False, {"length": 1 << 30}),
     (LEARN, bytes(24), False, {"length": 70}),
     (LEARN, bytes(24), False, {"length": 96}),

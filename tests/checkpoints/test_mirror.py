@@ -584,7 +584,7 @@ def test_a_mirror_gives_up_if_the_log_does_not_grow(tmp_path: Path, monkeypatch:
                 ) as log,
                 pytest.raises(StorageError, match=r"no complete write at segment 1, offset .* its disk hangs"),
             ):
-                mirror._replay(log, mirror._fresh(job), job.cut.instance + 5, SkipList())
+                mirror._replay(log, mirror._new_machines(job, SkipList()), job.cut.instance + 5)
 
     run(story())
 

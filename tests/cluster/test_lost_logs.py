@@ -179,7 +179,7 @@ def test_the_last_voter_of_a_shrunk_cluster_changes_nothing(tmp_path: Path, loss
 
 @pytest.mark.parametrize("place", ["log", "checkpoint", "quarantine", "nowhere"])
 def test_directories_without_a_copy_of_the_members_are_searched(tmp_path: Path, place: str) -> None:
-    """An older release has written these directories."""
+    """A node may lose the copy together with its log, or crash before it has written the copy."""
     old = Leftovers(tmp_path, 3)
     old.choose(3)
     if place == "checkpoint":

@@ -588,7 +588,7 @@ def test_simulated_rollbacks_lose_no_value() -> None:
 
 
 def test_a_promise_of_an_absurd_round_costs_only_its_node(cluster: Cluster, alarms: list[Alarm]) -> None:
-    """Rule 32. An older build could write such a promise to its log."""
+    """Rule 32. Damaged memory could bring such a promise into a log."""
     node = follower(cluster)
     cluster.world.unjudged()  # for the judge, the promise comes from nowhere
     cluster.crash(node)

@@ -378,7 +378,7 @@ def test_calls_that_wait_are_refused_on_the_applying_thread(tmp_path: Path) -> N
 
 
 def old_log(c: Engines, node: int) -> None:
-    """Makes a log as older builds did: it has no room for values that are larger than its usual segments."""
+    """Makes a log that has no room for values that are larger than its usual segments."""
     LogStore(c.directory / str(node), node, segment_size=256 << 10).close()
 
 

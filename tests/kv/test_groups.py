@@ -294,7 +294,7 @@ def test_snapshots_keep_the_addresses_of_the_nodes() -> None:
 
 
 def test_the_number_of_groups_is_proposed_only_to_a_new_cluster() -> None:
-    """Older builds stop at this value. So a cluster with one group must not get it at each start."""
+    """A cluster with one group must not get this value at each start."""
 
     class Node(FakeNode):
         async def read(self, query: bytes, *, consistency: str = "linearizable", timeout: float = 5.0) -> object:

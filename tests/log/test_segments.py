@@ -113,18 +113,11 @@ def test_starts_that_log_no_vote_leave_the_end_where_it_was(tmp_path: Path) -> N
             for kind in records:
                 store.append(kind, 0, 0, b"")
             store.flush()
-    with open_store(tmp_path) as store:  # then one start of an older build, which tells others a higher position
-        inc = store.incarnation_hi, store.incarnation_lo
-        store.append(IDENTITY, 0, 0, struct.pack("<QQII", *inc, 1, 5))
-        store.append(STARTS, 0, 0, struct.pack("<5Q2I", *inc, 1, SIZE, 0, 1, 5))
-        store.flush()
-        end = SIZE + store.position[1]
-    open_store(tmp_path).close()
     with open_store(tmp_path) as store:
         began = [struct.unpack_from("<Q", body, 24)[0] for _, kind, _, _, body in store.replay if kind == STARTS]
     first, vote = SIZE + BLOCK, began[3]
     assert vote > first
-    assert began == [first, first, first, vote, vote, SIZE, end]
+    assert began == [first, first, first, vote]
 
 
 def test_real_files_match_the_computed_layout(tmp_path: Path, direct: bool) -> None:

@@ -51,7 +51,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Engines]:
 
 GARBAGE = {
     "magic": b"GET / HTTP/1.1\r\n" * 8,
-    "version": frame(FORM, bytes(48), version=2),
+    "version": frame(FORM, bytes(48), version=1),
     "length": frame(HELLO, bytes(40), length=0x7FFFFFFF),
     "crc": frame(HELLO, bytes(392))[:-1] + b"\1",
     "type": frame(99, bytes(32)),
@@ -88,7 +88,7 @@ def test_a_node_takes_only_a_membership_from_an_unknown_node(cluster: Engines, k
     """The unknown node says that it knows a newer membership. The node keeps nothing of a large frame from it."""
     stranger = {"sender": 9, "inc": (1, 2)}
     first = hello(cluster, **stranger, config=7)  # type: ignore[arg-type]
-    head = struct.pack("<III", 0x31465850, 1 << 20, 0) + struct.pack("<BBHII", 1, ACCEPT, 0, 0, 9) + bytes(40)
+    head = struct.pack("<III", 0x31465850, 1 << 20, 0) + struct.pack("<BBHII", 2, ACCEPT, 0, 0, 9) + bytes(40)
     data = {
         "hello": first,
         "piece": frame(PIECE, struct.pack("<QII", 1, 1 << 20, 0) + head + bytes(1000), sender=9),
@@ -109,8 +109,12 @@ REFUSALS = {
     "not_member": ({"sender": 9, "inc": (1, 2)}, "node 9 is no member"),
     "other_incarnation": ({"inc": (1, 2)}, "another incarnation"),
     "no_common_version": (
-        {"versions": (2, 3), "named": 3},
-        "versions 1 to 1 of the protocol, and node 2 speaks versions 2 to 3",
+        {"versions": (3, 4), "named": 4},
+        "versions 2 to 2 of the protocol, and node 2 speaks versions 3 to 4",
+    ),
+    "no_common_version:older": (
+        {"versions": (1, 1), "named": 1},
+        "versions 2 to 2 of the protocol, and node 2 speaks versions 1 to 1",
     ),
 }
 
@@ -118,6 +122,7 @@ REFUSALS = {
 @pytest.mark.parametrize("reason", REFUSALS)
 def test_a_refused_handshake_is_answered_with_the_reason(cluster: Engines, reason: str) -> None:
     options, text = REFUSALS[reason]
+    reason = reason.partition(":")[0]
     if reason == "other_incarnation":  # the node whose id is used must be heard, so it is the master or answers it
         master = cluster.wait_master()
         options = {"sender": master if master != 1 else 2, **options}
@@ -135,11 +140,11 @@ def test_a_refused_handshake_is_answered_with_the_reason(cluster: Engines, reaso
 
 
 def test_a_peer_of_a_later_release_learns_the_common_version(cluster: Engines) -> None:
-    """The peer names its newest version in the header, and its HELLO has unknown fields. Both then use version 1."""
+    """The peer names its newest version in the header, and its HELLO has unknown fields. Both then use version 2."""
     before = cluster.running[1].status()["frames_refused"]
     beat = {"signature": signature(cluster) & (2**64 - 1), "incarnation": incarnation(cluster, 2)}
-    beats = [frame(HEARTBEAT, bytes(64), version=version, **beat) for version in (1, 3)]  # type: ignore[arg-type]
-    greeting = hello(cluster, versions=(1, 3), named=3, more=b"a field of a later release")
+    beats = [frame(HEARTBEAT, bytes(64), version=version, **beat) for version in (2, 3)]  # type: ignore[arg-type]
+    greeting = hello(cluster, versions=(2, 3), named=3, more=b"a field of a later release")
     cluster.stop(2)  # otherwise it connects again, which ends the connection of this test
     with connect(cluster) as s:
         s.sendall(greeting + b"".join(beats))
@@ -147,7 +152,7 @@ def test_a_peer_of_a_later_release_learns_the_common_version(cluster: Engines) -
         assert check_frame(answer) == (0, ANSWER)
         assert answer[13] == HELLO
         assert struct.unpack("<I", answer[80:84]) == (2,), "the answer is meant for node 2"
-        assert struct.unpack("<II", answer[96:104]) == (1, 1)
+        assert struct.unpack("<II", answer[96:104]) == (2, 2)
         assert until_closed(s) == b""
     cluster.until(lambda: refused(cluster, "version") == before["version"] + 1)
     assert cluster.running[1].status()["frames_refused"] == {**before, "version": before["version"] + 1}
@@ -254,7 +259,7 @@ def test_the_cluster_still_chooses_after_all_bad_input(cluster: Engines) -> None
 
 def test_a_dialled_node_answers_with_one_hello_and_perhaps_a_refusal(tmp_path: Path) -> None:
     text = b"node 2 speaks versions 2 to 3"
-    answer = answering(versions=(1, 3), more=b"of a later release", version=3)
+    answer = answering(versions=(2, 3), more=b"of a later release", version=3)
     refusal = frame(REFUSE, struct.pack("<II", 6, len(text)) + text + b", and more of a later release", version=3)
     c = Engines(tmp_path)
     try:
@@ -265,7 +270,7 @@ def test_a_dialled_node_answers_with_one_hello_and_perhaps_a_refusal(tmp_path: P
                 s, _ = listening.accept()
                 with s:
                     greeting = s.recv(ANSWER, socket.MSG_WAITALL)
-                    assert struct.unpack("<II", greeting[96:104]) == (1, 1)
+                    assert struct.unpack("<II", greeting[96:104]) == (2, 2)
                     s.sendall(said)
                     if said != answer:
                         assert s.recv(1) == b"", "the node closes the connection"

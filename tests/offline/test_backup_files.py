@@ -47,7 +47,8 @@ IN_TABLE: dict[str, Any] = {"machine": SYSTEM, "path": "groups"}
 HOSTILE = {
     "announces 4294967295 bytes": MAGIC + b"\xff" * 8,
     "bytes after the last record": GOOD + GOOD,
-    "format version 2": changed(0, b'"version":1', b'"version":2'),
+    "format version 1.*Use the older release": changed(0, b'"version":2', b'"version":1'),
+    "format version 3.*Use the newer release": changed(0, b'"version":2', b'"version":3'),
     "<= 65536": changed(0, b'"groups":0', b'"groups":99999999'),
     "group 0 is not valid": changed(1, b"saved", b"dropped"),
     "another cluster": changed(0, b"0000", b"1111"),

@@ -341,7 +341,7 @@ def test_a_killed_recovery_can_be_run_again(left: Path, tmp_path: Path) -> None:
     assert sorted(path.name for path in (tmp_path / "new").iterdir()) == ["1", "2", "recovered.json"]
 
 
-@pytest.mark.parametrize("step", ["_checkpoint", "_values", "_form"])
+@pytest.mark.parametrize("step", ["_copy_checkpoint", "_write_values", "_write_formation"])
 def test_a_node_refuses_the_log_of_an_unfinished_recovery(
     left: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, step: str
 ) -> None:
@@ -374,7 +374,7 @@ def test_ctrl_c_ends_the_command_without_leftovers(
     def interrupted(self: object, *arguments: object) -> None:
         os.kill(os.getpid(), signal.SIGINT)
 
-    monkeypatch.setattr("paxos.offline.newcluster._Maker._tidy", interrupted)
+    monkeypatch.setattr("paxos.offline.newcluster._Maker._remove_spares", interrupted)
     assert main(["recover", str(left), "--new-cluster", "--to", str(tmp_path / "new"), "--yes"]) == 130
     assert capsys.readouterr().err.strip() == "paxos: interrupted"
     assert sorted(path.name for path in tmp_path.iterdir()) == ["old"]

@@ -237,7 +237,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
         "each-start-lengthens-the-log",
         "31: an old copy that is started many times reaches the position that others remember, and votes",
         "log/_segments.pyx:_end",
-        "            return start.began if start.position != 0 else durable\n",
+        "            return start.began\n",
         "            return durable\n",
         hunt="test cluster/test_old_copies.py::test_an_old_copy_is_found_after_many_starts",
     ),

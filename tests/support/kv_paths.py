@@ -52,7 +52,7 @@ def _applied(values: Sequence[bytes]) -> object:
 
 
 def compare_machines(values: Sequence[bytes]) -> None:
-    """Nodes of older builds have only the general path, and must get the same state from the same log."""
+    """The fast path and the general path must get the same state from the same log."""
     machine.apply_sets = _apply_none
     try:
         general = _applied(values)
