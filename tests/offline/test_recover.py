@@ -241,7 +241,7 @@ def test_the_newest_checkpoint_and_the_log_after_it_are_kept(tmp_path: Path) -> 
 
 def test_a_damaged_checkpoint_is_skipped(tmp_path: Path) -> None:
     old = with_checkpoints(tmp_path)
-    flip(next((tmp_path / "2" / "checkpoints").glob(f"{7:016x}-*-0.data")), 2)
+    flip(next((tmp_path / "2" / "checkpoints").glob(f"{7:016x}-0.data")), 2)
     report = judge(*old.dirs(2))
     assert (report.checkpoint, report.certain) == (4, 10), "the log still holds the instances below its BASE record"
     assert f"checkpoint 7: {7:016x}-0.data" in report.damaged_checkpoints[0]
