@@ -512,6 +512,9 @@ class Told(Engine):
         events, self.events = self.events, []
         return events
 
+    def files(self) -> None:
+        """There is no data directory."""
+
     def resign(self, may_lead: bool) -> None:
         pass
 
