@@ -13,6 +13,7 @@ import runpy
 import signal
 import threading
 import time
+from collections import Counter
 from collections.abc import Generator, Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -100,11 +101,16 @@ def _children() -> dict[int, str]:
 @pytest.fixture(autouse=True)
 def same_threads_and_processes() -> Iterator[None]:
     """Fails the test that leaves a thread or a child process behind. Otherwise some later test would fail."""
-    threads, children = set(threading.enumerate()), _children()
+
+    def names() -> Counter[str]:
+        """Threads count by name, because a test may restart a node of a fixture that outlives the test."""
+        return Counter(thread.name for thread in threading.enumerate())
+
+    threads, children = names(), _children()
     yield
     end = time.monotonic() + ENDING
     while True:
-        left = [f"thread {thread.name}" for thread in threading.enumerate() if thread not in threads]
+        left = [f"thread {name}" for name in names() - threads]
         left += [f"process {pid}: {command}" for pid, command in _children().items() if pid not in children]
         if not left:
             return

@@ -6,8 +6,9 @@ import random
 import socket
 from collections import deque
 
-# These are below the range from which the kernel takes ports for outgoing connections.
-PORTS = range(12_000, 30_000)
+# These are below the range from which the kernel takes ports for outgoing connections, and below the fixed ports
+# of the examples in the documentation.
+PORTS = range(12_000, 27_000)
 KEPT = 128
 
 _taken: set[int] = set()
