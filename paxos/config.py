@@ -10,7 +10,7 @@ import re
 import socket
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, fields
-from typing import Literal, TypedDict, Unpack
+from typing import Any, Literal, TypedDict, Unpack
 
 from paxos.alarm import Alarm
 from paxos.errors import ConfigError
@@ -24,6 +24,7 @@ __all__ = [
     "Options",
     "address_text",
     "doubts",
+    "engine_options",
     "member_id",
     "own_name_known",
     "parse_address",
@@ -292,6 +293,20 @@ class NodeOptions(TypedDict, total=False):
     insecure: bool
     serve: str | None
     on_alarm: Callable[[Alarm], object] | None
+
+
+def engine_options(options: Options) -> dict[str, Any]:
+    """Returns the options in the form in which an engine takes them. Simulated nodes take the same ones."""
+    election_min = int(options.election_timeout * 1e9)
+    return {
+        "window": options.window, "batch_bytes": options.batch_bytes, "batch_values": options.batch_values,
+        "heartbeat_ns": int(options.heartbeat * 1e9), "election_min_ns": election_min,
+        "election_max_ns": 2 * election_min, "stuck_limit_ns": int(options.stuck_limit * 1e9),
+        "max_value": options.max_value, "segment_size": options.segment_bytes, "direct": options.direct_io,
+        "max_pending": options.max_pending, "max_pending_bytes": options.max_pending_bytes,
+        "log_budget": options.log_budget, "log_hold": options.log_hold, "quarantine": options.quarantine,
+        "priority": int(options.priority), "follow": tuple(options.follow), "max_wait_ns": int(options.max_wait * 1e9),
+    }  # fmt: skip
 
 
 def parse_address(text: str) -> tuple[str, int]:

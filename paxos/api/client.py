@@ -15,12 +15,12 @@ import msgspec
 
 from paxos.api.opening import Opening
 from paxos.errors import NodeClosed, PartialOutcome, ValueTooLarge
-from paxos.group.executing import checked_key
 from paxos.group.reads import Consistency
 from paxos.group.tokens import LIFETIME, Outcome, Session, Token
 from paxos.machine.commands import Command, Query, method_for, typed, typed_many
 from paxos.members.mastership import Master, no_master
 from paxos.members.membership import Members
+from paxos.node.executing import checked_key
 from paxos.remote.addresses import give_up
 from paxos.remote.executing import execute
 from paxos.remote.link import Call, Link

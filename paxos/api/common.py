@@ -1,249 +1,36 @@
-"""The code that :class:`paxos.Node` and :class:`paxos.SyncNode` share: opening a node, and all methods that do not
-wait."""
+"""The code that :class:`paxos.Node` and :class:`paxos.SyncNode` share: all methods that do not wait."""
 
 from __future__ import annotations
 
 import io
-import logging
 import os
-import resource
-import shutil
 import threading
 import weakref
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
-from functools import partial
-from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, NoReturn, Protocol, Self, cast
 
-from paxos.alarm import Alarm, Alarms
-from paxos.checkpoints.checkpoint import CheckpointStore
-from paxos.checkpoints.maker import Maker
-from paxos.checkpoints.manager import CheckpointManager
-from paxos.checkpoints.mirror import refuse_in_child
-from paxos.checkpoints.policy import CheckpointPolicy
-from paxos.checkpoints.same_code import loaded_code
-from paxos.checkpoints.scrub import Scrub
-from paxos.children import open_standard_streams
-from paxos.config import Options, address_text, parse_address, parse_cluster, unprotected
-from paxos.engine._node_base import NodeBase
-from paxos.engine._readings import dropped_up_to
+from paxos.config import Options
 from paxos.engine._receiver import plain_size
-from paxos.errors import ConfigError, NodeClosed
-from paxos.group.divergence import Divergence
-from paxos.group.executing import Executing, checked_key
+from paxos.errors import NodeClosed
 from paxos.group.group import Group
-from paxos.group.large_values import BESIDE_OTHERS, Budget
-from paxos.group.own_thread import OwnThreadGroup, Workers
 from paxos.group.tokens import Token, propose
 from paxos.machine.commands import Command, Query, typed, typed_many
-from paxos.machine.inspection import known_versions
-from paxos.machine.statemachine import SnapshotReader, SnapshotWriter, StateMachine, StateMachineFactory, make_machines
+from paxos.machine.statemachine import StateMachine
 from paxos.members.mastership import Master
 from paxos.members.membership import ChangeKind, Members, MembershipChange
-from paxos.mounts import check_mount, warn_of_volume
 from paxos.network._engine import Engine
-from paxos.network.credentials import Sources
 from paxos.node.backup import CATCH_UP, BackupStream
-from paxos.node.certificates import Certificates
-from paxos.node.groups import Groups
+from paxos.node.executing import Executing, checked_key
+from paxos.node.runtime import RUNTIMES, NodeRuntime
 from paxos.remote.server import Server
 from paxos.status import NodeStatus
-from paxos.system.group_table import GroupRow, GroupTable, checked_name
-from paxos.system.results import Results
-from paxos.tasks.background import Background, Shared, Threads
 from paxos.tasks.completion import Completion
-from paxos.tasks.runner import Tasks
 
 if TYPE_CHECKING:
     from paxos.metrics.server import MetricsServer
 
-__all__ = ["AnyGroup", "AnyNode", "Process", "checkpoint_policy", "engine_options", "metrics_server", "open_group"]
-
-#: Size of the segment that the largest value of any node needs, in bytes.
-LARGEST_FILE: Final = 67_239_936
-
-
-class NoMachine(StateMachine):
-    """Takes the place of a state machine: in the first group if the program uses only other groups, and in a group whose
-    kind has raised an exception."""
-
-    def validate(self, value: bytes) -> None:
-        """Refuses every value."""
-        raise ConfigError("this node has no state_machine=: propose in a group, see create_group()")
-
-    def apply(self, instance: int, value: bytes) -> None:
-        """Ignores the value. Another node may have a state machine by mistake."""
-
-    def snapshot(self, writer: SnapshotWriter) -> None:
-        """Writes nothing."""
-
-    def restore(self, reader: SnapshotReader) -> None:
-        """Reads nothing."""
-
-
-def engine_options(options: Options) -> dict[str, Any]:
-    """Returns the options in the form in which an engine takes them. Simulated nodes take the same ones."""
-    election_min = int(options.election_timeout * 1e9)
-    return {
-        "window": options.window, "batch_bytes": options.batch_bytes, "batch_values": options.batch_values,
-        "heartbeat_ns": int(options.heartbeat * 1e9), "election_min_ns": election_min,
-        "election_max_ns": 2 * election_min, "stuck_limit_ns": int(options.stuck_limit * 1e9),
-        "max_value": options.max_value, "segment_size": options.segment_bytes, "direct": options.direct_io,
-        "max_pending": options.max_pending, "max_pending_bytes": options.max_pending_bytes,
-        "log_budget": options.log_budget, "log_hold": options.log_hold, "quarantine": options.quarantine,
-        "priority": int(options.priority), "follow": tuple(options.follow), "max_wait_ns": int(options.max_wait * 1e9),
-    }  # fmt: skip
-
-
-def checkpoint_policy(options: Options) -> CheckpointPolicy:
-    """Returns the rules for checkpoints that follow from the options."""
-    return CheckpointPolicy(
-        budget=options.log_budget, instances=options.checkpoint_instances, seconds=options.checkpoint_seconds,
-        kept=options.checkpoints_kept, fetch_rate=options.fetch_rate,
-    )  # fmt: skip
-
-
-def open_group(
-    path: str | os.PathLike[str],
-    node_id: int,
-    cluster: Mapping[int, str],
-    bind: str | None,
-    state_machine: StateMachineFactory | None,
-    options: Options,
-    call: Callable[[Callable[[Alarm], None], Alarm], object] | None = None,
-    kinds: Mapping[str, StateMachineFactory] | None = None,
-) -> tuple[Engine, Groups]:
-    """Recovers the data directory, makes the state machines, and starts the engine.
-
-    This function blocks until the node runs. You may call it on any thread.
-
-    :param call: function that runs ``on_alarm`` on the right thread; see :class:`Alarms`.
-    """
-    refuse_in_child()
-    if state_machine is None and not kinds:
-        raise ConfigError("a node needs state_machine=, or kinds= for its groups")
-    makers = {checked_name("kinds=: kind", kind): make for kind, make in (kinds or {}).items()}
-    known = {kind: known_versions(make) for kind, make in makers.items()}
-    code = loaded_code() if options.mirror else None
-    open_standard_streams()
-    if options.require_mount is not None:
-        check_mount(options.require_mount, path)
-    warn_of_volume(path)
-    largest = resource.getrlimit(resource.RLIMIT_FSIZE)[0]
-    if largest != resource.RLIM_INFINITY and largest < max(options.segment_bytes, LARGEST_FILE):
-        raise ConfigError(
-            f"this process may write files of at most {largest} bytes, but a file of the log may need "
-            f"{max(options.segment_bytes, LARGEST_FILE)} bytes. Raise the limit with LimitFSIZE= of systemd, or ulimit -f"
-        )
-    book = parse_cluster(node_id, cluster)
-    sources, danger = Sources(options), unprotected(book, bind, options)
-    credentials = sources.read()
-    engine = Engine(
-        os.fspath(path), node_id, book, bind=parse_address(bind) if bind is not None else None,
-        credentials=credentials, insecure=options.insecure, refuse_new=danger, spin_ns=int(options.spin * 1e9),
-        **engine_options(options),
-    )  # fmt: skip
-    background = Threads(engine.poke)
-    workers = Workers(background.soon)
-    alarms = Alarms(node_id, options.on_alarm, call)
-    directory = Path(path).absolute()
-
-    def make(
-        view: NodeBase,
-        factory: StateMachineFactory,
-        alarms: Alarms,
-        background: Background,
-        start: Callable[[int], int],
-        row: GroupRow | None,
-    ) -> Group:
-        """Returns the started Python side of a group. ``row`` is None for the first group."""
-        machines = make_machines(factory)
-        apart = row is not None and any([machine.own_thread for machine in machines.values()])
-        made = {id_: partial(machines.__getitem__, id_) for id_ in machines}
-        group = (OwnThreadGroup if apart else Group)(
-            view, made, alarms, max_value=options.max_value, batch_bytes=options.batch_bytes,
-            batch_values=options.batch_values, table=GroupTable() if row is None else None,
-            addresses={node: address_text(*address) for node, address in book.items()},
-        )  # fmt: skip
-        if row is not None and factory is makers.get(row.kind) and group.agreed.known != known[row.kind]:
-            raise ConfigError(
-                f"kinds=: the function for {row.kind!r} must name the versions of its state machines before it is called. "
-                "Write `function.versions = YourClass.versions`, or use the class, or functools.partial"
-            )
-        group.changes.of_node = row is None
-        group.large.budget = budget
-        if row is not None:
-            budget.at_once = BESIDE_OTHERS
-        tasks = Tasks(background, view.now, group.report)
-        if row is None:
-            first_tasks.append(tasks)
-        store = CheckpointStore(view.files())
-        place = directory if row is None else directory / f"group-{row.id}"
-        maker = Maker(
-            view, store, background, group.machines, place, factory if options.mirror else None,
-            rate=options.checkpoint_rate or None, group=0 if row is None else row.id, mirrored=mirrored, code=code,
-        )  # fmt: skip
-        manager = CheckpointManager(
-            view, store, group.peers, tasks, group.machines, checkpoint_policy(options), maker, place, alarms,
-            free=lambda: shutil.disk_usage(directory).free,
-        )  # fmt: skip
-        results = Results(group.machines) if options.check_results else None
-        divergence = Divergence(
-            view,
-            group.peers,
-            tasks,
-            alarms,
-            group.diverged,
-            results=results,
-            heal=options.heal_divergence,
-            timed=row is None,
-        )
-        scrub = None
-        if row is None:
-            groups.append(Groups(engine, group, tasks, known, make_more, directory, workers))
-            group.versions.automatic, group.versions.compares = options.auto_upgrade, True
-            scrub = Scrub(view, store, background, manager, options.scrub_rate, alarms, holder=groups[0].holder)
-        group.start(manager, scrub, divergence, tasks, start)
-        if isinstance(group, OwnThreadGroup) and isinstance(background, Shared):
-            group.use(workers, background, options.stuck_limit)
-            maker.apart = group.apart
-        return group
-
-    def make_more(row: GroupRow, view: NodeBase, whole: bool) -> Group:
-        if whole and row.kind not in makers:
-            raise ConfigError(f"kinds= has no {row.kind!r} on this node, only {sorted(makers)}")
-        factory = makers.get(row.kind, NoMachine)
-        if not whole:
-            factory = dict.fromkeys(factory, NoMachine) if isinstance(factory, Mapping) else NoMachine
-        group = make(view, factory, alarms.of_group(row.name), Shared(background), view.start, row)
-        group.name = row.name
-        return group
-
-    budget = Budget(options.max_pending_bytes)
-    groups: list[Groups] = []
-    first_tasks: list[Tasks] = []
-    mirrored: set[int] = set()
-    try:
-        first = NoMachine if state_machine is None else state_machine
-        dropped, chosen = dropped_up_to(engine), engine.found()[3]
-        make(engine, first, alarms, background, engine.start, None)
-        if groups[0].table.outdated(dropped):
-            groups[0].old_below = chosen
-        if credentials is not None:
-            tasks = groups[0].first.tasks
-            tasks.start(Certificates(engine, sources, credentials, tasks, alarms).watch())
-            if options.insecure:
-                danger = "this node has TLS, but insecure=True still lets anybody in. Remove it when all nodes have TLS"
-        if danger is not None:
-            alarms.sound("insecure", "%s", danger, level=logging.ERROR)
-    except BaseException:
-        for tasks in first_tasks:
-            tasks.close(lambda: NodeClosed("the node could not be opened"))
-        background.close()
-        engine.stop()
-        raise
-    return engine, groups[0]
+__all__ = ["AnyGroup", "AnyNode", "Process", "metrics_server"]
 
 
 @contextmanager
@@ -280,7 +67,6 @@ class _Elsewhere:
 
 
 _ELSEWHERE: Final[Any] = _Elsewhere()
-_nodes: weakref.WeakSet[AnyNode] = weakref.WeakSet()  # the nodes that run in this process
 _inherited: list[object] = []
 
 
@@ -290,18 +76,13 @@ def _after_fork() -> None:
     Other threads of the parent may have held locks when it forked. In the child nobody releases these locks. So the
     child must neither use nor delete the old objects.
     """
-    for node in list(_nodes):
-        _inherited.append((node._engine, node._group, node._groups))
-        node._engine = node._group = node._groups = _ELSEWHERE
-        node._forked = True
-        for handle in node._handles:
-            _inherited.append(handle._group)
-            handle._group = _ELSEWHERE
-    servers = [node._server for node in _nodes if node._server is not None]
-    _nodes.clear()
-    _inherited.extend(servers)
-    for server in servers:
-        server.after_fork()
+    nodes = [node for node in RUNTIMES if isinstance(node, AnyNode)]
+    for node in nodes:
+        node._leave_to_parent()
+    RUNTIMES.clear()
+    for node in nodes:
+        if node._server is not None:
+            node._server.after_fork()
 
 
 os.register_at_fork(after_in_child=_after_fork)
@@ -314,7 +95,13 @@ class AnyGroup:
     """The methods that groups and nodes share, whether for asyncio or for threads. They never wait. You may call them on
     any thread."""
 
+    _runtime: NodeRuntime
     _group: Group
+
+    def _leave_to_parent(self) -> None:
+        """Makes each later call raise NodeClosed, because this process is a forked child."""
+        _inherited.append((self._runtime, self._group))
+        self._runtime = self._group = _ELSEWHERE
 
     def is_master(self) -> bool:
         """Returns whether this node believes that it is the master.
@@ -341,19 +128,19 @@ class AnyGroup:
 
     def status(self) -> NodeStatus:
         """Returns the present state and the counters of this node."""
-        return self._group.status()
+        return self._runtime.status(self._group)
 
     def _submit(
         self, future: Completion, value: bytes | Command[Any], timeout: float, machine: int, token: Token | None
     ) -> None:
-        taker = self._group.state_machine(machine)
+        taker = self._group.proposals.machines.get(machine)
         # This test is cheap, and is enough for values in bytes.
         if type(value) is not bytes or (taker is not None and taker.commands_of is not None):
             future, value = self._encoded(future, value, machine, taker)
         if token is None:
-            self._group.submit(future, value, timeout, machine)
+            self._group.proposals.submit(future, value, timeout, machine)
         else:
-            propose(self._group, future, value, token, timeout, machine)
+            propose(self._group.proposals, future, value, token, timeout, machine)
 
     def _encoded(
         self, future: Completion, value: bytes | Command[Any], machine: int, taker: StateMachine | None
@@ -363,19 +150,19 @@ class AnyGroup:
             return typed(future, value, taker), value.data
         if isinstance(value, str):
             raise TypeError(f"propose() takes bytes, not the str {value[:40]!r}: encode it, or use a paxos.Replicated")
-        self._group.version_for((value,), machine)  # refuses bytes that are no command
+        self._group.proposals.version_for((value,), machine)  # refuses bytes that are no command
         return future, value
 
     def _execute(
         self, future: Completion, value: bytes | Command[Any], key: str | bytes | None, timeout: float, machine: int
     ) -> None:
-        future, value = self._encoded(future, value, machine, self._group.state_machine(machine))
-        Executing(self._group, future, value, checked_key(key), timeout, machine).go()
+        future, value = self._encoded(future, value, machine, self._group.proposals.machines.get(machine))
+        Executing(self._runtime, self._group, future, value, checked_key(key), timeout, machine).attempt()
 
     def _submit_many(
         self, future: Completion, values: Sequence[bytes | Command[Any]], timeout: float, machine: int
     ) -> None:
-        taker = self._group.state_machine(machine)
+        taker = self._group.proposals.machines.get(machine)
         values = list(values)  # the checks would use up an iterator
         if taker is not None and taker.commands_of is not None:
             for value in values:
@@ -383,7 +170,7 @@ class AnyGroup:
                     self._encoded(future, value, machine, taker)
         if plain_size(values) < 0 and any(isinstance(value, _CALLS) for value in values):
             future, values = typed_many(future, values, taker)
-        self._group.submit_many(future, cast("Sequence[bytes]", values), timeout, machine)
+        self._group.proposals.submit_many(future, cast("Sequence[bytes]", values), timeout, machine)
 
 
 class AnyNode(AnyGroup):
@@ -393,23 +180,21 @@ class AnyNode(AnyGroup):
     _server: Server | None = None  # serves other processes
     _metrics: MetricsServer | None = None
 
-    def __init__(self, engine: Process, groups: Groups) -> None:
+    def __init__(self, engine: Process, runtime: NodeRuntime) -> None:
         self._engine = engine
-        self._groups = groups
-        self._group = groups.first
+        self._runtime = runtime
+        self._group = runtime.first
         self._thread = threading.current_thread()  # applies values; a SyncNode replaces it by its own
         self._handles: weakref.WeakSet[AnyGroup] = weakref.WeakSet()
         if isinstance(engine, Engine):  # a simulated node has no threads and no descriptors, so it survives a fork
-            _nodes.add(self)
+            RUNTIMES[self] = runtime
 
-    def _has_old_groups(self) -> bool:
-        """Whether ``open`` must wait, because ``group`` could still return a group from before ``paxos recover``.
-
-        The records that replace these groups are in this node's own log. So the wait needs no other node.
-        """
-        first = self._group
-        stopped = first.error is not None or first.hollow or first.closed or first.changes.outside is not None
-        return first.applied + 1 < self._groups.old_below and not stopped
+    def _leave_to_parent(self) -> None:
+        super()._leave_to_parent()
+        _inherited.append((self._engine, self._server))
+        self._engine, self._forked = _ELSEWHERE, True
+        for handle in self._handles:
+            handle._leave_to_parent()
 
     def _watched_by(self, metrics: MetricsServer | None) -> Self:
         if metrics is not None:
@@ -423,11 +208,11 @@ class AnyNode(AnyGroup):
         Changes of the members go through the log. So a node that has not caught up may not know the latest change. A
         new node knows no members until it has joined.
         """
-        return self._group.changes.present()
+        return self._group.members.present()
 
     def on_members_change(self, call: Callable[[Members], object]) -> Callable[[], None]:
         """Calls ``call`` with the new members each time this node learns of a change; see :meth:`on_master_change`."""
-        return self._group.changes.watch(call)
+        return self._group.members.watch(call)
 
     def open_backup(self, *, partial: bool = False, timeout: float = CATCH_UP) -> io.RawIOBase:
         """Returns a backup as a stream to read from, for example for an upload. Close the stream afterwards.
@@ -436,7 +221,7 @@ class AnyNode(AnyGroup):
         applies values. For the parameters, and for the errors of reads, see :meth:`paxos.Node.backup`.
         """
         self.status()  # raises an error in a forked child process
-        return BackupStream(self._groups, partial, timeout, self._thread)
+        return BackupStream(self._runtime.groups, partial, timeout, self._thread)
 
     def _change(
         self,
@@ -447,4 +232,4 @@ class AnyNode(AnyGroup):
         other: int = 0,
         address: str = "",
     ) -> None:
-        self._group.changes.wish(future, MembershipChange.checked(kind, node_id, other, address), timeout)
+        self._runtime.cluster.changes.wish(future, MembershipChange.checked(kind, node_id, other, address), timeout)

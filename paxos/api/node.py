@@ -9,7 +9,7 @@ from concurrent.futures import Future
 from types import TracebackType
 from typing import BinaryIO, Self, Unpack
 
-from paxos.api.common import AnyNode, Process, metrics_server, open_group
+from paxos.api.common import AnyNode, Process, metrics_server
 from paxos.api.node_group import NodeGroup
 from paxos.api.opening import opening
 from paxos.checkpoints.backup_file import save_apart
@@ -20,14 +20,28 @@ from paxos.machine.statemachine import StateMachineFactory
 from paxos.members.membership import ChangeKind, Members
 from paxos.network._engine import Engine
 from paxos.node.backup import CATCH_UP
-from paxos.node.groups import Groups
-from paxos.node.upgrading import Upgrading
+from paxos.node.kinds import Kinds
+from paxos.node.real import open_node
+from paxos.node.runtime import NodeRuntime
 from paxos.remote.addresses import Endpoint
 from paxos.remote.server import Server
 from paxos.status import BackupInfo, GroupInfo
 from paxos.system.group_table import GroupRow
 
-__all__ = ["Node"]
+__all__ = ["Node", "end_killed"]
+
+
+def _discard(engine: Engine, runtime: NodeRuntime) -> None:
+    """Ends a node that no caller has got."""
+    runtime.refuse_calls()
+    runtime.stop()
+    engine.stop()
+    runtime.close()
+
+
+def end_killed(node: Node) -> None:
+    """Ends all waiting calls of a simulated node whose process has ended."""
+    node._end_calls()
 
 
 class Node(NodeGroup, AnyNode):
@@ -42,29 +56,27 @@ class Node(NodeGroup, AnyNode):
     All timeouts are in seconds.
     """
 
-    def __init__(self, engine: Process, groups: Groups, loop: asyncio.AbstractEventLoop) -> None:
-        AnyNode.__init__(self, engine, groups)
-        NodeGroup.__init__(self, groups.first, loop, set())
+    def __init__(self, engine: Process, runtime: NodeRuntime, loop: asyncio.AbstractEventLoop) -> None:
+        AnyNode.__init__(self, engine, runtime)
+        NodeGroup.__init__(self, runtime, runtime.first, loop, set())
         self._closing: asyncio.Task[None] | None = None
         loop.add_reader(engine.fileno(), self._drain)
-        if isinstance(engine, Engine):
-            self._tick()
+        self._tick()
 
     def _tick(self) -> None:
-        """Lets the group end late calls, even if the engine reports nothing because its disk hangs."""
+        """Runs the regular work of the node once in a second."""
         if not self._forked and not self._group.closed:
             self._loop.call_later(1, self._tick)
-            self._groups.drain()
-            self._groups.tick()
+            self._runtime.drain()
+            self._runtime.tick()
 
     def _drain(self) -> None:
         if self._forked:  # a forked child may continue to run the event loop
             return
-        self._groups.drain()
-        if len(self._groups.just_applied) > 2:
+        if self._runtime.drain() > 2:
             # The tasks of all these groups wake in the next turn. Their new proposals should share one log write.
-            self._group.gather(True)
-            self._loop.call_soon(self._group.gather, False)
+            self._group.proposals.gather(True)
+            self._loop.call_soon(self._group.proposals.gather, False)
 
     @classmethod
     @opening
@@ -107,7 +119,7 @@ class Node(NodeGroup, AnyNode):
             endpoint = Endpoint(checked.serve)
             try:
                 node = await cls._open(path, node_id, cluster, state_machine, bind, kinds, checked)
-                node._server = Server(endpoint, node, node._groups, here=True)
+                node._server = Server(endpoint, node, node._runtime, here=True)
                 await node._server.start()
             except BaseException:
                 endpoint.close()
@@ -130,32 +142,27 @@ class Node(NodeGroup, AnyNode):
         while not await asyncio.to_thread(own_name_known, node_id, cluster, bind, waited):
             await asyncio.sleep(1)
             waited += 1
-        opened: Future[tuple[Engine, Groups]] = Future()
+        opened: Future[tuple[Engine, NodeRuntime]] = Future()
 
         def opening() -> None:
             opened.set_result(
-                open_group(path, node_id, cluster, bind, state_machine, checked, loop.call_soon_threadsafe, kinds)
+                open_node(path, node_id, cluster, bind, Kinds(state_machine, kinds), checked, loop.call_soon_threadsafe)
             )
-
-        def abandon(engine: Engine, groups: Groups) -> None:
-            groups.stop()
-            engine.stop()
-            groups.close()
 
         try:
             await asyncio.to_thread(opening)
         except asyncio.CancelledError:
             # The thread continues to open the node. The node must not keep running, because no caller could close it.
-            opened.add_done_callback(lambda late: abandon(*late.result()))
+            opened.add_done_callback(lambda late: _discard(*late.result()))
             raise
-        engine, groups = opened.result()
+        engine, runtime = opened.result()
         try:
-            node = cls(engine, groups, loop)
+            node = cls(engine, runtime, loop)
         except BaseException:
-            abandon(engine, groups)  # for example if the event loop cannot watch file descriptors
+            _discard(engine, runtime)  # for example if the event loop cannot watch file descriptors
             raise
         try:
-            while node._has_old_groups():
+            while node._runtime.cluster.has_old_groups():
                 await asyncio.sleep(0.01)
         except BaseException:
             await node.close()
@@ -165,7 +172,7 @@ class Node(NodeGroup, AnyNode):
     def memberships(self) -> AsyncIterator[Members]:
         """Yields the present members, and then the new members after each change that this node learns of. Works like
         :meth:`masters`."""
-        return self._each(self._group.changes.watch, lambda: self._group.changes.members)
+        return self._each(self._group.members.watch, lambda: self._group.members.now)
 
     async def add(self, node_id: int, address: str, *, follower: bool = False, timeout: float = 10.0) -> Members:
         """Adds a node to the cluster, and returns the new members. Call it at any node.
@@ -252,7 +259,7 @@ class Node(NodeGroup, AnyNode):
             all members know were put in force nevertheless.
         :raises OutcomeUnknown, NotAvailable: the call has not ended in time, or this node has stopped.
         """
-        return await self._start(lambda future: Upgrading(self._groups.versions, future, timeout))
+        return await self._start(lambda future: self._runtime.cluster.versions.upgrade(future, timeout))
 
     async def create_group(
         self, name: str, *, kind: str, voters: Sequence[int] | None = None, timeout: float = 10.0
@@ -272,8 +279,10 @@ class Node(NodeGroup, AnyNode):
         :raises GroupRefused: the group exists with another kind, or some nodes do not know the kind.
         :raises OutcomeUnknown, NotAvailable: the group may or may not exist. Call this method again.
         """
-        row: GroupRow = await self._start(lambda future: self._groups.create(future, name, kind, voters, timeout))
-        return self._handle(self._groups.made(row))
+        row: GroupRow = await self._start(
+            lambda future: self._runtime.cluster.create_group(future, name, kind, voters, timeout)
+        )
+        return self._handle(self._runtime.groups.created(row))
 
     def group(self, name: str) -> NodeGroup:
         """Returns a group that this node holds.
@@ -281,16 +290,16 @@ class Node(NodeGroup, AnyNode):
         :raises UnknownGroup: this node knows no group with this name.
         :raises NotAvailable: only other nodes hold the group, or its state machine could not be made on this node.
         """
-        return self._handle(self._groups.get(name))
+        return self._handle(self._runtime.groups.get(name))
 
     def _handle(self, group: Group) -> NodeGroup:
-        handle = NodeGroup(group, self._loop, self._iterating)
+        handle = NodeGroup(self._runtime, group, self._loop, self._iterating)
         self._handles.add(handle)
         return handle
 
     def groups(self) -> list[GroupInfo]:
         """Returns all groups that this node knows, also those that only other nodes hold."""
-        return self._groups.all()
+        return self._runtime.groups.infos()
 
     async def transfer_all(self, node_id: int = 0, *, timeout: float = 30.0) -> None:
         """Hands over the masterships of all groups that this node leads, also that of the first group.
@@ -301,7 +310,7 @@ class Node(NodeGroup, AnyNode):
         :raises NotAvailable: no other node has taken over some of the groups in time.
         :raises ConfigError: the other node has no vote, or is this node.
         """
-        await self._start(lambda future: self._groups.spreading.transfer_all(future, node_id, timeout))
+        await self._start(lambda future: self._runtime.balancer.transfer_all(future, node_id, timeout))
 
     async def drop_group(self, name: str, *, timeout: float = 10.0) -> None:
         """Drops a group, and deletes its data on all nodes. Its name can then be used for another group.
@@ -310,7 +319,7 @@ class Node(NodeGroup, AnyNode):
         :raises GroupRefused: another call has dropped the group already.
         :raises OutcomeUnknown, NotAvailable: the group may still exist. Call this method again.
         """
-        await self._start(lambda future: self._groups.drop(future, name, timeout))
+        await self._start(lambda future: self._runtime.cluster.drop_group(future, name, timeout))
 
     async def backup(
         self, to: str | os.PathLike[str] | BinaryIO, *, partial: bool = False, timeout: float = CATCH_UP
@@ -342,21 +351,21 @@ class Node(NodeGroup, AnyNode):
         await asyncio.shield(self._closing)
 
     async def _close(self) -> None:
-        self._group.closed = True
+        self._runtime.refuse_calls()
         if self._server is not None:
             await self._server.stop()
         self._loop.remove_reader(self._engine.fileno())
-        await asyncio.to_thread(self._groups.stop)
+        await asyncio.to_thread(self._runtime.stop)
         await asyncio.to_thread(self._engine.stop)
-        self._ended()
+        self._end_calls()
         if self._server is not None:
             await self._server.close()
         if self._metrics is not None:
             await asyncio.to_thread(self._metrics.close)
 
-    def _ended(self) -> None:
+    def _end_calls(self) -> None:
         """Ends all calls that still wait, because the engine has stopped."""
-        self._groups.close()
+        self._runtime.close()
         for changed in self._iterating:
             changed.set()
 

@@ -9,14 +9,14 @@ from typing import Any, TypeVar, overload
 from paxos.api.common import AnyGroup
 from paxos.engine._receiver import future_maker
 from paxos.errors import PaxosError
-from paxos.group.executing import set_key_lifetime
 from paxos.group.group import Group
-from paxos.group.group_status import in_group
 from paxos.group.master_calls import hand_over, set_lease
 from paxos.group.reads import Consistency
 from paxos.group.tokens import LIFETIME, Outcome, Session, Token, close_session, open_session, outcome
 from paxos.machine.commands import Command, Query
 from paxos.members.mastership import Master, lease_not_chosen, no_master, not_taken_over
+from paxos.node.executing import set_key_lifetime
+from paxos.node.runtime import NodeRuntime
 from paxos.system.skip_list import value_id
 
 __all__ = ["NodeGroup"]
@@ -32,7 +32,10 @@ class NodeGroup(AnyGroup):
     event loop in which the node was opened. All timeouts are in seconds.
     """
 
-    def __init__(self, group: Group, loop: asyncio.AbstractEventLoop, iterating: set[asyncio.Event]) -> None:
+    def __init__(
+        self, runtime: NodeRuntime, group: Group, loop: asyncio.AbstractEventLoop, iterating: set[asyncio.Event]
+    ) -> None:
+        self._runtime = runtime
         self._group = group
         self._loop = loop
         self._new_future = future_maker(loop)
@@ -80,7 +83,7 @@ class NodeGroup(AnyGroup):
         :raises NodeClosed: the node was closed.
         """
         future: asyncio.Future[Any] = self._new_future()
-        if token is not None or not self._group.submit_plain(future, value, timeout, machine):
+        if token is not None or not self._group.proposals.submit_plain(future, value, timeout, machine):
             self._submit(future, value, timeout, machine, token)
         return future
 
@@ -133,7 +136,7 @@ class NodeGroup(AnyGroup):
 
         A group keeps at most 1,048,576 keys. Then it refuses new ones. The errors are those of :meth:`propose`.
         """
-        await self._start(lambda future: set_key_lifetime(self._group, future, seconds, timeout))
+        await self._start(lambda future: set_key_lifetime(self._runtime, self._group, future, seconds, timeout))
 
     async def open_session(self, *, lifetime: int = LIFETIME, timeout: float = 5.0) -> Session:
         """Opens a session, which gives out tokens for proposals. Its tokens can be used at any node.
@@ -143,7 +146,7 @@ class NodeGroup(AnyGroup):
         :raises OutcomeUnknown, NotAvailable: the session may or may not exist. Open another one. An unused session
             expires by itself.
         """
-        return await self._start(lambda future: open_session(self._group, future, lifetime, timeout))
+        return await self._start(lambda future: open_session(self._group.proposals, future, lifetime, timeout))
 
     async def outcome(self, token: Token, *, timeout: float = 5.0) -> Outcome:
         """Returns the final outcome of a proposal. The outcome says whether the proposal was applied, and with which
@@ -156,7 +159,7 @@ class NodeGroup(AnyGroup):
             will not be executed.
         :raises OutcomeUnknown, NotAvailable: the outcome is not final yet. Call this method again, at any node.
         """
-        return await self._start(lambda future: outcome(self._group, future, token, timeout))
+        return await self._start(lambda future: outcome(self._group.proposals, future, token, timeout))
 
     async def close_session(self, session: Session | Token, *, timeout: float = 5.0) -> None:
         """Closes a session, and deletes the outcomes of its tokens. This call is optional, because sessions expire.
@@ -167,7 +170,7 @@ class NodeGroup(AnyGroup):
         :param session: the session, or one of its tokens.
         :raises OutcomeUnknown, NotAvailable: the session may still be open. Call this method again, at any node.
         """
-        await self._start(lambda future: close_session(self._group, future, session, timeout))
+        await self._start(lambda future: close_session(self._group.proposals, future, session, timeout))
 
     @overload
     def read(
@@ -227,7 +230,7 @@ class NodeGroup(AnyGroup):
         """
         return self._start(
             lambda future: self._group.reads.submit(
-                future, (query,), True, machine, consistency, max_staleness, timeout, not self._group.applying
+                future, (query,), True, machine, consistency, max_staleness, timeout, not self._group.applier.applying
             )
         )
 
@@ -243,7 +246,7 @@ class NodeGroup(AnyGroup):
         """Answers several queries from the same state. For the parameters and errors, see :meth:`read`."""
         return self._start(
             lambda future: self._group.reads.submit(
-                future, queries, False, machine, consistency, max_staleness, timeout, not self._group.applying
+                future, queries, False, machine, consistency, max_staleness, timeout, not self._group.applier.applying
             )
         )
 
@@ -258,7 +261,7 @@ class NodeGroup(AnyGroup):
         try:
             return await asyncio.wait_for(future, timeout)
         except TimeoutError:
-            raise in_group(self._group, late) from None
+            raise self._group.state.explain(late) from None
 
     async def wait_ready(self, timeout: float | None = None) -> None:
         """Waits until this node knows a master that has taken over. Returns at once if the state machine of this node
@@ -356,7 +359,7 @@ class NodeGroup(AnyGroup):
         :raises NodeClosed: the node was closed.
         """
         value = value_id(instance, place, checksum)
-        await self._start(lambda future: self._group.skipping.begin(future, value, timeout))
+        await self._start(lambda future: self._group.skip_vote.begin(future, value, timeout))
 
     async def checkpoint(self) -> int:
         """Makes a checkpoint of the present state. Returns the number of instances that the checkpoint covers.

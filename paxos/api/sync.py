@@ -15,13 +15,11 @@ from types import TracebackType
 from typing import Any, BinaryIO, Final, Generic, Self, TypeVar, Unpack, overload
 
 from paxos.alarm import Alarms
-from paxos.api.common import AnyGroup, AnyNode, metrics_server, open_group
+from paxos.api.common import AnyGroup, AnyNode, metrics_server
 from paxos.checkpoints.backup_file import save_backup
 from paxos.config import NodeOptions, Options, own_name_known
 from paxos.errors import NotAvailable, OutcomeUnknown, PaxosError
-from paxos.group.executing import set_key_lifetime
 from paxos.group.group import Group
-from paxos.group.group_status import in_group
 from paxos.group.master_calls import hand_over, set_lease
 from paxos.group.reads import Consistency
 from paxos.group.tokens import LIFETIME, Outcome, Session, Token, close_session, open_session, outcome
@@ -32,14 +30,17 @@ from paxos.members.mastership import Master, lease_not_chosen, no_master, not_ta
 from paxos.members.membership import ChangeKind, Members
 from paxos.network._engine import Engine
 from paxos.node.backup import CATCH_UP
-from paxos.node.groups import Groups
-from paxos.node.upgrading import Upgrading
+from paxos.node.executing import set_key_lifetime
+from paxos.node.kinds import Kinds
+from paxos.node.real import open_node
+from paxos.node.runtime import NodeRuntime
 from paxos.remote.addresses import Endpoint
 from paxos.remote.loop_thread import LoopThread
 from paxos.remote.server import Server
 from paxos.status import BackupInfo, GroupInfo
 from paxos.system.group_table import GroupRow
 from paxos.system.skip_list import value_id
+from paxos.tasks.completion import FOREVER
 
 __all__ = ["SyncGroup", "SyncNode"]
 
@@ -129,7 +130,10 @@ class SyncGroup(AnyGroup):
     """One of the groups on a node, for programs with threads; see :class:`paxos.NodeGroup`. All methods may be called on
     any thread."""
 
-    def __init__(self, group: Group, thread: threading.Thread, iterating: set[threading.Event]) -> None:
+    def __init__(
+        self, runtime: NodeRuntime, group: Group, thread: threading.Thread, iterating: set[threading.Event]
+    ) -> None:
+        self._runtime = runtime
         self._group = group
         self._thread = thread
         self._iterating = iterating
@@ -151,7 +155,7 @@ class SyncGroup(AnyGroup):
         Parameters and errors are those of :meth:`paxos.Node.propose`.
         """
         future: _Reply[Any] = _Reply(self._alarms, timeout)
-        if token is not None or not self._group.submit_plain(future, value, timeout, machine):
+        if token is not None or not self._group.proposals.submit_plain(future, value, timeout, machine):
             self._submit(future, value, timeout, machine, token)
         return future
 
@@ -167,7 +171,7 @@ class SyncGroup(AnyGroup):
         """Proposes a value, and returns the result of ``apply`` on this node; see :meth:`paxos.Node.propose`."""
         self._not_here()
         answer: _Answer[Any] = _Answer()
-        if token is not None or not self._group.submit_plain(answer, value, timeout, machine):
+        if token is not None or not self._group.proposals.submit_plain(answer, value, timeout, machine):
             self._submit(answer, value, timeout, machine, token)
         return answer.wait(timeout)
 
@@ -199,19 +203,19 @@ class SyncGroup(AnyGroup):
 
     def set_key_lifetime(self, seconds: float, *, timeout: float = 5.0) -> None:
         """Sets for how long this group keeps new keys; see :meth:`paxos.Node.set_key_lifetime`."""
-        self._ask(lambda future: set_key_lifetime(self._group, future, seconds, timeout), timeout)
+        self._ask(lambda future: set_key_lifetime(self._runtime, self._group, future, seconds, timeout), timeout)
 
     def open_session(self, *, lifetime: int = LIFETIME, timeout: float = 5.0) -> Session:
         """Opens a session, which gives out tokens for proposals; see :meth:`paxos.Node.open_session`."""
-        return self._ask(lambda future: open_session(self._group, future, lifetime, timeout), timeout)
+        return self._ask(lambda future: open_session(self._group.proposals, future, lifetime, timeout), timeout)
 
     def outcome(self, token: Token, *, timeout: float = 5.0) -> Outcome:
         """Returns the final outcome of a proposal; see :meth:`paxos.Node.outcome`."""
-        return self._ask(lambda future: outcome(self._group, future, token, timeout), timeout)
+        return self._ask(lambda future: outcome(self._group.proposals, future, token, timeout), timeout)
 
     def close_session(self, session: Session | Token, *, timeout: float = 5.0) -> None:
         """Closes a session, and deletes the outcomes of its tokens; see :meth:`paxos.Node.close_session`."""
-        self._ask(lambda future: close_session(self._group, future, session, timeout), timeout)
+        self._ask(lambda future: close_session(self._group.proposals, future, session, timeout), timeout)
 
     @overload
     def read(
@@ -296,10 +300,10 @@ class SyncGroup(AnyGroup):
             if late is None:
                 raise  # this call has no time limit, so the state machine raised the error
             future.cancel()
-            raise in_group(self._group, late) from None
+            raise self._group.state.explain(late) from None
 
     def _not_here(self) -> None:
-        if threading.current_thread() in (self._thread, self._group.thread):
+        if threading.current_thread() in (self._thread, self._group.applier.thread):
             raise RuntimeError(
                 "a call in apply() or in the callback of a future would wait for its own thread for ever. Use submit(), "
                 "or call it on another thread"
@@ -344,7 +348,7 @@ class SyncGroup(AnyGroup):
     def skip(self, instance: int, place: int, checksum: str, *, timeout: float = 30.0) -> None:
         """Skips a value that no node can apply; see :meth:`paxos.Node.skip`."""
         value = value_id(instance, place, checksum)
-        self._ask(lambda future: self._group.skipping.begin(future, value, timeout), timeout)
+        self._ask(lambda future: self._group.skip_vote.begin(future, value, timeout), timeout)
 
     def checkpoint(self) -> int:
         """Makes a checkpoint, and returns the number of instances that it holds; see :meth:`paxos.Node.checkpoint`."""
@@ -364,13 +368,13 @@ class SyncNode(SyncGroup, AnyNode):
     _engine: Engine
     _serving: LoopThread | None = None  # the thread that serves other processes
 
-    def __init__(self, engine: Engine, groups: Groups) -> None:
-        AnyNode.__init__(self, engine, groups)
-        groups.make_all()  # `group` may be called on another thread, which cannot make them
+    def __init__(self, engine: Engine, runtime: NodeRuntime) -> None:
+        AnyNode.__init__(self, engine, runtime)
+        runtime.groups.follow_table(FOREVER)  # `group` may be called on another thread, which cannot start groups
         thread = threading.Thread(
-            target=copy_context().run, args=(self._run,), name=f"paxos-apply-{groups.first.node_id}", daemon=True
+            target=copy_context().run, args=(self._run,), name=f"paxos-apply-{runtime.first.node_id}", daemon=True
         )
-        SyncGroup.__init__(self, groups.first, thread, set())
+        SyncGroup.__init__(self, runtime, runtime.first, thread, set())
         self._closing = threading.Lock()
         self._tick_at = 0.0
         self._thread.start()
@@ -396,21 +400,21 @@ class SyncNode(SyncGroup, AnyNode):
                 while not own_name_known(node_id, cluster, bind, waited):
                     time.sleep(1)
                     waited += 1
-                node = cls(*open_group(path, node_id, cluster, bind, state_machine, checked, kinds=kinds))
+                node = cls(*open_node(path, node_id, cluster, bind, Kinds(state_machine, kinds), checked))
                 node._wait_for_new_groups()
             except BaseException:
                 if endpoint is not None:
                     endpoint.close()
                 raise
             if endpoint is not None:
-                node._server = Server(endpoint, node, node._groups, here=False)
+                node._server = Server(endpoint, node, node._runtime, here=False)
                 node._serving = LoopThread(f"paxos-serve-{node_id}")
                 node._serving.run(node._server.start())
             return node._watched_by(metrics)
 
     def _wait_for_new_groups(self) -> None:
         try:
-            while self._has_old_groups() and self._thread.is_alive():
+            while self._runtime.cluster.has_old_groups() and self._thread.is_alive():
                 time.sleep(0.01)
         except BaseException:
             self.close()
@@ -421,18 +425,18 @@ class SyncNode(SyncGroup, AnyNode):
         poll.register(self._engine.fileno(), select.POLLIN)
         while not self._group.closed:
             poll.poll(1000)  # the groups end late calls, even if the engine reports nothing because its disk hangs
-            self._alarms.run_callback("the thread that applies values", self._turn)
+            self._alarms.run_callback("the thread that applies values", self._drain)
 
-    def _turn(self) -> None:
-        self._groups.drain()
+    def _drain(self) -> None:
+        self._runtime.drain()
         if (now := time.monotonic()) >= self._tick_at:
             self._tick_at = now + 1
-            self._groups.tick()
+            self._runtime.tick()
 
     def memberships(self) -> Iterator[Members]:
         """Yields the present members, and then the new members after each change; see
         :meth:`paxos.Node.memberships`."""
-        return self._each(self._group.changes.watch, lambda: self._group.changes.members)
+        return self._each(self._group.members.watch, lambda: self._group.members.now)
 
     def add(self, node_id: int, address: str, *, follower: bool = False, timeout: float = 10.0) -> Members:
         """Adds a node to the cluster, and returns the new members; see :meth:`paxos.Node.add`."""
@@ -462,35 +466,37 @@ class SyncNode(SyncGroup, AnyNode):
 
     def upgrade(self, *, timeout: float = 10.0) -> int:
         """Puts the newest rules in force that all members know; see :meth:`paxos.Node.upgrade`."""
-        return self._ask(lambda future: Upgrading(self._groups.versions, future, timeout), timeout)
+        return self._ask(lambda future: self._runtime.cluster.versions.upgrade(future, timeout), timeout)
 
     def create_group(
         self, name: str, *, kind: str, voters: Sequence[int] | None = None, timeout: float = 10.0
     ) -> SyncGroup:
         """Makes a group on all nodes, and returns it; see :meth:`paxos.Node.create_group`."""
-        row: GroupRow = self._ask(lambda future: self._groups.create(future, name, kind, voters, timeout), timeout)
-        return self._handle(self._groups.made(row))
+        row: GroupRow = self._ask(
+            lambda future: self._runtime.cluster.create_group(future, name, kind, voters, timeout), timeout
+        )
+        return self._handle(self._runtime.groups.created(row))
 
     def group(self, name: str) -> SyncGroup:
         """Returns a group that this node holds; see :meth:`paxos.Node.group`."""
-        return self._handle(self._groups.get(name))
+        return self._handle(self._runtime.groups.get(name))
 
     def _handle(self, group: Group) -> SyncGroup:
-        handle = SyncGroup(group, self._thread, self._iterating)
+        handle = SyncGroup(self._runtime, group, self._thread, self._iterating)
         self._handles.add(handle)
         return handle
 
     def groups(self) -> list[GroupInfo]:
         """Returns all groups that this node knows; see :meth:`paxos.Node.groups`."""
-        return self._groups.all()
+        return self._runtime.groups.infos()
 
     def transfer_all(self, node_id: int = 0, *, timeout: float = 30.0) -> None:
         """Hands over the masterships of all groups that this node leads; see :meth:`paxos.Node.transfer_all`."""
-        self._ask(lambda future: self._groups.spreading.transfer_all(future, node_id, timeout), timeout, NotAvailable)
+        self._ask(lambda future: self._runtime.balancer.transfer_all(future, node_id, timeout), timeout, NotAvailable)
 
     def drop_group(self, name: str, *, timeout: float = 10.0) -> None:
         """Drops a group, and deletes its data on all nodes; see :meth:`paxos.Node.drop_group`."""
-        self._ask(lambda future: self._groups.drop(future, name, timeout), timeout)
+        self._ask(lambda future: self._runtime.cluster.drop_group(future, name, timeout), timeout)
 
     def backup(
         self, to: str | os.PathLike[str] | BinaryIO, *, partial: bool = False, timeout: float = CATCH_UP
@@ -514,7 +520,7 @@ class SyncNode(SyncGroup, AnyNode):
         with self._closing:
             if self._group.closed:
                 return
-            self._group.closed = True
+            self._runtime.refuse_calls()
             server, serving = self._server, self._serving
             if server is not None and serving is not None:
                 serving.run(server.stop())
@@ -522,10 +528,10 @@ class SyncNode(SyncGroup, AnyNode):
             until = time.monotonic() + timeout
             self._thread.join(min(timeout, threading.TIMEOUT_MAX))
             if self._thread.is_alive():
-                self._group.leave_behind(timeout)
-            self._groups.stop(max(until - time.monotonic(), 0))
+                self._runtime.leave_behind(timeout)
+            self._runtime.stop(max(until - time.monotonic(), 0))
             self._engine.stop()
-            self._groups.close()
+            self._runtime.close()
             if server is not None and serving is not None:
                 serving.run(server.close())
                 serving.close()

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Mapping
 from pathlib import Path
-from typing import Final
+from typing import Final, Protocol, TypeVar
 
 from paxos.alarm import ends_process
 from paxos.checkpoints.checkpoint import CheckpointStore
@@ -18,7 +18,7 @@ from paxos.errors import CheckpointFailed
 from paxos.machine.statemachine import StateMachine, StateMachineFactory, has_files
 from paxos.tasks.background import Background
 
-__all__ = ["Made", "Maker"]
+__all__ = ["AppliedState", "Made", "Maker"]
 
 logger = logging.getLogger("paxos")
 
@@ -33,8 +33,32 @@ SMALL: Final = 1 << 20
 FEW: Final = 1000
 
 
+T = TypeVar("T")
+
+
+class AppliedState(Protocol):
+    """The state machines of a group, and how far they are. :class:`paxos.group.applier.Applier` explains the members."""
+
+    applied: int
+    applying: bool
+
+    @property
+    def by_id(self) -> Mapping[int, StateMachine]: ...
+    @property
+    def chain(self) -> int | None: ...
+    @property
+    def stopped(self) -> bool: ...
+    @property
+    def differs(self) -> bool: ...
+    def last(self) -> Mapping[int, int]: ...
+    def contains_skipped(self, instance: int) -> bool: ...
+    def run(self, work: Callable[[], T], done: Callable[[T | None, BaseException | None], object]) -> None: ...
+    def restored(self, manifest: Manifest) -> None: ...
+    def fail(self, error: BaseException) -> None: ...
+
+
 class Maker:
-    """Makes the checkpoints of one node.
+    """Makes the checkpoints of one group.
 
     The mirror reads the values from the log, so the node continues to apply values. Without a mirror, the state
     machines write their state on the thread that applies values. The checkpoint is then completed and verified in the
@@ -55,7 +79,7 @@ class Maker:
         engine: NodeBase,
         store: CheckpointStore,
         background: Background,
-        machines: Mapping[int, StateMachine],
+        applied: AppliedState,
         directory: Path,
         factory: StateMachineFactory | None = None,
         rate: float | None = None,
@@ -66,7 +90,7 @@ class Maker:
         self._engine = engine
         self._store = store
         self._background = background
-        self._machines = machines
+        self._applied = applied
         self._directory = directory
         self._rate = rate
         self._code = code
@@ -74,9 +98,7 @@ class Maker:
         self._mirrored = set() if mirrored is None else mirrored
         self._mirror: Mirror | None = None
         self._verified = 0  # number of verified pieces
-        #: Runs ``work`` on the thread of the state machines, and then ``done`` on this one. None: they have no own thread.
-        self.apart: Callable[[Callable[[], None], Callable[[None, BaseException | None], object]], object] | None = None
-        if any(has_files(machine) or machine.last_applied() >= 0 for machine in machines.values()):
+        if any(has_files(machine) or machine.last_applied() >= 0 for machine in applied.by_id.values()):
             factory = None
         elif factory is not None and (why := obstacle(factory)) is not None:
             factory = None
@@ -144,7 +166,7 @@ class Maker:
 
         def take() -> None:
             try:
-                writing.take(self._machines)
+                writing.take(self._applied.by_id)
             except BaseException:
                 writing.abort()
                 raise
@@ -157,11 +179,7 @@ class Maker:
             if ends_process(error):
                 raise error
 
-        if self.apart is not None:
-            self.apart(take, taken)
-            return
-        take()
-        self._background.run(finish, done)
+        self._applied.run(take, taken)
 
     def _verify(self, done: int, total: int) -> None:
         self._verified += 1

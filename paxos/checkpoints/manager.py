@@ -22,7 +22,7 @@ from typing import Final
 
 from paxos.alarm import Alarms, ends_process
 from paxos.checkpoints.checkpoint import CheckpointStore
-from paxos.checkpoints.maker import Made, Maker
+from paxos.checkpoints.maker import AppliedState, Made, Maker
 from paxos.checkpoints.manifest import Manifest
 from paxos.checkpoints.mirror import OtherCode
 from paxos.checkpoints.policy import CheckpointPolicy
@@ -38,7 +38,7 @@ from paxos.errors import (
     StorageError,
     WrongDirectory,
 )
-from paxos.machine.statemachine import StateMachine, has_files, has_snapshot
+from paxos.machine.statemachine import has_files, has_snapshot
 from paxos.members.membership import true_from
 from paxos.tasks.messages import AskOffer, Offer
 from paxos.tasks.peers import Peers
@@ -73,7 +73,11 @@ BLOCKED: Final = (
 
 class CheckpointManager:
     """Manages the checkpoints of one group. Use the manager only on the thread that applies values. Slow work runs in
-    the background."""
+    the background.
+
+    ``may_begin()`` says whether a checkpoint may begin now. If not, it waits for those of other groups, until ``go_on``.
+    ``free()`` returns the free bytes on the volume.
+    """
 
     def __init__(
         self,
@@ -81,12 +85,13 @@ class CheckpointManager:
         store: CheckpointStore,
         peers: Peers,
         tasks: Tasks,
-        machines: Mapping[int, StateMachine],
+        state: AppliedState,
         policy: CheckpointPolicy,
         maker: Maker,
         directory: Path,
         alarms: Alarms,
-        free: Callable[[], int] = lambda: 0,
+        may_begin: Callable[[], bool],
+        free: Callable[[], int],
     ) -> None:
         self._engine = engine
         self._free = free
@@ -94,7 +99,8 @@ class CheckpointManager:
         self._peers = peers
         self._tasks = tasks
         self._background = background = tasks.background
-        self._machines = machines
+        self._state = state
+        self._may_begin = may_begin
         self._policy = policy
         self._maker = maker
         self._alarms = alarms
@@ -115,40 +121,22 @@ class CheckpointManager:
         self._put_off: bool | None = None
         self._made_at = engine.now()
         self._made_at_bytes = 0  # total bytes written to the log when the last checkpoint began
-        self.look_at = 0
+        self._look_at = 0
         self._make_again_at = 0  # earliest time of the next automatic checkpoint after a failure
         self._in_vain = 0  # number of consecutive fetches that found no useful checkpoint
         self._behind = False  # True while a timer delays the next fetch
         self._closed = False
-        self.able = has_checkpoints(machines)
+        self.able = has_checkpoints(state.by_id)
         self._told_unable = False
         self._told_small = False
         self._newest: Manifest | None = None
         self.installed = 0
         peers.on(AskOffer, self._offer)
-        self._unhook()
 
-    def _unhook(self) -> None:
-        """Sets all callbacks to functions that do nothing. This is necessary before the group has set its callbacks,
-        and after close()."""
-        #: Returns the last applied instance and the chain checksum after it. The checksum is None if it is not known.
-        self.applied: Callable[[], tuple[int, int | None]] = lambda: (-1, None)
-        #: Returns the last instance that each state machine has applied.
-        self.last: Callable[[], Mapping[int, int]] = dict
-        #: Returns whether the group has stopped applying values for good.
-        self.stopped: Callable[[], bool] = lambda: False
-        #: Returns whether the values or results of this node differ from those of other nodes (rule 19).
-        self.differs: Callable[[], bool] = lambda: False
-        #: Returns whether a method of the state machines is running on another thread.
-        self.busy: Callable[[], bool] = lambda: False
-        #: Returns whether a checkpoint may begin now. If not, it must wait for those of other groups, until ``go_on``.
-        self.may_begin: Callable[[], bool] = lambda: True
-        #: Returns whether a checkpoint of this instance may contain the effects of a skipped value (rule 34).
-        self.spoilt: Callable[[int], bool] = lambda instance: False
-        #: Called with the manifest after the state machines were restored from a checkpoint.
-        self.restored: Callable[[Manifest], object] = lambda manifest: None
-        #: Called with the error if the state machines cannot continue.
-        self.failed: Callable[[BaseException], object] = lambda error: None
+    @property
+    def stopped(self) -> bool:
+        """Whether the group applies no more values, so that this node cannot make a checkpoint."""
+        return self._state.stopped
 
     @property
     def timed(self) -> bool:
@@ -225,7 +213,7 @@ class CheckpointManager:
         return chosen
 
     def _restore(self, manifest: Manifest, machines: list[int]) -> None:
-        restore_machines(self.store, manifest, self._machines, self._directory / "restored", machines)
+        restore_machines(self.store, manifest, self._state.by_id, self._directory / "restored", machines)
 
     def formed(self) -> None:
         """Checks that a restored checkpoint belongs to this cluster.
@@ -237,7 +225,7 @@ class CheckpointManager:
         if manifest is None:
             return
         if manifest.signature.hex() != signature:
-            self.failed(
+            self._state.fail(
                 WrongDirectory(
                     f"the checkpoint of instance {manifest.instance} in this data directory belongs to another cluster "
                     f"(signature {manifest.signature.hex()}) than this node (signature {signature}). Start the node "
@@ -254,17 +242,17 @@ class CheckpointManager:
         """Makes a checkpoint if one is due, and returns whether it began one. Call this method often; it takes little
         time."""
         now = self._engine.now()
-        if now < self.look_at or self._closed:
+        if now < self._look_at or self._closed:
             return False
-        self.look_at = now + int(LOOK_EVERY * 1e9)
+        self._look_at = now + int(LOOK_EVERY * 1e9)
         if self._making and self._progress.due(now / 1e9):
             self._progress.look(now / 1e9, self._maker.progress())
             self._watch()
         self.go_on()
-        if self.stopped():
+        if self._state.stopped:
             self._relieve(now)
             return False
-        new = self.applied()[0] + 1 - self.newest
+        new = self._state.applied + 1 - self.newest
         if new <= 0 or not self._due(now, new) or not self.may_make():
             return False
         if self.able:
@@ -272,7 +260,7 @@ class CheckpointManager:
             return True
         if not self._told_unable:
             self._told_unable = True
-            names = {type(m).__name__ for m in self._machines.values() if not has_snapshot(m) and not has_files(m)}
+            names = {type(m).__name__ for m in self._state.by_id.values() if not has_snapshot(m) and not has_files(m)}
             self.failures.add(f"{UNABLE}: {', '.join(sorted(names))}")
         return False
 
@@ -341,7 +329,7 @@ class CheckpointManager:
         if (
             status["holder"] == status["group"]
             and now >= self._make_again_at
-            and not self.differs()
+            and not self._state.differs
             and self._due(now, 0)
         ):
             self._make_again_at = now + int(FETCH_AGAIN * 1e9)
@@ -372,12 +360,12 @@ class CheckpointManager:
     def _begin(self, here: bool) -> None:
         here = here or bool(self._put_off)
         self._put_off = None
-        if self.busy():
+        if self._state.applying:
             self._put_off = here
             return
-        applied, chain = self.applied()
+        applied, chain = self._state.applied, self._state.chain
         status = self._engine.status()
-        if self._newest is not None and applied + 1 == self.newest and not self.stopped():
+        if self._newest is not None and applied + 1 == self.newest and not self._state.stopped:
             self._settle(self._newest, None)  # nothing was applied since the newest checkpoint
             return
         if (why := UNABLE if not self.able else self._refusal()) is not None:
@@ -392,7 +380,7 @@ class CheckpointManager:
             # send these instances.
             self._put_off = here
             return
-        if not self.may_begin():
+        if not self._may_begin():
             self._put_off = here
             return
         self._making = True
@@ -414,14 +402,14 @@ class CheckpointManager:
 
     def _refusal(self) -> str | None:
         """Returns the reason why no checkpoint is possible now, or None if a checkpoint is possible."""
-        if self.stopped():
+        if self._state.stopped:
             return "the state machine of this node has failed, perhaps in the middle of an instance"
-        applied, chain = self.applied()
+        applied, chain = self._state.applied, self._state.chain
         if applied < 0 or chain is None or not self._engine.status()["formed"]:
             return "nothing has been applied since the start, so there is no state for a checkpoint"
-        if self.spoilt(applied + 1):
+        if self._state.contains_skipped(applied + 1):
             return "the node has not yet applied the instance that has decided to skip a value"
-        for id_, instance in self.last().items():
+        for id_, instance in self._state.last().items():
             if instance > applied:
                 # After a crash, a state machine that stores its own state may have lost fewer instances than others. A
                 # checkpoint of them all would be wrong: after a restore, the node would apply some instances to the
@@ -561,7 +549,7 @@ class CheckpointManager:
                 return
             if error is not None:
                 logger.error("the damaged checkpoint of instance %d could not be removed: %s", instance, error)
-            if self.newest < instance and not self.stopped():
+            if self.newest < instance and not self._state.stopped:
                 self.make(lambda manifest, error: None, here=True)
 
         self._background.run(read, done)
@@ -570,7 +558,7 @@ class CheckpointManager:
 
     def behind(self) -> None:
         """Fetches a checkpoint from another node, because this node needs instances that no log has any more."""
-        if self._fetch is not None or self._behind or self._closed or self.stopped():
+        if self._fetch is not None or self._behind or self._closed or self._state.stopped:
             return
 
         def needed() -> int:
@@ -595,19 +583,19 @@ class CheckpointManager:
 
     def _hollow(self) -> bool:
         """Returns whether the next instance that the state machines need is missing in the log of this node."""
-        return self.applied()[0] + 1 < self._engine.status()["first_kept"]
+        return self._state.applied + 1 < self._engine.status()["first_kept"]
 
     def _fetched(self, manifest: Manifest | None) -> None:
         self._fetch = None
-        if self._closed or self.differs():
+        if self._closed or self._state.differs:
             return
-        if manifest is not None and self.spoilt(manifest.instance):
+        if manifest is not None and self._state.contains_skipped(manifest.instance):
             logger.warning("refused a checkpoint with the effects of a skipped value (instance %d)", manifest.instance)
             self._background.run(partial(self.store.remove, manifest.instance), self._refused)
             manifest = None
         if manifest is None:
             self._in_vain += 1
-            if self.stopped():
+            if self._state.stopped:
                 if self._engine.log_used() >= self._budget():
                     self.unapplied.begin(self.newest)
                 return
@@ -627,19 +615,19 @@ class CheckpointManager:
             return
         # A state machine that stores its own state may be newer than the checkpoint. Such a state machine keeps its
         # state.
-        behind = [id_ for id_, instance in self.last().items() if instance < manifest.instance - 1]
-        if self.stopped():  # the next start restores the checkpoint
+        behind = [id_ for id_, instance in self._state.last().items() if instance < manifest.instance - 1]
+        if self._state.stopped:  # the next start restores the checkpoint
             self._made_at, self._made_at_bytes = self._engine.now(), self._engine.status()["log_bytes"]
             self.failures.clear()
         elif behind:
             try:
                 self._restore(manifest, behind)
             except BaseException as error:  # the state machine may be restored only in part
-                self.failed(error)
+                self._state.fail(error)
                 if ends_process(error):
                     raise
                 return
-            self.restored(manifest)
+            self._state.restored(manifest)
         self.installed += 1
         self._engine.install(manifest.instance, manifest.chain, manifest.membership)
         self._have(manifest)
@@ -665,7 +653,7 @@ class CheckpointManager:
         master = status["master_id"] == status["node_id"]
         others = master and any(up for peer, up in status["peers"].items() if peer != node)
         if (
-            self._server.newest < question.needed <= self.applied()[0] + 1
+            self._server.newest < question.needed <= self._state.applied + 1
             and (not others or question.number > MASTER_WAITS)
             and self.able
             and self.may_make()
@@ -683,7 +671,6 @@ class CheckpointManager:
             self._fetch.cancel()
             self._fetch = None
         self._server.close()
-        self._unhook()
 
     def abandon(self) -> None:
         """Ends all waiting requests for a checkpoint with NodeClosed."""

@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from typing import Self
+
+from paxos.config import Options
 
 __all__ = ["CheckpointPolicy"]
 
@@ -24,3 +27,11 @@ class CheckpointPolicy:
     """The number of checkpoints to keep, including the newest one."""
     fetch_rate: float = 0.0
     """Largest speed for fetching a checkpoint, in bytes per second. 0: no limit."""
+
+    @classmethod
+    def of(cls, options: Options) -> Self:
+        """Returns the rules that follow from the options of a node."""
+        return cls(
+            budget=options.log_budget, instances=options.checkpoint_instances, seconds=options.checkpoint_seconds,
+            kept=options.checkpoints_kept, fetch_rate=options.fetch_rate,
+        )  # fmt: skip

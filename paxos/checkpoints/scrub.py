@@ -57,14 +57,14 @@ class Scrub:
         alarms: Alarms,
         *,
         pause: float = PAUSE,
-        holder: Callable[[], CheckpointManager | None] = lambda: None,
+        oldest_log_user: Callable[[], CheckpointManager] | None = None,
     ) -> None:
         self._engine = engine
         self._store = store
         self._background = background
         self._keeper = manager
-        # Returns the manager of another group if this group must make a checkpoint before the log can get shorter.
-        self._holder = holder
+        # Returns the manager of the group that must make a checkpoint before the log can get shorter.
+        self._oldest_log_user = oldest_log_user or (lambda: manager)
         self._rate = rate
         self._alarms = alarms
         self._pause = pause
@@ -89,7 +89,6 @@ class Scrub:
         """Ends the scrub."""
         self._closed = True
         self._pass = iter(())  # frees the old generator, which keeps this object alive
-        self._holder = lambda: None
 
     # -- reading
 
@@ -183,14 +182,14 @@ class Scrub:
 
     def _heal(self) -> None:
         """Makes a checkpoint, and deletes the log that it covers. Repeats this until the damaged segment is deleted."""
-        if self._closed or self._keeper.stopped():
+        if self._closed or self._keeper.stopped:
             return
         if self._dropping < self._engine.log_span()[0]:
             logger.warning("the damaged segment %d was deleted, so the log is whole again", self._dropping)
             self._dropping = 0
             return
 
-        keeper = self._holder() or self._keeper
+        keeper = self._oldest_log_user()
 
         def made(manifest: Manifest | None, error: BaseException | None) -> None:
             if manifest is not None:

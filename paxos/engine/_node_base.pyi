@@ -5,7 +5,7 @@ from typing import Any, Literal, NoReturn, NotRequired, TypeAlias, TypedDict
 
 from typing_extensions import disjoint_base
 
-from paxos.engine._receiver import Receiver
+from paxos.engine._receiver import Callers, Receiver
 from paxos.log._files import Files
 from paxos.log._scrub import SegmentScrub
 from paxos.log.quarantine_mark import NONE_WRONG as NONE_WRONG
@@ -158,7 +158,9 @@ class NodeBase:
         A node with other groups takes part in their decisions also before this call.
         """
     def pause(self) -> None:
-        """Ends the delivery of the chosen values of this group, until ``start`` is called again."""
+        """Ends the delivery of the chosen values of this group, until ``resume`` or ``start`` is called."""
+    def resume(self, applied: int) -> None:
+        """Continues the delivery after ``pause``, with the instance after ``applied``."""
 
     def submit(self, machine: int, values: Sequence[bytes | bytearray | memoryview], deadline_ns: int) -> int:
         """Submits values for the state machine ``machine`` as one chunk, and returns the number of the chunk.
@@ -167,8 +169,8 @@ class NodeBase:
         ``deadline_ns`` has passed: in the field ``settled`` of a Chosen event, or as a Settled event. Raises
         Overloaded, ValueTooLarge, DiskFull or NodeClosed. After such an error, the values are certainly not executed.
         """
-    def submit_one(self, receiver: Receiver, completion: Any, value: bytes, timeout: float, machine: int) -> bool:
-        """Does the same as Group.submit, but faster. Returns False if the value must take the long way. Raises Overloaded."""
+    def submit_one(self, callers: Callers, completion: Any, value: bytes, timeout: float, machine: int) -> bool:
+        """Does the same as Proposals.submit, but faster. Returns False if the value needs more checks. Raises Overloaded."""
     def now(self) -> int:
         """Returns the present time of the node's clock in ns. Deadlines use the same clock."""
     def admit(self) -> None:
@@ -193,7 +195,7 @@ class NodeBase:
     ) -> None:
         """Like ``drain``, for the events of all groups.
 
-        If the group of a chosen value is in ``receivers`` and can take the short way, applies the value. Appends all other
+        If the group of a chosen value is in ``receivers`` and its fast path is open, applies the value. Appends all other
         events to ``parts``, which has a list for each group. Events of the whole node belong to the first group. If the list
         of a group is there already, all its events go into this list. Adds the groups that have applied values to
         ``applied``.

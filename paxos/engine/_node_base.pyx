@@ -23,7 +23,7 @@ from paxos.protocol._membership cimport MEMBERSHIP_MAX, membership_place, member
 from paxos.engine._round cimport host_free, host_restore, host_restore_first, host_restored
 from paxos.log._data_dir cimport DataDir
 from paxos.log._segments cimport LogStore
-from paxos.engine._receiver cimport Receiver, receive_events
+from paxos.engine._receiver cimport Callers, receive_events
 from paxos.engine._state cimport STAMPS_TIME, STAMPS_WAIT, Group, Host
 from paxos.log._store cimport index_chain
 from paxos.protocol._starts cimport starts_own
@@ -419,9 +419,14 @@ cdef class NodeBase:
         return 0
 
     def pause(self):
-        """Ends the delivery of the chosen values of this group, until ``start`` is called again."""
+        """Ends the delivery of the chosen values of this group, until ``resume`` or ``start`` is called."""
         if not self.node().stopped:
             self.order(ORDER_DELIVER, 1, 0, 0, NULL)
+
+    def resume(self, int64_t applied):
+        """Continues the delivery after ``pause``, with the instance after ``applied``."""
+        if not self.node().stopped:
+            self.order(ORDER_DELIVER, 0, <uint64_t>(applied + 1), 0, NULL)
 
     # -- proposals and events
 
@@ -436,20 +441,20 @@ cdef class NodeBase:
                            "the nodes whose status says disk_full")
         return proposals_submit(&self.host.queues, self.id, machine, values, deadline_ns)
 
-    def submit_one(self, Receiver receiver not None, completion, value, double timeout, machine):
+    def submit_one(self, Callers callers not None, completion, value, double timeout, machine):
         cdef const GroupQueue *q = queues_group(&self.host.queues, self.id)
         cdef bint others = False
         cdef int64_t now, deadline
-        if (type(value) is not bytes or len(value) > receiver.proposes or machine != receiver.machine
+        if (type(value) is not bytes or len(value) > callers.fast_limit or machine != callers.machine
                 or not timeout < 1e8 or q == NULL or self.node().stopped
                 or queues_disk_full(&self.host.queues, self.id, &others) or others):
             return False
         now = clock_now(&self.host.queues.clock)
         deadline = now + <int64_t>(timeout * 1e9)
-        entry = (completion, deadline, None if receiver.meter is None else <object>now)
+        entry = (completion, deadline, None if callers.meter is None else <object>now)
         # From the submission on, this thread keeps the GIL until the caller is in `waiting`. So the applying thread finds it
         # there. For this, nothing that the garbage collector counts may be made in between.
-        receiver.waiting[proposals_submit_one(&self.host.queues, self.id, receiver.machine, value, now, deadline)] = entry
+        callers.waiting[proposals_submit_one(&self.host.queues, self.id, callers.machine, value, now, deadline)] = entry
         return True
 
     def admit(self):

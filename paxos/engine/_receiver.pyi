@@ -1,4 +1,4 @@
-"""The short way of chosen values from the engine to a state machine."""
+"""The fast path: from the caller of a proposal to the engine, and from the engine to the state machine."""
 
 import asyncio
 from collections.abc import Callable, Sequence
@@ -28,17 +28,41 @@ class Batch(list[bytes]):
         """
 
 @disjoint_base
-class Receiver:
-    """The part of a group that applies chosen values without calls of other code of this library.
+class Callers:
+    """The callers that wait for the proposals of one group. This is the native part of ``Proposals``."""
 
-    Only the applying thread may change the fields, except ``waiting``.
+    #: Values for ``machine`` of up to this many bytes take the fast path. -1: no value takes it.
+    fast_limit: int
+    #: The id of the first state machine.
+    machine: int
+    #: The engine's ``submit_one``. None: the first state machine takes only commands, so its values need a check.
+    submit_one: Callable[[Callers, Any, bytes, float, int], bool] | None
+    #: The engine's ``gather``.
+    gather: Callable[[bool], None]
+    #: By the number of the chunk: its caller, the deadline in ns, and the time of the call if there is a meter.
+    waiting: dict[int, tuple[Any, int, int | None]]
+    #: A thread holds this lock while it adds a caller to ``waiting``.
+    lock: Any
+    #: None: the node has no metrics. Any thread may set a meter, but none may remove it.
+    meter: Meter | None
+    def counted(self, error: _E) -> _E:
+        """Counts a proposal that ends with this error. Returns the error."""
+    def submit_plain(self, completion: Any, value: object, timeout: float, machine: int) -> bool:
+        """Proposes bytes that need no check. Returns False if the value needs checks. Raises Overloaded."""
+    def answer_all(self, results: Sequence[Sequence[object]], settled: Sequence[tuple[int, int, int, int]]) -> None:
+        """Answers the callers whose proposals an instance contains. See ``_Chosen`` in _node_base.pyi."""
+
+@disjoint_base
+class Receiver:
+    """Applies chosen values without calls of Python code of this library. This is the native part of ``Applier``.
+
+    Only the applying thread may change the fields.
     """
 
-    #: Whether the next chosen instance may take the short way. Set this to False if something else has to happen first.
-    short_way: bool
-    #: Proposals for ``machine`` of up to this many bytes may take the short way. -1: none.
-    proposes: int
-    #: True while a state machine applies an instance.
+    def __init__(self, callers: Callers) -> None: ...
+    #: Whether the next chosen instance may take the fast path. False while something else has to happen first.
+    fast_path: bool
+    #: True while a method of the state machines is running.
     applying: bool
     #: The last instance that all state machines have applied.
     applied: int
@@ -49,28 +73,13 @@ class Receiver:
     since: int
     #: The id of the first state machine.
     machine: int
-    #: The method of the only state machine. None: all values take the long way.
+    #: The method of the only state machine. None: all values take the general path.
     apply_batch: Callable[[int, Sequence[bytes]], Sequence[object]] | None
-    #: ``NodeBase.submit_one``. None: the first state machine takes only commands, so its values need a check.
-    submit_one: Callable[[Receiver, Any, bytes, float, int], bool] | None
-    #: ``NodeBase.gather``.
-    gather: Callable[[bool], None]
-    #: The callers that wait for their proposals, with the time limits in ns. With a meter, also the times of the calls.
-    waiting: dict[int, tuple[Any, int, int | None]]
-    #: A thread holds this lock while it adds a caller to ``waiting``.
-    lock: Any
-    #: None: the node has no metrics. Any thread may set a meter, but none may remove it.
-    meter: Meter | None
-    def counted(self, error: _E) -> _E:
-        """Counts a proposal that ends with this error. Returns the error."""
+    callers: Callers
     def timed(self, apply: Callable[[int, _R], _T], instance: int, runs: _R) -> _T:
         """Returns ``apply(instance, runs)``, and tells the meter how long it took."""
-    def submit_plain(self, completion: Any, value: object, timeout: float, machine: int) -> bool:
-        """Proposes bytes that need no check. Returns False if the value must take the long way. Raises Overloaded."""
-    def answer_all(self, results: Sequence[Sequence[object]], settled: Sequence[tuple[int, int, int, int]]) -> None:
-        """Answers the callers whose proposals an instance contains. See ``_Chosen`` in _node_base.pyi."""
     def raised(self, instance: int, values: list[bytes], place: int | None, error: BaseException) -> None:
-        """Called after the state machine could not apply an instance that has taken the short way.
+        """Called after the state machine could not apply an instance on the fast path.
 
         ``place`` is the index of the value that caused the error, if it is known.
         """

@@ -1,10 +1,10 @@
 # cython: language_level=3
-"""The short way of chosen values from the engine to a state machine.
+"""The fast path: from the caller of a proposal to the engine, and from the engine to the state machine.
 
 In a node with many groups, most instances have one value. So the cost of an instance counts more than that of a value.
 Most instances have only values for the only state machine of their group, and nothing else happens in the group. A
 Receiver applies such an instance at once: without an event object, and without a call of Python code of this library.
-All other events take the long way, through Group.handle.
+All other events take the general path, through Group.handle.
 """
 import asyncio
 
@@ -15,6 +15,7 @@ from libc.stdlib cimport free
 from libc.string cimport memcpy
 from paxos.engine._admission cimport admission_done
 from paxos.engine._histogram cimport histogram_add
+from paxos.engine._meter cimport Meter
 from paxos.engine._pending_proposals cimport own_chunk, proposal, settle, to_python
 from paxos.engine._prefetch cimport prefetch
 from paxos.engine._queues cimport (
@@ -26,6 +27,9 @@ from paxos.log._values cimport chunk_head, chunk_values
 from paxos.protocol._types cimport VALUE_BATCH, ChunkHead, value_unref
 
 from paxos.errors import PaxosError
+from paxos.machine import statemachine
+
+cdef uint32_t RESERVED = statemachine.RESERVED
 
 
 def plain_size(list values not None):
@@ -78,24 +82,26 @@ cdef bint _only_for(const Event *e, uint32_t machine) noexcept nogil:
     return True
 
 
-cdef bint _all_for(const Event *events, size_t count, uint32_t machine) noexcept nogil:
-    """Returns whether _only_for holds for all chosen instances among the events."""
-    cdef size_t i
-    for i in range(count):
-        if events[i].type == EVENT_CHOSEN and not _only_for(&events[i], machine):
-            return False
-    return True
+cdef bint _has_records(const Event *e) noexcept nogil:
+    """Returns whether an event is an instance with records of the library."""
+    cdef ChunkHead head
+    cdef size_t at = 0
+    if e.type != EVENT_CHOSEN or e.value == NULL or e.value.kind != VALUE_BATCH:
+        return False
+    while at + sizeof(ChunkHead) <= e.value.size:
+        memcpy(&head, e.value.data + at, sizeof(ChunkHead))
+        if head.machine >= RESERVED:
+            return True
+        at += sizeof(ChunkHead) + <size_t>head.size
+    return False
 
 
-cdef class Receiver:
+cdef class Callers:
     """See the stub _receiver.pyi."""
 
     def __cinit__(self):
-        self.applied = self.since = self.proposes = -1
+        self.fast_limit = -1
         self.waiting = {}
-
-    def raised(self, instance, values, place, error):
-        raise NotImplementedError
 
     def submit_plain(self, completion, value, timeout, machine):
         try:
@@ -108,75 +114,6 @@ cdef class Receiver:
         if self.meter is not None:
             self.meter.errors[type(error)] = self.meter.errors.get(type(error), 0) + 1
         return error
-
-    def timed(self, apply, instance, runs):
-        if self.meter is None:
-            return apply(instance, runs)
-        cdef Py_ssize_t count = 0
-        for _, values in runs:
-            count += len(values)
-        cdef int64_t begun = boottime()
-        results = apply(instance, runs)
-        self.meter.applied(begun, count)
-        return results
-
-    cdef bint takes(self, const Event *e) noexcept:
-        return (self.short_way and <int64_t>e.instance == self.applied + 1 and <int64_t>e.instance > self.since
-                and _only_for(e, self.machine))
-
-    cdef int take(self, Queues *d, const Event *e) except -1:
-        """Applies an instance, and answers the callers whose proposals it contains."""
-        cdef const uint8_t *p = e.value.data
-        cdef const uint8_t *end = p + e.value.size
-        cdef list values = [], results
-        cdef ChunkHead head
-        cdef GroupQueue *q
-        cdef PendingProposal *pending
-        cdef Py_ssize_t start = 0
-        cdef bint own = False
-        cdef Wakeups wakeups = None
-        while p < end:
-            p = chunk_head(&head, p, end, e.instance)
-            p = chunk_values(&head, p, e.instance, values)
-            if own_chunk(d, &head):
-                own = True
-                q = queues_group(d, e.group)
-                if settle(d, q, head.seq):
-                    pending = proposal(q, head.seq)
-                    admission_done(&q.admission, d.last_drain, pending.values, pending.bytes)
-        batch = [values[0]] if len(values) == 1 else Batch(values)      # the state machine may change this list
-        place = None
-        cdef int64_t begun = 0 if self.meter is None else boottime()
-        self.applying = True
-        try:
-            try:
-                found = self.apply_batch(e.instance, batch)
-            except BaseException:
-                place = 0 if len(values) == 1 else batch.last_taken()
-                raise
-            results = found if type(found) is list else list(found)
-            if len(results) != len(values):
-                name = type(self.apply_batch.__self__).__name__
-                raise TypeError(f"{name}.apply_batch returned {len(results)} results for {len(values)} values of "
-                                f"instance {e.instance}")
-        except BaseException as error:
-            self.applying = False
-            self.raised(e.instance, values, place, error)
-            return 0
-        self.applying = False
-        self.applied = <int64_t>e.instance
-        self.checksum = <uint32_t>e.a
-        self.chained = True
-        if begun:
-            self.meter.applied(begun, len(values))
-        p = e.value.data
-        while own and p < end:
-            memcpy(&head, p, sizeof(ChunkHead))
-            p += sizeof(ChunkHead) + head.size
-            if own_chunk(d, &head):
-                wakeups = self.answer(wakeups, head.seq, results, start, head.count)
-            start += head.count
-        return 0
 
     def answer_all(self, results, settled):
         cdef Wakeups wakeups = None
@@ -206,6 +143,89 @@ cdef class Receiver:
         return None
 
 
+cdef class Receiver:
+    """See the stub _receiver.pyi."""
+
+    def __init__(self, Callers callers not None):
+        self.callers = callers
+        self.machine = callers.machine
+        self.applied = self.since = -1
+
+    def raised(self, instance, values, place, error):
+        raise NotImplementedError
+
+    def timed(self, apply, instance, runs):
+        cdef Meter meter = self.callers.meter
+        if meter is None:
+            return apply(instance, runs)
+        cdef Py_ssize_t count = 0
+        for _, values in runs:
+            count += len(values)
+        cdef int64_t begun = boottime()
+        results = apply(instance, runs)
+        meter.applied(begun, count)
+        return results
+
+    cdef bint takes(self, const Event *e) noexcept:
+        return (self.fast_path and <int64_t>e.instance == self.applied + 1 and <int64_t>e.instance > self.since
+                and _only_for(e, self.machine))
+
+    cdef int take(self, Queues *d, const Event *e) except -1:
+        """Applies an instance, and answers the callers whose proposals it contains."""
+        cdef const uint8_t *p = e.value.data
+        cdef const uint8_t *end = p + e.value.size
+        cdef list values = [], results
+        cdef ChunkHead head
+        cdef GroupQueue *q
+        cdef PendingProposal *pending
+        cdef Py_ssize_t start = 0
+        cdef bint own = False
+        cdef Wakeups wakeups = None
+        cdef Meter meter = self.callers.meter
+        while p < end:
+            p = chunk_head(&head, p, end, e.instance)
+            p = chunk_values(&head, p, e.instance, values)
+            if own_chunk(d, &head):
+                own = True
+                q = queues_group(d, e.group)
+                if settle(d, q, head.seq):
+                    pending = proposal(q, head.seq)
+                    admission_done(&q.admission, d.last_drain, pending.values, pending.bytes)
+        batch = [values[0]] if len(values) == 1 else Batch(values)      # the state machine may change this list
+        place = None
+        cdef int64_t begun = 0 if meter is None else boottime()
+        self.applying = True
+        try:
+            try:
+                found = self.apply_batch(e.instance, batch)
+            except BaseException:
+                place = 0 if len(values) == 1 else batch.last_taken()
+                raise
+            results = found if type(found) is list else list(found)
+            if len(results) != len(values):
+                name = type(self.apply_batch.__self__).__name__
+                raise TypeError(f"{name}.apply_batch returned {len(results)} results for {len(values)} values of "
+                                f"instance {e.instance}")
+        except BaseException as error:
+            self.applying = False
+            self.raised(e.instance, values, place, error)
+            return 0
+        self.applying = False
+        self.applied = <int64_t>e.instance
+        self.checksum = <uint32_t>e.a
+        self.chained = True
+        if begun:
+            meter.applied(begun, len(values))
+        p = e.value.data
+        while own and p < end:
+            memcpy(&head, p, sizeof(ChunkHead))
+            p += sizeof(ChunkHead) + head.size
+            if own_chunk(d, &head):
+                wakeups = self.callers.answer(wakeups, head.seq, results, start, head.count)
+            start += head.count
+        return 0
+
+
 cdef int _events_ahead(Queues *d, const Event *e, dict receivers) except -1:
     """Begins to load what the four events after `e` need."""
     cdef PyObject *next = PyDict_GetItem(receivers, e[2].group)
@@ -214,7 +234,7 @@ cdef int _events_ahead(Queues *d, const Event *e, dict receivers) except -1:
     prefetch(PyDict_GetItem(receivers, e[4].group), 128)
     if next != NULL:
         prefetch(<void *>(<Receiver?>next).apply_batch, 1)
-        prefetch(<void *>(<Receiver>next).waiting, 1)
+        prefetch(<void *>(<Receiver>next).callers, 128)
     return 0
 
 
@@ -229,8 +249,10 @@ cdef int receive_events(Queues *d, Py_ssize_t max_values, dict parts, dict recei
         raise ValueError("max_values must be at least 1")
     count = queues_pop(d, clock_now(&d.clock), <size_t>max_values, &events)
     try:
-        if 0 in receivers and not _all_for(events, count, (<Receiver?>receivers[0]).machine):
-            receivers = {}          # a later instance may decide to skip a value of an earlier one
+        for i in range(count):
+            # A record may decide to skip a value of an earlier instance. So all events of its group take the general path.
+            if _has_records(&events[i]):
+                parts.setdefault(events[i].group, [])
         for i in range(count):
             e = &events[i]
             if i + 4 < count:

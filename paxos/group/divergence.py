@@ -89,10 +89,6 @@ class Divergence:
         if timed:
             tasks.start(self._compare_regularly())
 
-    def close(self) -> None:
-        """Breaks the reference cycle with the group. The comparisons end with the tasks of the group."""
-        self._stop = lambda instance, error: None
-
     # -- comparing
 
     @property

@@ -11,13 +11,14 @@ import contextlib
 import hashlib
 import threading
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Sequence, Sized
 from dataclasses import dataclass
 from typing import Final, Protocol
 
 from paxos.errors import NotAvailable, Overloaded, PaxosError, Refused
 from paxos.system.answers import Answer, Verdict
 from paxos.system.records import SYSTEM, JoinParts, ValuePart
+from paxos.tasks.background import Background
 from paxos.tasks.completion import NOBODY, Completion, Many, Part, complete, fail
 
 __all__ = ["Budget", "InOrder", "LargeValues"]
@@ -41,14 +42,23 @@ CLEANED: Final = 5 * 10**9
 
 
 class Budget:
-    """Limits the bytes and the pace of the large values of a node. All methods may be called on any thread."""
+    """Limits the bytes and the pace of the large values of a node. All methods may be called on any thread.
 
-    def __init__(self, most: int) -> None:
-        #: The number of parts that a group proposes at the same time, unless parts are slow or the time is short.
-        self.at_once = AT_ONCE
+    At most ``most`` bytes may wait. ``groups`` are the groups that run on the node. With ``parts=(a, b)``, values of more than
+    ``a`` bytes travel in parts of ``b`` bytes.
+    """
+
+    def __init__(self, most: int, groups: Sized, parts: tuple[int, int] | None = None) -> None:
+        self.above, self.part_size = parts or (LARGE, PART_SIZE)
         self._most = most
+        self._groups = groups
         self._bytes = 0
         self._lock = threading.Lock()
+
+    @property
+    def at_once(self) -> int:
+        """The number of parts that a group proposes at the same time, unless parts are slow or the time is short."""
+        return BESIDE_OTHERS if len(self._groups) > 1 else AT_ONCE
 
     def take(self, size: int) -> None:
         """Raises Overloaded if there is no room. One value always has room."""
@@ -67,10 +77,9 @@ class _Engine(Protocol):
     def now(self) -> int: ...
 
 
-class _Group(Protocol):
-    """The methods of :class:`paxos.group.group.Group` that this module needs."""
+class _Proposals(Protocol):
+    """The part of :class:`paxos.group.proposals.Proposals` that this module needs."""
 
-    node_id: int
     large: LargeValues
 
     def counted(self, error: PaxosError) -> PaxosError: ...
@@ -82,9 +91,15 @@ class InOrder:
     :func:`paxos.tasks.completion.cuts`."""
 
     def __init__(
-        self, group: _Group, many: Many, values: Sequence[bytes], ends: Sequence[int], deadline: int, machine: int
+        self,
+        proposals: _Proposals,
+        many: Many,
+        values: Sequence[bytes],
+        ends: Sequence[int],
+        deadline: int,
+        machine: int,
     ) -> None:
-        self._group = group
+        self._proposals = proposals
         self._many = many
         self._values = values
         self._ends = deque(ends)
@@ -92,7 +107,7 @@ class InOrder:
         self._machine = machine
         self._proposed = 0
 
-    def go_on(self, error: PaxosError | None = None) -> None:
+    def propose_next(self, error: PaxosError | None = None) -> None:
         """Proposes the next chunks, up to the next large value. The chunks after it must wait until its parts are chosen.
 
         ``error`` is the error of the last large value. Raises an error if not one value was proposed.
@@ -102,10 +117,12 @@ class InOrder:
             while self._ends and error is None:
                 start, self._proposed = self._proposed, self._ends.popleft()
                 part = Part(self._many, start, self._proposed - start)
-                if part.count == 1 and len(self._values[start]) > self._group.large.above:
-                    self._group.large.add(part, self._values[start], self._deadline, self._machine, self.go_on)
+                if part.count == 1 and len(self._values[start]) > self._proposals.large.above:
+                    self._proposals.large.add(
+                        part, self._values[start], self._deadline, self._machine, self.propose_next
+                    )
                     return
-                self._group.hand_over(part, self._values[start : self._proposed], self._deadline, self._machine)
+                self._proposals.hand_over(part, self._values[start : self._proposed], self._deadline, self._machine)
         except Refused as refusal:
             if start == 0:
                 raise
@@ -161,19 +178,21 @@ class LargeValues:
     All methods may be called on any thread. ``start`` is a text that no other start of any node has.
     """
 
-    def __init__(self, group: _Group, engine: _Engine, start: str) -> None:
-        self._group = group
+    def __init__(
+        self, proposals: _Proposals, engine: _Engine, node_id: int, start: str, budget: Budget, background: Background
+    ) -> None:
+        self._proposals = proposals
         self._engine = engine
         self._lock = threading.Lock()
-        self._queue: deque[_Large] = deque()  # the first one is under way
+        self._queue: list[_Large] = []  # the first one is under way
         # Parts that an earlier process has proposed may still arrive. Their values must have other numbers.
         self._number = int.from_bytes(hashlib.blake2b(start.encode(), digest_size=8).digest(), "little")
         #: Longer values, in bytes, are cut into parts.
-        self.above = LARGE
-        self.part_size = PART_SIZE
-        self.budget = Budget(1 << 27)  # the groups of a node share one
-        #: ``later(seconds, call)`` runs ``call`` on the applying thread after ``seconds``.
-        self.later: Callable[[float, Callable[[], object]], object] = lambda seconds, call: None
+        self._node_id = node_id
+        self.budget = budget
+        self._background = background
+        #: Longer values, in bytes, are cut into parts of ``part_size`` bytes.
+        self.above, self.part_size = budget.above, budget.part_size
 
     def add(
         self,
@@ -192,7 +211,7 @@ class LargeValues:
         try:
             self.budget.take(len(value))
         except Overloaded as error:
-            self._group.counted(error)
+            self._proposals.counted(error)
             raise
         parts = -(-len(value) // self.part_size) - 1
         with self._lock:
@@ -207,9 +226,9 @@ class LargeValues:
         if waits:
             seconds = (deadline - self._engine.now()) / 1e9
             if seconds < 10**6:  # otherwise there is no time limit
-                self.later(max(seconds, 0), lambda: self._expire(large))
+                self._background.later(max(seconds, 0), lambda: self._expire(large))
         else:
-            self._go_on(large)
+            self._propose_next(large)
 
     def _expire(self, large: _Large) -> None:
         """Ends a value that still waits for others at its time limit. For the others, the engine watches the time."""
@@ -218,7 +237,7 @@ class LargeValues:
         if waits:
             self._end(large, NotAvailable("other large values took too long, so the value was not executed"))
 
-    def _go_on(self, large: _Large | None) -> None:
+    def _propose_next(self, large: _Large | None) -> None:
         """Proposes the next records of a value. If this ends the value, continues with the next one."""
         while large is not None:
             index, joining = None, None
@@ -244,7 +263,7 @@ class LargeValues:
                     return
                 if not isinstance(error, PaxosError):  # such as Ctrl-C
                     refusal = NotAvailable(f"{error!r} has ended the call, so the value was not executed")
-                    self._go_on(self._end(large, refusal))
+                    self._propose_next(self._end(large, refusal))
                     raise
                 large = self._end(large, error)
             else:
@@ -252,14 +271,14 @@ class LargeValues:
                     joining(None)
 
     def _propose(self, large: _Large, index: int | None) -> None:
-        node, start = self._group.node_id, 0 if index is None else (index + 1) * self.part_size
+        node, start = self._node_id, 0 if index is None else (index + 1) * self.part_size
         data = large.value[start : start + self.part_size]
         if index is None:
             record = JoinParts(node, large.number, large.parts, large.machine, data).encode()
         else:
             record = ValuePart(node, large.number, index, data).encode()
         completion = _Record(self, large, index, self._engine.now())
-        self._group.hand_over(completion, (record,), large.deadline, SYSTEM)
+        self._proposals.hand_over(completion, (record,), large.deadline, SYSTEM)
 
     def _again(self, large: _Large, index: int | None) -> bool:
         """Proposes a record again later, because too many proposals wait. Returns False if there is no time left."""
@@ -269,7 +288,7 @@ class LargeValues:
             if index is not None:
                 large.left.appendleft(index)
             large.at_once = 1
-        self.later(AGAIN, lambda: self._go_on(large))
+        self._background.later(AGAIN, lambda: self._propose_next(large))
         return True
 
     def answered(self, record: _Record, answer: object) -> None:
@@ -277,13 +296,13 @@ class LargeValues:
         large = record.large
         if isinstance(answer, Answer) and answer.verdict is Verdict.LOST:
             error = NotAvailable("parts of the value were lost, so it was not executed: propose it again")
-            self._go_on(self._end(large, error))
+            self._propose_next(self._end(large, error))
         elif record.index is None:
             if isinstance(large.entry, Part):
                 large.entry.many.put(large.entry.start, [answer])
             else:
                 complete(large.entry, answer)
-            self._go_on(self._end(large, None))
+            self._propose_next(self._end(large, None))
         else:
             now = self._engine.now()
             took = now - record.begun
@@ -295,7 +314,7 @@ class LargeValues:
                     large.at_once = max(large.at_once - 1, min(large.at_once + 1, self.budget.at_once))
                 elif large.at_once < HIGHER:
                     large.at_once += 1
-            self._go_on(large)
+            self._propose_next(large)
 
     def failed(self, record: _Record, error: BaseException) -> None:
         """Handles the error of a record."""
@@ -309,7 +328,7 @@ class LargeValues:
         if index is not None and not isinstance(error, Refused):
             cause, error = error, NotAvailable("not all parts of the value were chosen in time, so it was not executed")
             error.__cause__ = cause
-        self._go_on(self._end(large, error if isinstance(error, PaxosError) else PaxosError(repr(error))))
+        self._propose_next(self._end(large, error if isinstance(error, PaxosError) else PaxosError(repr(error))))
 
     def _end(self, large: _Large, error: PaxosError | None) -> _Large | None:
         """Removes a value from the queue. Returns the value that must be proposed next because of this."""
@@ -331,6 +350,11 @@ class LargeValues:
 
     def _clean_up(self, large: _Large) -> None:
         """Removes the parts of an abandoned value from all nodes. A JOIN record does so, also if parts are missing."""
-        record = JoinParts(self._group.node_id, large.number, 0, large.machine, large.value[:1]).encode()
+        record = JoinParts(self._node_id, large.number, 0, large.machine, large.value[:1]).encode()
         with contextlib.suppress(PaxosError):
-            self._group.hand_over(NOBODY, (record,), self._engine.now() + CLEANED, SYSTEM)
+            self._proposals.hand_over(NOBODY, (record,), self._engine.now() + CLEANED, SYSTEM)
+
+    def close(self, gone: Callable[[], PaxosError]) -> None:
+        """Ends the values that only wait for a timer, because the group is closed. No timer runs any more."""
+        for large in self._queue.copy():
+            self._end(large, gone())

@@ -2,15 +2,10 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from paxos.errors import ConfigError, NotAvailable, OutcomeUnknown
-from paxos.group.group_status import in_group
+from paxos.group.group import Group
 from paxos.members.mastership import LEASE_MAX, Master, Mastership, ask
 from paxos.tasks.completion import Completion
-
-if TYPE_CHECKING:
-    from paxos.group.group import Group
 
 __all__ = ["hand_over", "set_lease"]
 
@@ -22,13 +17,13 @@ def hand_over(group: Group, node_id: int, completion: Completion) -> None:
     the master or no suitable node answers, and ``ConfigError`` if the given node can never become the master.
     """
     master = _as_master(group, "hand over")
-    others = [voter for voter in group.changes.present().voters if voter != group.node_id]
+    others = [voter for voter in group.members.present().voters if voter != group.node_id]
     if node_id and node_id not in others:
         raise ConfigError(f"node_id={node_id}: the mastership can be handed over to the nodes {others}")
-    up = group._engine.status()["peers"]
+    up = group.engine.status()["peers"]
     if not any(up.get(node) for node in ([node_id] if node_id else others)):
         silent = f"node {node_id} does not answer" if node_id else "no other voter answers"
-        raise in_group(group, NotAvailable(f"{silent}, so this node stays the master"))
+        raise group.state.explain(NotAvailable(f"{silent}, so this node stays the master"))
 
     def taken_over(mastership: Mastership) -> bool:
         now = mastership.now
@@ -36,7 +31,7 @@ def hand_over(group: Group, node_id: int, completion: Completion) -> None:
 
     text = f"node {node_id} has not taken over" if node_id else "no other node has taken over"
     group.mastership.wait(completion, master, taken_over, lambda now: NotAvailable(f"{text}. {ask(now, master)}"))
-    group._engine.transfer(node_id)
+    group.engine.transfer(node_id)
 
 
 def set_lease(group: Group, seconds: float, completion: Completion) -> None:
@@ -53,14 +48,14 @@ def set_lease(group: Group, seconds: float, completion: Completion) -> None:
     group.mastership.wait(
         completion, master, lambda m: m.lease_ns == lease, lambda now: OutcomeUnknown(f"{text}. {ask(now, master)}")
     )
-    group._engine.set_lease(lease)
+    group.engine.set_lease(lease)
 
 
 def _as_master(group: Group, do: str) -> Master:
     if group.closed:
-        raise group.gone()
+        raise group.state.gone()
     master = group.mastership.now
     if master is None or master.node_id != group.node_id:
         there = f"call this on node {master.node_id}, which is" if master else "none is known; try again later"
-        raise in_group(group, NotAvailable(f"this node cannot {do}, because it is not the master; {there}"))
+        raise group.state.explain(NotAvailable(f"this node cannot {do}, because it is not the master; {there}"))
     return master

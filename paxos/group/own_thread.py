@@ -1,11 +1,11 @@
-"""Groups whose state machines run on other threads than the rest of the node; see :attr:`StateMachine.own_thread`.
+"""Runs the state machines of a group on other threads than the rest of the node; see :attr:`StateMachine.own_thread`.
 
 Only ``apply_batch``, ``snapshot`` and ``snapshot_files`` run there. While such a method runs, its group does nothing else:
 events and callbacks wait until it has returned. So no other code of the group uses its state machines, sessions and
 results at the same time. The other groups go on.
 
-Time limits hold meanwhile. The group also tells the engine when it must stop to send values, and when another node should
-lead, because nobody else notices that this state machine is slow.
+Time limits hold meanwhile. Only the applier notices that its state machine is slow. So the applier tells the engine when to
+pause the delivery of values, and when another node should lead.
 """
 
 from __future__ import annotations
@@ -14,23 +14,26 @@ import logging
 import threading
 import time
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, MutableMapping, Sequence
 from contextvars import copy_context
 from functools import partial
 from queue import SimpleQueue
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
 
-from paxos.alarm import ends_process
+from paxos.alarm import Alarms
+from paxos.engine._node_base import NodeBase
+from paxos.group.applier import Applier
 from paxos.group.events import Event, Settled
-from paxos.group.group import Group
-from paxos.group.proposing import LATE
+from paxos.group.proposals import Proposals
+from paxos.group.state import GroupState
 from paxos.system.answers import Runs
-from paxos.tasks.background import Shared
+from paxos.system.machines import Machines
+from paxos.tasks.background import Guard
 
 if TYPE_CHECKING:
     from paxos.engine._node_base import _Event
 
-__all__ = ["OwnThreadGroup", "Workers"]
+__all__ = ["ThreadApplier", "WorkerThreads", "Workers"]
 
 logger = logging.getLogger("paxos")
 
@@ -44,14 +47,24 @@ KEPT_BYTES: Final = 16 << 20
 EVENT_BYTES: Final = 4096
 
 
-class Workers:
-    """The threads of one node that run methods of state machines. ``bring`` runs a function on the applying thread.
+class Workers(Protocol):
+    """Runs methods of state machines outside the applying thread. The simulator has workers without threads."""
+
+    def run(self, work: Callable[[], T], done: Callable[[T | None, BaseException | None], object]) -> None:
+        """Runs ``work``. Then runs ``done(result, None)`` or ``done(None, error)`` on the applying thread."""
+
+    def close(self, seconds: float) -> None:
+        """Waits up to ``seconds`` for the methods that are running."""
+
+
+class WorkerThreads:
+    """The threads of one node that run methods of state machines. ``soon`` runs a function on the applying thread.
 
     A method may hang for ever. So these threads do not keep the process alive.
     """
 
-    def __init__(self, bring: Callable[[Callable[[], object]], None]) -> None:
-        self._bring = bring
+    def __init__(self, soon: Callable[[Callable[[], object]], None]) -> None:
+        self._soon = soon
         self._work: SimpleQueue[tuple[Callable[[], Any], Callable[[Any, BaseException | None], object]] | None]
         self._work = SimpleQueue()
         self._lock = threading.Lock()  # protects the fields below
@@ -74,7 +87,7 @@ class Workers:
                 except Exception as error:
                     if not self._threads:
                         self._busy -= 1
-                        self._bring(partial(done, None, error))
+                        self._soon(partial(done, None, error))
                         return
                 else:
                     self._threads.append(thread)
@@ -91,7 +104,7 @@ class Workers:
                 error = caught
             with self._lock:
                 self._busy -= 1
-            self._bring(partial(done, result, error))
+            self._soon(partial(done, result, error))
             del task, work, done, result, error  # an idle thread must not keep a group alive
 
     def close(self, seconds: float) -> None:
@@ -105,15 +118,26 @@ class Workers:
             thread.join(max(until - time.monotonic(), 0))
 
 
-class OwnThreadGroup(Group):
-    """A group whose state machines run on the threads of :class:`Workers`. Call ``use`` after ``start``."""
+class ThreadApplier(Applier):
+    """An applier whose state machines run on ``workers``. After ``stuck_limit`` seconds in one method, another node should
+    lead the group. For the other parameters, see :class:`Applier`."""
 
-    def use(self, workers: Workers, background: Shared, stuck_limit: float) -> None:
-        """Sets the threads. After ``stuck_limit`` seconds in one method, another node should lead the group."""
-        background.turn = self._turn
-        self.manager.busy = lambda: self.applying
-        self.later = self.reads.later = background.of_node.later  # time limits hold during a slow `apply`, too
+    def __init__(
+        self,
+        engine: NodeBase,
+        state: GroupState,
+        machines: Machines,
+        last: MutableMapping[int, int],
+        proposals: Proposals,
+        alarms: Alarms,
+        workers: Workers,
+        guard: Guard,
+        stuck_limit: float,
+    ) -> None:
+        super().__init__(engine, state, machines, last, proposals, alarms)
+        self.apply_batch = None  # the fast path would use the applying thread
         self._workers = workers
+        self._guard = guard
         self._stuck_ns = int(stuck_limit * 1e9)
         self._begun = 0  # time when the present method began
         self._stuck = False
@@ -121,9 +145,10 @@ class OwnThreadGroup(Group):
         self._kept_bytes = 0
         self._paused = False  # whether the engine keeps the chosen values back
         self._calls: deque[Callable[[], object]] = deque()  # callbacks that wait for the end of the present method
+        self._continue: Callable[[], object] | None = None  # comes after these callbacks
 
-    def apart(self, work: Callable[[], T], done: Callable[[T | None, BaseException | None], object]) -> None:
-        """Calls ``work``, which uses the state machines, on another thread. Then calls ``done`` on the applying thread.
+    def run(self, work: Callable[[], T], done: Callable[[T | None, BaseException | None], object]) -> None:
+        """Calls ``work``, which uses the state machines, on a worker. Then calls ``done`` on the applying thread.
 
         Until then the group does nothing else.
         """
@@ -139,109 +164,92 @@ class OwnThreadGroup(Group):
 
         def returned(result: T | None, error: BaseException | None) -> None:
             self.applying = False
-            if self.closed:
+            if self.state.closed:
                 return
             try:
                 done(result, error)
             finally:
-                self._after()
+                self._catch_up()
 
         self._workers.run(call, returned)
 
-    def _turn(self, call: Callable[[], object]) -> None:
-        """Runs a callback now, or after the present method of a state machine."""
-        if self.applying:
-            self._calls.append(call)
-        else:
+    def when_idle(self, call: Callable[[], object]) -> None:
+        if not self.applying:
             call()
+        elif call not in self._calls:
+            self._calls.append(call)
 
-    def _after(self) -> None:
+    def before_next_instance(self, call: Callable[[], object]) -> None:
+        self._continue = call
+
+    def _catch_up(self) -> None:
         """Does everything that had to wait for a method of a state machine."""
         if self._stuck:
             self._stuck = False
-            if self.error is None and not self.hollow:
+            if self.state.error is None and not self.state.needs_checkpoint:
                 self._engine.resign(True)
         # The next values come last. Otherwise reads and checkpoints would wait as long as there are new values.
         while self._calls and not self.applying:
-            self._guarded(self._calls.popleft())
-        self._go_on()
-        self._guarded(self.manager.go_on)
-        self.handle(())
-        if self._paused and not (self.applying or self._events):
+            self._guard(self._calls.popleft())
+        if self._continue is not None and not self.applying:
+            call, self._continue = self._continue, None
+            call()
+        if self._paused and not self.applying and not self.state.closed:
             self._paused = False
-            self._engine.start(self.applied)
+            self._engine.resume(self.applied)
 
-    # -- in place of the methods of Group
-
-    def handle(self, new: Sequence[_Event]) -> None:
+    def admit(self, events: Sequence[_Event]) -> Sequence[_Event]:
         if not self.applying:
             kept, self._kept, self._kept_bytes = self._kept, [], 0
-            super().handle([*kept, *new] if kept else new)
-            return
-        try:
-            for event in new:
-                if event[0] == Event.SETTLED:
-                    self._settle(event[2], event[3])  # a time limit has passed
-                    continue
-                self._kept.append(event)
-                self._kept_bytes += EVENT_BYTES
-                if event[0] == Event.CHOSEN:
-                    self._kept_bytes += sum([len(value) for _, values in event[4] for value in values])
-        except MemoryError as error:
-            self.out_of_memory(error)
+            return [*kept, *events] if kept else events
+        for event in events:
+            if event[0] == Event.SETTLED:
+                self._proposals.settle(event[2], event[3])  # a time limit has passed
+                continue
+            self._kept.append(event)
+            self._kept_bytes += EVENT_BYTES
+            if event[0] == Event.CHOSEN:
+                self._kept_bytes += sum([len(value) for _, values in event[4] for value in values])
         if self._kept_bytes > KEPT_BYTES and not self._paused:
             self._paused = True
             self._engine.pause()
-        now = self._engine.now()
-        if now >= self._late_at:
-            self._late_at = now + LATE
-            self._end_late(now)
-            self.reads.end_late(now)
-        if now - self._begun > self._stuck_ns and not self._stuck:
+        self._resign_if_stuck()
+        return ()
+
+    def _resign_if_stuck(self) -> None:
+        waited = self._engine.now() - self._begun
+        if waited > self._stuck_ns and not self._stuck:
             self._stuck = True
             logger.error(
-                "group %r: a method of the state machine has not returned for %.1f s (stuck_limit): this node gives up the "
-                "mastership of the group until it returns", self.name, (now - self._begun) / 1e9,
+                "%s: a method of the state machine has not returned for %.1f s (stuck_limit): this node gives up the "
+                "mastership of the group until it returns", self._group(), waited / 1e9,
             )  # fmt: skip
             self._engine.resign(False)
 
-    def _open_short_way(self) -> None:
-        """Does nothing: the short way would use the thread of the node."""
-
-    def _go_on(self) -> None:
-        if not self.applying:
-            super()._go_on()
-
-    def _apply(self, instance: int, chain: int, runs: Runs, settled: Settled) -> None:
+    def apply(self, instance: int, chain: int, runs: Runs, settled: Settled) -> None:
         if instance != self.applied + 1:  # there is nothing to apply
-            super()._apply(instance, chain, runs, settled)
+            super().apply(instance, chain, runs, settled)
             return
 
         def done(results: list[Sequence[object]] | None, error: BaseException | None) -> None:
-            if self.error is not None:
+            if self.state.error is not None:
                 return  # the group has stopped in the meantime, and has ended all calls
             if results is not None:
                 self._applied(instance, chain, results, settled)
                 return
             assert error is not None
-            self._fail(instance, error, self._applier.failed)
-            if ends_process(error):
-                raise error
+            self._apply_failed(instance, error)
 
-        self.apart(partial(self.timed, self._applier.apply, instance, runs), done)
+        self.run(partial(self.timed, self.machines.apply, instance, runs), done)
 
-    def leave_behind(self, seconds: float) -> None:
+    def report_left_behind(self, seconds: float) -> None:
+        if self.thread is None:  # only the applying thread hangs
+            super().report_left_behind(seconds)
+            return
         logger.error(
-            "the node closes, but the state machine of group %r has not returned within %g s. It still runs in its thread: do "
-            "not use this state machine again", self.name, seconds,
+            "the node closes, but the state machine of %s has not returned within %g s. It still runs in its thread: do "
+            "not use this state machine again", self._group(), seconds,
         )  # fmt: skip
 
-    def waits(self) -> bool:
-        return self.applying or super().waits()
-
-    def compare(self) -> bool:
-        if not self.applying:
-            return super().compare()
-        if self.compare not in self._calls:
-            self._calls.append(self.compare)
-        return False
+    def _group(self) -> str:
+        return f"group {self.state.name!r}" if self.state.name else "the first group"

@@ -20,15 +20,15 @@ import threading
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Literal, TypeAlias
+from typing import Any, Literal, TypeAlias
 
 from paxos.alarm import ends_process
-from paxos.errors import ConfigError, NodeClosed, NotAvailable, Overloaded, PaxosError
+from paxos.engine._node_base import NodeBase
+from paxos.errors import ConfigError, NotAvailable, Overloaded
+from paxos.group.state import GroupState
 from paxos.machine.statemachine import StateMachine
+from paxos.tasks.background import Background
 from paxos.tasks.completion import Completion, complete, complete_with, nanoseconds
-
-if TYPE_CHECKING:
-    from paxos.engine._node_base import NodeBase
 
 __all__ = ["CONSISTENCIES", "Consistency", "Reads"]
 
@@ -58,21 +58,23 @@ class Reads:
 
     ``submit`` may be called on any thread. Use all other methods on the applying thread only.
 
-    ``known()`` returns the number of instances that this node has applied. ``refusal(machine)`` returns an error if
-    reads are not possible now, else None.
+    ``known()`` returns the number of instances that this node has applied. The timers of ``background`` must also run during
+    a slow ``apply``.
     """
 
     def __init__(
         self,
         engine: NodeBase,
+        state: GroupState,
         machines: Mapping[int, StateMachine],
         known: Callable[[], int],
-        refusal: Callable[[int], PaxosError | None],
+        background: Background,
     ) -> None:
         self._engine = engine
         self._machines = machines
         self._known = known
-        self._refusal = refusal
+        self._state = state
+        self._background = background
         self._lock = threading.Lock()  # protects the lists of reads, and the token
         self._new: list[_Read] = []  # reads that wait for the next question to the master
         self._asked: list[_Read] = []  # reads that wait for the answer to question `_token`, sent at `_asked_at`
@@ -85,11 +87,7 @@ class Reads:
         self._asked_at = 0
         self._fresh_at: int | None = None  # the state contains everything that was chosen before this time
         self._timer_at: int | None = None
-        #: ``later(seconds, call)`` runs ``call`` on the applying thread after ``seconds``.
-        self.later: Callable[[float, Callable[[], object]], None] | None = None
         self.answered = 0
-        #: Adds the name of the group to an error.
-        self.explained: Callable[[PaxosError], PaxosError] = lambda error: error
 
     def submit(
         self,
@@ -117,7 +115,7 @@ class Reads:
             max_staleness is None or (self._fresh_at is not None and now - self._fresh_at <= max_staleness * 1e9)
         )
         with self._lock:  # `end` must find every read that is accepted here
-            error = self._refusal(machine)
+            error = self._state.refusal(machine, "read")
             if error is not None:
                 raise error
             # Check the lease before `_known`. If the lease ends after this line, `leased` is still correct for this
@@ -204,7 +202,7 @@ class Reads:
     def _answer(self, read: _Read) -> None:
         if read.completion.done():
             return
-        stopped = self._refusal(read.machine)
+        stopped = self._state.refusal(read.machine, "read")
         if stopped is not None:
             complete_with(read.completion, stopped)
             return
@@ -233,8 +231,7 @@ class Reads:
     def _expire_at(self, deadline: int) -> None:
         """Sets the timer. The caller must hold the lock."""
         self._timer_at = deadline
-        if self.later is not None:
-            self.later(max(deadline - self._engine.now(), 0) / 1e9, lambda: self._expire(deadline))
+        self._background.later(max(deadline - self._engine.now(), 0) / 1e9, lambda: self._expire(deadline))
 
     def _expire(self, timer: int) -> None:
         """Ends the reads whose deadline has passed, and sets the timer for the next deadline."""
@@ -265,7 +262,7 @@ class Reads:
         for read in late:
             complete_with(
                 read.completion,
-                self.explained(
+                self._state.explain(
                     NotAvailable(
                         "no master has confirmed the read in time, or this node has not caught up; nothing was read. Try "
                         "again, or try another node. A read with consistency='stale' needs no other node"
@@ -283,7 +280,7 @@ class Reads:
         for read in late:
             complete_with(
                 read.completion,
-                self.explained(
+                self._state.explain(
                     NotAvailable(
                         "the state machine of this node was busy until the time limit of the read; nothing was read. Try "
                         "again, or try another node"
@@ -292,7 +289,7 @@ class Reads:
             )
 
     def end(self) -> None:
-        """Ends all waiting reads with the error from ``refusal``. Call this when reads are not possible any more."""
+        """Ends all waiting reads with an error. Call this when the group takes no reads any more."""
         with self._lock:
             waiting = [*self._now, *self._new, *self._asked, *(read for _, _, reads in self._ready for read in reads)]
             self._now.clear()
@@ -300,26 +297,6 @@ class Reads:
             self._ready.clear()
             self._waiting = 0
         for read in waiting:
-            error = self._refusal(read.machine)
+            error = self._state.refusal(read.machine, "read")
             if error is not None:
                 complete_with(read.completion, error)
-
-    def close(self, gone: Callable[[], PaxosError]) -> None:
-        """Ends all waiting reads, because the group is closed, and drops the references to the group. Later reads raise the
-        error that ``gone`` returns."""
-        self.end()
-        self.let_go()
-        self._refusal = lambda machine: gone()
-
-    def let_go(self) -> None:
-        """Breaks the reference cycles between this object and the group, and drops all reads.
-
-        The callers get no result. A simulation uses this for a process that has ended.
-        """
-        self._known = lambda: 0
-        self._refusal = lambda machine: NodeClosed("the node has been closed")
-        self.explained = lambda error: error
-        self.later = None
-        self._new, self._asked = [], []
-        self._now.clear()
-        self._ready.clear()

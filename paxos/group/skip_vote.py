@@ -22,24 +22,24 @@ from __future__ import annotations
 
 import enum
 import logging
-import weakref
-from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
+from paxos.alarm import Alarms
+from paxos.checkpoints.manager import CheckpointManager
 from paxos.engine._node_base import NodeBase
 from paxos.errors import ConfigError, Diverged, NodeClosed, NotAvailable, PaxosError, Refused, UnknownVersion
+from paxos.group.applier import Applier
+from paxos.group.proposals import Proposals
+from paxos.members.known import KnownMembers
 from paxos.system.answers import Runs
-from paxos.system.machines import Machines
 from paxos.system.records import SKIPS, Skip
 from paxos.system.skip_list import UNDECIDED, ValueId, skipped_by
 from paxos.tasks.completion import Completion, complete, complete_with, nanoseconds
 from paxos.tasks.messages import AskSkip, SkipReply
 from paxos.tasks.peers import Peers
-
-if TYPE_CHECKING:
-    from paxos.group.group import Group
+from paxos.tasks.runner import Tasks
 
 __all__ = ["Skipping"]
 
@@ -89,18 +89,35 @@ class _Attempt:
 
 
 class Skipping:
-    """The requests to skip a value at one node. Use it on the applying thread only, except :meth:`begin`."""
+    """The requests to skip a value at one node. Use it on the applying thread only, except :meth:`begin`.
 
-    def __init__(self, group: Group, engine: NodeBase, peers: Peers, applier: Machines) -> None:
-        self._group: Group = weakref.proxy(group)  # a reference cycle would keep the engine alive after its end
+    ``diverged(instance, error)`` must make this node stop applying values.
+    """
+
+    def __init__(
+        self,
+        engine: NodeBase,
+        peers: Peers,
+        tasks: Tasks,
+        alarms: Alarms,
+        applier: Applier,
+        proposals: Proposals,
+        members: KnownMembers,
+        checkpoints: CheckpointManager,
+        diverged: Callable[[int, Diverged], object],
+    ) -> None:
         self._engine = engine
         self._peers = peers
+        self._tasks = tasks
+        self._alarms = alarms
         self._applier = applier
-        #: Runs a function later, on the applying thread: ``later(seconds, function)``. The group sets it.
-        self.later: Callable[[float, Callable[[], object]], object]
-        self._node = engine.status()["node_id"]
+        self._proposals = proposals
+        self._members = members
+        self._checkpoints = checkpoints
+        self._diverged = diverged
+        self._node = applier.state.node_id
         self._attempts: list[_Attempt] = []
-        self._new: deque[tuple[Completion, ValueId, int]] = deque()
+        self._new: list[tuple[Completion, ValueId, int]] = []
         self._closed = False
         peers.on(AskSkip, self._on_question)
         peers.on(SkipReply, self._on_reply)
@@ -117,15 +134,15 @@ class Skipping:
     def turn(self) -> None:
         """Handles new requests."""
         while self._new:
-            self._begin(*self._new.popleft())
+            self._begin(*self._new.pop(0))
 
     def _begin(self, completion: Completion, value: ValueId, deadline: int) -> None:
-        decided = self._applier.skips.decided(value)
+        decided = self._applier.machines.skips.decided(value)
         if decided not in (None, UNDECIDED):
             complete(completion, None)
             return
-        if value != self._applier.failed:
-            failed = self._applier.failed
+        if value != self._applier.machines.failed:
+            failed = self._applier.machines.failed
             at = "at no value" if failed is None else f"at the value {' '.join(map(str, failed))}"
             error = ConfigError(
                 f"this node has not failed at the value {' '.join(map(str, value))} (instance, place, checksum), but "
@@ -141,7 +158,7 @@ class Skipping:
         """Does the next step of a request."""
         if attempt not in self._attempts:
             return
-        voters = self._group.changes.present().voters
+        voters = self._members.present().voters
         if self._node in voters:
             attempt.replies[self._node] = self._reply(attempt.value, attempt.agree)
         failed = [node for node in voters if attempt.replies.get(node) is Reply.FAILED]
@@ -149,7 +166,7 @@ class Skipping:
         if len(failed) * 2 > len(voters):
             if attempt.agree:
                 try:
-                    self._group.propose_skip(attempt, Skip(*attempt.value).encode(), attempt.deadline)
+                    self._proposals.propose_skip(attempt, Skip(*attempt.value).encode(), attempt.deadline)
                 except PaxosError as error:
                     self._end(attempt, error)
                 return
@@ -172,7 +189,7 @@ class Skipping:
         for node in voters:
             if node != self._node and node not in failed:
                 self._peers.send(node, _question(attempt.value, attempt.agree))
-        self.later(AGAIN, lambda: self._go_on(attempt))
+        self._tasks.background.later(AGAIN, lambda: self._go_on(attempt))
 
     def _end(self, attempt: _Attempt, error: PaxosError) -> None:
         self._attempts.remove(attempt)
@@ -180,12 +197,12 @@ class Skipping:
 
     def _reply(self, value: ValueId, agree: bool) -> Reply:
         """Returns what this node says about a value. With ``agree``, it agrees to skip the value if it has failed."""
-        skips = self._applier.skips
+        skips = self._applier.machines.skips
         if skips.decided(value) not in (None, UNDECIDED):
             return Reply.FAILED
         # After a failure, a checkpoint beyond the value comes from another node. This node no longer has the log before it.
-        there = max(self._group.applied + 1, self._group.manager.newest)
-        if value != self._applier.failed or value.instance < there:
+        there = max(self._applier.applied + 1, self._checkpoints.newest)
+        if value != self._applier.machines.failed or value.instance < there:
             return Reply.APPLIED if value.instance < there else Reply.ELSEWHERE
         if agree:
             try:
@@ -212,23 +229,23 @@ class Skipping:
         The group calls this as soon as the engine has delivered the instance. So a node that catches up usually learns
         of the record before it reaches the value.
         """
-        group, skips = self._group, self._applier.skips
+        skips = self._applier.machines.skips
         for record in [record for id_, records in runs if id_ == SKIPS for record in records]:
-            if instance <= group.applied:
+            if instance <= self._applier.applied:
                 return  # the state comes from a later checkpoint
             try:
                 value = skipped_by(record)
             except UnknownVersion as error:
-                group.diverged(instance, Diverged(str(error)))
+                self._diverged(instance, Diverged(str(error)))
                 return
             if skips.decided(value) in (None, UNDECIDED):
-                applied = value.instance <= group.applied
+                applied = value.instance <= self._applier.applied
                 skips.decide(value, instance, applied)
                 what = f"the cluster has skipped the value at place {value.place} of instance {value.instance}"
                 if applied:
-                    group.diverged(instance, Diverged(f"{what}, but this node has applied it. {RESTART}"))
-                if group.error is not None:
-                    group.alarms.sound(
+                    self._diverged(instance, Diverged(f"{what}, but this node has applied it. {RESTART}"))
+                if self._applier.stopped:
+                    self._alarms.sound(
                         "value-skipped", "%s. %s", what, RESTART, level=logging.WARNING, instance=value.instance,
                         place=value.place, checksum=value.checksum,
                     )  # fmt: skip
@@ -244,4 +261,4 @@ class Skipping:
         for attempt in list(self._attempts):
             self._end(attempt, NodeClosed("the node has been closed"))
         while self._new:
-            complete_with(self._new.popleft()[0], NodeClosed("the node has been closed"))
+            complete_with(self._new.pop(0)[0], NodeClosed("the node has been closed"))

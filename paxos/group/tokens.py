@@ -5,7 +5,7 @@ from __future__ import annotations
 import threading
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from paxos.errors import (
     ConfigError,
@@ -19,13 +19,11 @@ from paxos.errors import (
     SessionExpired,
     ValueTooLarge,
 )
+from paxos.group.proposals import Proposals
 from paxos.system.answers import Answer, Verdict
 from paxos.system.records import CloseSession, FenceToken, OpenSession, SessionId, TokenValue
 from paxos.system.sessions import MAX_LIFETIME, WINDOW
-
-if TYPE_CHECKING:
-    from paxos.group.group import Group
-    from paxos.tasks.completion import Completion
+from paxos.tasks.completion import Completion
 
 __all__ = ["LIFETIME", "Outcome", "Session", "Token", "close_session", "open_session", "outcome", "propose"]
 
@@ -191,25 +189,27 @@ def _closed(answer: Answer) -> None:
         raise LookupError
 
 
-def propose(group: Group, completion: Completion, value: bytes, token: Token, timeout: float, machine: int) -> None:
+def propose(
+    proposals: Proposals, completion: Completion, value: bytes, token: Token, timeout: float, machine: int
+) -> None:
     """Proposes a value with a token; see :meth:`paxos.Node.propose`."""
-    if len(value) > group.max_value - VALUE_HEAD:
+    if len(value) > proposals.max_value - VALUE_HEAD:
         raise ValueTooLarge(
-            f"value of {len(value)} bytes is above the limit of {group.max_value - VALUE_HEAD} (option max_value, less "
+            f"value of {len(value)} bytes is above the limit of {proposals.max_value - VALUE_HEAD} (option max_value, less "
             f"{VALUE_HEAD} bytes for the token)"
         )
-    group.validate((value,), machine)
+    proposals.validate((value,), machine)
     record = TokenValue(*token.session, token.seq, token.acked, machine, value).encode()
-    group.submit_record(_Settling(completion, f"token {token}", _result), record, timeout, machine)
+    proposals.submit_record(_Settling(completion, f"token {token}", _result), record, timeout, machine)
 
 
-def outcome(group: Group, completion: Completion, token: Token, timeout: float) -> None:
+def outcome(proposals: Proposals, completion: Completion, token: Token, timeout: float) -> None:
     """Finds out the outcome of a token, and makes it final; see :meth:`paxos.Node.outcome`."""
     record = FenceToken(token.session, token.seq, token.acked).encode()
-    group.submit_record(_Settling(completion, f"token {token}", _outcome), record, timeout)
+    proposals.submit_record(_Settling(completion, f"token {token}", _outcome), record, timeout)
 
 
-def open_session(group: Group, completion: Completion, lifetime: int, timeout: float) -> None:
+def open_session(proposals: Proposals, completion: Completion, lifetime: int, timeout: float) -> None:
     """Opens a session; see :meth:`paxos.Node.open_session`."""
     if isinstance(lifetime, bool) or not isinstance(lifetime, int) or not 0 < lifetime <= MAX_LIFETIME:
         raise ConfigError(f"lifetime={lifetime!r} must be a number of instances, from 1 to {MAX_LIFETIME}")
@@ -219,15 +219,15 @@ def open_session(group: Group, completion: Completion, lifetime: int, timeout: f
             raise LookupError
         return Session(answer.session, lifetime)
 
-    if group.mark() == 0:
+    if proposals.mark() == 0:
         # The id of a session contains a part of the cluster's signature, which does not exist yet.
         raise NotAvailable("the cluster has not been formed yet: open a session after wait_ready() has returned")
-    group.submit_record(
-        _Settling(completion, "open_session()", opened), OpenSession(group.mark(), lifetime).encode(), timeout
+    proposals.submit_record(
+        _Settling(completion, "open_session()", opened), OpenSession(proposals.mark(), lifetime).encode(), timeout
     )
 
 
-def close_session(group: Group, completion: Completion, session: Session | Token, timeout: float) -> None:
+def close_session(proposals: Proposals, completion: Completion, session: Session | Token, timeout: float) -> None:
     """Closes a session; see :meth:`paxos.Node.close_session`."""
     id_ = session.session if isinstance(session, Token) else session.id
-    group.submit_record(_Settling(completion, "close_session()", _closed), CloseSession(id_).encode(), timeout)
+    proposals.submit_record(_Settling(completion, "close_session()", _closed), CloseSession(id_).encode(), timeout)

@@ -42,6 +42,8 @@ class Files:
         """Renames a file. If a file with the name ``new`` exists, it is replaced."""
     hurried: bool
     """If this is True for the whole directory, :meth:`remove_in_steps` frees files at once, also in calls under way."""
+    def hurry(self) -> None:
+        """Sets ``hurried``. May be called on any thread."""
     def remove_in_steps(self, name: str) -> None:
         """Like :meth:`remove`, but does not hold up the disk. After a crash, a part of the file may be back."""
     def remove(self, name: str) -> None: ...

@@ -182,6 +182,9 @@ cdef class Files:
         self.changed(old, new, error)
         self.leave(error, old)
 
+    def hurry(self):
+        self.hurried = True
+
     def remove_in_steps(self, str name not None):
         if self.whole is not None:
             return self.whole.remove_in_steps(self.prefix + name)

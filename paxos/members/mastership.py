@@ -55,7 +55,10 @@ class Mastership:
         self.now: Master | None = None
         self.lease_ns = 0
         self._chosen: Master | None = None
-        self._heard = 0
+        #: The node whose heartbeats arrive here; 0: none.
+        self.master_id = 0
+        #: Whether that node has completed its takeover.
+        self.settled = False
         self._lock = threading.Lock()
         self._subscriptions: Subscriptions[Master | None] = Subscriptions("master", alarms)
         self._waits: list[_Wait] = []
@@ -64,17 +67,18 @@ class Mastership:
         """Call this after a mastership was chosen. ``lease_ns`` is the length of leases in nanoseconds."""
         self._chosen = master
         self.lease_ns = lease_ns
-        self._look()
+        self._update()
 
-    def heard(self, node_id: int) -> None:
-        """Sets the master that sends heartbeats to this node. ``node_id`` is 0 if no master has taken over."""
-        self._heard = node_id
-        self._look()
+    def heard(self, node_id: int, settled: bool) -> None:
+        """Sets the master that sends heartbeats to this node, and whether it has taken over. ``node_id`` 0: none."""
+        self.master_id, self.settled = node_id, settled
+        self._update()
 
-    def _look(self) -> None:
+    def _update(self) -> None:
         # The chosen mastership and the heartbeats must name the same node. Otherwise the version could belong to
         # another master.
-        now = self._chosen if self._chosen is not None and self._chosen.node_id == self._heard != 0 else None
+        heard = self.master_id if self.settled else 0
+        now = self._chosen if self._chosen is not None and self._chosen.node_id == heard != 0 else None
         changed = now != self.now
         self.now = now
         with self._lock:

@@ -8,7 +8,7 @@ from typing import Final
 
 from paxos.engine._node_base import NodeBase
 from paxos.engine.known_members import keep
-from paxos.members.membership_changes import MembershipChanges
+from paxos.members.known import KnownMembers
 from paxos.tasks.completion import nanoseconds
 from paxos.tasks.runner import Signal, Tasks
 
@@ -19,17 +19,17 @@ logger = logging.getLogger("paxos")
 AGAIN: Final = 10.0  # seconds until the node tries again after a failure
 
 
-async def keep_copy(engine: NodeBase, changes: MembershipChanges, tasks: Tasks) -> None:
-    """Copies the members now and after each change, until the node closes. Start this task after ``changes.begin``."""
+async def keep_copy(engine: NodeBase, known: KnownMembers, tasks: Tasks) -> None:
+    """Copies the members now and after each change, until the node closes."""
     files, changed = engine.files(), Signal()
-    changes.watch(lambda members: changed.notify())
+    known.watch(lambda members: changed.notify())
     while True:
-        members, status, again = changes.members, engine.status(), None
+        members, status, again = known.now, engine.status(), None
         # If this log was never that of a member, nobody relies on it.
         if members.members and (status["replaced"] or not status["outsider"]):
             error = await tasks.submit(partial(keep, files, engine.membership())).error()
             if error is not None:
                 logger.warning("the copy of the members in %s was not written: %s", files.path, error)
                 again = tasks.now() + nanoseconds(AGAIN)
-        if changes.members is members:
+        if known.now is members:
             await changed.wait(again)

@@ -1,4 +1,4 @@
-"""Handles requests to change the members, and calls subscribers after every change.
+"""Handles requests to change the members of the cluster.
 
 A program may make a request at any node. The code calls such a request a wish. The node sends the request to the
 master. The Python side of the master then takes these steps:
@@ -16,11 +16,11 @@ from __future__ import annotations
 import dataclasses
 import logging
 import threading
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Final, Protocol
 
-from paxos.alarm import Alarms, text_of_peer
+from paxos.alarm import text_of_peer
 from paxos.engine._node_base import NodeBase
 from paxos.errors import (
     ConfigError,
@@ -29,25 +29,22 @@ from paxos.errors import (
     NotAvailable,
     OutcomeUnknown,
     Overloaded,
-    PaxosError,
 )
-from paxos.log.quarantine_mark import NONE_WRONG
+from paxos.members.known import KnownMembers
 from paxos.members.mastership import Master, Mastership
 from paxos.members.membership import (
     ChangeKind,
     ClusterView,
-    Member,
     Members,
     MembershipChange,
     Table,
-    called,
     judge,
 )
-from paxos.status import GroupInfo
+from paxos.members.own_place import OwnPlace
 from paxos.tasks.completion import Completion, complete, complete_with
-from paxos.tasks.messages import AskMembers, ChangeDone, ChangeRefused, MemberTable, RequestChange
+from paxos.tasks.messages import ChangeDone, ChangeRefused, RequestChange
 from paxos.tasks.peers import Peers
-from paxos.tasks.subscriptions import Subscriptions
+from paxos.tasks.runner import Tasks
 
 __all__ = ["MembershipChanges"]
 
@@ -58,8 +55,6 @@ EVERY: Final = 0.05
 #: Seconds after which a node sends an unanswered request again, or gives the engine an unchosen change again.
 AGAIN: Final = 0.25
 SECOND: Final = 1_000_000_000
-#: After this many seconds with a master, another process that replaces this node cannot be an earlier one.
-SERVED: Final = 2
 #: Maximum number of unfinished requests made at this node. Further requests are refused. A master also stores at most
 #: this many requests. It ignores further requests from other nodes, and these nodes send them again.
 MOST: Final = 1024
@@ -104,9 +99,6 @@ class OtherGroups(Protocol):
     def any(self) -> bool:
         """Whether there are other groups, or may be soon."""
 
-    def all(self) -> list[GroupInfo]:
-        """Returns all other groups."""
-
     def held(self, node: int) -> list[str]:
         """Returns the names of the groups in which a node votes, or may have got a vote."""
 
@@ -121,109 +113,56 @@ class OtherGroups(Protocol):
 
 
 class MembershipChanges:
-    """The members that this node knows, and the requests to change them.
+    """The requests to change the ``members`` of the cluster.
 
-    ``wish``, ``watch``, ``read`` and ``present`` may be called on any thread. Use all other methods on the applying
-    thread only. ``addresses`` are the addresses in ``cluster=``, by node. ``left`` is called when this node has left the
-    cluster.
+    ``wish`` may be called on any thread. Use all other methods on the applying thread only. ``addresses`` are the addresses
+    in ``cluster=``, by node.
     """
 
     def __init__(
         self,
         engine: NodeBase,
         peers: Peers,
-        alarms: Alarms,
+        tasks: Tasks,
         mastership: Mastership,
+        members: KnownMembers,
+        place: OwnPlace,
+        groups: OtherGroups,
         addresses: Mapping[int, str],
-        left: Callable[[], object],
     ) -> None:
         self._engine = engine
         self._peers = peers
-        self._alarms = alarms
+        self._tasks = tasks
         self._mastership = mastership
+        self._members = members
+        self._place = place
+        self._groups = groups
         self._addresses = addresses
-        self._left = left
         status = engine.status()
         self.node_id = status["node_id"]
-        self._incarnation = status["incarnation"]
         self._number = status["restart_count"] << 32
         self._lock = threading.Lock()  # protects `_new` and `_closed`, which other threads use as well
         self._new: list[_Wish] = []
-        self._subscriptions: Subscriptions[Members] = Subscriptions("members", alarms)
         self._closed = False
-        self._changed = False  # whether the engine has reported a new table that `turn` has not read yet
-        self._come = False  # whether the master has got a new request to keep
+        self._come = False  # whether there are new members, or the master has got a new request to keep
         self._ticking = False
         self._wishes: dict[int, _Wish] = {}
         self._kept: dict[tuple[int, int], _Kept] = {}
         self._master: Master | None = None
         self._ordered: tuple[bytes, int] | None = None  # newest change given to the engine, and when
         self._handing = 0  # time when this node last asked the engine to hand over the mastership
-        self._led_since: int | None = None  # time since when this process has followed a master without a break
-        self._served = False  # whether this process was a member for some time, so another one has replaced it now
-        #: The other groups of the cluster. None: there are none.
-        self.groups: OtherGroups | None = None
-        #: Whether these are the members of the cluster, and not only those of one of its other groups.
-        self.of_node = True
-        #: The members that were last reported to the subscribers.
-        self.members = Members(0, (), False)
-        self._in_force = 0  # the instance that ends `members.pending`
-        #: The reason why this node no longer belongs to the cluster. None: the node still belongs to the cluster.
-        self.outside: str | None = None
-        self.removed = False
-        #: ``later(seconds, call)`` runs ``call`` on the applying thread after ``seconds``.
-        self.later: Callable[[float, Callable[[], object]], object] | None = None
-        peers.on(AskMembers, self._send_table)
-        peers.on(MemberTable, self._learn_table)
+        members.after_each_read(self._members_read)
         peers.on(RequestChange, self._on_request)
         peers.on(ChangeDone, self._answered)
         peers.on(ChangeRefused, self._answered)
 
-    # -- the present members
-
-    def read(self) -> tuple[Table, int]:
-        """Returns the table of members and the chosen watermark. May be called on any thread."""
-        chosen = self._engine.status()["chosen"]  # read this first, so that the table is never older
-        data = self._engine.membership()
-        return Table.decode(data) if data else Table(), chosen  # a group that was just made has no table yet
-
-    def present(self) -> Members:
-        """Returns the present members. May be called on any thread."""
-        table, chosen = self.read()
-        return table.members(chosen)
-
-    @property
-    def role(self) -> str:
-        """The role of this node. ``none``: this node is not a member."""
-        own = self.members.get(self.node_id)
-        return own.role if own is not None and not self.outside else "none"
-
-    def watch(self, call: Callable[[Members], object]) -> Callable[[], None]:
-        """Calls ``call`` with the new members after every change. Returns a function that removes the callback."""
-        return self._subscriptions.add(call)
-
-    def begin(self) -> None:
-        """Sets ``members`` from the log, without calling the subscribers. Call this after the log was read."""
-        if self._engine.found()[0]:
-            self.members = self.present()
-
-    def changed(self) -> None:
-        """Call this after the engine has reported a new table of members. The next ``turn`` reads the table."""
-        self._changed = True
+    def _members_read(self) -> None:
+        self._come = True
 
     def turn(self) -> None:
         """Handles new requests and new members."""
-        master, now, before = self._mastership.now, self._engine.now(), (self.members, self.outside)
-        if master is None:
-            self._led_since = None
-        elif self._led_since is None:
-            self._led_since = now
-        self._served = self._served or (self._led_since is not None and now - self._led_since >= SERVED * SECOND)
-        if self._changed or (self.members.pending and self._engine.status()["chosen"] > self._in_force):
-            self._changed = False
-            self._look()
-        news = (self.members, self.outside) != before
-        if not (news or self._new or self._come or master != self._master):
+        master = self._mastership.now
+        if not (self._new or self._come or master != self._master):
             return
         self._come = False
         with self._lock:
@@ -234,105 +173,7 @@ class MembershipChanges:
         self._master = master
         self._go_on()
 
-    def _look(self) -> None:
-        before, (table, chosen) = self.members, self.read()
-        now = table.members(chosen)
-        self._in_force = table.in_force
-        if now != before:
-            self.members = now
-            if before.members:
-                self._tell_log(before, now)
-        self._where_am_i()
-        if now != before:
-            self._subscriptions.tell(now)
-
-    def _tell_log(self, before: Members, now: Members) -> None:
-        for id_ in sorted({*before.ids, *now.ids}):
-            old, new = before.get(id_), now.get(id_)
-            if old is None and new is not None:
-                logger.info(
-                    "node %d is a member now, as %s, at %s (change %d)", id_, called(new.role), _at(new), now.version
-                )
-            elif new is None:
-                logger.info("node %d is no member any more (change %d)", id_, now.version)
-            elif old is not None:
-                self._tell_difference(old, new, now.version)
-
-    def _tell_difference(self, old: Member, new: Member, version: int) -> None:
-        id_ = new.node_id
-        if old.role != new.role:
-            logger.info("node %d is %s now, and was %s (change %d)", id_, called(new.role), called(old.role), version)
-        if old.address != new.address and old.address:
-            logger.info("node %d is at %s now, and was at %s (change %d)", id_, _at(new), old.address, version)
-        if old.incarnation != new.incarnation and not old.incarnation:
-            logger.info("node %d has joined (change %d)", id_, version)
-        elif old.incarnation != new.incarnation and (id_ != self.node_id or new.incarnation == self._incarnation):
-            logger.warning("node %d has a new data directory, which has replaced the old one (change %d)", id_, version)
-
-    def _where_am_i(self) -> None:
-        status = self._engine.status()
-        own = self.members.get(self.node_id)
-        if not self.of_node:  # the group may come back, so this is no reason to stop the node
-            gone = own is None and status["replaced"]
-            self.outside = f"the group has moved away from node {self.node_id}" if gone else None
-            if gone:
-                self._left()
-            return
-        # Only a newer table of members says so, from the log or from a member. A refused connection proves nothing: the
-        # process that refuses may belong to another cluster, and this node may have the last copy of the data (rule 30).
-        if self.removed or not status["replaced"]:
-            return
-        # A row without an incarnation means that this node was removed, and that its id was added again later.
-        if own is None or own.incarnation == "":
-            self.removed = True
-            self.outside = f"node {self.node_id} has been removed from the cluster"
-            self._alarms.sound(
-                "removed",
-                "node %d has been removed from the cluster: stop it. Keep its data directory until you have checked that "
-                "the cluster works without it. To use this machine in the cluster again, add the node, and start it with "
-                "a new data directory",
-                self.node_id,
-            )
-            self._left()
-        elif own.incarnation not in ("", self._incarnation) and self.outside is None and not self._served:
-            self._come_back()
-        elif own.incarnation not in ("", self._incarnation) and self.outside is None:
-            self.outside = f"another process has taken the place of node {self.node_id}"
-            self._alarms.sound(
-                "replaced",
-                "another process with its own data directory has taken the place of node %d, so this process does not "
-                "vote any more. Stop this process. If the other process has this id by mistake, give it another id",
-                self.node_id,
-            )
-            self._left()
-
-    def _come_back(self) -> None:
-        """Another data directory has taken the place of this node while this node was down.
-
-        For example, the node was once started without its volume. The old votes of this log never count again. So the
-        next start sets the log aside, and joins as a new incarnation (rule 10). The other nodes take it in when the
-        other process is silent.
-        """
-        self.outside = f"another data directory has taken the place of node {self.node_id}"
-        self._engine.distrust(NONE_WRONG, f"{self.outside} while this node was down")
-        self._alarms.sound(
-            "place-taken",
-            "%s while this node was down. Stop the process with the other directory if it runs, and open this node "
-            "again. The node then moves its log to quarantine/, keeps its checkpoints, and joins again",
-            self.outside,
-        )
-        self._left()
-
     # -- requests made at this node
-
-    def refusal(self, kind: str) -> PaxosError | None:
-        """Returns the error for requests if this node has left the cluster, else None.
-
-        ``kind`` is the verb for the message, such as "propose".
-        """
-        if self.outside is None:
-            return None
-        return NotAvailable(f"{self.outside}, so it is not a member: {kind} at another node")
 
     def wish(self, completion: Completion, change: MembershipChange, timeout: float) -> None:
         """Requests a change. ``completion`` receives the new members, or an error.
@@ -348,8 +189,8 @@ class MembershipChanges:
         with self._lock:
             if self._closed:
                 raise NodeClosed("the node has been closed")
-            if (error := self.refusal("ask")) is not None:
-                raise error
+            if self._place.outside is not None:
+                raise NotAvailable(f"{self._place.outside}, so it is not a member: ask at another node")
             if len(self._new) + len(self._wishes) >= MOST:
                 raise Overloaded(f"{MOST} changes of the members are under way at this node, which is the limit")
             self._new.append(_Wish(completion, change, deadline, timeout))
@@ -360,13 +201,13 @@ class MembershipChanges:
         now = self._engine.now()
         master = self._master
         for number, wish in list(self._wishes.items()):
-            wish.seen = wish.seen or self.members.get(wish.change.goes) is not None
+            wish.seen = wish.seen or self._members.now.get(wish.change.goes) is not None
             if wish.completion.done():
                 del self._wishes[number]
-            elif self.outside is not None:
+            elif self._place.outside is not None:
                 self._end_outside(number, wish)
             elif wish.answer is not None:
-                if now >= wish.deadline or wish.shows(self.members):
+                if now >= wish.deadline or wish.shows(self._members.now):
                     del self._wishes[number]
                     complete(wish.completion, wish.answer)
             elif now >= wish.deadline:
@@ -380,9 +221,9 @@ class MembershipChanges:
                 wish.sent = (master, now)
                 self._send(master.node_id, number, wish, now)
         self._work(now)
-        if (self._wishes or self._kept) and not self._ticking and self.later is not None:
+        if (self._wishes or self._kept) and not self._ticking:
             self._ticking = True
-            self.later(EVERY, self._tick)
+            self._tasks.background.later(EVERY, self._tick)
 
     def _tick(self) -> None:
         self._ticking = False
@@ -401,19 +242,20 @@ class MembershipChanges:
         If the request was to remove this node, it has succeeded.
         """
         del self._wishes[number]
-        if self.removed and wish.change.removes and wish.change.node_id == self.node_id:
-            left = tuple(member for member in self.members.members if member.node_id != self.node_id)
-            complete(wish.completion, dataclasses.replace(self.members, members=left))
+        if self._place.removed and wish.change.removes and wish.change.node_id == self.node_id:
+            left = tuple(member for member in self._members.now.members if member.node_id != self.node_id)
+            complete(wish.completion, dataclasses.replace(self._members.now, members=left))
         else:
             complete_with(
-                wish.completion, OutcomeUnknown(f"{self.outside}: ask another node for the outcome of {wish.change}")
+                wish.completion,
+                OutcomeUnknown(f"{self._place.outside}: ask another node for the outcome of {wish.change}"),
             )
 
     def _late(self, wish: _Wish) -> OutcomeUnknown:
         where = "no master is known" if self._master is None else f"the master is node {self._master.node_id}"
-        if self.members.pending:
+        if self._members.now.pending:
             where += ", and a change is chosen but not in force yet"
-        if wish.change.removes and self.groups is not None and (names := self.groups.held(wish.change.node_id)):
+        if wish.change.removes and (names := self._groups.held(wish.change.node_id)):
             where += f", and the node still votes in {len(names)} groups, such as {', '.join(map(repr, names[:10]))}"
         return OutcomeUnknown(
             f"{wish.change} was not finished within {wish.timeout:g} s, but may still happen ({where}). Check that a "
@@ -440,7 +282,7 @@ class MembershipChanges:
     def _work(self, now: int) -> None:
         if not self._kept:
             return
-        if self._master is None or self._master.node_id != self.node_id or self.outside is not None:
+        if self._master is None or self._master.node_id != self.node_id or self._place.outside is not None:
             self._kept.clear()  # the nodes send their requests again, to the next master
             return
         status = self._engine.status()
@@ -455,12 +297,12 @@ class MembershipChanges:
             kept.seen = kept.seen or table.find(kept.change.goes) is not None
             change = kept.change
             comes = change.kind is not ChangeKind.REMOVE and table.find(change.node_id) is None
-            if comes and self.groups is not None and not self.groups.forgotten(change.node_id):
+            if comes and not self._groups.forgotten(change.node_id):
                 continue  # otherwise the groups would also let the new member go
-            if change.kind is ChangeKind.REPLACE and change.other in table.voters and self.groups and self.groups.any():
+            if change.kind is ChangeKind.REPLACE and change.other in table.voters and self._groups.any():
                 # The old node still votes in the other groups. So the new one is added, and the old one goes later.
                 if table.find(change.node_id) is not None:
-                    if self.groups.leave(change.other, change.node_id):
+                    if self._groups.leave(change.other, change.node_id):
                         self._answer(node, ChangeDone(number, chosen, data))
                     continue
                 change = MembershipChange(ChangeKind.ADD, change.node_id, 0, change.address)
@@ -472,7 +314,7 @@ class MembershipChanges:
             if wanted is None:
                 if kept.change.done(table):
                     self._answer(node, ChangeDone(number, chosen, data))
-            elif change.kind is ChangeKind.REMOVE and self.groups is not None and self.groups.hold(change.node_id):
+            elif change.kind is ChangeKind.REMOVE and self._groups.hold(change.node_id):
                 continue
             elif not busy:
                 busy = True
@@ -511,7 +353,7 @@ class MembershipChanges:
             except ValueError as error:
                 logger.warning("an answer to %s cannot be read: %s", wish.change, error)
                 return
-            if wish.shows(self.members):
+            if wish.shows(self._members.now):
                 complete(wish.completion, wish.answer)
             else:
                 return  # `_go_on` completes the request after this node has learned of the change
@@ -520,15 +362,6 @@ class MembershipChanges:
         del self._wishes[answer.number]
 
     # -- messages
-
-    def _send_table(self, node: int, question: AskMembers) -> None:
-        self._peers.send(node, MemberTable(self._engine.membership()))
-
-    def _learn_table(self, node: int, message: MemberTable) -> None:
-        try:
-            self._engine.learn_members(message.table)  # the engine ignores a table that is not newer than its own
-        except ConfigError as error:
-            logger.warning("node %d has sent members that cannot be read: %s", node, error)
 
     def _on_request(self, node: int, request: RequestChange) -> None:
         try:
@@ -542,18 +375,7 @@ class MembershipChanges:
             self._keep(node, request.number, change, self._engine.now() + request.left * 1_000_000, request.seen)
             self._come = True
 
-    def ask(self, node: int) -> None:
-        """Asks a node for the members of this group. All members that this node knows may have left the group."""
-        if not self._closed:
-            self._peers.send(node, AskMembers())
-
     # -- the end
-
-    def let_go(self) -> None:
-        """Breaks the reference cycles between this object and the group."""
-        self.later = None
-        self._left = lambda: None
-        self._subscriptions.clear()
 
     def close(self) -> None:
         """Ends all requests with the error OutcomeUnknown, because the node is closed."""
@@ -562,10 +384,5 @@ class MembershipChanges:
             new, self._new = self._new, []
         wishes: Iterable[_Wish] = [*self._wishes.values(), *new]
         self._wishes, self._kept = {}, {}
-        self.let_go()
         for wish in wishes:
             complete_with(wish.completion, OutcomeUnknown(f"the node was closed; {wish.change} may still happen"))
-
-
-def _at(member: Member) -> str:
-    return member.address or "the address in cluster="

@@ -11,15 +11,13 @@ from prometheus_client.utils import floatToGoString
 
 from paxos.alarm import Kind
 from paxos.engine import _readings
-from paxos.engine._meter import Meter
 from paxos.errors import ConfigError, DiskFull, NodeClosed, NotAvailable, OutcomeUnknown, Overloaded, StateMachineFailed
 from paxos.group.group import Group
 from paxos.metrics.catalog import OF_GROUP, OF_NODE, type_of
 from paxos.metrics.health import MAX_LAG, Health
-from paxos.network._engine import Engine
+from paxos.node.runtime import RUNTIMES, NodeRuntime
 
 if TYPE_CHECKING:
-    from paxos.api.common import AnyNode
     from paxos.engine._meter import _Histogram
 
 __all__ = ["Collector"]
@@ -46,13 +44,13 @@ class Collector:
     :raises ConfigError: an argument is not valid.
     """
 
-    def __init__(self, *nodes: AnyNode, max_groups: int = 64) -> None:
-        if not nodes or not all(isinstance(getattr(node, "_engine", None), Engine) for node in nodes):
+    def __init__(self, *nodes: object, max_groups: int = 64) -> None:
+        if not nodes or not all(any(node is known for known in list(RUNTIMES)) for node in nodes):
             raise ConfigError(
                 f"Collector{nodes!r}: give a Node or a SyncNode that this process has opened. Groups, clients and "
                 "simulated nodes have no metrics of their own"
             )
-        if len(set(ids := [node._group.node_id for node in nodes])) != len(nodes):
+        if len(set(ids := [RUNTIMES[node].first.node_id for node in nodes])) != len(nodes):
             raise ConfigError(f"Collector(): the node ids {ids} must differ. Use one registry for each cluster")
         if not isinstance(max_groups, int) or max_groups < 0:
             raise ConfigError(f"Collector(max_groups={max_groups!r}): give a whole number from 0 on")
@@ -60,10 +58,7 @@ class Collector:
         self._max_groups = max_groups
         self._begun = time.time()
         for node in nodes:
-            # The first group gets the meter first, because new groups take it from there.
-            meter = node._group.meter = node._group.meter or Meter()
-            for group in node._groups.running().values():
-                group.meter = meter
+            RUNTIMES[node].groups.measure()
 
     def collect(self) -> Iterator[Metric]:
         """Yields the present metrics. The registry calls this method on any thread. It does not wait for the nodes."""
@@ -72,15 +67,15 @@ class Collector:
             for name, text in (OF_NODE | OF_GROUP).items()
         }
         for node in self._nodes:
-            if node._forked:
+            if (runtime := RUNTIMES.get(node)) is None:  # this process is a forked child
                 continue
-            samples = _Samples(families, node_id=str(node._group.node_id))
+            samples = _Samples(families, node_id=str(runtime.first.node_id))
             health = Health.of(node)
             samples.add(healthy=health.healthy, ready=health.ready)
-            if not node._group.closed:
+            if not runtime.first.closed:
                 samples.add(start_time_seconds=self._begun)
-                _add_node(samples, node._group)
-                _add_groups(samples, node._groups.running(), self._max_groups)
+                _add_node(samples, runtime)
+                _add_groups(samples, runtime.groups.snapshot(), self._max_groups)
         yield from (family for family in families.values() if family.samples)
 
 
@@ -107,13 +102,12 @@ class _Samples:
         add(f"paxos_{name}_sum", self._labels, seconds)
 
 
-def _add_node(samples: _Samples, first: Group) -> None:
-    status, meter = first.status(), first.meter
-    assert meter is not None
+def _add_node(samples: _Samples, runtime: NodeRuntime) -> None:
+    status, meter = runtime.status(runtime.first), runtime.groups.measure()
     samples.add(
         applied_values_total=meter.values,
         log_written_bytes_total=status.log_bytes,
-        log_size_bytes=first._engine.log_used(),
+        log_size_bytes=runtime.engine.log_used(),
         disk_full=status.disk_full,
         scrubbed_bytes_total=status.scrubbed_bytes,
         network_sent_bytes_total=status.bytes_sent,
@@ -132,14 +126,14 @@ def _add_node(samples: _Samples, first: Group) -> None:
         samples.where(reason=reason).add(refused_frames_total=count)
     for peer, up in status.peers.items():
         samples.where(peer=str(peer)).add(peer_connected=up)
-    histograms = (*_readings.histograms(first._engine), *meter.histograms())
+    histograms = (*_readings.histograms(runtime.engine), *meter.histograms())
     for name, histogram in zip(("log_write", "round_trip", "apply", "proposal"), histograms, strict=True):
         samples.histogram(f"{name}_duration_seconds", histogram)
 
 
 def _add_groups(samples: _Samples, groups: dict[int, Group], most: int) -> None:
     """Adds figures over all groups, and the series of a few. Series for thousands of groups would overload Prometheus."""
-    engine = groups[0]._engine
+    engine = groups[0].engine
     states: dict[str, list[int]] = {state: [] for state in _STATES}
     pending = pending_bytes = led = max_lag = 0
     for id_, group in groups.items():
@@ -148,7 +142,7 @@ def _add_groups(samples: _Samples, groups: dict[int, Group], most: int) -> None:
         max_lag = max(max_lag, lag)
         pending += count
         pending_bytes += size
-        led += group.master_id == group.node_id
+        led += group.mastership.master_id == group.node_id
         states[_state(group, lag)].append(id_)
     oldest = set(sorted(groups)[: 1 + most])
     troubled = [id_ for state in _STATES if state != "ok" for id_ in states[state] if id_ not in oldest]
@@ -169,17 +163,17 @@ def _add_groups(samples: _Samples, groups: dict[int, Group], most: int) -> None:
 def _state(group: Group, lag: int) -> str:
     if group.error is not None:
         return "failed"
-    if not group.settled and group.changes.outside is None:  # a group that has moved away needs no master here
+    if not group.mastership.settled and group.state.outside is None:  # a group that has moved away needs no master here
         return "no_master"
-    if lag > MAX_LAG or group.hollow:
+    if lag > MAX_LAG or group.state.needs_checkpoint:
         return "behind"
-    return "ok" if group.manager.failures.last is None else "checkpoint_failed"
+    return "ok" if group.checkpoints.failures.last is None else "checkpoint_failed"
 
 
 def _add_group(samples: _Samples, group: Group) -> None:
     applied = group.applied + 1
     try:
-        status = group._engine.status()
+        status = group.engine.status()
     except NodeClosed:
         return  # another thread has just dropped the group
     for role in _ROLES:
@@ -194,8 +188,8 @@ def _add_group(samples: _Samples, group: Group) -> None:
         lag_instances=max(status["heard_chosen"] - applied, 0),
         failed=group.error is not None,
         reads_total=group.reads.answered,
-        checkpoint_instances=group.manager.newest,
-        checkpoint_size_bytes=group.manager.size,
-        checkpoint_failed=group.manager.failures.last is not None,
-        installed_checkpoints_total=group.manager.installed,
+        checkpoint_instances=group.checkpoints.newest,
+        checkpoint_size_bytes=group.checkpoints.size,
+        checkpoint_failed=group.checkpoints.failures.last is not None,
+        installed_checkpoints_total=group.checkpoints.installed,
     )

@@ -4,16 +4,14 @@ from __future__ import annotations
 
 import time
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final
+from typing import Final
 from weakref import WeakKeyDictionary
 
 from paxos.engine import _readings
 from paxos.errors import NodeClosed
-
-if TYPE_CHECKING:
-    from paxos.api.common import AnyNode
-    from paxos.group.group import Group
-    from paxos.node.groups import Groups
+from paxos.group.group import Group
+from paxos.node.groups import Groups
+from paxos.node.runtime import RUNTIMES, NodeRuntime
 
 __all__ = ["MAX_LAG", "Health"]
 
@@ -36,21 +34,21 @@ class Health:
     """Why the node is not ready, or "". The text contains none of your data."""
 
     @classmethod
-    def of(cls, node: AnyNode) -> Health:
+    def of(cls, node: object) -> Health:
         """Checks a ``Node`` or a ``SyncNode``. Sends no message, and never waits. May be called on any thread."""
-        if node._forked:
+        if (runtime := RUNTIMES.get(node)) is None:
             return cls(False, False, "the node runs in the parent of this process")
-        group = node._group
+        group = runtime.first
         if group.closed:
             return cls(False, False, "the node was closed")
-        native, python = _readings.stuck(group._engine)
+        native, python = _readings.stuck(group.engine)
         if native:
             return cls(False, False, "the native thread has stood still for longer than stuck_limit: check the disk")
         if python:
             return cls(False, False, "the event loop or apply() has been blocked for longer than stuck_limit")
         reason = _why_not_ready(group)
-        if not reason and node._groups._kinds:
-            reason = _starts.setdefault(node, _Start(group)).why_not_over(node._groups)
+        if not reason and runtime.cluster.kinds:
+            reason = _starts.setdefault(runtime, _Start(group)).why_not_over(runtime.groups)
         return cls(True, not reason, reason)
 
 
@@ -58,7 +56,7 @@ class _Start:
     """Waits once for the groups of a node. They get their masters and votes seconds after the first group."""
 
     def __init__(self, first: Group) -> None:
-        self._chosen, _, _ = _readings.backlog(first._engine, 0)  # these instances may make groups
+        self._chosen, _, _ = _readings.backlog(first.engine, 0)  # these instances may make groups
         self._done: set[int] = set()
         self._progress_at = time.monotonic()
         self._over = False
@@ -66,10 +64,10 @@ class _Start:
     def why_not_over(self, groups: Groups) -> str:
         if self._over:
             return ""
-        if groups.first.applied + 1 < self._chosen or groups._unmade:
+        if groups.first.applied + 1 < self._chosen or groups.starting:
             return "this node is catching up with the list of groups"
         waiting = 0
-        for id_, group in groups.running().items():
+        for id_, group in groups.snapshot().items():
             if id_ in self._done:
                 continue
             if _is_awaited(group):
@@ -83,35 +81,36 @@ class _Start:
         return ""
 
 
-_starts: WeakKeyDictionary[AnyNode, _Start] = WeakKeyDictionary()
+_starts: WeakKeyDictionary[NodeRuntime, _Start] = WeakKeyDictionary()
 
 
 def _is_awaited(group: Group) -> bool:
-    if group.error is not None or group.changes.outside is not None:
+    if group.error is not None or group.state.outside is not None:
         return False
     try:
-        return not group.settled or bool(_why_not_ready(group))
+        return not group.mastership.settled or bool(_why_not_ready(group))
     except NodeClosed:
         return False  # another thread has just dropped the group
 
 
 def _why_not_ready(group: Group) -> str:
-    status = group._engine.status()
+    status = group.engine.status()
     if group.error is not None:
         return "this node has stopped applying values: see the alarm in its log"
     if status["disk_full"]:
         return "the disk is full"
     if not status["formed"]:
         return "this node has not formed or joined a cluster yet"
-    if group.changes.outside is not None:
+    if group.state.outside is not None:
         return "this node is not a member of the cluster"
     if not status["master_id"] or not status["established"]:
         down = sorted(peer for peer, up in status["peers"].items() if not up)
         return "this node knows no master" + (f", and has no connection to the nodes {down}" if down else "")
     lag = status["heard_chosen"] - (group.applied + 1)
-    if lag > MAX_LAG or group.hollow:
+    if lag > MAX_LAG or group.state.needs_checkpoint:
         return f"this node is catching up: it is {lag} instances behind"
     # A rolling restart stops the next node as soon as this one is ready. The majority then needs the vote of this node.
-    if not status["votes"] and group.changes.role != "follower":
+    own = group.members.now.get(group.node_id)
+    if not status["votes"] and (own is None or own.role != "follower"):
         return "this node has no vote yet"
     return ""

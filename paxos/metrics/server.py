@@ -12,7 +12,7 @@ import os
 import socket
 import time
 from http import HTTPStatus
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from prometheus_client import CollectorRegistry, ProcessCollector, generate_latest
 
@@ -21,12 +21,10 @@ from paxos.errors import ConfigError
 from paxos.logs import logger
 from paxos.metrics.collector import Collector
 from paxos.metrics.health import Health
+from paxos.node.runtime import RUNTIMES
 from paxos.remote.addresses import give_up
 from paxos.remote.listener import Listener
 from paxos.remote.loop_thread import LoopThread
-
-if TYPE_CHECKING:
-    from paxos.api.common import AnyNode
 
 __all__ = ["MetricsServer"]
 
@@ -49,7 +47,7 @@ class MetricsServer:
 
     def __init__(self, address: str, node_id: int) -> None:
         self._socket = _listen(address)
-        self._node: AnyNode | None = None
+        self._node: object | None = None
         self._registry = CollectorRegistry()
         ProcessCollector(registry=self._registry)
         self._page = b""
@@ -68,7 +66,7 @@ class MetricsServer:
             self._socket, lambda: _Connection(self), lambda _: False, lambda text: logger.warning("metrics: %s", text)
         )
 
-    def watch(self, node: AnyNode) -> None:
+    def watch(self, node: object) -> None:
         """Call this when the node is open."""
         self._registry.register(Collector(node))
         self._node = node
@@ -84,7 +82,7 @@ class MetricsServer:
             return HTTPStatus.OK, self._page
         if path not in (b"/metrics", b"/healthz", b"/readyz"):
             return HTTPStatus.NOT_FOUND, b"the pages are /metrics, /healthz and /readyz\n"
-        health = _STARTING if node is None else _STOPPING if node._group.closed else Health.of(node)
+        health = _STARTING if node is None else _STOPPING if RUNTIMES[node].first.closed else Health.of(node)
         if health.healthy if path == b"/healthz" else health.ready:
             return HTTPStatus.OK, b"ok\n"
         return HTTPStatus.SERVICE_UNAVAILABLE, f"{health.reason}\n".encode()

@@ -12,7 +12,7 @@ from collections.abc import Callable, Generator, Iterator
 from concurrent.futures import FIRST_COMPLETED, Future, wait
 from contextlib import ExitStack
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import Any, Final, TypeVar
 
 import msgspec
 from typing_extensions import Buffer
@@ -22,11 +22,9 @@ from paxos.checkpoints.files import MANIFEST, file_name, read_manifest
 from paxos.checkpoints.manifest import Manifest
 from paxos.checkpoints.snapshot import table_in
 from paxos.errors import BackupFailed, DamagedCheckpoint, NodeClosed, NotAvailable, PaxosError, UnknownGroup
+from paxos.group.group import Group
+from paxos.node.groups import Groups
 from paxos.system.group_table import GroupRow
-
-if TYPE_CHECKING:
-    from paxos.group.group import Group
-    from paxos.node.groups import Groups
 
 __all__ = ["CATCH_UP", "BackupStream"]
 
@@ -124,7 +122,7 @@ class _Taking:
             self._check_all_here()
         manifest = self._checkpoint(first)
         # The table of the node may be newer by now, but a restore sees the one in the checkpoint.
-        table = self._read(first, manifest.instance, partial(table_in, first.manager.store, manifest))
+        table = self._read(first, manifest.instance, partial(table_in, first.checkpoints.store, manifest))
         yield msgspec.json.encode(BackupHead(manifest.signature.hex(), first.node_id, began, len(table.rows)))
         yield from self._saved(0, first, manifest)
         for _, row in sorted(table.rows.items()):
@@ -160,10 +158,12 @@ class _Taking:
     def _catch_up(self, group: Group) -> None:
         try:
             self._ask(
-                lambda future: group.reads.submit(future, (), False, group.machine, "linearizable", None, self._timeout)
+                lambda future: group.reads.submit(
+                    future, (), False, group.proposals.machine, "linearizable", None, self._timeout
+                )
             )
         except NotAvailable as error:
-            why = group.refusal(None, "make the backup") or (
+            why = group.state.refusal(None, "make the backup") or (
                 f"no majority has confirmed within {self._timeout:g} s that this node has all values. Try again, or try "
                 "another node"
             )
@@ -173,13 +173,13 @@ class _Taking:
         """Returns a checkpoint with all acknowledged values. The node keeps it until the next call."""
         self._pins.close()
         self._catch_up(group)
-        store, needed, instance = group.manager.store, group.applied + 1, -1
+        store, needed, instance = group.checkpoints.store, group.applied + 1, -1
         with store.pinned(range(needed, 1 << 64)):
             while instance < needed:  # a checkpoint that was already under way may be too old
                 try:
                     instance = self._ask(group.checkpoint)
                 except NodeClosed:
-                    raise group.gone() from None  # perhaps only the group has ended
+                    raise group.state.gone() from None  # perhaps only the group has ended
                 except Exception as error:  # snapshot() may raise any exception
                     why = error if isinstance(error, PaxosError) else repr(error)
                     raise BackupFailed(f"a backup needs a checkpoint of {group_text(group.name)}: {why}") from error
@@ -191,17 +191,19 @@ class _Taking:
         yield manifest.encode()
         for index, entry in enumerate(manifest.entries):
             for piece in range(len(entry.pieces)):
-                yield self._read(group, manifest.instance, partial(group.manager.store.piece, manifest, index, piece))
+                yield self._read(
+                    group, manifest.instance, partial(group.checkpoints.store.piece, manifest, index, piece)
+                )
 
     def _read(self, group: Group, instance: int, read: Callable[[], T]) -> T:
         try:
             return read()
         except (DamagedCheckpoint, OSError) as error:
             if self._groups.first.closed:
-                raise self._groups.first.gone() from error
+                raise self._groups.first.state.gone() from error
             if isinstance(error, DamagedCheckpoint):  # otherwise an idle group would offer it to each later backup
-                group.later(0, partial(group.manager.spoiled, instance, str(error)))
-            why = group.gone() if group.closed else error
+                group.tasks.background.soon(partial(group.checkpoints.spoiled, instance, str(error)))
+            why = group.state.gone() if group.closed else error
             raise BackupFailed(
                 f"node {group.node_id} cannot read its checkpoint of {group_text(group.name)}: {why}. Try again, or try "
                 "another node"

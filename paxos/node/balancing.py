@@ -9,18 +9,16 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
-from paxos.errors import ConfigError, NotAvailable, PaxosError
-from paxos.tasks.completion import Completion, complete, complete_with, nanoseconds
+from paxos.errors import ConfigError, NotAvailable
+from paxos.group.group import Group
+from paxos.system.group_table import GroupTable
+from paxos.tasks.completion import Completion, nanoseconds
 from paxos.tasks.messages import SpareMe
+from paxos.tasks.runner import Tasks
 
-if TYPE_CHECKING:
-    from paxos.engine._node_base import NodeBase
-    from paxos.group.group import Group
-    from paxos.system.group_table import GroupTable
-
-__all__ = ["Spreading"]
+__all__ = ["Balancer"]
 
 #: ns for which a node gets no groups after it has handed over all its own.
 SPARED: Final = 60 * 10**9
@@ -35,15 +33,16 @@ BUSY: Final = 100
 PERIOD: Final = 10 * 10**9
 
 
-class Spreading:
+class Balancer:
     """Spreads the ``groups`` of one node. Use it on the applying thread, except for ``transfer_all``."""
 
-    def __init__(self, engine: NodeBase, first: Group, table: GroupTable, groups: Mapping[int, Group]) -> None:
-        self._engine = engine
+    def __init__(self, first: Group, table: GroupTable, groups: Mapping[int, Group], tasks: Tasks) -> None:
+        self._engine = engine = first.engine
+        self._tasks = tasks
         self._first = first
         self._table = table
         self._groups = groups
-        self._level: list[int] | None = None  # the candidates when the masterships were last found well spread
+        self._balanced_for: list[int] | None = None  # the candidates when the masterships were last found well spread
         # For the busy or other groups of some voters, by node: how many it led before it was to take over some, and when.
         self._given: dict[tuple[tuple[int, ...], bool], dict[int, tuple[int, int]]] = {}
         self._spared: dict[int, int] = {}  # by node: until when it wants no groups
@@ -52,15 +51,15 @@ class Spreading:
         self._measure_at = 0
         first.peers.on(SpareMe, lambda node, message: self._spared.update({node: engine.now() + SPARED}))
 
-    def tick(self, stirred: bool) -> None:
-        """Call this every second. ``stirred`` says whether a mastership may have changed."""
+    def balance(self, active: bool) -> None:
+        """Call this every second. ``active`` says whether a mastership may have changed."""
         now = self._engine.now()
         if now >= self._measure_at:
             self._measure_at = now + PERIOD
-            stirred |= self._measure()
-        up = self.willing()
-        if up != self._level or stirred:
-            self._level = up
+            active |= self._measure()
+        up = self._willing()
+        if up != self._balanced_for or active:
+            self._balanced_for = up
             pools: dict[tuple[int, ...], dict[int, Group]] = {}
             for id_, group in self._groups.items():
                 if id_ in self._table.rows:
@@ -71,7 +70,7 @@ class Spreading:
 
     def _measure(self) -> bool:
         """Finds the busy groups. Returns whether they have changed."""
-        before, self._applied = self._applied, {id_: group.applied for id_, group in self._groups.items()}
+        before, self._applied = self._applied, {id_: group.applied for id_, group in self._groups.items() if id_}
         was, self._busy = self._busy, set()
         for id_, applied in self._applied.items():
             if applied - before.get(id_, applied) >= (BUSY // 4 if id_ in was else BUSY):
@@ -91,54 +90,37 @@ class Spreading:
         surplus = (led[me] - led[to]) // 2
         gives = bool(mine) and surplus > len(counted) // 20
         if gives or vain:
-            self._level = None
+            self._balanced_for = None
         if gives:
             given[to] = led[to], now
             for group in mine[: min(surplus, MOST)]:
-                group.give_to(to)
+                group.engine.transfer(to, False)
         return gives
 
-    def willing(self) -> list[int]:
+    def _willing(self) -> list[int]:
         """Returns the connected nodes that may get groups."""
         now, peers = self._engine.now(), self._engine.status()["peers"]
         return [node for node, connected in peers.items() if connected and now >= self._spared.get(node, 0)]
 
     def transfer_all(self, completion: Completion, node_id: int, timeout: float) -> None:
         """Hands over all masterships of this node; see :meth:`paxos.Node.transfer_all`. May be called on any thread."""
-        others = [voter for voter in self._first.changes.present().voters if voter != self._first.node_id]
+        others = [voter for voter in self._first.members.present().voters if voter != self._first.node_id]
         if node_id and node_id not in others:
             raise ConfigError(f"node_id={node_id}: the masterships can be handed over to the nodes {others}")
         for node in others:
             self._first.peers.send(node, SpareMe())
-        self._first.retry(_Leaving(self, completion, node_id, timeout), 0)
+        self._tasks.start(self._transfer_all(node_id, self._tasks.now() + nanoseconds(timeout)), completion)
 
-
-class _Leaving:
-    """A call of ``transfer_all``."""
-
-    def __init__(self, spreading: Spreading, completion: Completion, to: int, timeout: float) -> None:
-        self._spreading = spreading
-        self._first = spreading._first
-        self._completion = completion
-        self._to = to
-        self._until = self._first.now() + nanoseconds(timeout)
-        self._attempts: Counter[Group] = Counter()
-
-    def go(self) -> None:
-        led = [group for group in (self._first, *self._spreading._groups.values()) if group.leads()]
-        if not led or self._completion.done():
-            complete(self._completion, None)
-        elif self._first.now() >= self._until:
-            name = repr(led[-1].name) if led[-1].name else "the first one"
-            self.end(NotAvailable(f"no other voter has taken over {len(led)} groups in time, such as {name}"))
-        else:
-            wanted = [self._to] if self._to else self._spreading.willing()
+    async def _transfer_all(self, to: int, deadline: int) -> None:
+        attempts: Counter[Group] = Counter()
+        while led := [group for group in self._groups.values() if group.leads()]:
+            if self._tasks.now() >= deadline:
+                name = repr(led[-1].name) if led[-1].name else "the first one"
+                raise NotAvailable(f"no other voter has taken over {len(led)} groups in time, such as {name}")
+            wanted = [to] if to else self._willing()
             # Groups that nobody takes must not keep the others from their turn.
-            for group in sorted(led, key=self._attempts.__getitem__)[:MOST]:
-                nodes = [node for node in wanted if node in group.changes.members.voters] or [0]
-                group.give_to(nodes[self._attempts[group] // ATTEMPTS % len(nodes)], any_priority=True)
-                self._attempts[group] += 1
-            self._first.retry(self, 0.05)
-
-    def end(self, error: PaxosError) -> None:
-        complete_with(self._completion, error)
+            for group in sorted(led, key=attempts.__getitem__)[:MOST]:
+                nodes = [node for node in wanted if node in group.members.now.voters] or [0]
+                group.engine.transfer(nodes[attempts[group] // ATTEMPTS % len(nodes)], True)
+                attempts[group] += 1
+            await self._tasks.sleep(0.05)

@@ -3,16 +3,14 @@
 from __future__ import annotations
 
 import itertools
-from collections.abc import Callable
-from functools import partial
-from typing import TYPE_CHECKING, Final
+from collections.abc import Mapping
+from typing import Final
 
-if TYPE_CHECKING:
-    from collections.abc import Mapping
+from paxos.checkpoints.manager import CheckpointManager
+from paxos.engine._node_base import NodeBase
+from paxos.group.group import Group
 
-    from paxos.group.group import Group
-
-__all__ = ["Saves"]
+__all__ = ["CheckpointTurns"]
 
 #: The largest number of timed checkpoints that begin in one second.
 TIMED: Final = 20
@@ -20,58 +18,61 @@ TIMED: Final = 20
 AT_ONCE: Final = 4
 
 
-class Saves:
-    """Gives the groups their turns to make checkpoints. Use it on the applying thread only.
+class CheckpointTurns:
+    """Gives the ``running`` groups their turns to make checkpoints. Use it on the applying thread only."""
 
-    ``groups`` are the groups of the node, except the first one. ``holder`` returns the id of the group that holds back the
-    deletion of old log. ``poke`` makes the applying thread call ``go_on`` soon.
-    """
-
-    def __init__(
-        self, groups: Mapping[int, Group], holder: Callable[[], int | None], poke: Callable[[], object]
-    ) -> None:
-        self._groups = groups
-        self._holder = holder
-        self._poke = poke
+    def __init__(self, engine: NodeBase, running: Mapping[int, Group]) -> None:
+        self._engine = engine
+        self._running = running
         self._untimed: list[int] = []  # groups that have their turn for a timed checkpoint before all others
         self._busy: list[Group] = []  # groups that make a checkpoint
-        self.waiting: dict[int, None] = {}  # ids of the groups whose checkpoint waits until others are made
+        #: The ids of the groups whose checkpoint waits until others are made.
+        self.waiting: dict[int, None] = {}
 
-    def add(self, id_: int, group: Group) -> None:
-        """Lets a new group take part."""
-        group.manager.may_begin = partial(self._may_begin, id_, group)
+    def oldest_log_user(self) -> CheckpointManager:
+        """Returns the checkpoints of the group that needs the oldest part of the log."""
+        return self._running.get(self._engine.status()["holder"] or 0, self._running[0]).checkpoints
 
-    def begin_timed(self) -> None:
-        """Makes some of the timed checkpoints that are due. Call this every second."""
-        self._untimed = self._untimed or list(self._groups)
+    def start_if_due(self) -> None:
+        """Begins the checkpoints that cannot wait for ``start_timed``. Call this often while values arrive."""
+        self._running[0].checkpoints.look()
+        if len(self._running) > 1:
+            self.oldest_log_user().look()
+
+    def start_timed(self) -> None:
+        """Begins some of the checkpoints that are due although the log is short. Call this every second."""
+        if not self._running[0].checkpoints.timed:  # all groups have the same policy
+            return
+        self._untimed = self._untimed or list(self._running)
         begun = 0
         while self._untimed and begun < TIMED:
-            group = self._groups.get(self._untimed.pop())
-            begun += group is not None and group.manager.look()
+            group = self._running.get(self._untimed.pop())
+            begun += group is not None and group.checkpoints.look()
 
     def _crowded(self) -> bool:
         """Whether enough groups are making a checkpoint.
 
         If one of these checkpoints hangs, the others would probably hang, too. Then no caller waits longer for them.
         """
-        self._busy = [group for group in self._busy if group.manager.under_way and not group.closed]
-        return len(self._busy) >= AT_ONCE and not any([group.manager.hangs for group in self._busy])
+        self._busy = [group for group in self._busy if group.checkpoints.under_way and not group.closed]
+        return len(self._busy) >= AT_ONCE and not any([group.checkpoints.hangs for group in self._busy])
 
-    def _may_begin(self, id_: int, group: Group) -> bool:
-        """Returns whether a group may make a checkpoint now. If not, ``go_on`` continues it later."""
-        if self._crowded() and id_ != self._holder():
+    def may_begin(self, id_: int) -> bool:
+        """Returns whether a group may make a checkpoint now. If not, ``start_waiting`` begins the checkpoint later."""
+        group = self._running[id_]
+        if self._crowded() and group.checkpoints is not self.oldest_log_user():
             self.waiting[id_] = None
             return False
         self._busy.append(group)
         return True
 
-    def go_on(self) -> None:
+    def start_waiting(self) -> None:
         """Begins checkpoints that have waited for others."""
         for id_ in list(itertools.islice(self.waiting, AT_ONCE)):
             if self._crowded():
                 return
             del self.waiting[id_]
-            if (group := self._groups.get(id_)) is not None:
-                group.manager.go_on()
+            if (group := self._running.get(id_)) is not None:
+                group.checkpoints.go_on()
         if self.waiting and not self._crowded():
-            self._poke()
+            self._engine.poke()

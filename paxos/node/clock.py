@@ -17,14 +17,11 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
+from paxos.group.group import Group
 from paxos.tasks.messages import AskClocks, Clocks
-
-if TYPE_CHECKING:
-    from paxos.engine._node_base import NodeBase
-    from paxos.group.group import Group
-    from paxos.tasks.background import Background
+from paxos.tasks.runner import Tasks
 
 __all__ = ["Clock"]
 
@@ -53,16 +50,15 @@ class Clock:
 
     def __init__(
         self,
-        engine: NodeBase,
         first: Group,
-        background: Background,
+        tasks: Tasks,
         wall: Callable[[], int],
         leads: Callable[[], bool],
         started: Callable[[], object],
     ) -> None:
-        self._engine = engine
+        self._engine = first.engine
         self._first = first
-        self._background = background
+        self._tasks = tasks
         self._wall = wall
         self._leads = leads
         self._started = started
@@ -83,7 +79,7 @@ class Clock:
         """Makes the clock run soon."""
         if not self._wanted:
             self._wanted = True
-            self._background.later(0, self._tick)
+            self._tasks.start(self._keep_running())
 
     def saw(self, stamp: int) -> None:
         """Notes the time of an applied instance."""
@@ -101,9 +97,14 @@ class Clock:
         if before is None:
             self._started()
 
-    def _tick(self) -> None:
-        self._background.later(0.05 if self._epoch is None else 1, self._tick)
-        for node in self._first.changes.members.ids:
+    async def _keep_running(self) -> None:
+        while True:
+            pause = 0.05 if self._epoch is None else 1
+            self._first.guard(self._compare_clocks)
+            await self._tasks.sleep(pause)
+
+    def _compare_clocks(self) -> None:
+        for node in self._first.members.now.ids:
             if node != self._first.node_id:
                 self._first.peers.send(node, AskClocks(self._engine.now()))
         if self._epoch is None:
@@ -125,7 +126,7 @@ class Clock:
 
     def _voters(self) -> tuple[int, list[int], int]:
         """Returns the epoch of the own wall clock, those of the voters with the latest first, and the size of a majority."""
-        now, voters = self._engine.now(), self._first.changes.members.voters
+        now, voters = self._engine.now(), self._first.members.now.voters
         own = self._wall() - now
         self._walls[self._first.node_id] = own, now
         walls = [wall for node, (wall, at) in self._walls.items() if node in voters and now - at < FRESH]
@@ -144,7 +145,7 @@ class Clock:
                 self._set(own if self._least is None else self._least)
             return
         patience = FOR_ALL if walls[0] - walls[majority - 1] <= FAR else IN_DOUBT
-        if len(walls) == len(self._first.changes.members.voters) or now - self._waits_since >= patience:
+        if len(walls) == len(self._first.members.now.voters) or now - self._waits_since >= patience:
             self._set(walls[majority - 1])
 
     def _asked(self, node: int, question: AskClocks) -> None:
@@ -160,5 +161,5 @@ class Clock:
         self._walls[node] = wall - now, now
         if self._epoch is None:
             self._set(time - now) if time else self._try_to_start()
-        elif time and node == self._first.master_id:
+        elif time and node == self._first.mastership.master_id:
             self._set(max(time - now, min(self._epoch, time - asked)))

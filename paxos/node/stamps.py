@@ -6,20 +6,16 @@ Every node does this for all its groups, so a new master stamps its first batch 
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING, Final
+from collections.abc import Callable, Mapping
+from typing import Final, Protocol
 
 from paxos.errors import PaxosError
+from paxos.group.group import Group
 from paxos.machine.inspection import UNVERSIONED
 from paxos.node.clock import Clock
 from paxos.system.records import EMPTY
 from paxos.tasks.completion import NOBODY
-
-if TYPE_CHECKING:
-    from paxos.engine._node_base import NodeBase
-    from paxos.group.group import Group
-    from paxos.node.versions import Versions
-    from paxos.tasks.background import Background
+from paxos.tasks.runner import Tasks
 
 __all__ = ["Stamps"]
 
@@ -31,30 +27,44 @@ AGAIN: Final = 0.25
 APART: Final = 0.002
 
 
+#: The arguments of the engine's ``stamps`` with which each group begins.
+NO_STAMPS: Final = (False, 0, False)
+
+
+class Rules(Protocol):
+    """The versions of the rules; see :class:`paxos.node.versions.Versions`."""
+
+    formed: bool
+
+    def wanted(self, kind: str) -> int: ...
+
+
 class Stamps:
-    """The stamps of all ``groups()`` of a node. Use it on the applying thread only."""
+    """The stamps of all ``running`` groups of a node. Use it on the applying thread only."""
 
     def __init__(
-        self,
-        engine: NodeBase,
-        versions: Versions,
-        background: Background,
-        groups: Callable[[], Iterable[Group]],
-        wall: Callable[[], int],
+        self, first: Group, running: Mapping[int, Group], tasks: Tasks, versions: Rules, wall: Callable[[], int]
     ) -> None:
-        self._engine = engine
+        self._tasks = tasks
         self._versions = versions
-        self._groups = groups
+        self._running = running
+        self._told: dict[int, tuple[bool, int, bool]] = {}  # by group: what the engine was told last
+        self._timers: dict[int, int] = {}  # by group: the time in ns at which its stamp is checked again
         self.clock = Clock(
-            engine, versions.first, background, wall, lambda: any(group.leads() for group in groups()), self.look_at_all
+            first, tasks, wall, lambda: any(group.leads() for group in running.values()), self.update_all
         )
 
-    def look_at_all(self) -> None:
-        """Call this after the version of a kind has changed."""
-        for number, group in enumerate(self._groups()):
-            self.look(group, SOON + number * APART)
+    def forget(self, group: Group) -> None:
+        """Call this when a group is closed."""
+        self._told.pop(group.id, None)
+        self._timers.pop(group.id, None)
 
-    def look(self, group: Group, least: float = SOON) -> None:
+    def update_all(self) -> None:
+        """Call this after the version of a kind has changed."""
+        for number, group in enumerate(self._running.values()):
+            self.update(group, SOON + number * APART)
+
+    def update(self, group: Group, least: float = SOON) -> None:
         """Call this after the agreed state of a group has changed. A timer waits at least for ``least`` seconds."""
         agreed, formed = group.agreed, self._versions.formed
         if agreed.time:
@@ -65,7 +75,10 @@ class Stamps:
         now = self.clock.now()
         version = self._versions.wanted(group.kind)
         waits = (bool(agreed.timed) and (not formed or now is None)) or (agreed.known != UNVERSIONED and not formed)
-        group.stamp(timed and now is not None, version if version > agreed.in_force else 0, waits)
+        stamps = timed and now is not None, version if version > agreed.in_force else 0, waits
+        if stamps != self._told.get(group.id, NO_STAMPS):
+            self._told[group.id] = stamps
+            group.engine.stamps(*stamps)
         if (left := self._left(group)) is not None:
             self._set_timer(group, max(left if left < 1 else left / 2, least))  # the clock may be corrected meanwhile
 
@@ -76,20 +89,23 @@ class Stamps:
             return None
         if self._versions.wanted(group.kind) > agreed.in_force:
             return 0
-        return None if agreed.due is None or now is None or not group.stamped[0] else (agreed.due - now) / 1e9
+        timed, _, _ = self._told.get(group.id, NO_STAMPS)
+        return None if agreed.due is None or now is None or not timed else (agreed.due - now) / 1e9
 
     def _set_timer(self, group: Group, seconds: float) -> None:
-        at = self._engine.now() + int(seconds * 1e9)
-        if group.timer is None or at < group.timer:
-            group.timer = at
-            group.later(seconds, lambda: self._ring(group) if group.timer == at else None)
+        at = self._tasks.now() + int(seconds * 1e9)
+        if at < self._timers.get(group.id, at + 1):
+            self._timers[group.id] = at
+            self._tasks.background.later(seconds, lambda: self._stamp_if_due(group, at))
 
-    def _ring(self, group: Group) -> None:
-        group.timer = None
+    def _stamp_if_due(self, group: Group, timer: int) -> None:
+        if group.closed or self._timers.get(group.id) != timer:
+            return  # an earlier timer has replaced this one
+        del self._timers[group.id]
         left = self._left(group)
         if left is None:
             return
         if left <= 0 and group.leads():
             with contextlib.suppress(PaxosError):  # the next timer tries again
-                group.submit_record(NOBODY, EMPTY, 1)
-        self.look(group, AGAIN if left <= 0 else SOON)
+                group.proposals.submit_record(NOBODY, EMPTY, 1)
+        self.update(group, AGAIN if left <= 0 else SOON)

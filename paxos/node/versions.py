@@ -11,21 +11,17 @@ import contextlib
 import logging
 import sys
 from collections.abc import Callable, Iterable, Mapping
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
-from paxos.errors import PaxosError
+from paxos.errors import NotAvailable, OutcomeUnknown, PaxosError, VersionRefused
+from paxos.group.group import Group
 from paxos.machine.inspection import UNVERSIONED, Span, fingerprint
 from paxos.node.stamps import Stamps
-from paxos.node.upgrading import Upgrading
 from paxos.system.agreed import FIRST
-from paxos.system.records import Incarnation, Knows
-from paxos.tasks.completion import NOBODY
+from paxos.system.records import EMPTY, Incarnation, Knows, Raise
+from paxos.tasks.completion import NOBODY, Completion, nanoseconds
 from paxos.tasks.messages import AskReport, Report
-
-if TYPE_CHECKING:
-    from paxos.engine._node_base import NodeBase
-    from paxos.group.group import Group
-    from paxos.tasks.background import Background
+from paxos.tasks.runner import Task, Tasks
 
 __all__ = ["Versions"]
 
@@ -33,111 +29,114 @@ logger = logging.getLogger("paxos")
 
 #: Seconds until a row that was not chosen is proposed again, and between two attempts of the option auto_upgrade.
 AGAIN: Final = 0.5
+#: Seconds between two checks while an upgrade waits.
+PAUSE: Final = 0.05
+#: An upgrade waits at most this many ns for members that have just started, or that apply slowly.
+PATIENCE: Final = 5 * 10**9
 #: No node has this id.
 NO_NODE: Final = 0xFFFF_FFFF
 _PYTHON: Final = f"{sys.hexversion:x}-{sys.flags.optimize}"
 
 
 class Versions:
-    """The versions of all ``groups()`` of a node. Use it on the applying thread, except where a method says otherwise.
+    """The versions of all ``running`` groups of a node. Use it on the applying thread, except where a method says otherwise.
 
-    ``known`` has the versions that the code of this node knows, by kind. ``wall()`` reads the wall clock in ns.
+    ``known`` has the versions that the code of this node knows, by kind. ``wall()`` reads the wall clock in ns. ``automatic``
+    is the option auto_upgrade. With ``compares``, the node compares its code with that of the other nodes.
     """
 
     def __init__(
         self,
-        engine: NodeBase,
         first: Group,
-        background: Background,
-        groups: Callable[[], Iterable[Group]],
+        running: Mapping[int, Group],
+        tasks: Tasks,
         known: Mapping[str, Span],
         wall: Callable[[], int],
+        *,
+        automatic: bool,
+        compares: bool,
     ) -> None:
-        self._engine = engine
-        self.first = first
+        self._engine = first.engine
+        self._first = first
+        self._tasks = tasks
         self.known = {FIRST: first.agreed.known, **known}
-        self.formed = False
-        #: Whether ``turn`` must be called after the next events.
+        #: Whether this node has formed or joined a cluster.
+        self.formed = self._engine.found()[0]
+        #: Whether ``continue_start`` must be called after the next events.
         self.starting = True
-        #: The option auto_upgrade.
-        self.automatic = False
-        #: Whether nodes compare their code.
-        self.compares = False
-        #: The newest answer of each node.
-        self.reports: dict[int, Report] = {}
-        self._incarnation: str = engine.status()["incarnation"]
-        self._founds = False  # whether this process has formed the cluster, and no value was chosen since
+        self._automatic = automatic
+        self._compares = compares
+        self._reports: dict[int, Report] = {}  # the newest answer of each node
+        self._incarnation: str = self._engine.status()["incarnation"]
+        self._founds = not self.formed  # whether this process forms the cluster, and no value was chosen since
         self._goal: int | None = None  # after this many instances, the node has caught up
         self._code: dict[str, tuple[Span, str]] = {}
         self._differing: set[tuple[int, str, str]] = set()
         self._seen: object = None
         self._admitted = 0
-        self._reporting = False
-        self._upgrading: Upgrading | None = None
-        self.stamps = Stamps(engine, self, background, groups, wall)
-        first.versions = self
+        self._reporting: Task | None = None
+        self.stamps = Stamps(first, running, tasks, self, wall)
         first.peers.on(AskReport, self._receive)
         first.peers.on(Report, self._receive)
-        first.changes.watch(lambda members: self._admit())
+        first.members.watch(lambda members: self._admit())
 
     # -- any thread
 
     def members(self) -> list[Incarnation]:
-        return [(member.node_id, member.incarnation) for member in self.first.changes.present().members]
+        return [(member.node_id, member.incarnation) for member in self._first.members.present().members]
 
     def held_back(self, kinds: Iterable[str]) -> list[int]:
         """Returns the members that do not know the highest version that another member knows, for one of these kinds."""
         found: set[int] = set()
         for kind in kinds:
             own = self.known.get(kind, UNVERSIONED)[1]
-            if self.first.agreed.rows or own > 1:
-                highs = {node: high for node, (_, high) in self.first.agreed.spans(kind, self.members()).items()}
+            if self._first.agreed.rows or own > 1:
+                highs = {node: high for node, (_, high) in self._first.agreed.spans(kind, self.members()).items()}
                 found |= {node for node, high in highs.items() if high < max(own, *highs.values())}
         return sorted(found)
 
     # -- the start
 
-    def begin(self, formed: bool) -> None:
-        """Call this with what the log says, before the engine starts."""
-        self._founds = not formed
-        self._note_code(self.first)
-        self.formed = formed
-        self.look(self.first)
-        if self.automatic:
-            self.first.later(AGAIN, self._upgrade_by_itself)
+    def begin(self, first: Group) -> None:
+        """Call this after the first group has restored its state, before the engine starts."""
+        self._note_code(first)
+        self._update(first)
+        if self._automatic:
+            self._tasks.start(self._upgrade_when_possible())
 
-    def turn(self) -> None:
+    def continue_start(self) -> None:
         """Finds out whether the cluster is formed. After this node has caught up, reports its row and compares its code."""
-        first = self.first
-        if not self.formed and first.changes.members.members and self._engine.status()["formed"]:
+        first = self._first
+        if not self.formed and first.members.now.members and self._engine.status()["formed"]:
             self.formed = True
-            self.look(first)
-        if self._goal is None and first.settled:
+            self._update(first)
+        if self._goal is None and first.mastership.settled:
             status = self._engine.status()
             self._goal = max(status["chosen"], status["heard_chosen"])
         if self.formed and self._goal is not None and (first.applied + 1 >= self._goal or first.error is not None):
             self.starting = False
-            self.look(first)
-            if self.compares:
-                self._compare(5)
+            self._update(first)
+            if self._compares:
+                self._tasks.start(self._compare_code())
 
-    def _compare(self, attempts: int) -> None:
-        """Asks until all members have answered. Some connections may not be open yet."""
-        if attempts and set(self.first.changes.members.ids) - {self.first.node_id, *self.reports}:
-            self.ask()
-            self.first.later(AGAIN, lambda: self._compare(attempts - 1))
+    async def _compare_code(self) -> None:
+        """Asks a few times, until all members have answered. Some connections may not be open yet."""
+        for _ in range(5):
+            if not set(self._first.members.now.ids) - {self._first.node_id, *self._reports}:
+                return
+            self._ask()
+            await self._tasks.sleep(AGAIN)
 
     def add(self, group: Group) -> None:
-        """Call this for each started group besides the first one."""
-        group.versions = self
+        """Call this after a named group has restored its state, before it starts."""
         if group.error is None and group.kind not in self._code:
             self._note_code(group)
-            if self.compares and not self.starting:
-                self.ask()
-        self.stamps.look(group)
+            if self._compares and not self.starting:
+                self._ask()
+        self.stamps.update(group)
 
     def _note_code(self, group: Group) -> None:
-        classes = sorted(group.agreed.classes.items()) if self.compares else ()
+        classes = sorted(group.agreed.classes.items()) if self._compares else ()
         self._code[group.kind] = group.agreed.known, "".join([fingerprint(kind) for _, kind in classes])
 
     # -- changes of the agreed state
@@ -148,53 +147,55 @@ class Versions:
             # A new cluster has no old state, so it begins with the newest rules.
             status = self._engine.status()
             self._founds = (
-                status["commits"] == status["first_kept"] == self.first.changes.present().version == 0
-                and (self.first.node_id, self._incarnation) in self.members()
+                status["commits"] == status["first_kept"] == self._first.members.present().version == 0
+                and (self._first.node_id, self._incarnation) in self.members()
             )
             if self._founds:
                 return self.known[FIRST][1]
-        return self.first.agreed.version_of(kind)
+        return self._first.agreed.version_of(kind)
 
-    def look(self, group: Group) -> None:
-        """Call this after the agreed state of a group has changed."""
-        agreed = self.first.agreed
+    def notice(self, group: Group) -> None:
+        """Call this after a group has handled events. Its agreed state may have changed."""
+        if group.agreed.news and not group.applier.applying:
+            group.agreed.clear_news()
+            self._update(group)
+
+    def _update(self, group: Group) -> None:
+        agreed = self._first.agreed
         seen = self.formed, self.starting, agreed.in_force, agreed.kinds, agreed.rows
         if seen == self._seen:
-            self.stamps.look(group)
+            self.stamps.update(group)
             return
         self._seen = seen
-        self.stamps.look_at_all()  # first: a row promises that this node stamps its batches
+        self.stamps.update_all()  # first: a row promises that this node stamps its batches
         self._admit()
-        self._report()
+        if (self._reporting is None or self._reporting.done()) and self._must_report():
+            self._reporting = self._tasks.start(self._report())
 
     @property
     def reported(self) -> bool:
         """Whether the first group has the row of this node, or needs none."""
-        rows = self.first.agreed.rows
+        rows = self._first.agreed.rows
         if not rows and set(self.known.values()) == {UNVERSIONED}:
             return True
-        return rows.get(self.first.node_id) == Knows(self.first.node_id, self._incarnation, self.known)
+        return rows.get(self._first.node_id) == Knows(self._first.node_id, self._incarnation, self.known)
 
-    def _report(self) -> None:
+    def _must_report(self) -> bool:
+        return not (self.starting or self.reported or self._first.error is not None)
+
+    async def _report(self) -> None:
         """Proposes the row of this node, until it is chosen."""
-        if self._reporting or self.starting or self.reported or self.first.error is not None:
-            return
-
-        def again() -> None:
-            self._reporting = False
-            self._report()
-
-        self._reporting = True
-        self.first.later(AGAIN, again)
-        row = Knows(self.first.node_id, self._incarnation, self.known)
-        with contextlib.suppress(PaxosError):
-            self.first.submit_record(NOBODY, row.encode(), AGAIN)
+        while self._must_report():
+            row = Knows(self._first.node_id, self._incarnation, self.known)
+            with contextlib.suppress(PaxosError):  # the next round tries again
+                self._first.proposals.submit_record(NOBODY, row.encode(), AGAIN)
+            await self._tasks.sleep(AGAIN)
 
     def _admit(self) -> None:
         """Lets a learner become a voter only if it knows the versions in force."""
-        agreed, admitted = self.first.agreed, 0
+        agreed, admitted = self._first.agreed, 0
         if agreed.in_force > 1 or agreed.kinds:
-            learners = [(m.node_id, m.incarnation) for m in self.first.changes.members.members if m.role == "learner"]
+            learners = [(m.node_id, m.incarnation) for m in self._first.members.now.members if m.role == "learner"]
             unable = {
                 node
                 for kind in (FIRST, *agreed.kinds)
@@ -206,36 +207,139 @@ class Versions:
             self._admitted = admitted
             self._engine.promote_only(admitted)
 
-    def _upgrade_by_itself(self) -> None:
-        self.first.later(AGAIN, self._upgrade_by_itself)
-        idle = self.first.leads() and self._upgrading not in self.first.retrying
-        agreed = self.first.agreed
-        if idle and (agreed.format < agreed.newest_format or agreed.possible(self.members())):
-            self._upgrading = Upgrading(self, NOBODY, 5)
+    # -- upgrades
+
+    def upgrade(self, completion: Completion, timeout: float) -> None:
+        """Raises the format of the cluster, and then the versions of the rules. May be called on any thread.
+
+        ``completion`` gets the version of the first group, or an error.
+        """
+        self._tasks.start(self._upgrade(self._tasks.now() + nanoseconds(timeout)), completion)
+
+    async def _upgrade_when_possible(self) -> None:
+        agreed = self._first.agreed
+        while True:
+            await self._tasks.sleep(AGAIN)
+            if self._first.leads() and (agreed.format < agreed.newest_format or agreed.possible(self.members())):
+                try:
+                    await self._upgrade(self._tasks.now() + PATIENCE)
+                except PaxosError as error:
+                    logger.debug("the automatic upgrade will be tried again: %s", error)
+
+    async def _upgrade(self, deadline: int) -> int:
+        try:
+            await self._raise_format(deadline)
+            await self._raise_versions(deadline)
+        except PaxosError as error:
+            if self._tasks.closed:
+                raise OutcomeUnknown(f"{error}. Call upgrade() again at another node") from error
+            raise
+        return self._first.agreed.in_force
+
+    async def _raise_format(self, deadline: int) -> None:
+        if not await self._poll(lambda: not self.starting, deadline):
+            raise NotAvailable("this node has not caught up with a master in time, so nothing was upgraded")
+        await self._commit(EMPTY, deadline)  # afterwards this node knows the newest members, rows and format
+        agreed = self._first.agreed
+        if agreed.format < (newest := agreed.newest_format):
+            await self._ask_for_format(newest, deadline)
+            await self._commit(Raise([], newest).encode(), deadline)
+
+    async def _ask_for_format(self, newest: int, deadline: int) -> None:
+        begun = self._tasks.now()
+
+        def missing() -> list[int]:
+            able = {node for node, report in self._reports.items() if report.asked >= begun and report.format >= newest}
+            return [node for node, _ in self.members() if node not in {self._first.node_id, *able}]
+
+        if not await self._poll(lambda: not missing(), self._patience(deadline), asking=True):
+            raise VersionRefused(
+                f"the nodes {missing()} are down, or run an older release of paxos. Nothing was upgraded. Start them with "
+                "this release, or remove them. Then upgrade again"
+            )
+
+    async def _raise_versions(self, deadline: int) -> None:
+        agreed = self._first.agreed
+
+        def held_back() -> list[int]:
+            return self.held_back({*self.known, *(kind for row in agreed.rows.values() for kind in row.spans)})
+
+        await self._poll(lambda: self.reported and not held_back(), self._patience(deadline))
+        kinds = agreed.kinds
+        if raised := agreed.possible(members := self.members()):
+            await self._commit(Raise(members).encode(), deadline)
+            for kind in raised:
+                where = f" for the kind {kind!r}" if kind else ""
+                logger.warning("version %d of the rules is in force%s", agreed.version_of(kind), where)
+        if agreed.kinds != kinds:
+            await self._wait_for_masters(deadline)
+        if nodes := held_back():
+            raise VersionRefused(
+                f"the nodes {nodes} hold the newest version back: their code does not know it, or they have not run since it "
+                "was installed. Start them with the new code, or remove them. Then upgrade again"
+            )
+
+    async def _wait_for_masters(self, deadline: int) -> None:
+        """Waits until the other nodes know the new versions. Their stamps bring the versions to the groups that they lead."""
+        applied = self._first.applied
+
+        def all_informed() -> bool:
+            informed = {node for node, report in self._reports.items() if report.applied >= applied}
+            return all(node in informed for node, up in self._engine.status()["peers"].items() if up)
+
+        await self._poll(all_informed, self._patience(deadline), asking=True)
+
+    async def _commit(self, record: bytes, deadline: int) -> None:
+        """Proposes a record until it is applied. It does no harm if the record is applied twice."""
+        async for _ in self._tasks.attempts(deadline, first=PAUSE, most=PAUSE):
+            if (refusal := self._first.state.refusal()) is not None:
+                raise refusal
+            try:
+                await self._first.proposals.commit(record, deadline)
+            except PaxosError as error:
+                last = error
+            else:
+                return
+        raise OutcomeUnknown(f"the upgrade was not finished: {last}. You may repeat it")
+
+    def _patience(self, deadline: int) -> int:
+        """Returns the time until which a step of an upgrade may wait for other members."""
+        now = self._tasks.now()
+        return now + min(PATIENCE, (deadline - now) // 2)
+
+    async def _poll(self, condition: Callable[[], bool], deadline: int, *, asking: bool = False) -> bool:
+        """Returns whether a condition holds by the deadline. With ``asking``, asks the members for reports meanwhile."""
+        async for _ in self._tasks.attempts(deadline, first=PAUSE, most=PAUSE):
+            if condition():
+                return True
+            if asking:
+                self._ask()
+        return False
 
     # -- messages
 
-    def ask(self) -> None:
+    def _ask(self) -> None:
         """Asks all members for a report."""
-        for node in self.first.changes.members.ids:
-            if node != self.first.node_id:
+        for node in self._first.members.now.ids:
+            if node != self._first.node_id:
                 self._send(node, AskReport, self._engine.now())
 
     def _send(self, node: int, kind: type[Report], asked: int) -> None:
-        self.first.peers.send(
-            node, kind(asked, self.first.agreed.newest_format, self.first.applied, _PYTHON, self._code)
+        self._first.peers.send(
+            node, kind(asked, self._first.agreed.newest_format, self._first.applied, _PYTHON, self._code)
         )
 
     def _receive(self, node: int, report: Report) -> None:
         if isinstance(report, AskReport):
+            self.notice(self._first)  # the answer must not report instances whose stamps the engine does not know
             self._send(node, Report, report.asked)
         elif report.asked <= self._engine.now():
-            self.reports[node] = report
+            self._reports[node] = report
         for kind, (span, code) in report.code.items() if report.python == _PYTHON else ():
             own_span, own = self._code.get(kind, (span, code))
             if span == own_span and code != own and (node, kind, code) not in self._differing:
                 self._differing.add((node, kind, code))
-                self.first.alarms.sound(
+                self._first.alarms.sound(
                     "code-differs",
                     "node %d runs other code for %s than this node, but names the same `versions`. If a value has another "
                     "effect there, the states of the nodes will differ for good. In this case, go back to the old code, and "

@@ -6,7 +6,7 @@ import os
 from typing import Any, Final
 
 from paxos.errors import NotAvailable, OutcomeUnknown, Overloaded
-from paxos.group.executing import in_doubt
+from paxos.node.executing import in_doubt
 from paxos.remote.link import Call, Link
 from paxos.tasks.completion import nanoseconds
 

@@ -24,8 +24,10 @@ import msgspec
 
 from paxos.errors import PaxosError
 from paxos.group import tokens
-from paxos.group.executing import Executing, Term, Timing
+from paxos.group.group import Group
 from paxos.group.tokens import Outcome, Session, Token
+from paxos.node.executing import Executing, Term, Timing
+from paxos.node.runtime import NodeRuntime
 from paxos.remote._requests import ProtocolError, RequestReader
 from paxos.remote.addresses import Endpoint, give_up
 from paxos.remote.listener import Listener
@@ -33,9 +35,7 @@ from paxos.remote.operators import COMMANDS, Operator, PublicNode
 from paxos.remote.replies import LARGEST, VERSION, encode
 
 if TYPE_CHECKING:
-    from paxos.group.group import Group
-    from paxos.node.groups import Groups
-    from paxos.tasks.completion import Completion
+    pass
 
 __all__ = ["Server"]
 
@@ -53,9 +53,9 @@ class Server:
     The clients of ``endpoint`` wait until ``start`` is called, in the event loop that will serve them.
     """
 
-    def __init__(self, endpoint: Endpoint, node: PublicNode, groups: Groups, here: bool) -> None:
+    def __init__(self, endpoint: Endpoint, node: PublicNode, runtime: NodeRuntime, here: bool) -> None:
         self.node = node
-        self.groups = groups
+        self.runtime = runtime
         self.here = here
         self.connections: set[_Connection] = set()
         self.commands: set[asyncio.Task[None]] = set()  # the commands of operators that are under way
@@ -163,7 +163,7 @@ class _Connection(asyncio.BufferedProtocol):
         reply = _Reply(self, words[1])
         self._under_way += 1
         try:
-            groups = self.server.groups
+            groups = self.server.runtime.groups
             group = groups.get(words[2].decode()) if words[2] else groups.first
             _CALLS[words[3]](group, reply, float(words[4]), *words[5:])
         except Exception as error:
@@ -230,6 +230,11 @@ class _Reply:
         self.form: Callable[[Any], object] | None = None
 
     @property
+    def runtime(self) -> NodeRuntime:
+        """The node that runs the call."""
+        return self._connection.server.runtime
+
+    @property
     def here(self) -> bool:
         """Whether this is the applying thread of the node."""
         return self._connection.server.here
@@ -281,7 +286,7 @@ def _names(owner: type | None) -> frozenset[str]:
 
 def _check(group: Group, machine: int, classes: bytes) -> None:
     """Raises TypeError if the state machine does not take the commands or queries of these classes."""
-    if not classes or (there := group.state_machine(machine)) is None:
+    if not classes or (there := group.proposals.machines.get(machine)) is None:
         return
     owner = there.commands_of
     for name in classes.decode().split():
@@ -295,22 +300,22 @@ def _propose(
 ) -> None:
     into = int(machine)
     _check(group, into, classes)
-    group.version_for((value,), into)  # the client may run other code
+    group.proposals.version_for((value,), into)  # the client may run other code
     if token:
-        tokens.propose(group, reply, value, Token.parse(token.decode()), timeout, into)
+        tokens.propose(group.proposals, reply, value, Token.parse(token.decode()), timeout, into)
     else:
-        group.submit(reply, value, timeout, into)
+        group.proposals.submit(reply, value, timeout, into)
 
 
 def _propose_many(group: Group, reply: _Reply, timeout: float, machine: bytes, classes: bytes, *values: bytes) -> None:
     _check(group, int(machine), classes)
-    group.version_for(values, int(machine))
-    group.submit_many(reply, values, timeout, int(machine))
+    group.proposals.version_for(values, int(machine))
+    group.proposals.submit_many(reply, values, timeout, int(machine))
 
 
 def _term(group: Group, reply: _Reply, timeout: float, length: bytes) -> None:
     reply.form = list
-    Timing(group, reply, timeout, float(length)).go()
+    Timing(reply.runtime, group, reply, timeout, float(length)).attempt()
 
 
 def _execute(
@@ -321,7 +326,7 @@ def _execute(
     if not 0 <= term.kept <= term.expiry < 1 << 63:
         raise PaxosError(f"{term} is no answer of the call TERM")
     _check(group, int(machine), classes)
-    Executing(group, reply, value, key, timeout, int(machine), term).go()
+    Executing(reply.runtime, group, reply, value, key, timeout, int(machine), term).attempt()
 
 
 def _read(
@@ -338,7 +343,7 @@ def _read(
     _check(group, int(machine), classes)
     group.reads.submit(
         reply, queries, single == b"1", int(machine), consistency.decode(), float(staleness) if staleness else None,
-        timeout, reply.here and not group.applying,
+        timeout, reply.here and not group.applier.applying,
     )  # fmt: skip
 
 
@@ -347,11 +352,11 @@ def _open_session(group: Group, reply: _Reply, timeout: float, lifetime: bytes) 
         return str(Token(session.id, 0)).encode()
 
     reply.form = opened
-    tokens.open_session(group, reply, int(lifetime), timeout)
+    tokens.open_session(group.proposals, reply, int(lifetime), timeout)
 
 
 def _close_session(group: Group, reply: _Reply, timeout: float, token: bytes) -> None:
-    tokens.close_session(group, reply, Token.parse(token.decode()), timeout)
+    tokens.close_session(group.proposals, reply, Token.parse(token.decode()), timeout)
 
 
 def _outcome(group: Group, reply: _Reply, timeout: float, token: bytes) -> None:
@@ -359,18 +364,18 @@ def _outcome(group: Group, reply: _Reply, timeout: float, token: bytes) -> None:
         return [outcome.applied, outcome.result]
 
     reply.form = known
-    tokens.outcome(group, reply, Token.parse(token.decode()), timeout)
+    tokens.outcome(group.proposals, reply, Token.parse(token.decode()), timeout)
 
 
 def _ready(group: Group, reply: _Reply, timeout: float) -> None:
     group.ready(reply)
 
 
-def _facts(get: Callable[[Group], object]) -> Callable[..., None]:
+def _facts(get: Callable[[NodeRuntime, Group], object]) -> Callable[..., None]:
     """A call that returns facts that the node knows, as JSON."""
 
-    def call(group: Group, reply: Completion, timeout: float) -> None:
-        reply.set_result(msgspec.json.encode(get(group)))
+    def call(group: Group, reply: _Reply, timeout: float) -> None:
+        reply.set_result(msgspec.json.encode(get(reply.runtime, group)))
 
     return call
 
@@ -379,7 +384,7 @@ def _hello(group: Group, reply: _Reply, timeout: float, version: bytes) -> None:
     if int(version) != VERSION:
         raise PaxosError(f"the client speaks version {int(version)}, and the node speaks version {VERSION}")
     if group.closed:
-        raise group.gone()
+        raise group.state.gone()
     reply.set_result(group.node_id)
 
 
@@ -394,7 +399,7 @@ _CALLS: Final[dict[bytes, Callable[..., None]]] = {
     b"CLOSESESSION": _close_session,
     b"OUTCOME": _outcome,
     b"READY": _ready,
-    b"STATUS": _facts(lambda group: group.status()),
-    b"MASTER": _facts(lambda group: group.mastership.now),
-    b"MEMBERS": _facts(lambda group: group.changes.present()),
+    b"STATUS": _facts(NodeRuntime.status),
+    b"MASTER": _facts(lambda node, group: group.mastership.now),
+    b"MEMBERS": _facts(lambda node, group: group.members.present()),
 }

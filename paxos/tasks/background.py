@@ -12,9 +12,12 @@ from collections import deque
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextvars import copy_context
+from functools import partial
 from typing import Protocol, TypeVar
 
-__all__ = ["Background", "Serial", "Shared", "Threads"]
+from paxos.alarm import Alarms, ends_process
+
+__all__ = ["Background", "Guard", "NodeBackground", "Serial", "Shared", "Threads"]
 
 T = TypeVar("T")
 
@@ -35,11 +38,41 @@ class Background(Protocol):
         """Returns a function that ends a watch. If it is not called within ``seconds``, runs ``call`` on another
         thread, because the applying thread is blocked."""
 
+    def close(self) -> None:
+        """Waits until the running work has ended. Drops all work and callbacks that have not started."""
+
+
+class NodeBackground(Background, Protocol):
+    """The background of a node. The backgrounds of its groups use it."""
+
     def deliver(self) -> None:
         """Runs all callbacks that are due. Use this method on the applying thread only."""
 
-    def close(self) -> None:
-        """Waits until the running work has ended. Drops all work and callbacks that have not started."""
+
+class Guard:
+    """Reports unexpected exceptions as alarms, so that the applying thread continues.
+
+    A ``strict`` guard raises the exceptions instead, so that a simulation fails.
+    """
+
+    __slots__ = ("_alarms", "_strict")
+
+    def __init__(self, alarms: Alarms, strict: bool) -> None:
+        self._alarms = alarms
+        self._strict = strict
+
+    def __call__(self, call: Callable[..., object], *arguments: object) -> None:
+        """Calls a function, and reports its exception."""
+        try:
+            call(*arguments)
+        except BaseException as error:
+            self.report(error, getattr(call, "__name__", "a callback"))
+
+    def report(self, error: BaseException, source: str = "a task") -> None:
+        """Reports an exception. Raises it if it must end the process, as Ctrl-C does."""
+        if self._strict or ends_process(error):
+            raise error
+        self._alarms.sound("bug", "a bug, please report it: %s raised %r", source, error, error=error)
 
 
 class Threads:
@@ -152,33 +185,36 @@ class Serial:
 
 
 class Shared:
-    """The background work of a group that shares the threads of its node. All callbacks pass through ``turn``."""
+    """The background of a group, which shares the threads of its node.
 
-    def __init__(self, background: Background) -> None:
-        self.of_node = background
-        self.turn: Callable[[Callable[[], object]], object] = lambda call: call()
+    ``when_idle`` runs a callback as soon as no method of the group's state machines runs.
+    """
+
+    __slots__ = ("_closed", "_node", "_when_idle")
+
+    def __init__(self, node: Background, when_idle: Callable[[Callable[[], object]], object]) -> None:
+        self._node = node
+        self._when_idle = when_idle
         self._closed = False
 
     def run(self, work: Callable[[], T], done: Callable[[T | None, BaseException | None], object]) -> None:
         """Like ``Background.run``. After ``close``, nothing runs and nobody gets a result."""
         if not self._closed:
-            self.of_node.run(
-                work, lambda result, error: None if self._closed else self.turn(lambda: done(result, error))
-            )
+            self._node.run(work, lambda result, error: self._deliver(partial(done, result, error)))
 
     def soon(self, call: Callable[[], object]) -> None:
-        self.of_node.soon(lambda: None if self._closed else self.turn(call))
+        self._node.soon(partial(self._deliver, call))
 
     def later(self, seconds: float, call: Callable[[], object]) -> None:
-        self.of_node.later(seconds, lambda: None if self._closed else self.turn(call))
+        self._node.later(seconds, partial(self._deliver, call))
 
     def watch(self, seconds: float, call: Callable[[], object]) -> Callable[[], object]:
-        return self.of_node.watch(seconds, call)
+        return self._node.watch(seconds, call)
 
-    def deliver(self) -> None:
-        """Does nothing. The first group delivers for all."""
+    def _deliver(self, call: Callable[[], object]) -> None:
+        if not self._closed:
+            self._when_idle(call)
 
     def close(self) -> None:
         """Drops all callbacks. The threads belong to the node."""
         self._closed = True
-        self.turn = lambda call: None  # without this, the background and its group would keep each other alive

@@ -1,23 +1,24 @@
-"""The background work of a simulated node: timers, and the child process that makes checkpoints."""
+"""The background work of a simulated node: timers, the threads of state machines, and the mirror."""
 
 from __future__ import annotations
 
+import itertools
 from collections import deque
 from collections.abc import Callable
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from paxos.checkpoints.checkpoint import CheckpointStore
-from paxos.checkpoints.maker import Made, Maker
+from paxos.checkpoints.maker import AppliedState, Made, Maker
 from paxos.checkpoints.manifest import Manifest
 from paxos.checkpoints.snapshot import Cut, Writing
+from paxos.config import Options
+from paxos.engine._node_base import NodeBase
 from paxos.errors import CheckpointFailed
+from paxos.tasks.background import Background
 from paxos.testing._sim import SimNodeBase, World
 
-if TYPE_CHECKING:
-    from paxos.testing.cluster import Replica
-
-__all__ = ["SimBackground", "SimMaker"]
+__all__ = ["SimBackground", "SimMaker", "SimWorkers"]
 
 SECOND: Final = 1_000_000_000
 
@@ -58,6 +59,29 @@ class SimBackground:
         self.due.clear()
 
 
+class SimWorkers:
+    """Runs the methods of state machines with ``own_thread``. Each takes simulated time, in which the node goes on."""
+
+    #: The seconds that the methods take, one after the other. Some are so slow that timers and messages come between.
+    TAKES: Final = (0.0001, 0.0001, 0.001, 0.0001, 0.0001, 0.0001, 0.02)
+
+    def __init__(self, background: SimBackground) -> None:
+        self._background = background
+        self._takes = itertools.cycle(self.TAKES)
+
+    def run(self, work: Callable[[], Any], done: Callable[[Any, BaseException | None], object]) -> None:
+        # The state changes in the middle of this time. So code that reads the state meanwhile may see either state.
+        half = next(self._takes) / 2
+
+        def worked(result: object, error: BaseException | None) -> None:
+            self._background.later(half, lambda: done(result, error))
+
+        self._background.later(half, lambda: self._background.run(work, worked))
+
+    def close(self, seconds: float) -> None:
+        """Does nothing: no simulated method runs while other code does."""
+
+
 class SimMaker(Maker):
     """Makes checkpoints in a simulated child process. Faults make the process slow, stop it or end it.
 
@@ -65,12 +89,19 @@ class SimMaker(Maker):
     simulated time.
     """
 
-    def __init__(self, replica: Replica, store: CheckpointStore, background: SimBackground, directory: Path) -> None:
-        assert replica.handle is not None
-        assert replica.group is not None
-        super().__init__(replica.handle, store, background, replica.group.machines, directory)
-        self._replica = replica
-        self._world = replica.cluster.world
+    def __init__(
+        self,
+        node: SimBackground,
+        options: Options,
+        engine: NodeBase,
+        store: CheckpointStore,
+        background: Background,
+        applied: AppliedState,
+        directory: Path,
+    ) -> None:
+        super().__init__(engine, store, background, applied, directory)
+        self._node = node
+        self._options = options
         self._job: tuple[Writing, Made] | None = None
         self.takes = 0  # ns that the child process works for each checkpoint
         self.hangs_since: int | None = None  # from this time on, the child process does nothing
@@ -82,14 +113,14 @@ class SimMaker(Maker):
         return self._job is not None and self.hangs_since is not None
 
     def make(self, cut: Cut, done: Made, newest: Manifest | None, *, here: bool) -> None:
-        rate = self._replica.cluster.checkpoint_rate
+        rate = self._options.checkpoint_rate
         calm = not (self.takes or self.dies or rate) and self.hangs_since is None
-        if here or calm or not self._replica.cluster.mirror:
+        if here or calm or not self._options.mirror:
             super().make(cut, done, newest, here=here)
             return
         writing = Writing(self._store, cut, self._directory / "snapshot")
         try:
-            writing.take(self._machines)
+            writing.take(self._applied.by_id)
         except BaseException:
             writing.abort()
             raise
@@ -115,10 +146,10 @@ class SimMaker(Maker):
         self._background.run(finish, done)
 
     def progress(self) -> tuple[int, int]:
-        return self._world.now if self.hangs_since is None else self.hangs_since, 0
+        return self._node.world.now if self.hangs_since is None else self.hangs_since, 0
 
     def break_off(self, why: str) -> None:
-        if self._job is None or self._replica.handle is not self._engine:  # the child process ends with its node
+        if self._job is None or self._node.closed:  # the child process ends with its node
             return
         (writing, done), self._job = self._job, None
         self.hangs_since = None

@@ -29,6 +29,7 @@ from paxos.alarm import Alarm
 from paxos.checkpoints.manager import MAKE_AGAIN
 from paxos.checkpoints.policy import CheckpointPolicy
 from paxos.checkpoints.progress import HANGS
+from paxos.config import Options
 from paxos.errors import OutcomeUnknown, PaxosError, Refused
 from paxos.group.master_calls import hand_over
 from paxos.log._recovery import recover
@@ -357,7 +358,7 @@ def _run_registers(plan: Plan, outcome: Outcome, inspect: Inspect | None) -> Non
         seed=seed * 0x9E3779B1 + 1,
         direct=life.direct,
         policy=life.policy,
-        scrub_rate=life.scrub_rate,
+        node_options=Options(scrub_rate=life.scrub_rate),
         own=_own(seed, len(life.modes), plan.spares == 0),
         on_alarm=alarmed,
         parts=random.Random(f"parts {seed}").choice([None, (600, 300)]),
@@ -567,7 +568,7 @@ def _makes_checkpoints(cluster: Cluster, replicas: Sequence[Replica]) -> None:
     """Checks that no earlier fault still keeps a node from making checkpoints. Its log would fill the disk."""
 
     def unable() -> list[int]:
-        return [r.id for r in replicas if r.group is not None and not r.group.manager.may_make()]
+        return [r.id for r in replicas if r.group is not None and not r.group.checkpoints.may_make()]
 
     end = cluster.now + int(MADE_WITHIN * SECOND)
     while unable():
@@ -599,10 +600,10 @@ def _takes_over(cluster: Cluster, workload: Workload, replica: Replica, replicas
 
 def _scrubbed(cluster: Cluster, faults: Faults, replicas: Sequence[Replica]) -> None:
     """Checks that the scrubs have found and repaired all damage to running nodes, and have raised no false alarms."""
-    if not cluster.scrub_rate:
+    if not cluster.node_options.scrub_rate:
         return
     for replica in replicas:
-        damage = replica.group.status().scrub_damage if replica.group is not None else 0
+        damage = replica.runtime.status(replica.group).scrub_damage if replica.group is not None else 0
         if damage and replica.id not in faults.rotten and not faults.hits["read-fails"]:
             raise Violation(f"the scrub of node {replica.id} reports damage, but no fault has damaged this node")
 
@@ -621,7 +622,7 @@ def _states(replicas: Sequence[Replica]) -> str:
     return "; ".join(
         f"node {r.id} is down ({r.error})"
         if r.group is None
-        else f"node {r.id}: {r.status()['role']}, master {r.group.master_id}, chosen {r.status()['chosen']}, "
+        else f"node {r.id}: {r.status()['role']}, master {r.group.mastership.master_id}, chosen {r.status()['chosen']}, "
         f"applied {r.group.applied}"
         for r in replicas
     )

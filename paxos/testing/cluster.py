@@ -1,7 +1,7 @@
 """A simulated cluster, with checks of everything that its nodes apply.
 
 Only time, the network, the disks and process exits are simulated (in ``_world``). All other layers below
-:class:`paxos.Node` run as in production: the group, the rounds, the protocol core, and the log with its recovery. The
+:class:`paxos.Node` run as in production, and the same function builds them: see :mod:`paxos.node.assemble`. The
 whole cluster runs in one thread, and no call blocks.
 """
 
@@ -10,35 +10,33 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from functools import partial
+from dataclasses import replace
 from pathlib import Path
-from typing import Any, Final, TypeAlias
+from typing import Any, Final, TypeAlias, cast
 
 from paxos.alarm import Alarm, Alarms
-from paxos.api.common import NoMachine
 from paxos.checkpoints.checkpoint import CheckpointStore
-from paxos.checkpoints.maker import Maker
+from paxos.checkpoints.maker import AppliedState
 from paxos.checkpoints.manager import CheckpointManager
 from paxos.checkpoints.manifest import Manifest
 from paxos.checkpoints.policy import CheckpointPolicy
-from paxos.checkpoints.scrub import Scrub
-from paxos.config import MAX_MEMBERS
+from paxos.config import MAX_MEMBERS, Options
 from paxos.engine._node_base import NodeBase
 from paxos.errors import DamagedLog, PaxosError, StorageError
-from paxos.group.divergence import Divergence
 from paxos.group.group import Group
 from paxos.group.reads import Consistency
-from paxos.machine.inspection import known_versions
-from paxos.machine.statemachine import SnapshotReader, SnapshotWriter, StateMachine, has_snapshot
+from paxos.machine.statemachine import SnapshotReader, SnapshotWriter, StateMachine, StateMachineFactory, has_snapshot
 from paxos.members.mastership import Master
+from paxos.node.assemble import assemble
 from paxos.node.groups import Groups
-from paxos.system.group_table import GroupRow, GroupTable
-from paxos.system.results import Results
-from paxos.tasks.background import Shared
+from paxos.node.kinds import Kinds, NoMachine
+from paxos.node.platform import Platform
+from paxos.node.runtime import NodeRuntime
+from paxos.system.group_table import GroupRow
+from paxos.tasks.background import Background
 from paxos.tasks.completion import Completion
-from paxos.tasks.runner import Tasks
 from paxos.testing._sim import SimNodeBase, Violation, World
-from paxos.testing.background import SimBackground, SimMaker
+from paxos.testing.background import SimBackground, SimMaker, SimWorkers
 
 __all__ = ["MS", "SECOND", "Callback", "Cluster", "Diverged", "Replica", "Violation", "quiet"]
 
@@ -50,6 +48,9 @@ EPOCH: Final = 1_800_000_000 * SECOND
 
 #: How long the scrub of each node pauses between two passes, in simulated seconds.
 SCRUB_PAUSE: Final = 0.5
+
+#: The options that both the engine and the Python side of a node use, with their defaults in a simulation.
+SHARED_OPTIONS: Final = {"max_value": 1 << 16, "batch_bytes": 1 << 16, "batch_values": 4096}
 
 #: One state machine, or a mapping from ids to state machines.
 Machines: TypeAlias = StateMachine | Mapping[int, StateMachine]
@@ -76,6 +77,7 @@ class _Watched(StateMachine):
         self.inner = self.__wrapped__ = inner
         self.applied = inner.last_applied()
         self.commands_of = inner.commands_of
+        self.own_thread = inner.own_thread
 
     def last_applied(self) -> int:
         return self.applied
@@ -87,6 +89,11 @@ class _Watched(StateMachine):
         results = self.inner.apply_batch(instance, values)
         self.cluster.compare(self, instance, values, results)
         return results
+
+    def restored(self, instance: int) -> None:
+        """Notes that the state machine has restored a checkpoint that ends with this instance."""
+        self.applied = instance
+        self.cluster.replicas[self.node - 1].restored += 1
 
     def read(self, query: Any) -> object:
         return self.inner.read(query)
@@ -115,7 +122,7 @@ class _WatchedSnapshots(_Watched):
         self.inner.snapshot(writer)
 
     def restore(self, reader: SnapshotReader) -> None:
-        self.inner.restore(reader)  # _Manager then corrects ``applied``
+        self.inner.restore(reader)  # _Manager then calls ``restored``
 
 
 class _Manager(CheckpointManager):
@@ -124,10 +131,9 @@ class _Manager(CheckpointManager):
 
     def _restore(self, manifest: Manifest, machines: list[int]) -> None:
         super()._restore(manifest, machines)
-        for machine in map(self._machines.__getitem__, machines):
+        for machine in map(self._state.by_id.__getitem__, machines):
             if isinstance(machine, _Watched):
-                machine.applied = manifest.instance - 1
-                machine.cluster.replicas[machine.node - 1].restored += 1
+                machine.restored(manifest.instance - 1)
 
     def _is_made(self, manifest: Manifest | None, error: BaseException | None) -> None:
         if isinstance(error, Violation):
@@ -176,6 +182,33 @@ class Callback:
         self.failed(error)
 
 
+class _Kinds(Kinds):
+    """The code of a simulated node. Its state machines are watched, and may survive a restart."""
+
+    def __init__(self, replica: Replica) -> None:
+        # The factories of a simulated cluster take arguments, so only `make` can call them.
+        kinds = replica.cluster.kinds_of(replica.id)
+        super().__init__(cast("Any", replica.cluster.factory), cast("Any", kinds))
+        self._replica = replica
+
+    def stand_in(self, kind: str) -> StateMachineFactory:
+        return cast("StateMachineFactory", lambda node, before: NoMachine())
+
+    def make(self, group: int, kind: str, factory: StateMachineFactory) -> dict[int, StateMachine]:
+        replica = self._replica
+        made = replica.machines[group] = cast("Factory", factory)(replica.id, replica.machines.get(group))
+        bare = {0: made} if isinstance(made, StateMachine) else dict(made)
+        self.check_versions(kind, factory, bare)
+        if replica.copy:
+            return bare
+        return {
+            id_: (_WatchedSnapshots if has_snapshot(machine) else _Watched)(
+                replica.cluster, replica.id, (group, id_), machine
+            )
+            for id_, machine in bare.items()
+        }
+
+
 class Replica:
     """One node of the cluster. After its process has ended, this object still has its state machines and its last
     error."""
@@ -186,18 +219,30 @@ class Replica:
         self.copy = index >= cluster.nodes  # whether this process runs on a copy of the node's directory, elsewhere
         self.id = index - cluster.nodes + 1 if self.copy else index + 1
         self.handle: SimNodeBase | None = None
-        self.group: Group | None = None
-        self.machine: Machines | None = None
-        self.background: SimBackground
-        self.groups: Groups
-        self.sides: dict[int, Group] = {}  # the other groups that this process has made, by id
-        self.machines: dict[int, Machines] = {}  # their state machines
-        self.maker: SimMaker | None = None
+        self.runtime: NodeRuntime  # the node of the newest process
+        self.group: Group | None = None  # its first group, while the process runs
+        self.machines: dict[int, Machines] = {}  # by group: the state machines, as their factory has made them
+        self.maker: SimMaker | None = None  # makes the checkpoints of the first group
         self.error: PaxosError | OSError | None = None
         self.masters: dict[int, Master] = {}  # by group: the newest mastership that this process has seen
         self.restored = 0  # how often state machines were restored from a checkpoint
         self.tick_at = 0
         self.skew = 0  # ns by which somebody has set the wall clock of this machine ahead
+
+    @property
+    def machine(self) -> Machines | None:
+        """The state machines of the first group."""
+        return self.machines.get(0)
+
+    @property
+    def groups(self) -> Groups:
+        """The groups of the newest process."""
+        return self.runtime.groups
+
+    @property
+    def sides(self) -> dict[int, Group]:
+        """The named groups that this node runs now, by id."""
+        return {id_: group for id_, group in self.groups.running.items() if id_} if self.up else {}
 
     @property
     def damaged(self) -> DamagedLog | None:
@@ -219,111 +264,66 @@ class Replica:
         except (StorageError, OSError) as error:
             self.error = error
             return False
-        try:
-            self.machine = cluster.factory(self.id, self.machine)
-        except BaseException:
-            handle.leave()
-            raise
+        self.masters, self.tick_at = {}, 0
         alarms = Alarms(self.id, None if self.copy else cluster.on_alarm)
-        group = self._group(handle, 0, self.machine, alarms, GroupTable())
-        self.handle, self.group = handle, group
-        self.masters = {}
-        self.tick_at = 0
-        store = CheckpointStore(handle.files())
-        background = self.background = SimBackground(cluster.world, handle)
-        directory = Path(f"node{self.id}")  # never created: simulated state machines have no files
-        self.maker = maker = SimMaker(self, store, background, directory)
-        tasks = Tasks(background, handle.now, group.report)
-        manager = _Manager(handle, store, group.peers, tasks, group.machines, cluster.policy, maker, directory, alarms)
-        known = {kind: known_versions(make) for kind, make in cluster.kinds.items()}
-        self.groups = Groups(handle, group, tasks, known, self._make, wall=lambda: EPOCH + cluster.now + self.skew)
-        group.versions.automatic = cluster.auto_upgrade
+        node_options = replace(
+            cluster.node_options, **{name: options.get(name, default) for name, default in SHARED_OPTIONS.items()}
+        )
         try:
-            scrub = Scrub(
-                handle, store, background, manager, cluster.scrub_rate, alarms,
-                pause=SCRUB_PAUSE, holder=self.groups.holder,
-            )  # fmt: skip
-            results = Results(group.machines) if cluster.check_results else None
-            divergence = Divergence(
-                handle, group.peers, tasks, alarms, group.diverged, results=results, heal=cluster.heal_divergence
-            )
-            group.start(manager, scrub, divergence, tasks, handle.start)
-        except (StorageError, OSError) as error:
-            self.error = error
-            if self.group is not None:  # the simulated world did not know this process yet, so it has not ended it
+            self.runtime = assemble(self._platform(handle, node_options), node_options, _Kinds(self), alarms)
+            self.handle, self.group = handle, self.runtime.first
+            self.runtime.start()
+        except BaseException as error:
+            # The simulated world does not know this process before its engine has started, so it has not ended it.
+            if self.handle is None or self.group is not None:
                 handle.leave()
                 self.ended()
-            return False
+            if not isinstance(error, StorageError | OSError):
+                raise
+            self.error = error
         return self.up
 
-    def _group(self, engine: NodeBase, id_: int, machines: Machines, alarms: Alarms, table: GroupTable | None) -> Group:
-        """Returns the Python side of a group, with state machines whose work is checked."""
-        options = self.cluster.options | self.cluster.own.get(self.id, {})
-        watched = {
-            number: machine if self.copy
-            else (_WatchedSnapshots if has_snapshot(machine) else _Watched)(
-                self.cluster, self.id, (id_, number), machine
-            )
-            for number, machine in ({0: machines} if isinstance(machines, StateMachine) else machines).items()
-        }  # fmt: skip
-        group = Group(
-            engine,
-            {number: partial(watched.__getitem__, number) for number in watched},
-            alarms,
-            max_value=options.get("max_value", 1 << 16),
-            batch_bytes=options.get("batch_bytes", 1 << 16),
-            batch_values=options.get("batch_values", 4096),
-            table=table,
-        )
-        group.strict = not self.copy
-        if self.cluster.parts is not None:
-            group.large.above, group.large.part_size = self.cluster.parts
-        return group
-
-    def _make(self, row: GroupRow, engine: NodeBase, whole: bool) -> Group:
-        """Starts the Python side of a group that stands in the table of groups, as ``open_group`` does in production."""
+    def _platform(self, handle: SimNodeBase, options: Options) -> Platform:
         cluster = self.cluster
-        assert self.group is not None
-        machines = cluster.kinds[row.kind](self.id, self.machines.get(row.id)) if whole else NoMachine()
-        self.machines[row.id] = machines
-        alarms = self.group.alarms.of_group(row.name)
-        group = self._group(engine, row.id, machines, alarms, None)
-        group.name = row.name
-        group.changes.of_node = False
-        store = CheckpointStore(engine.files())
-        background = Shared(self.background)
-        directory = Path(f"node{self.id}/group-{row.id}")
-        maker = Maker(engine, store, background, group.machines, directory)
-        tasks = Tasks(background, engine.now, group.report)
-        manager = _Manager(engine, store, group.peers, tasks, group.machines, cluster.policy, maker, directory, alarms)
-        divergence = Divergence(engine, group.peers, tasks, alarms, group.diverged, timed=False)
-        group.start(manager, None, divergence, tasks, engine.start)
-        self.sides[row.id] = group
-        return group
+        threads = SimBackground(cluster.world, handle)
+
+        def new_maker(
+            group: int,
+            engine: NodeBase,
+            store: CheckpointStore,
+            background: Background,
+            applied: AppliedState,
+            directory: Path,
+            factory: StateMachineFactory,
+        ) -> SimMaker:
+            maker = SimMaker(threads, options, engine, store, background, applied, directory)
+            if group == 0:
+                self.maker = maker
+            return maker
+
+        return Platform(
+            engine=handle, background=threads, workers=SimWorkers(threads),
+            wall_clock=lambda: EPOCH + cluster.now + self.skew, new_maker=new_maker, policy=cluster.policy,
+            directory=Path(f"node{self.id}"), addresses={}, simulated=True, strict=not self.copy, manager=_Manager,
+            scrub_pause=SCRUB_PAUSE, parts=cluster.parts,
+        )  # fmt: skip
 
     def side(self, group: int) -> Group | None:
-        """The Python side of a group, or None if this node does not run it now."""
-        if group == 0 or self.group is None:
-            return self.group
-        return self.sides.get(group) if group in self.groups.table.rows else None
+        """A group, or None if this node does not run it now."""
+        return None if self.group is None else self.groups.running.get(group)
 
     def drain(self) -> None:
         """Handles the events of the engine, and does once in a second what a node does once in a second."""
-        self.groups.drain()
+        self.runtime.drain()
         if self.handle is not None and (now := self.handle.now()) >= self.tick_at:
             self.tick_at = now + SECOND
-            self.groups.tick()
+            self.runtime.tick()
 
     def ended(self) -> None:
         """Cleans up after the process has ended. Calls that were under way at this node get no answer."""
         group, self.group, self.handle = self.group, None, None
-        for each in (group, *self.sides.values()) if group is not None else ():
-            each.stop()
-            each.reads.let_go()
-            each.changes.let_go()
         if group is not None:
-            self.groups.let_go()
-        self.sides = {}
+            self.runtime.abandon()
 
     def submit(
         self, completion: Completion, value: bytes, timeout: float = 5.0, machine: int = 0, group: int = 0
@@ -331,7 +331,7 @@ class Replica:
         """Proposes a value at this node. Raises the same errors as ``Node.propose``."""
         side = self.side(group)
         assert side is not None, f"node {self.id} is down, or does not run group {group}"
-        side.submit(completion, value, timeout, machine)
+        side.proposals.submit(completion, value, timeout, machine)
 
     def read(
         self,
@@ -364,7 +364,7 @@ class Cluster:
     ``kinds`` contains the kinds of groups that the nodes know, with a factory for the state machines of each kind.
     ``on_ended(replica)`` is called whenever a process has ended. A node may stop applying values only because of an
     error in ``may_raise``. With ``parts=(a, b)``, values of more than ``a`` bytes travel in parts of ``b`` bytes.
-    :class:`paxos.Options` explains the other parameters.
+    ``options`` are those of the engine, and ``node_options`` are those of the Python side; see :class:`paxos.Options`.
     """
 
     def __init__(
@@ -376,16 +376,11 @@ class Cluster:
         seed: int = 0,
         direct: Sequence[bool] = (),
         policy: CheckpointPolicy | None = None,
-        scrub_rate: int = 0,
+        node_options: Options | None = None,
         on_alarm: Callable[[Alarm], object] | None = None,
         own: Mapping[int, dict[str, Any]] | None = None,
         may_raise: tuple[type[BaseException], ...] = (),
         kinds: Mapping[str, Factory] | None = None,
-        check_results: bool = False,
-        heal_divergence: bool = True,
-        mirror: bool = True,
-        auto_upgrade: bool = False,
-        checkpoint_rate: int = 0,
         parts: tuple[int, int] | None = None,
         **options: Any,
     ) -> None:
@@ -393,13 +388,8 @@ class Cluster:
         self.parts = parts
         self.may_raise = may_raise
         self.kinds = kinds or {}
-        self.check_results = check_results
-        self.heal_divergence = heal_divergence
-        self.mirror = mirror
-        self.auto_upgrade = auto_upgrade
-        self.checkpoint_rate = checkpoint_rate
+        self.node_options = node_options or Options(scrub_rate=0)
         self.policy = policy or CheckpointPolicy(budget=options.get("log_budget", 1 << 22))
-        self.scrub_rate = scrub_rate
         self.on_alarm = on_alarm
         self.options = options
         self.own = own or {}
@@ -420,6 +410,10 @@ class Cluster:
         for replica in self.replicas:
             replica.start()
 
+    def kinds_of(self, node: int) -> Mapping[str, Factory]:
+        """Returns the kinds of groups that a node knows."""
+        return self.kinds
+
     def close(self) -> None:
         """Frees the world. The cluster cannot be used afterwards."""
         for replica in (*self.replicas, *self.copies.values()):
@@ -437,9 +431,7 @@ class Cluster:
         if replica.group is None:
             return
         replica.drain()
-        for id_, group in ((0, replica.group), *replica.sides.items()):
-            if group is None:
-                continue
+        for id_, group in replica.groups.running.items():
             master = group.mastership.now
             if master is not None and master is not replica.masters.get(id_):
                 self._reigns(replica, id_, master)
@@ -563,7 +555,7 @@ class Cluster:
         """
         for replica in self.replicas:
             side = replica.side(group)
-            if side is not None and side.settled and side.master_id == replica.id:
+            if side is not None and side.mastership.settled and side.mastership.master_id == replica.id:
                 return replica
         return None
 
@@ -594,5 +586,5 @@ class Cluster:
             if side is None:
                 return False
             status = replica.status(group)
-            states.add((status["chosen"], status["chain"], side.applied + 1, side.checksum))
+            states.add((status["chosen"], status["chain"], side.applied + 1, side.applier.checksum))
         return len(states) == 1 and next(iter(states))[0] == next(iter(states))[2]

@@ -274,7 +274,7 @@ class Faults:
                 raise Violation(f"node {replica.id} reports a damaged log, but no fault has damaged it: {damage}")
             if (
                 replica.group is not None
-                and replica.group.hollow
+                and replica.group.state.needs_checkpoint
                 and not (replica.id in self.rotten or self.hits["read-fails"] > 1)  # nodes repeat a failed read once
             ):
                 raise Violation(f"node {replica.id} has deleted log segments, but has no checkpoint to replace them")
@@ -521,14 +521,14 @@ class Faults:
             def stand_again() -> None:
                 # A node may have found its own reason not to lead. Then this fault must not take the reason away.
                 group = replica.group
-                if replica.handle is handle and group is not None and not group.hollow:
+                if replica.handle is handle and group is not None and not group.state.needs_checkpoint:
                     handle.resign(True)
 
             self._until(fault, stand_again)
         elif kind == "rollback":
             if replica.id in self.older or not world.chosen or replica.group is None:
                 return False
-            snapshot, members = world.snapshot(index), replica.group.changes.present().ids
+            snapshot, members = world.snapshot(index), replica.group.members.present().ids
 
             def go_back() -> None:
                 if replica.up and replica.id not in self.older:
@@ -561,7 +561,7 @@ class Faults:
     def _checkpoint(self, kind: str, replica: Replica, fault: Fault) -> bool:
         """Begins a checkpoint whose child process is slow, hangs or dies."""
         maker, group = replica.maker, replica.group
-        if maker is None or group is None or group.applied < 0 or not group.manager.able:
+        if maker is None or group is None or group.applied < 0 or not group.checkpoints.able:
             return False
         if kind == "checkpoint-slow":
             maker.takes = fault.length

@@ -65,7 +65,7 @@ class Majorities:
         lost = {*self.faults.rotten, replica.id}
         sets = [*self.asked, *(row.voters for row in self.cluster.rows().values())]
         if (newest := self.cluster.newest()) is not None:  # the voters after the next node has left
-            sets.append(tuple(set(newest.groups.first.changes.members.voters) - newest.groups.table.leaving.keys()))
+            sets.append(tuple(set(newest.groups.first.members.now.voters) - newest.groups.table.leaving.keys()))
         return (
             self.cluster.now >= self.no_rot_until
             and all(2 * len(lost.intersection(voters)) < len(voters) for voters in sets)
@@ -75,7 +75,7 @@ class Majorities:
     def _survives(self, side: Group, lost: Collection[int]) -> bool:
         """Whether a majority of a group still have their logs. While voters are replaced, the table of groups does not say
         who they are."""
-        voters = [member for member in side.changes.members.members if member.role == "voter"]
+        voters = [member for member in side.members.now.members if member.role == "voter"]
         here = [
             member
             for member in voters
@@ -128,18 +128,18 @@ class ManyGroups:
     def _make(self, replica: Replica, name: str) -> None:
         voters = None
         assert replica.group is not None
-        members = sorted(set(replica.group.changes.members.voters).difference(self.faults.rotten))
+        members = sorted(set(replica.group.members.now.voters).difference(self.faults.rotten))
         if self.dice.random() < self.spread and len(members) > 1:
             voters = tuple(self.dice.sample(members, min(len(members), self.dice.choice([2, 3, 3]))))
         self.majorities.note_new_group(voters)
         try:
-            replica.groups.create(Callback(partial(self._hit, "made")), name, KIND, voters, 2.0)
+            replica.runtime.cluster.create_group(Callback(partial(self._hit, "made")), name, KIND, voters, 2.0)
         except PaxosError:
             self.hits["refused"] += 1
 
     def _drop(self, replica: Replica, row: GroupRow) -> None:
         try:
-            replica.groups.drop(Callback(partial(self._hit, "dropped")), row.name, 2.0)
+            replica.runtime.cluster.drop_group(Callback(partial(self._hit, "dropped")), row.name, 2.0)
         except PaxosError:
             self.hits["refused"] += 1
 
@@ -202,7 +202,7 @@ class ManyGroups:
         table = newest.groups.table
         raise Violation(
             f"the groups have not followed the members within {FITTING_WITHIN} s: node {newest.id} knows the members "
-            f"{newest.group and newest.group.changes.members.ids}, of which {table.leaving} leave, and the voters "
+            f"{newest.group and newest.group.members.now.ids}, of which {table.leaving} leave, and the voters "
             f"{ ({id_: row.voters for id_, row in table.rows.items()}) }"
         )
 
@@ -246,7 +246,7 @@ class ManyGroups:
         newest = self.cluster.newest()
         if row is None or newest is None or newest.group is None:
             return []
-        voters = newest.group.changes.members.voters if row.everywhere else row.hosts
+        voters = newest.group.members.now.voters if row.everywhere else row.hosts
         return [replica for replica in replicas if replica.id in voters]
 
     def serve(self, replicas: Sequence[Replica]) -> None:

@@ -267,7 +267,7 @@ class Operator(Moves):
         for replica in self.cluster.replicas:
             row = table.find(replica.id)
             awaited = replica.up and newest is not None and replica.id in newest.groups.table.leaving.values()
-            if awaited and row is not None and not self._here(row) and replica.groups.first.changes.removed:
+            if awaited and row is not None and not self._here(row) and replica.runtime.cluster.place.removed:
                 self.cluster.world.configured = [row.node for row in table.rows if row.node]
                 self._destroy(replica)
 
@@ -293,6 +293,6 @@ class Operator(Moves):
         )
         if master.group is not None:
             with suppress(PaxosError):
-                master.group.changes.wish(
+                master.runtime.cluster.changes.wish(
                     Callback(lambda members: self.hits.update([kind.name.lower()])), change, ASKED_FOR
                 )

@@ -27,7 +27,7 @@ from paxos.errors import KeyReused, NotAvailable, OutcomeUnknown, PaxosError, Re
 from paxos.machine.commands import command, query
 from paxos.machine.replicated import Replicated
 from paxos.system.keys import LIFETIME
-from paxos.testing.cluster import EPOCH, SECOND, Machines, Replica, Violation
+from paxos.testing.cluster import EPOCH, SECOND, Violation
 from paxos.testing.faults import Fault
 from paxos.testing.many_groups import Majorities
 from paxos.testing.member_changes import ASKED_FOR
@@ -156,10 +156,16 @@ class ServiceCluster(SimCluster):
         self.code: dict[int, type[Ledger]] = dict.fromkeys(range(1, nodes + 1), Ledger)
         self._first = first
         super().__init__(
-            Ledger, nodes=nodes, seed=seed, seconds=seconds, schedule=schedule, on_alarm=self._reopen_if_asked,
-            log_budget=1 << 20, segment_bytes=1 << 17, max_value=1 << 15, batch_bytes=dice.choice([1 << 10, 1 << 14]),
+            Ledger, kinds={KIND: Ledger}, nodes=nodes, seed=seed, seconds=seconds, schedule=schedule,
+            on_alarm=self._reopen_if_asked, log_budget=1 << 20, segment_bytes=1 << 17, max_value=1 << 15,
+            batch_bytes=dice.choice([1 << 10, 1 << 14]),
             log_hold=dice.choice([0, 1000]), checkpoint_instances=dice.choice([0, 15, 40]),
         )  # fmt: skip
+
+    def install(self, node: int, code: type[Ledger]) -> None:
+        """Gives a node other code, for its next start."""
+        self.code[node] = self._factories[node] = code
+        self._kinds[node] = {KIND: code}
 
     def _reopen_if_asked(self, alarm: Alarm) -> None:
         """Opens a node again if its alarm asks for it, as ``paxos serve`` does."""
@@ -167,35 +173,8 @@ class ServiceCluster(SimCluster):
             self.faults.reopen(self.cluster.replicas[alarm.node_id - 1])
 
     def _below(self, nodes: int, options: NodeOptions) -> tuple[list[bool], list[int], dict[str, Any]]:
-        def tenant(node: int, before: Any) -> Machines:
-            return self.code[node]()
-
-        self._tenant: Any = tenant
         direct, drifts, below = super()._below(nodes, options)
-        return direct, drifts, below | {"kinds": {KIND: tenant}, "parts": (600, 300), "first": self._first}
-
-    def _make(self, node: int, before: Any) -> Machines:
-        self._tenant.versions = getattr(self.code[node], "versions", None)
-        return self.code[node]()
-
-    # SimCluster knows only the first group. The next two methods do for the other groups what a real node does.
-
-    def _started(self, replica: Replica) -> None:
-        super()._started(replica)
-        handle = replica.handle
-
-        def each_second() -> None:
-            if handle is not None and replica.handle is handle:
-                self.loop.call_later(1, each_second)
-                replica.groups.tick()
-
-        self.loop.call_later(1, each_second)
-
-    def _look_at(self, replica: Replica) -> None:
-        super()._look_at(replica)
-        for side in replica.sides.values():
-            if side.error is not None and self._failure is None:
-                self._failure = Violation(f"node {replica.id} stopped applying in group {side.name!r}: {side.error!r}")
+        return direct, drifts, below | {"parts": (600, 300), "first": self._first}
 
 
 class Service:
@@ -414,7 +393,7 @@ class Service:
             await asyncio.sleep(self._dice.uniform(0.1, 1) * sim.seconds / len(replicas))
             if replica is replicas[-1] and not self._changing and self._dice.random() < 0.5:
                 await self._upgrade_too_early(replica.id)
-            sim.code[replica.id] = NewLedger
+            sim.install(replica.id, NewLedger)
             sim.faults.reopen(replica)
         version = await self._repeat(FIRST, "upgrade()", lambda: sim.node(self._any_node()).upgrade(timeout=2))
         if version != 2:

@@ -19,9 +19,9 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Self, TypeVar, Unpack, cast
 
 from paxos.alarm import Alarm
-from paxos.api.common import checkpoint_policy, engine_options
-from paxos.api.node import Node
-from paxos.config import NodeOptions, Options
+from paxos.api.node import Node, end_killed
+from paxos.checkpoints.policy import CheckpointPolicy
+from paxos.config import NodeOptions, Options, engine_options
 from paxos.errors import (
     ConfigError,
     Fenced,
@@ -35,8 +35,10 @@ from paxos.errors import (
     ValueTooLarge,
 )
 from paxos.group.tokens import Token
-from paxos.machine.statemachine import StateMachine, StateMachineFactory
-from paxos.testing.cluster import MS, SECOND, Cluster, Diverged, Machines, Replica, Violation, quiet
+from paxos.machine.inspection import known_versions
+from paxos.machine.statemachine import StateMachine, StateMachineFactory, make_machines
+from paxos.node.kinds import Kinds, NoMachine
+from paxos.testing.cluster import MS, SECOND, Cluster, Diverged, Factory, Machines, Replica, Violation, quiet
 from paxos.testing.faults import GROUPS, KINDS, Fault, Faults, draw
 from paxos.testing.loop import Blocking, SimLoop
 
@@ -143,12 +145,44 @@ class _Process:
         return self.stopping
 
 
+class _Factory:
+    """Makes the user's state machines for one group of a starting node. ``durable``: returns those of the last process."""
+
+    def __init__(self, factory: StateMachineFactory, durable: bool, cluster: _Cluster) -> None:
+        self._factory = factory
+        self._durable = durable
+        self._cluster = cluster
+        low, high = known_versions(factory)
+        self.versions = tuple(range(low, high + 1))
+
+    def __call__(self, node: int, before: Machines | None) -> Machines:
+        if before is None or not self._durable:
+            made = make_machines(self._factory)
+            return made[0] if callable(self._factory) else made
+        for machine in [before] if isinstance(before, StateMachine) else before.values():
+            if machine.last_applied() < 0 and id(machine) in self._cluster.used:
+                raise ConfigError(
+                    f"durable=True: {type(machine).__name__}.last_applied() says -1 after a restart; it must "
+                    "return the last instance that the state machine applied, or omit durable=True"
+                )
+        return before
+
+
 class _Cluster(Cluster):
     """A cluster whose nodes handle their events in the simulated event loop."""
 
-    def __init__(self, owner: SimCluster, factory: Callable[[int, Any], Machines], **options: Any) -> None:
+    def __init__(self, owner: SimCluster, **options: Any) -> None:
         self.owner = owner
-        super().__init__(factory, **options)
+        #: The state machines that have applied an instance, by their `id`.
+        self.used: dict[int, StateMachine] = {}
+        super().__init__(self._first_group, **options)
+
+    def _first_group(self, node: int, before: Machines | None) -> Machines:
+        factory = self.owner._factories[node]
+        return NoMachine() if factory is None else _Factory(factory, self.owner._durable, self)(node, before)
+
+    def kinds_of(self, node: int) -> Mapping[str, Factory]:
+        return {kind: _Factory(make, self.owner._durable, self) for kind, make in self.owner._kinds[node].items()}
 
     def _on_python(self, index: int) -> None:
         process = self.owner._processes.get(index + 1)
@@ -163,11 +197,13 @@ class _Cluster(Cluster):
             return
         replica = self.replicas[index]
         self.owner._look_at(replica)
-        self.owner._cut_off(replica)  # first, because the replica forgets its groups and their waiting reads
+        self.owner._cut_off(replica)  # first, because the waiting calls must get their errors
         super()._on_ended(index)
 
     def compare(self, machine: _Watched, instance: int, values: Sequence[bytes], results: Sequence[object]) -> None:
         super().compare(machine, instance, values, results)
+        if self.owner._durable:
+            self.used[id(machine.inner)] = machine.inner
         self.owner._check(machine.node)
 
 
@@ -175,7 +211,8 @@ class SimCluster:
     """A cluster of ``nodes`` simulated nodes, with ids from 1 on. The nodes and the test share one event loop.
 
     :param machine: a :class:`paxos.StateMachine` class or factory, or ``{id: factory}``, as for
-        :meth:`paxos.Node.open`.
+        :meth:`paxos.Node.open`. It may be missing if you use only groups.
+    :param kinds: the kinds of groups that the nodes know, as for :meth:`paxos.Node.open`.
     :param seed: decides the faults, the delays and the order of events.
     :param faults: "all", "none", or groups and kinds of faults (see :func:`fault_kinds`). Faults occur during the
         first ``seconds`` simulated seconds.
@@ -195,8 +232,9 @@ class SimCluster:
 
     def __init__(
         self,
-        machine: StateMachineFactory,
+        machine: StateMachineFactory | None = None,
         *,
+        kinds: Mapping[str, StateMachineFactory] | None = None,
         nodes: int = 3,
         seed: int = 0,
         faults: str | Sequence[str] = "none",
@@ -209,14 +247,15 @@ class SimCluster:
     ) -> None:
         if not isinstance(seed, int) or isinstance(seed, bool) or seed < 0:
             raise ConfigError(f"seed={seed!r} must be a whole number, 0 or more")
-        self.check(machine, nodes=nodes, seconds=seconds, options=options)
+        self.check(machine, nodes=nodes, seconds=seconds, options=options, kinds=kinds)
         self.seed = seed
         self.seconds = seconds
         self.limit = seconds + LIMIT if limit is None else limit
         #: A random generator for the test's own choices. Its numbers depend only on the seed.
         self.random = random.Random(seed * 4 + 3)
         self.schedule = list(schedule_for(seed, nodes, seconds, fault_kinds(faults)) if schedule is None else schedule)
-        self._factories = dict.fromkeys(range(1, nodes + 1), machine)
+        self._factories: dict[int, StateMachineFactory | None] = dict.fromkeys(range(1, nodes + 1), machine)
+        self._kinds = {node: dict(kinds or {}) for node in self._factories}
         self._durable = durable
         self._invariant = invariant
         self._dice = random.Random(seed * 4 + 1)
@@ -227,20 +266,29 @@ class SimCluster:
         self._began = 0
         self.closed = False
         direct, drifts, below = self._below(nodes, options)
-        self.cluster = _Cluster(self, self._make, nodes=nodes, seed=seed * 0x9E3779B1 + 1, direct=direct, **below)
+        self.cluster = _Cluster(self, nodes=nodes, seed=seed * 0x9E3779B1 + 1, direct=direct, **below)
         self.loop = SimLoop(self.cluster.world)
         self.loop.on_turn(self._look)
         self.faults = Faults(self.cluster, self._started)
-        self.cluster.on_ended = self._ended
+        self.cluster.on_ended = self.faults.ended
         for replica, drift in zip(self.cluster.replicas, drifts, strict=True):
             self.cluster.world.clock(replica.index, ppm=drift)
             self._started(replica)
 
     @staticmethod
-    def check(machine: StateMachineFactory, *, nodes: int, seconds: float, options: NodeOptions) -> None:
+    def check(
+        machine: StateMachineFactory | None,
+        *,
+        nodes: int,
+        seconds: float,
+        options: NodeOptions,
+        kinds: Mapping[str, StateMachineFactory] | None = None,
+    ) -> None:
         """Raises ConfigError if one of these parameters is invalid."""
-        if not callable(machine) and not (isinstance(machine, Mapping) and machine):
-            raise ConfigError(f"the state machine must be a class, a factory or {{id: factory}}, not {machine!r}")
+        for factory in [*([] if machine is None and kinds else [machine]), *(kinds or {}).values()]:
+            if not callable(factory) and not (isinstance(factory, Mapping) and factory):
+                raise ConfigError(f"the state machine must be a class, a factory or {{id: factory}}, not {factory!r}")
+        Kinds(machine, kinds)
         if not isinstance(nodes, int) or isinstance(nodes, bool) or not 1 <= nodes <= 31:
             raise ConfigError(f"nodes={nodes!r}: a simulated cluster has 1 to 31 nodes")
         if not isinstance(seconds, int | float) or not 0 <= seconds <= 86400:
@@ -261,31 +309,10 @@ class SimCluster:
         below = engine_options(checked)
         direct = [below.pop("direct")] * nodes
         below |= {
-            "policy": checkpoint_policy(checked), "scrub_rate": checked.scrub_rate, "mirror": checked.mirror,
-            "checkpoint_rate": checked.checkpoint_rate, "check_results": checked.check_results,
-            "heal_divergence": checked.heal_divergence, "auto_upgrade": checked.auto_upgrade,
+            "policy": CheckpointPolicy.of(checked), "node_options": checked,
             "on_alarm": None if checked.on_alarm is None else partial(self._alarmed, checked.on_alarm),
         }  # fmt: skip
         return direct, drifts, below
-
-    def _make(self, node: int, before: Any) -> Machines:
-        """Returns the state machines for a node that is starting."""
-        if before is not None and self._durable:
-            machines = [before] if isinstance(before, StateMachine) else list(before.values())
-            for machine in machines:
-                if machine.last_applied() < 0 and self.cluster.world.chosen:
-                    raise ConfigError(
-                        f"durable=True: {type(machine).__name__}.last_applied() says -1 after a restart; it must "
-                        "return the last instance that the state machine applied, or omit durable=True"
-                    )
-            return cast(Machines, before)
-        factory = self._factories[node]
-        makers = {0: factory} if callable(factory) else factory
-        made = {number: make() for number, make in makers.items()}
-        for machine in made.values():
-            if not isinstance(machine, StateMachine):
-                raise ConfigError(f"the factory made a {type(machine).__name__}; it must be a paxos.StateMachine")
-        return made[0] if callable(factory) else made
 
     # -- running
 
@@ -354,7 +381,7 @@ class SimCluster:
             return
         process = _Process(self, replica, replica.handle)
         self._processes[replica.id] = process
-        self._nodes[replica.id] = Node(process, replica.groups, self.loop)
+        self._nodes[replica.id] = Node(process, replica.runtime, self.loop)
         self.loop.wake()
 
     def _cut_off(self, replica: Replica) -> None:
@@ -365,14 +392,10 @@ class SimCluster:
             return
         process.gone = True
         self.loop.remove_reader(process.number)
-        node._ended()
+        end_killed(node)
         if process.stopping is not None and not process.stopping.done():
             process.stopping.set_result(None)
         self.loop.wake()
-
-    def _ended(self, replica: Replica) -> None:
-        self._cut_off(replica)
-        self.faults.ended(replica)
 
     def _alarmed(self, on_alarm: Callable[[Alarm], object], alarm: Alarm) -> None:
         """Calls ``on_alarm`` on the loop, as real nodes do. An exception in ``on_alarm`` fails the test."""
@@ -386,8 +409,9 @@ class SimCluster:
             raise AssertionError(f"the invariant does not hold on node {node}")
 
     def _look_at(self, replica: Replica) -> None:
-        """Remembers the error if the state machine of this node has failed."""
-        error = replica.group.error if replica.group is not None else None
+        """Remembers the error if a state machine of this node has failed."""
+        groups = replica.groups.running.values() if replica.up else ()
+        error = next((group.error for group in groups if group.error is not None), None)
         if error is None or self._failure is not None:
             return
         if isinstance(error, AssertionError):
@@ -553,10 +577,22 @@ class SimCluster:
                 await asyncio.sleep(0.05)
         return self._nodes[node]
 
-    async def deploy(self, node: int, machine: StateMachineFactory) -> Node:
-        """Restarts a node with other code, and returns it. Use it to test a change of your rules on one node after the other."""
+    async def deploy(
+        self,
+        node: int,
+        machine: StateMachineFactory | None = None,
+        *,
+        kinds: Mapping[str, StateMachineFactory] | None = None,
+    ) -> Node:
+        """Restarts a node with other code, and returns it. Use it to test a change of your rules on one node after the other.
+
+        If ``machine`` or ``kinds`` is missing, the node keeps that part of its code.
+        """
         await self.crash(node)
-        self._factories[node] = machine
+        if machine is not None:
+            self._factories[node] = machine
+        if kinds is not None:
+            self._kinds[node] = dict(kinds)
         return await self.start(node)
 
     def set_clock(self, node: int, ahead: float) -> None:

@@ -64,7 +64,7 @@ class TokenClient(Client):
             return
         if self.session is None:
             self._call(
-                lambda group, call: open_session(group, call, self.lifetime, self.timeout),
+                lambda group, call: open_session(group.proposals, call, self.lifetime, self.timeout),
                 self._opened,
                 lambda error: self.later(workload.pause()),
             )
@@ -90,7 +90,9 @@ class TokenClient(Client):
         if self.dice.random() < 0.15:
             self._echo(token, value)
         self._call(
-            lambda group, call: propose(group, call, value, token, timeout, self.machine), self._known, self._failed
+            lambda group, call: propose(group.proposals, call, value, token, timeout, self.machine),
+            self._known,
+            self._failed,
         )
 
     def _echo(self, token: Token, value: bytes) -> None:
@@ -100,7 +102,7 @@ class TokenClient(Client):
             return
         call = Callback(lambda result: self.workload.told.append((value, result)))
         try:
-            propose(side, call, value, token, self.timeout, self.machine)
+            propose(side.proposals, call, value, token, self.timeout, self.machine)
         except PaxosError as error:
             call.set_exception(error)
 
@@ -109,7 +111,7 @@ class TokenClient(Client):
             return
         token, timeout = self.token, self.timeout
         self.fencing = True
-        self._call(lambda group, call: outcome(group, call, token, timeout), self._settled, self._failed)
+        self._call(lambda group, call: outcome(group.proposals, call, token, timeout), self._settled, self._failed)
 
     def _settled(self, found: Outcome) -> None:
         if found.applied:
@@ -169,7 +171,7 @@ def judge_sessions(replicas: Iterable[Replica], group: int = 0) -> None:
     first: tuple[int, object] | None = None
     for replica in replicas:
         side = replica.side(group)
-        table = side.machines.get(SYSTEM) if side is not None else None
+        table = side.applier.by_id.get(SYSTEM) if side is not None else None
         if isinstance(table, SystemMachine):
             decided = table.sessions.decided(), table.parts.decided()
             if first is None:

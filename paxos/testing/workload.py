@@ -370,7 +370,7 @@ class Workload:
         if to is None or (side := to.side(self.group)) is None:
             return
         try:
-            side.submit_many(Callback(settled, failed), values, self.dice.choice(self.timeouts), 0)
+            side.proposals.submit_many(Callback(settled, failed), values, self.dice.choice(self.timeouts), 0)
         except Refused as error:
             settled([error] * len(values))
 

@@ -109,7 +109,7 @@ def test_the_mastership_moves_while_the_masters_checkpoint_hangs(
         await c.start(1, priority=2)
         await until(lambda: c.master() == 1, "node 1 leads")
         for node in c.nodes.values():
-            node._group.manager._free = lambda: 0
+            node._group.checkpoints._free = lambda: 0
         await c.write(1)
         begun = asyncio.create_task(c.nodes[1].checkpoint())
         await until((tmp_path / "stuck").exists, "the child is at work")
@@ -141,7 +141,7 @@ def test_the_log_exceeds_its_budget_rather_than_stop_the_only_node(
     monkeypatch.setattr(manager, "STALLS", stalls)
 
     async def story(c: Cluster) -> None:
-        c.nodes[1]._group.manager._free = lambda: room
+        c.nodes[1]._group.checkpoints._free = lambda: room
         await c.write(1)
         begun = asyncio.create_task(c.nodes[1].checkpoint())
         await until((tmp_path / "stuck").exists, "the child is at work")

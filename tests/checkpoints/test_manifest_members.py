@@ -40,7 +40,7 @@ def test_a_checkpoint_waits_until_its_membership_is_correct() -> None:
         )
         made: list[Manifest | None] = []
         assert other.group is not None
-        manager = other.group.manager
+        manager = other.group.checkpoints
         manager._policy = CheckpointPolicy(budget=1 << 22, instances=1)
         manager.make(lambda manifest, error: made.append(manifest), here=True)
         assert made == []

@@ -43,7 +43,7 @@ DEADLINE = 60.0
 def job_of(node: paxos.Node, path: Path, factory: Any, **options: Any) -> MirrorJob:
     """A job for everything that the node has applied so far."""
     status = node._engine.status()  # type: ignore[attr-defined]
-    applied, chain = node._group.applied + 1, node._group.checksum
+    applied, chain = node._group.applied + 1, node._group.applier.checksum
     cut = Cut(applied, chain, bytes.fromhex(status["signature"]), b"members")
     return MirrorJob(str(path), status["node_id"], status["incarnation"], cut, factory, **options)
 
@@ -59,7 +59,7 @@ def make_inline(machines: Any, store: CheckpointStore, cut: Cut, work: Path) -> 
 
 
 def machine_of(node: paxos.Node, id_: int = 0) -> Any:
-    return node._group._machines[id_]
+    return node._group.proposals.machines[id_]
 
 
 class Checkpoints:
@@ -195,7 +195,7 @@ def test_a_large_group_has_one_mirror_at_a_time(tmp_path: Path, monkeypatch: pyt
                 await asyncio.gather(*(group.propose(b"%d" % number) for group in groups), nodes[1].propose(b"other"))
             made = await asyncio.gather(*(group.checkpoint() for group in groups))
             assert jobs == [1], "the other group has made its checkpoint in this process"
-            own = nodes[1]._groups.get("a").manager.store.list()
+            own = nodes[1]._runtime.groups.get("a").checkpoints.store.list()
             assert [each.instance for each in own] == made[:1], "the node can delete the checkpoint later"
             folder = DataDir(tmp_path / "1")
             for id_ in (1, 2):

@@ -186,7 +186,11 @@ def test_a_running_node_finds_a_flipped_bit_and_repairs_its_log(which: str, busy
         assert life.cluster.world.life(1) == starts
         assert life.cluster.world.incarnation(1) == incarnation
         assert life.cluster.world.votes(1)
-        assert [r.group.status().scrub_damage for r in life.cluster.replicas if r.group is not None] == [0, 1, 0]
+        assert [r.runtime.status(r.group).scrub_damage for r in life.cluster.replicas if r.group is not None] == [
+            0,
+            1,
+            0,
+        ]
         # The remaining log is enough for its own next start, and for nodes that learn from it.
         life.cluster.crash(hurt)
         assert hurt.start()
@@ -219,7 +223,7 @@ def test_segments_recycled_during_a_scrub_are_no_damage() -> None:
         life.cluster.run(120.0)
         for replica in life.cluster.replicas:
             assert replica.group is not None
-            status = replica.group.status()
+            status = replica.runtime.status(replica.group)
             assert status.first_kept > 0
             assert status.scrubbed_bytes > 1 << 20
             assert status.scrub_damage == 0
@@ -245,11 +249,11 @@ def test_a_checkpoint_is_kept_after_one_failed_read(calls: int | None) -> None:
         group = keeps.group
         assert group is not None
         made = group.applied + 1
-        group.manager.make(lambda manifest, error: None)
+        group.checkpoints.make(lambda manifest, error: None)
         assert cluster.run_until(lambda: keeps.status()["first_kept"] == made, 10)
         cluster.crash(lost)
         cluster.world.wipe(lost.index)
-        store = group.manager.store
+        store = group.checkpoints.store
         read = store.piece
 
         def piece(manifest: Manifest, entry: int, index: int) -> bytes:
@@ -263,11 +267,11 @@ def test_a_checkpoint_is_kept_after_one_failed_read(calls: int | None) -> None:
         cluster.run(5.0)
         assert store.piece == read, "the scrub has read the checkpoint"
         if keeps.up:
-            assert (group.manager.newest, group.manager._server.newest) == (made, made), (
+            assert (group.checkpoints.newest, group.checkpoints._server.newest) == (made, made), (
                 "the checkpoint stays, and is offered again"
             )
             assert group.status().scrub_damage == 1
-            assert group.manager.may_make(), "the failed read does not prevent later checkpoints"
+            assert group.checkpoints.may_make(), "the failed read does not prevent later checkpoints"
             cluster.crash(keeps, power=True)
         assert keeps.start()
         assert lost.start()
@@ -283,7 +287,7 @@ def test_a_checkpoint_is_kept_after_one_failed_read(calls: int | None) -> None:
 @pytest.fixture
 def eager(monkeypatch: pytest.MonkeyPatch) -> None:
     """Each pass of the scrub follows right after the last one."""
-    monkeypatch.setattr("paxos.api.common.Scrub", functools.partial(Scrub, pause=0.05))
+    monkeypatch.setattr("paxos.node.assemble.Scrub", functools.partial(Scrub, pause=0.05))
 
 
 @pytest.mark.usefixtures("eager")
@@ -294,7 +298,7 @@ def test_a_damaged_checkpoint_is_replaced_by_a_new_one(tmp_path: Path, caplog: p
         await c.write(250)
         node = c.nodes[1]
         made = await node.checkpoint()
-        assert node._group.manager.newest == made
+        assert node._group.checkpoints.newest == made
         (file,) = (tmp_path / "1" / "checkpoints").glob("*-0.data")
         with caplog.at_level(logging.CRITICAL, "paxos"):
             flip(file, file.stat().st_size // 2)
@@ -303,7 +307,7 @@ def test_a_damaged_checkpoint_is_replaced_by_a_new_one(tmp_path: Path, caplog: p
             await until(lambda: node.status().checkpoint >= made, "there is a new checkpoint")
         await until(lambda: bool(heard), "the callback has been called")
         assert [(alarm.kind, alarm.node_id, alarm.instance) for alarm in heard] == [("checkpoint-damaged", 1, made)]
-        store = node._group.manager.store
+        store = node._group.checkpoints.store
         for manifest in store.list():
             store.verify(manifest)
         await c.write(10)

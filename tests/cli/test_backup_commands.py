@@ -128,7 +128,7 @@ def test_a_backup_ends_with_its_connection(tmp_path: Path) -> None:
         async with service(tmp_path, 1, serve=at) as (server, client):
             for key, value in DATA.items():
                 await client.call("SET", key, value)
-            pins = server.node._group.manager.store._pins
+            pins = server.node._group.checkpoints.store._pins
             for each in (client, await RespClient.connect(paxos.parse_address(at)[1])):
                 with closing(each):
                     with pytest.raises(ReplyError, match="send BACKUP BEGIN"):
@@ -172,7 +172,9 @@ def test_a_stalled_client_loses_its_backup(tmp_path: Path, monkeypatch: pytest.M
             for _ in range(2):
                 # The time that the node needs for a reply does not count.
                 assert (await client.call("BACKUP", "BEGIN", timeout=DEADLINE)).startswith(b"PXBACKUP")
-                await until(lambda: not server.node._group.manager.store._pins, "the node may remove the checkpoint")
+                await until(
+                    lambda: not server.node._group.checkpoints.store._pins, "the node may remove the checkpoint"
+                )
                 with pytest.raises(ReplyError, match="asked for no data for 0 s"):
                     await client.call("BACKUP", "NEXT")
 

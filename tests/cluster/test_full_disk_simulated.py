@@ -422,7 +422,7 @@ def test_a_batch_of_proposals_is_refused_on_a_full_disk(make: MakeCluster) -> No
     fill(cluster, full)
     assert full.group is not None
     with pytest.raises(DiskFull):
-        full.group.submit_many(Many(), [b"set:k:%d:" % n for n in range(10)], 5, 0)
+        full.group.proposals.submit_many(Many(), [b"set:k:%d:" % n for n in range(10)], 5, 0)
 
 
 # ---- a disk that hangs ----
@@ -443,7 +443,10 @@ def test_a_master_whose_disk_hung_steps_down_before_it_serves(make: MakeCluster,
     roles: list[str] = []
     late = Call(old, b"set:k:late:", 60, lambda: roles.append(old.status()["role"]))
     assert cluster.run_until(
-        lambda: all(each.group and each.group.settled and each.group.master_id in ids for each in others), 3
+        lambda: all(
+            each.group and each.group.mastership.settled and each.group.mastership.master_id in ids for each in others
+        ),
+        3,
     )
     call = Call(others[0], b"set:k:goes on:")
     assert cluster.run_until(call.done, 3)

@@ -96,9 +96,9 @@ def test_kinds_are_in_the_log_only_if_a_group_is_wanted(tmp_path: Path) -> None:
         for _ in range(3):
             for node in c.nodes.values():
                 await node.propose(b"value", timeout=DEADLINE)
-        assert all(node._groups.table.unused for node in c.nodes.values())
+        assert all(node._runtime.groups.table.unused for node in c.nodes.values())
         await c.nodes[2].create_group("a", kind="sum", timeout=DEADLINE)
-        assert len(c.nodes[2]._groups.table.kinds) == 3
+        assert len(c.nodes[2]._runtime.groups.table.kinds) == 3
 
     run(tmp_path, story, kinds=KINDS)
 
@@ -126,7 +126,7 @@ def test_a_node_can_make_a_group_that_only_others_hold(tmp_path: Path) -> None:
         await until(lambda: bool(c.nodes[1].groups()), "node 1 knows the group")
         assert await c.nodes[1].group("a").propose(b"1", timeout=DEADLINE) == 1
         # A node gets the group before it gets a vote there. Its status must not say that it votes already.
-        (row,), engine = c.nodes[3]._groups.table.rows.values(), c.nodes[3]._engine
+        (row,), engine = c.nodes[3]._runtime.groups.table.rows.values(), c.nodes[3]._engine
         engine.make_group(row.id, row.first_members())
         await until(lambda: engine.group(row.id).status()["outsider"], "the group is made")
         assert not engine.group(row.id).status()["votes"]
@@ -220,7 +220,7 @@ def test_a_log_with_wrong_values_of_one_group_is_set_aside(tmp_path: Path) -> No
     async def story(c: Cluster) -> None:
         await (await c.nodes[1].create_group("a", kind="sum", timeout=DEADLINE)).propose(b"7", timeout=DEADLINE)
         await until(lambda: bool(c.nodes[3].groups()), "node 3 knows the group")
-        c.nodes[3].group("a")._group._engine.distrust(0, "a wrong value")
+        c.nodes[3].group("a")._group.engine.distrust(0, "a wrong value")
         await c.stop(3)
         await c.start(3)
         assert "log-set-aside" in c.nodes[3].status().alarms
@@ -429,7 +429,7 @@ def test_bad_requests_name_the_group(tmp_path: Path) -> None:
             paxos.NotAvailable, match=r"group 'a' does not run .* no 'sum' on this node.* start this node"
         ):
             await until(lambda: bool(c.nodes[3].groups()) and c.nodes[3].group("a") is None, "node 3 knows the group")
-        await until(lambda: c.nodes[1]._groups.table.kinds[3] == ("journal",), "node 3 has reported its kinds")
+        await until(lambda: c.nodes[1]._runtime.groups.table.kinds[3] == ("journal",), "node 3 has reported its kinds")
         with pytest.raises(paxos.GroupRefused, match=r"group 'b': the nodes \[3\] do not know .* kinds=, and restart"):
             await node.create_group("b", kind="sum", timeout=0.1)
 

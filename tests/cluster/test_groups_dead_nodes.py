@@ -23,14 +23,14 @@ def cluster() -> Iterator[Cluster]:
 def make(cluster: Cluster, groups: str) -> None:
     """Makes a group for each word. Its digits are the voters. Node 1 must be one of them."""
     for id_, word in enumerate(groups.split(), 1):
-        master_of(cluster).groups.create(
+        master_of(cluster).runtime.cluster.create_group(
             Callback(), str(id_), "registers", None if word == "all" else map(int, word), 10
         )
         assert cluster.run_until(lambda id_=id_: id_ in cluster.rows() and cluster.master(id_) is not None, 10)
 
 
 def inside(cluster: Cluster, group: int) -> Members:
-    return cluster.replicas[0].sides[group].changes.present()
+    return cluster.replicas[0].sides[group].members.present()
 
 
 def remove_both(cluster: Cluster, first: list[object]) -> None:

@@ -20,14 +20,14 @@ def cluster() -> Iterator[Cluster]:
     """Three members with a group, and two spare nodes."""
     kinds = {"registers": lambda node, before: Registers()}
     with contextlib.closing(Cluster(kinds["registers"], kinds=kinds, nodes=5, first=3)) as cluster:
-        master_of(cluster).groups.create(Callback(), "one", "registers", None, 10)
+        master_of(cluster).runtime.cluster.create_group(Callback(), "one", "registers", None, 10)
         assert cluster.run_until(lambda: GROUP in cluster.rows() and cluster.master(GROUP) is not None, 10)
         yield cluster
 
 
 def inside(cluster: Cluster) -> Members:
     """Returns the members of the group."""
-    return max((r.sides[GROUP].changes.present() for r in cluster.replicas[:3] if r.up), key=lambda m: m.version)
+    return max((r.sides[GROUP].members.present() for r in cluster.replicas[:3] if r.up), key=lambda m: m.version)
 
 
 def test_a_report_of_the_voters_erases_no_announcement(cluster: Cluster) -> None:
@@ -46,7 +46,7 @@ def test_a_stopped_learner_leaves_before_the_node_that_waits_for_it(cluster: Clu
     groups = master_of(cluster).groups
     old = groups.first.node_id % 3 + 1
     ask(cluster, kind, 4, old if kind is ChangeKind.REPLACE else 0)
-    assert cluster.run_until(lambda: 4 in groups.first.changes.members.voters, 10)
+    assert cluster.run_until(lambda: 4 in groups.first.members.now.voters, 10)
     cluster.crash(cluster.replicas[3])
     removal = ask(cluster, ChangeKind.REMOVE, old) if kind is ChangeKind.ADD else None
     assert cluster.run_until(lambda: old in groups.table.leaving and 4 in inside(cluster).ids, 10)
@@ -56,7 +56,7 @@ def test_a_stopped_learner_leaves_before_the_node_that_waits_for_it(cluster: Clu
         finish(cluster, removal)
     assert cluster.run_until(lambda: not groups.table.leaving and 4 not in inside(cluster).ids, 10)
     stay = tuple(node for node in (1, 2, 3) if removal is None or node != old)
-    assert groups.first.changes.members.ids == inside(cluster).ids == stay
+    assert groups.first.members.now.ids == inside(cluster).ids == stay
 
 
 def test_a_former_master_does_not_remove_a_node_that_was_added_again(cluster: Cluster) -> None:
@@ -64,7 +64,7 @@ def test_a_former_master_does_not_remove_a_node_that_was_added_again(cluster: Cl
     former = master_of(cluster)
     old = cluster.replicas[former.id % 3]
     finish(cluster, ask(cluster, ChangeKind.REPLACE, 4, old.id))
-    assert cluster.run_until(lambda: old.id in former.groups.first.changes.present().leaving, 20)
+    assert cluster.run_until(lambda: old.id in former.groups.first.members.present().leaving, 20)
     cluster.world.pause_python(former.index, True)
     changes = cluster.replicas[3].groups.first.changes
     assert cluster.run_until(lambda: old.id not in changes.members.ids, 10)

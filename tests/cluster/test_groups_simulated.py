@@ -50,7 +50,7 @@ def wait(cluster: Cluster, call: Any) -> Any:
 def make(cluster: Cluster, *voters: int, name: str = "one") -> int:
     """Makes a group with a value, and returns its id."""
     master = master_of(cluster)
-    row = wait(cluster, lambda done: master.groups.create(done, name, "registers", voters or None, 10))
+    row = wait(cluster, lambda done: master.runtime.cluster.create_group(done, name, "registers", voters or None, 10))
     assert cluster.run_until(lambda: cluster.master(row.id) is not None, 10)
     write(cluster, row.id, b"word")
     return int(row.id)
@@ -67,17 +67,17 @@ def replace(cluster: Cluster, group: int, old: int, new: int) -> None:
     """Lets a new node take the place of a member in the cluster and in the group. Then ends the old node."""
     master, fresh = master_of(cluster), cluster.replicas[new - 1]
     assert master.group is not None
-    cluster.world.configured = [*master.group.changes.members.ids, new]
+    cluster.world.configured = [*master.group.members.now.ids, new]
     cluster.crash(fresh)
     assert fresh.start()
     change = MembershipChange.checked(ChangeKind.REPLACE, new, old, f"node{new}:7101")
-    wait(cluster, lambda done: master_of(cluster).group.changes.wish(done, change, 10))  # type: ignore[union-attr]
+    wait(cluster, lambda done: master_of(cluster).runtime.cluster.changes.wish(done, change, 10))  # type: ignore[union-attr]
 
     def replaced() -> bool:
         newest = cluster.newest()
         assert newest is not None
         assert newest.group is not None
-        return newest.group.changes.members.get(old) is None and new in cluster.rows()[group].voters
+        return newest.group.members.now.get(old) is None and new in cluster.rows()[group].voters
 
     assert cluster.run_until(replaced, 20)
     cluster.crash(cluster.replicas[old - 1])
@@ -94,7 +94,7 @@ def test_a_node_that_lost_its_log_joins_the_first_group_first(cluster: Cluster) 
     assert other.start()
 
     def incarnation(id_: int) -> str:
-        row = (master.sides[id_] if id_ else master.group).changes.present().get(other.id)  # type: ignore[union-attr]
+        row = (master.sides[id_] if id_ else master.group).members.present().get(other.id)  # type: ignore[union-attr]
         assert row is not None
         return row.incarnation
 
@@ -115,7 +115,9 @@ def test_the_first_group_gets_no_voter_that_is_leaving(cluster: Cluster) -> None
     assert cluster.run_until(lambda: gone in changes.present().leaving, 10)
     assert master.groups.going([(gone, ""), (master.id, "")]) == (gone,)  # type: ignore[union-attr]
     results: list[Any] = []
-    master.groups.create(Callback(results.append, results.append), "one", "registers", (gone, master.id), 5)
+    master.runtime.cluster.create_group(
+        Callback(results.append, results.append), "one", "registers", (gone, master.id), 5
+    )
     assert cluster.run_until(lambda: bool(results), 10)
     assert isinstance(results[0], PaxosError)
     assert not cluster.rows()
@@ -127,7 +129,7 @@ def test_a_node_that_was_removed_can_be_added_at_once(cluster: Cluster) -> None:
 
     def wish(kind: ChangeKind, node: int) -> None:
         change = MembershipChange.checked(kind, node, 0, "" if kind is ChangeKind.REMOVE else f"node{node}:7101")
-        wait(cluster, lambda done: master_of(cluster).group.changes.wish(done, change, 10))  # type: ignore[union-attr]
+        wait(cluster, lambda done: master_of(cluster).runtime.cluster.changes.wish(done, change, 10))  # type: ignore[union-attr]
 
     node = next(replica for replica in cluster.replicas if replica is not master_of(cluster))
     wish(ChangeKind.REMOVE, node.id)
@@ -136,7 +138,7 @@ def test_a_node_that_was_removed_can_be_added_at_once(cluster: Cluster) -> None:
     assert node.start()
     wish(ChangeKind.ADD, node.id)
     cluster.run(10)
-    members = master_of(cluster).group.changes.members  # type: ignore[union-attr]
+    members = master_of(cluster).group.members.now  # type: ignore[union-attr]
     assert node.id in members.voters
     assert node.id in cluster.rows()[group].voters
 
@@ -181,7 +183,7 @@ def test_a_new_member_votes_in_all_groups_with_any_timeouts() -> None:
     try:
         group = make(cluster)
         change = MembershipChange.checked(ChangeKind.ADD, 4, 0, "node4:7101")
-        wait(cluster, lambda done: master_of(cluster).group.changes.wish(done, change, 10))  # type: ignore[union-attr]
+        wait(cluster, lambda done: master_of(cluster).runtime.cluster.changes.wish(done, change, 10))  # type: ignore[union-attr]
         assert cluster.run_until(lambda: cluster.rows()[group].voters == (1, 2, 3, 4), 20)
     finally:
         cluster.close()
@@ -246,12 +248,12 @@ def test_a_node_learns_that_a_group_has_moved_away() -> None:
         cluster.crash(gone)
         cluster.crash(cluster.replicas[4])
         change = MembershipChange.checked(ChangeKind.REMOVE, 1, 0, "")
-        master_of(cluster).group.changes.wish(Callback(), change, 5)  # type: ignore[union-attr]
+        master_of(cluster).runtime.cluster.changes.wish(Callback(), change, 5)  # type: ignore[union-attr]
         assert cluster.run_until(lambda: cluster.rows()[group].voters == (2, 3, 4), 20)
         assert gone.start()
         assert cluster.run_until(lambda: gone.side(group) is not None, 10)
         side = gone.sides[group]
-        assert cluster.run_until(lambda: side.changes.outside is not None, 10)
+        assert cluster.run_until(lambda: side.state.outside is not None, 10)
         with pytest.raises(NotAvailable, match=r"moved away.*propose at another node"):
             gone.submit(Callback(), b"set:k:late:", group=group)
         with pytest.raises(NotAvailable, match=r"'one'.*\[2, 3, 4\]"):
@@ -275,7 +277,7 @@ def test_a_group_that_has_moved_away_leaves_nothing_behind() -> None:
         gone = cluster.replicas[0]
         cluster.crash(cluster.replicas[4])
         change = MembershipChange.checked(ChangeKind.REMOVE, 1, 0, "")
-        master_of(cluster).group.changes.wish(Callback(), change, 5)  # type: ignore[union-attr]
+        master_of(cluster).runtime.cluster.changes.wish(Callback(), change, 5)  # type: ignore[union-attr]
         assert cluster.run_until(lambda: gone.groups.table.rows[group].voters == (2, 3, 4), 20)
         wait(cluster, gone.group.checkpoint)  # type: ignore[union-attr]
         cluster.crash(gone)
@@ -431,9 +433,9 @@ def test_nodes_that_gave_up_their_log_do_not_agree_to_skip_a_value(small: Cluste
     value = ill[0]._applier.failed
     assert value is not None
     fill(small, 6)
-    assert small.run_until(lambda: all(side.manager.newest > value.instance for side in ill), 10)
+    assert small.run_until(lambda: all(side.checkpoints.newest > value.instance for side in ill), 10)
     errors: list[PaxosError] = []
-    ill[0].skipping.begin(Callback(failed=errors.append), value, 5)
+    ill[0].skip_vote.begin(Callback(failed=errors.append), value, 5)
     assert small.run_until(lambda: bool(errors), 10)
     assert "have applied this value" in str(errors[0])
 
@@ -450,7 +452,9 @@ def test_few_groups_make_checkpoints_at_the_same_time(
 
     def begin(maker: Maker, *arguments: Any, **options: Any) -> None:
         nonlocal most
-        most = max(most, sum(side.manager.under_way and side.manager._put_off is None for side in node.sides.values()))
+        most = max(
+            most, sum(side.checkpoints.under_way and side.checkpoints._put_off is None for side in node.sides.values())
+        )
         if not hangs:
             make_one(maker, *arguments, **options)
 
@@ -519,7 +523,7 @@ def test_a_group_keeps_its_majority_if_a_voter_loses_its_log_while_another_leave
     until = cluster.now + 20 * MS
     side = master.sides[group]
     while cluster.now < until:  # node `lost` answers, but the group has not taken its new incarnation in
-        side.change_members(side.changes.read()[0].without(leaving.id).change())
+        side.change_members(side.members.read()[0].without(leaving.id).change())
         cluster.run(0.001)
     assert cluster.run_until(lambda: cluster.votes(lost), 20)
     write(cluster, group, b"after")
@@ -531,7 +535,10 @@ def test_the_first_values_of_a_new_group_meet_no_second_election(cluster: Cluste
         cluster.world.disk(replica.index, low=MS, high=30 * MS)
     master = master_of(cluster)
     for number in range(60):
-        row = wait(cluster, lambda done, name=str(number): master.groups.create(done, name, "registers", None, 10))
+        row = wait(
+            cluster,
+            lambda done, name=str(number): master.runtime.cluster.create_group(done, name, "registers", None, 10),
+        )
         outcomes: list[object] = []
         master.submit(Callback(outcomes.append, outcomes.append), b"set:k:v:", group=row.id)
         assert cluster.run_until(outcomes.__len__, 10)  # type: ignore[arg-type]
@@ -550,7 +557,7 @@ def test_a_replacement_ends_when_the_new_node_is_removed_before_it_came(kind: Ch
         wait(cluster, lambda done: groups.first.changes.wish(done, replacement, 10))
         wait(cluster, lambda done: groups.first.changes.wish(done, MembershipChange.checked(kind, 4, 0, ""), 10))
         assert cluster.run_until(lambda: not groups.table.leaving, 10)
-        assert groups.first.changes.members.ids == cluster.rows()[group].voters == (1, 2, 3)
+        assert groups.first.members.now.ids == cluster.rows()[group].voters == (1, 2, 3)
 
 
 @pytest.mark.parametrize("idle", [0, 5], ids=["about to sleep", "asleep"])
@@ -573,11 +580,11 @@ def test_the_first_group_keeps_its_majority_if_a_voter_leaves_at_the_same_moment
             master = master_of(cluster)
             maker, goes = (replica for replica in cluster.replicas[:3] if replica is not master)
             cluster.run(0.2)
-            maker.groups.create(Callback(), "one", "registers", (maker.id, goes.id), 2)
+            maker.runtime.cluster.create_group(Callback(), "one", "registers", (maker.id, goes.id), 2)
             cluster.run(delay / 1000)
             words = (goes.id, 0, "") if kind is ChangeKind.REMOVE else (4, goes.id, "node4:7101")
-            master.groups.first.changes.wish(Callback(), MembershipChange.checked(kind, *words), 20)
-            assert cluster.run_until(lambda m=master, id_=goes.id: id_ not in m.groups.first.changes.members.ids, 20)  # type: ignore[misc]
+            master.runtime.cluster.changes.wish(Callback(), MembershipChange.checked(kind, *words), 20)
+            assert cluster.run_until(lambda m=master, id_=goes.id: id_ not in m.groups.first.members.now.ids, 20)  # type: ignore[misc]
             assert [row for row in cluster.rows().values() if goes.id in row.voters] == [], delay
 
 
@@ -585,7 +592,7 @@ def test_a_node_that_is_no_member_cannot_be_replaced(cluster: Cluster) -> None:
     make(cluster)
     errors: list[PaxosError] = []
     change = MembershipChange.checked(ChangeKind.REPLACE, 4, 9, "node4:7101")
-    master_of(cluster).groups.first.changes.wish(Callback(failed=errors.append), change, 5)
+    master_of(cluster).runtime.cluster.changes.wish(Callback(failed=errors.append), change, 5)
     cluster.run(1)
     assert "node 9 is no member" in str(errors)
 
@@ -617,7 +624,7 @@ def test_a_master_that_has_not_started_a_group_proposes_nothing_and_hands_over(c
     cluster.world.pause_python(late.index, True)
     cluster.run(1)
     cluster.world.stand(late.index, group)
-    assert cluster.run_until(lambda: other.sides[group].master_id == late.id, 5)
+    assert cluster.run_until(lambda: other.sides[group].mastership.master_id == late.id, 5)
     wait(cluster, lambda done: other.submit(done, b"set:k:v:", group=group))
     assert late.status(group)["proposed_values"] == 0
 
@@ -629,9 +636,9 @@ def test_a_node_that_stops_before_its_promotion_in_a_group_can_be_removed(step: 
         group, master = make(cluster), master_of(cluster)
         changes, inside = master.groups.first.changes, master.sides[group].changes
         wait(cluster, lambda done: changes.wish(done, MembershipChange.checked(ChangeKind.ADD, 4, 0, "node4:7101"), 10))
-        assert cluster.run_until(lambda: bool(master.groups.held(4)), 10)
+        assert cluster.run_until(lambda: bool(master.runtime.cluster.steps.held(4)), 10)
         cluster.crash(cluster.replicas[3])
         assert cluster.run_until(lambda: (4 in inside.members.ids) == (step == "learner"), 10)
-        assert [(info.joining, info.leaving) for info in master.groups.all()] == [((4,), ())]
+        assert [(info.joining, info.leaving) for info in master.groups.infos()] == [((4,), ())]
         wait(cluster, lambda done: changes.wish(done, MembershipChange.checked(ChangeKind.REMOVE, 4, 0, ""), 10))
         assert inside.present().ids == (1, 2, 3)

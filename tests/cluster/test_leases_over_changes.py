@@ -235,7 +235,9 @@ def test_nobody_reads_old_data_under_a_lease_after_a_change(
             if each.up:
                 cluster.crash(each)
                 each.start()
-        r.until(lambda: any(o.group and o.group.settled and o.group.master_id == o.id for o in others))
+        r.until(
+            lambda: any(o.group and o.group.mastership.settled and o.group.mastership.master_id == o.id for o in others)
+        )
         cluster.run(LEASE)
         cluster.world.heal()
         r.until(r.held)

@@ -348,7 +348,7 @@ def test_members_that_copies_have_chosen_are_not_believed(cut_off: bool) -> None
         assert cluster.run_until(lambda: any(r.up and r.status()["role"] == "master" for r in replicas), 20)
         master = next(r for r in replicas if r.up and r.status()["role"] == "master")
         assert master.group is not None
-        master.group.changes.wish(done, MembershipChange.checked(kind, node, 0, f"node{node}:7101"), 20)
+        master.runtime.cluster.changes.wish(done, MembershipChange.checked(kind, node, 0, f"node{node}:7101"), 20)
         assert cluster.run_until(done.done, 20)
 
     def isolate() -> None:
@@ -396,7 +396,7 @@ def test_a_node_that_was_cut_off_finds_members_that_it_does_not_know(priority: i
         master = next(r for r in others if r.up and r.status()["role"] == "master")
         assert master.group is not None
         address = f"node{node}:7101" if kind is ChangeKind.ADD else ""
-        master.group.changes.wish(done, MembershipChange.checked(kind, node, 0, address), 20)
+        master.runtime.cluster.changes.wish(done, MembershipChange.checked(kind, node, 0, address), 20)
         assert cluster.run_until(done.done, 20)
         assert kind is ChangeKind.REMOVE or cluster.run_until(lambda: cluster.world.votes(node - 1), 20)
         cluster.run(3)
@@ -463,7 +463,7 @@ def test_an_only_voter_starts_although_a_removed_node_knows_its_newest_change() 
     def change(kind: ChangeKind, node: int) -> Done:
         done = Done()
         wish = MembershipChange.checked(kind, node, 0, f"node{node}:7101" if kind is ChangeKind.ADD else "")
-        one.group.changes.wish(done, wish, 20)  # type: ignore[union-attr]
+        one.runtime.cluster.changes.wish(done, wish, 20)  # type: ignore[union-attr]
         return done
 
     try:
@@ -535,7 +535,7 @@ def test_a_node_that_is_added_again_does_not_wait_for_a_removed_one(restarted: b
             cluster.crash(late)
         cluster.cut([late], cluster.replicas[:5])
         old = master_of(cluster)
-        assert old.group.changes.members.get(6).incarnation == ""  # type: ignore[union-attr]
+        assert old.group.members.now.get(6).incarnation == ""  # type: ignore[union-attr]
         change(cluster, ChangeKind.REMOVE, 6)
         write(cluster, b"second")  # the log of the old master then says that the change is chosen
         assert cluster.run_until(lambda: cluster.level(cluster.replicas[:3]), 20)
@@ -573,7 +573,7 @@ def test_a_copy_of_an_earlier_incarnation_cannot_join_in_place_of_its_node(clust
     master = cluster.master()
     assert master is not None
     assert master.group is not None
-    member = master.group.changes.present().get(node.id)
+    member = master.group.members.present().get(node.id)
     assert member is not None
     assert member.incarnation == newest
 

@@ -185,7 +185,7 @@ def test_a_stalled_master_accepts_one_proposal_as_a_probe(load: Load, many: bool
         value = b"set:k1:asks:"
         try:
             if many:
-                group.submit_many(Call(load), [value], 60.0, 0)
+                group.proposals.submit_many(Call(load), [value], 60.0, 0)
             else:
                 group.submit(Call(load), value, 60.0, 0)
         except paxos.Overloaded:

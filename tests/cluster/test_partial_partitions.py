@@ -46,7 +46,9 @@ class Run:
 
     def __init__(self, nodes: int, seed: int) -> None:
         self.cluster = cluster = Cluster(lambda node, before: Registers(), nodes=nodes, seed=seed)
-        assert cluster.run_until(lambda: all(r.group is not None and r.group.settled for r in cluster.replicas), 20)
+        assert cluster.run_until(
+            lambda: all(r.group is not None and r.group.mastership.settled for r in cluster.replicas), 20
+        )
         master = cluster.master()
         assert master is not None
         self.master = master

@@ -205,7 +205,7 @@ def test_a_fetched_checkpoint_replaces_a_damaged_one_of_the_same_instance(tmp_pa
         removed: list[tuple[int, int]] = []
         await c.start(hurt)
         node = c.nodes[hurt]
-        store = node._group.manager.store  # type: ignore[attr-defined]
+        store = node._group.checkpoints.store  # type: ignore[attr-defined]
         remove = store.remove
         store.remove = lambda instance: (removed.append((instance, node.status().checkpoint)), remove(instance))
         await until(lambda: node.status().installed == 1, "the checkpoint has arrived")
@@ -429,12 +429,12 @@ def test_a_master_makes_a_checkpoint_only_at_the_third_request(tmp_path: Path) -
         await c.level()
         master = await c.wait_master()
         asker, other = (id_ for id_ in (1, 2, 3) if id_ != master)
-        manager = c.nodes[master]._group.manager  # type: ignore[attr-defined]
+        manager = c.nodes[master]._group.checkpoints  # type: ignore[attr-defined]
         needed = c.nodes[master].status().applied
         for number, makes in ((1, False), (2, False), (3, True)):
             manager._offer(asker, AskOffer(number, needed))
             assert manager._making == makes, number
-        follower = c.nodes[other]._group.manager  # type: ignore[attr-defined]
+        follower = c.nodes[other]._group.checkpoints  # type: ignore[attr-defined]
         follower._offer(asker, AskOffer(1, needed + 1))
         assert not follower._making, "it has not applied so much itself"
         follower._offer(asker, AskOffer(1, needed))
@@ -463,7 +463,7 @@ def test_proposals_inside_an_installed_checkpoint_have_an_unknown_outcome(tmp_pa
         await until(lambda: c.nodes[lost]._engine.status()["first_kept"] == made, "its log begins there")  # type: ignore[attr-defined]
         await c.stop(lost)
         shutil.rmtree(tmp_path / str(lost) / "checkpoints")
-        managers = [node._group.manager for node in c.nodes.values()]  # type: ignore[attr-defined]
+        managers = [node._group.checkpoints for node in c.nodes.values()]  # type: ignore[attr-defined]
         numbers: list[int] = []
         handlers = next(iter(c.nodes.values()))._group.peers._handlers  # type: ignore[attr-defined]
         offer = handlers[AskOffer]
@@ -489,7 +489,7 @@ def test_proposals_inside_an_installed_checkpoint_have_an_unknown_outcome(tmp_pa
         assert isinstance(passed[0].exception(), paxos.OutcomeUnknown)
         assert node.status().pending == 0
         await node.propose(VALUE, timeout=DEADLINE)
-        assert node._group.manager._in_vain == 0  # type: ignore[attr-defined]
+        assert node._group.checkpoints._in_vain == 0  # type: ignore[attr-defined]
 
     run(tmp_path, story)
 
@@ -538,11 +538,11 @@ def test_a_node_that_lacks_deleted_log_counts_its_requests(tmp_path: Path) -> No
             await until(lambda id_=id_, made=made: c.nodes[id_].status().first_kept == made, "its log begins there")  # type: ignore[misc]
         await c.write(10)
         for id_ in (other, master):  # removes the checkpoints of both
-            manager = c.nodes[id_]._group.manager  # type: ignore[attr-defined]
+            manager = c.nodes[id_]._group.checkpoints  # type: ignore[attr-defined]
             manager.withdraw()
             manager._server._withdrawn = False
             manager._newest = None
-        c.nodes[other]._group.manager.able = False  # type: ignore[attr-defined]
+        c.nodes[other]._group.checkpoints.able = False  # type: ignore[attr-defined]
         await c.start(lost)
         await until(lambda: c.nodes[lost].status().installed == 1, "the master has made a checkpoint")
 
@@ -584,7 +584,7 @@ def test_closing_a_node_ends_a_call_that_waits_for_a_checkpoint(tmp_path: Path) 
         await node.wait_ready(DEADLINE)
         await node.propose(VALUE, timeout=DEADLINE)
         waiting = asyncio.ensure_future(node.checkpoint())
-        await until(lambda: node._group.manager._making, "the checkpoint is being made")
+        await until(lambda: node._group.checkpoints._making, "the checkpoint is being made")
         await node.close()
         with pytest.raises(paxos.NodeClosed):
             await waiting

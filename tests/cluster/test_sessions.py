@@ -40,7 +40,7 @@ def machine() -> type[Counted]:
 
 
 def decided(node: paxos.Node | paxos.SyncNode) -> Any:
-    table = node._group.machines[SYSTEM]
+    table = node._group.applier.by_id[SYSTEM]
     assert isinstance(table, SystemMachine)
     return table.sessions.decided()
 
@@ -52,7 +52,7 @@ async def level(nodes: dict[int, paxos.Node]) -> None:
 async def record(node: paxos.Node, data: bytes) -> Any:
     """Proposes these bytes as a session record, as another version might."""
     future = asyncio.get_running_loop().create_future()
-    node._group.submit_record(future, data, DEADLINE)
+    node._group.proposals.submit_record(future, data, DEADLINE)
     return await future
 
 
@@ -123,7 +123,7 @@ def test_a_token_stays_valid_after_a_restart_of_all_nodes(tmp_path: Path, how: s
             assert await nodes[1].propose(b"b", timeout=DEADLINE) == b"1 b"
             await level(nodes)
             for node in nodes.values():
-                state = node._group.machines[0]
+                state = node._group.applier.by_id[0]
                 assert isinstance(state, mirror_machines.Counted)
                 assert state.values == [b"a", b"b"]
                 assert (state.applied_before > 0) == (how != "log"), "the state came from the checkpoint"
@@ -151,7 +151,7 @@ def test_a_mirror_continues_from_a_checkpoint_with_sessions(tmp_path: Path) -> N
 
     async def after(first: paxos.Token, second: paxos.Token) -> None:
         async with cluster(tmp_path, 1, machine=kind, addresses=addresses) as nodes:
-            state = nodes[1]._group.machines[0]
+            state = nodes[1]._group.applier.by_id[0]
             assert isinstance(state, mirror_machines.Counted)
             assert state.applied_before == 1, "the mirror got the rest from the checkpoint before"
             assert await nodes[1].propose(b"a", token=first) == b"0 a"

@@ -71,13 +71,13 @@ class Operator:
 
     def skip(self, replica: Replica) -> None:
         assert replica.group is not None
-        if (value := replica.group._applier.failed) is not None:
+        if (value := replica.group.applier.machines.failed) is not None:
 
             def failed(error: paxos.PaxosError) -> None:
                 if "have applied this value" in str(error):
                     self.refused.add(replica)
 
-            replica.group.skipping.begin(Callback(failed=failed), value, self.dice.choice([0.5, 5]))
+            replica.group.skip_vote.begin(Callback(failed=failed), value, self.dice.choice([0.5, 5]))
 
     def restart(self, replica: Replica) -> None:
         if replica.up:

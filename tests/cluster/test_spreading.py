@@ -21,7 +21,9 @@ def cluster_of(**options: Any) -> contextlib.closing[Cluster]:
 def make(cluster: Cluster, count: int, *voters: int) -> list[int]:
     rows: list[Any] = []
     for number in range(count):
-        master_of(cluster).groups.create(Callback(rows.append), f"{voters} {number}", "registers", voters or None, 10)
+        master_of(cluster).runtime.cluster.create_group(
+            Callback(rows.append), f"{voters} {number}", "registers", voters or None, 10
+        )
     assert cluster.run_until(lambda: len(rows) == count, 10)
     cluster.run(2)
     return [row.id for row in rows]
@@ -57,9 +59,9 @@ def test_busy_groups_spread_and_then_stay() -> None:
 def test_a_node_hands_over_all_groups_and_gets_none_for_a_minute() -> None:
     with cluster_of() as cluster:
         groups, master, done = make(cluster, 6), master_of(cluster), Callback()
-        master.groups.spreading.transfer_all(done, 0, 10)
+        master.runtime.balancer.transfer_all(done, 0, 10)
         assert cluster.run_until(done.done, 5)
-        cluster.replicas[master.id % 3].groups.spreading.transfer_all(Callback(), 0, 10)
+        cluster.replicas[master.id % 3].runtime.balancer.transfer_all(Callback(), 0, 10)
         cluster.run(50)
         assert len(led(cluster, [0, *groups])) == 1
         assert master.id not in led(cluster, [0, *groups])

@@ -28,7 +28,7 @@ from paxos.testing.cluster import Cluster as SimulatedNodes
 from paxos.testing.simcluster import SimCluster
 from paxos.testing.workload import Registers
 from recycled import Recycled
-from scripted_engine import AGAIN, MEMBERS, OutsiderEngine, Script, chosen, group
+from scripted_engine import AGAIN, MEMBERS, OutsiderEngine, Script, chosen, drain, group
 from simulated_disk import fill, work
 
 TOP = Path(__file__).resolve().parent.parent.parent
@@ -104,12 +104,12 @@ def test_a_node_replaced_while_it_runs_keeps_its_log(quiet: pytest.LogCaptureFix
     g = group(engine, alarms=Alarms(1, heard.append))
     engine.events = [[(9, 0, 1), (12, 0, 2, 5, 0), (2, 0, 2, 5, True)]]
     for _ in range(3):
-        g.drain()
+        drain(g)
         engine.at += 1_000_000_000
     engine.replaced = True
     engine.members = table(*MEMBERS)[:64] + b"\x09" * 16 + table(*MEMBERS)[80:]
     engine.events = [[(9, 0, 1)]]
-    g.drain()
+    drain(g)
     assert [alarm.kind for alarm in heard] == ["replaced"]
     assert not engine.distrusted
 
@@ -172,7 +172,7 @@ def test_each_engine_event_raises_the_right_alarm(
     script = Script()
     g = group(script, Poisoned, alarms=Alarms(1, heard.append))
     script.events = [[event]]
-    g.drain()
+    drain(g)
     if alarm is None:
         assert not heard
         return
@@ -204,16 +204,16 @@ def test_a_removed_or_replaced_node_raises_one_alarm(
     g = group(engine, alarms=Alarms(1, heard.append))
     for _ in range(3):
         engine.events = [[(9, 0, 1)]]
-        g.drain()
+        drain(g)
         engine.at += 2_000_000_000
     assert [alarm.kind for alarm in heard] == ([] if kind is None else [kind])
     if kind is None:
-        assert g.submit(concurrent.futures.Future(), b"x", 1.0, 0) is None
+        assert g.proposals.submit(concurrent.futures.Future(), b"x", 1.0, 0) is None
         return
     assert heard[0].text.startswith("node 1 has been removed" if kind == "removed" else "another data directory")
     assert engine.distrusted == (kind == "place-taken")
     with pytest.raises(paxos.NotAvailable, match="so it is not a member: propose at another node"):
-        g.submit(concurrent.futures.Future(), b"x", 1.0, 0)
+        g.proposals.submit(concurrent.futures.Future(), b"x", 1.0, 0)
 
 
 def test_an_unexpected_exception_raises_an_alarm(quiet: pytest.LogCaptureFixture) -> None:
@@ -303,14 +303,14 @@ def test_a_full_disk_raises_an_alarm(simulated: SimulatedNodes, quiet: pytest.Lo
     assert simulated.run_until(lambda: bool(heard), 5)
     assert [(alarm.kind, alarm.node_id) for alarm in heard] == [("disk-full", full.id)]
     assert full.group is not None
-    assert full.group.status().alarms == {"disk-full": 1}
+    assert full.runtime.status(full.group).alarms == {"disk-full": 1}
     other = next(each for each in simulated.replicas if each is not full)
-    work(simulated, other, lambda: full.group is not None and full.group.status().alarms["disk-full"] == 2)
+    work(simulated, other, lambda: full.group is not None and full.runtime.status(full.group).alarms["disk-full"] == 2)
     assert "does not even vote" in [alarm.text for alarm in heard if alarm.kind == "disk-full"][1]
     simulated.world.disk(full.index, full=False)
     assert simulated.run_until(lambda: not full.status()["disk_full"], 5)
     simulated.run(1)
-    assert full.group.status().alarms["disk-full"] == 2, "free room raises no alarm"
+    assert full.runtime.status(full.group).alarms["disk-full"] == 2, "free room raises no alarm"
 
 
 def test_damage_in_the_log_raises_an_alarm(simulated: SimulatedNodes, quiet: pytest.LogCaptureFixture) -> None:
@@ -430,7 +430,7 @@ def test_a_checkpoint_of_another_cluster_raises_an_alarm(tmp_path: Path, quiet: 
     async def story(c: Cluster) -> None:
         await c.write(10)
         await c.nodes[1].checkpoint()
-        manager = c.nodes[1]._group.manager
+        manager = c.nodes[1]._group.checkpoints
         newest = manager._newest
         assert newest is not None
         manager._fetched(dataclasses.replace(newest, signature=bytes(len(newest.signature))))

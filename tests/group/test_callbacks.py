@@ -16,7 +16,7 @@ import pytest
 import paxos
 from nodes import DEADLINE, Journal, book, cluster
 from paxos.group.group import LATE
-from scripted_engine import Script, group
+from scripted_engine import Script, drain, group
 
 SMALL: dict[str, Any] = {"segment_bytes": 5 << 18, "max_value": 1 << 20}
 
@@ -187,12 +187,12 @@ def test_a_proposal_ends_although_the_engine_reports_nothing() -> None:
     script = Silent()
     g = group(script)
     one: concurrent.futures.Future[Any] = concurrent.futures.Future()
-    g.submit(one, b"v", 3.0, 0)
+    g.proposals.submit(one, b"v", 3.0, 0)
     script.at = 3 * 10**9
-    g.drain()
+    drain(g)
     assert not one.done()
     script.at += 2 * LATE
-    g.drain()
+    drain(g)
     assert isinstance(one.exception(timeout=0), paxos.OutcomeUnknown)
 
 

@@ -21,10 +21,10 @@ class First(Script):
         self.meanwhile = Mock()
         self.group = group(self)
         self.group.table = Mock()
-        self.group.apply_batch = Mock()
-        self.group.manager.look_at = self.now() + 1
+        self.group.applier.apply_batch = Mock()
+        self.group.checkpoints.look_at = self.now() + 1
         self.group.handle(())
-        assert self.group.short_way
+        assert self.group.applier.fast_path
         self.background = self.group._background = Mock()
 
     def poke(self) -> None:
@@ -80,7 +80,7 @@ def test_a_failure_after_some_values_does_the_other_work() -> None:
 
 def test_a_stream_of_values_does_not_prevent_checkpoints() -> None:
     f = First()
-    f.group.manager.look_at = f.now()
+    f.group.checkpoints.look_at = f.now()
     assert f.goes_on()
 
 
@@ -90,9 +90,9 @@ def test_after_ctrl_c_the_remaining_events_come_first() -> None:
     f.meanwhile.side_effect = KeyboardInterrupt
     with pytest.raises(KeyboardInterrupt):
         f.group.drain_short()
-    assert (f.poked, f.group.short_way) == ({0}, False)
+    assert (f.poked, f.group.applier.fast_path) == ({0}, False)
     f.group.drain()
-    assert f.group.master_id == 3
+    assert f.group.mastership.master_id == 3
 
 
 def test_a_memory_error_stops_the_group_because_events_may_be_lost() -> None:
@@ -108,7 +108,7 @@ def test_the_short_way_is_closed_while_the_node_waits_for_an_instance(starting: 
     f.group.versions.starting = starting
     f.group.changes = Mock(outside=None, members=Mock(pending=pending))
     f.group.handle(())
-    assert not f.group.short_way
+    assert not f.group.applier.fast_path
 
 
 @pytest.mark.parametrize("left_behind", [False, True])

@@ -46,7 +46,7 @@ class Sides:
         self.groups: dict[int, Group] = {}
         for id_ in (1, 2):
             side = group(self.engine.group(id_), Machine, self.alarms, batch_values=10)  # type: ignore[arg-type]
-            side.apply_batch = side._machines[0].apply_batch
+            side.applier.apply_batch = side.proposals.machines[0].apply_batch
             self.groups[id_] = side
         first = [self.propose(id_, b"first") for id_ in (1, 2)]
         while not all(future.done() for future in first):
@@ -54,7 +54,7 @@ class Sides:
             for id_, events in self.take().items():
                 if id_:
                     self.groups[id_].handle(events)
-        assert all(side.short_way for side in self.groups.values())
+        assert all(side.applier.fast_path for side in self.groups.values())
 
     def propose(self, id_: int, *values: bytes) -> concurrent.futures.Future[Any]:
         future: concurrent.futures.Future[Any] = concurrent.futures.Future()
@@ -135,12 +135,12 @@ def test_another_thread_may_propose_during_the_search_for_late_proposals(make_en
         """Proposes in the middle of the search, as a thread does that gets the GIL there."""
 
         def __ge__(self, other: int) -> bool:
-            assert side.submit_plain(concurrent.futures.Future(), b"b", 3600, 0)
+            assert side.proposals.submit_plain(concurrent.futures.Future(), b"b", 3600, 0)
             return False
 
-    side.submit(concurrent.futures.Future(), b"a", 3600, 0)
+    side.proposals.submit(concurrent.futures.Future(), b"a", 3600, 0)
     side._end_late(Now())
-    assert len(side.waiting) == 2
+    assert len(side.proposals.waiting) == 2
 
 
 @pytest.mark.parametrize(("machine", "left"), [(0, 0), (SKIPS, 2)])
@@ -150,7 +150,11 @@ def test_the_first_group_applies_nothing_ahead_of_a_skip(make_engines: MakeEngin
     c.propose(c.wait_master(), b"first")
     engine = c.running[1]
     side = group(engine)  # type: ignore[arg-type]
-    side.applied, side.apply_batch, side.short_way = c.last(1), side._machines[0].apply_batch, True
+    side.applied, side.applier.apply_batch, side.applier.fast_path = (
+        c.last(1),
+        side.proposals.machines[0].apply_batch,
+        True,
+    )
     engine.submit(0, [b"a"], engine.now() + HOUR)
     c.until(lambda: engine.status()["delivered"] == side.applied + 2, [1])
     engine.submit(machine, [b"b"], engine.now() + HOUR)

@@ -30,7 +30,7 @@ from paxos.network._engine import Engine
 from paxos.system.records import OpenSession, SessionId, Skip
 from paxos.system.skip_list import ValueId
 from proof._large_frames import SendQueue
-from scripted_engine import Script, chosen, group
+from scripted_engine import Script, chosen, drain, group
 
 # ---- what a group does with the engine's events: the engine follows a script ----
 
@@ -94,16 +94,16 @@ class HandledAtOnce:
 
     def __exit__(self, *_: object) -> None:
         self.lock.release()
-        if self.group._engine.events:  # type: ignore[attr-defined]
+        if self.group.engine.events:  # type: ignore[attr-defined]
             self.group.drain()
 
 
 @pytest.mark.parametrize(
     "call",
     [
-        lambda g, result: g.submit(result, b"v", 1.0, 0),
-        lambda g, result: g.submit_many(result, [b"v"], 1.0, 0),
-        lambda g, result: g.submit_record(result, OpenSession(1, 1).encode(), 1.0),
+        lambda g, result: g.proposals.submit(result, b"v", 1.0, 0),
+        lambda g, result: g.proposals.submit_many(result, [b"v"], 1.0, 0),
+        lambda g, result: g.proposals.submit_record(result, OpenSession(1, 1).encode(), 1.0),
         lambda g, result: g.propose_skip(result, Skip(*ValueId(5, 0, "00000000")).encode(), 1),
     ],
     ids=["value", "values", "session", "skip"],
@@ -130,10 +130,10 @@ def test_a_state_machine_may_return_any_sequence_of_results(shape: Callable[[lis
     script = Script()
     g = group(script, Machine)
     one, many = future(), future()
-    g.submit(one, b"v", 1.0, 0)
-    g.submit_many(many, [b"v", b"w"], 1.0, 0)
+    g.proposals.submit(one, b"v", 1.0, 0)
+    g.proposals.submit_many(many, [b"v", b"w"], 1.0, 0)
     script.events = [[chosen(0, b"v", seq=1), chosen(1, b"v", b"w", seq=2)]]
-    g.drain()
+    drain(g)
     assert one.done()
     assert len(many.result(timeout=0)) == 2
     assert g.error is None
@@ -149,17 +149,17 @@ def test_an_interrupt_in_apply_stops_applying_but_loses_no_event() -> None:
     script = Script()
     g = group(script, Machine)
     hit, behind = future(), future()
-    g.submit(hit, b"v", 1.0, 0)
+    g.proposals.submit(hit, b"v", 1.0, 0)
     script.events = [[chosen(0, b"u"), chosen(1, b"v", seq=1), chosen(2, b"w"), (2, 0, 3, 7, True)]]
     with pytest.raises(KeyboardInterrupt):
-        g.drain()
+        drain(g)
     assert isinstance(hit.exception(timeout=0), paxos.StateMachineFailed)
-    g.drain()
-    assert g.master_id == 3, "the event after the interrupt"
+    drain(g)
+    assert g.mastership.master_id == 3, "the event after the interrupt"
     assert g.applied == 0, "an instance that may be half applied is not counted, and no instance is applied after it"
     assert script.resigned == [False]
     with pytest.raises(paxos.NotAvailable):
-        g.submit(behind, b"v", 1.0, 0)
+        g.proposals.submit(behind, b"v", 1.0, 0)
 
 
 def test_a_value_that_validate_refuses_is_not_proposed() -> None:
@@ -172,16 +172,16 @@ def test_a_value_that_validate_refuses_is_not_proposed() -> None:
     with pytest.raises(
         paxos.InvalidValue, match=r"Strict.validate has refused the value, b'five': ValueError"
     ) as raised:
-        g.submit(future(), b"five", 1.0, 0)
+        g.proposals.submit(future(), b"five", 1.0, 0)
     assert isinstance(raised.value.__cause__, ValueError)
     assert isinstance(raised.value, paxos.Refused)
     with pytest.raises(paxos.InvalidValue, match="value 2 of 3, b'six'"):
-        g.submit_many(future(), [b"4", b"5", b"six"], 1.0, 0)
+        g.proposals.submit_many(future(), [b"4", b"5", b"six"], 1.0, 0)
     with pytest.raises(paxos.InvalidValue):
         propose(g, future(), b"five", paxos.Token(SessionId(1, 0, 1), 0), 1.0, 0)
     assert script.submitted == 0
-    g.submit(future(), b"5", 1.0, 0)
-    g.submit(future(), b"five", 1.0, 1)
+    g.proposals.submit(future(), b"5", 1.0, 0)
+    g.proposals.submit(future(), b"five", 1.0, 1)
     assert script.submitted == 2
 
 
@@ -189,7 +189,7 @@ def test_a_missing_instance_stops_applying() -> None:
     script = Script()
     g = group(script)
     script.events = [[chosen(0, b"a"), chosen(2, b"c")]]
-    g.drain()
+    drain(g)
     assert g.applied == 0
     assert "after instance 0" in str(g.error)
 
@@ -205,13 +205,13 @@ def test_a_node_without_memory_for_its_events_stops_applying() -> None:
     alarms = Alarms(1)
     g = group(script, alarms=alarms)
     waiting = future()
-    g.submit(waiting, b"v", 1.0, 0)
+    g.proposals.submit(waiting, b"v", 1.0, 0)
     script.events = [[chosen(0, b"a")]]
-    g.drain()
-    g.drain()
+    drain(g)
+    drain(g)
     assert isinstance(waiting.exception(timeout=0), paxos.StateMachineFailed)
     script.events = [[chosen(2, b"c")]]
-    g.drain()
+    drain(g)
     assert g.applied == 0, "instance 1 was lost, so no later instance is applied"
     assert alarms.counts == {"apply-failed": 1}
     assert script.resigned == [False]
@@ -235,13 +235,13 @@ def test_a_cancelled_future_does_not_affect_others() -> None:
     g = group(script)
     last = future()
     for completion in (Fickle(), Fickle(), last):
-        g.submit(completion, b"v", 1.0, 0)
-    g.submit_many(Fickle(), [b"v"], 1.0, 0)
-    g.submit_many(Fickle(), [b"v"], 1.0, 0)
+        g.proposals.submit(completion, b"v", 1.0, 0)
+    g.proposals.submit_many(Fickle(), [b"v"], 1.0, 0)
+    g.proposals.submit_many(Fickle(), [b"v"], 1.0, 0)
     script.events = [
         [(1, 0, 1, 3), chosen(0, b"v", seq=2), chosen(1, b"v", seq=4), (1, 0, 5, 1), chosen(2, b"v", seq=3)]
     ]
-    g.drain()
+    drain(g)
     assert last.result(timeout=0) == 2
 
 
@@ -249,10 +249,10 @@ def test_one_invalid_value_refuses_all_of_propose_many() -> None:
     script = Script()
     g = group(script)
     with pytest.raises(TypeError):
-        g.submit_many(future(), [b"a", b"b", b"c", "text"], 1.0, 0)  # type: ignore[list-item]
+        g.proposals.submit_many(future(), [b"a", b"b", b"c", "text"], 1.0, 0)  # type: ignore[list-item]
     wide = memoryview(bytes(104)).cast("Q")  # 13 items, 104 bytes
     with pytest.raises(paxos.ValueTooLarge):
-        g.submit_many(future(), [b"a", b"b", wide], 1.0, 0)  # type: ignore[list-item]
+        g.proposals.submit_many(future(), [b"a", b"b", wide], 1.0, 0)  # type: ignore[list-item]
     assert script.submitted == 0
 
 
@@ -266,9 +266,9 @@ def test_propose_many_reports_each_outcome_if_the_node_closes() -> None:
     script = Closing()
     g = group(script)
     many = future()
-    g.submit_many(many, [b"a", b"b", b"c"], 1.0, 0)
+    g.proposals.submit_many(many, [b"a", b"b", b"c"], 1.0, 0)
     script.events = [[chosen(0, b"a", b"b", seq=1)]]
-    g.drain()
+    drain(g)
     error = many.exception(timeout=0)
     assert isinstance(error, paxos.PartialOutcome)
     assert error.outcomes[:2] == [0, 1]
@@ -278,8 +278,8 @@ def test_propose_many_reports_each_outcome_if_the_node_closes() -> None:
 def test_a_timeout_may_be_infinite() -> None:
     script = Script()
     g = group(script)
-    g.submit(future(), b"v", float("inf"), 0)
-    g.submit_many(future(), [b"v"], 1e300, 0)
+    g.proposals.submit(future(), b"v", float("inf"), 0)
+    g.proposals.submit_many(future(), [b"v"], 1e300, 0)
     assert script.submitted == 2
 
 
@@ -551,13 +551,13 @@ def test_only_a_master_elected_later_proves_a_state_machine_ahead() -> None:
     script.heard = 133
     g = group(script, Durable)
     script.events = [[(2, 0, 2, 5, True)], [(2, 0, 1, 6, True)]]
-    g.drain()
+    drain(g)
     assert g.error is None
-    g.drain()
+    drain(g)
     assert isinstance(g.error, paxos.ConfigError), "its own mastership began after the process did"
     g = group(script, Durable)
     script.events = [[(6, 0, 90)]]
-    g.drain()
+    drain(g)
     assert isinstance(g.error, paxos.ConfigError), (
         "a proposal of this process was chosen where the state machine says that it has applied another value"
     )
@@ -592,5 +592,5 @@ def test_an_unknown_chain_checksum_stays_unknown_until_the_next_instance() -> No
     g, manager, script = started(0)
     assert manager.applied() == (4, None)
     script.events = [[chosen(5, b"v")]]
-    g.drain()
+    drain(g)
     assert manager.applied() == (5, 35)

@@ -25,7 +25,7 @@ from paxos.system.records import SYSTEM, FenceToken, JoinParts, SessionId, Token
 from paxos.system.skip_list import SkipList, ValueId
 from paxos.system.system_machine import SystemMachine
 from paxos.testing.campaign import Plan, run
-from scripted_engine import Script, group
+from scripted_engine import Script, drain, group
 
 LONG = bytes(range(65, 91)) * 4
 
@@ -48,13 +48,13 @@ class Order(Script):
         settled = [(seq, 0, 0, len(values))]
         self.events.append([(0, 0, self.instance, 1, [(machine, list(values))], settled)])
         self.instance += 1
-        g.drain()
+        drain(g)
 
 
 def made() -> tuple[Order, Group, Journal]:
     script, journal = Order(), Journal()
     g = group(script, lambda: journal, max_value=1000)
-    g.large.above, g.large.part_size = 60, 30
+    g.proposals.large.above, g.proposals.large.part_size = 60, 30
     return script, g, journal
 
 
@@ -66,7 +66,7 @@ def future() -> concurrent.futures.Future[Any]:
 def test_a_large_value_is_applied_whole_after_all_its_parts(last_first: bool) -> None:
     script, g, journal = made()
     done = future()
-    g.submit(done, LONG, 1.0, 0)
+    g.proposals.submit(done, LONG, 1.0, 0)
     while not done.done():
         assert not journal.values
         assert all(len(values[0]) < 70 for _, _, values in script.given)
@@ -78,12 +78,12 @@ def test_a_large_value_is_applied_whole_after_all_its_parts(last_first: bool) ->
 def test_a_value_without_all_its_parts_is_refused() -> None:
     script, g, journal = made()
     first, second = future(), future()
-    g.submit(first, LONG, 1.0, 0)
-    g.submit(second, LONG[::-1], 1.0, 0)
+    g.proposals.submit(first, LONG, 1.0, 0)
+    g.proposals.submit(second, LONG[::-1], 1.0, 0)
     script.choose(g)
     seq, _, _ = script.given.pop(0)
     script.events.append([(1, 0, seq, UNKNOWN)])
-    g.drain()
+    drain(g)
     with pytest.raises(
         paxos.NotAvailable, match="not all parts of the value were chosen in time, so it was not executed"
     ):
@@ -96,7 +96,7 @@ def test_a_value_without_all_its_parts_is_refused() -> None:
 def test_values_of_one_call_stay_in_order_around_a_large_one() -> None:
     script, g, journal = made()
     done = future()
-    g.submit_many(done, [b"a", LONG, b"b", b"c", LONG[1:], b"d"], 1.0, 0)
+    g.proposals.submit_many(done, [b"a", LONG, b"b", b"c", LONG[1:], b"d"], 1.0, 0)
     while not done.done():
         script.choose(g)
     assert journal.values == [b"a", LONG, b"b", b"c", LONG[1:], b"d"]
@@ -106,10 +106,10 @@ def test_values_of_one_call_stay_in_order_around_a_large_one() -> None:
 def test_a_refused_large_value_ends_the_values_behind_it() -> None:
     script, g, journal = made()
     done = future()
-    g.submit_many(done, [b"a", LONG, b"b"], 1.0, 0)
+    g.proposals.submit_many(done, [b"a", LONG, b"b"], 1.0, 0)
     script.choose(g)
     script.events.append([(1, 0, script.given[0][0], UNKNOWN)])
-    g.drain()
+    drain(g)
     with pytest.raises(paxos.PartialOutcome) as caught:
         done.result(0)
     assert [type(outcome) for outcome in caught.value.outcomes] == [int, paxos.NotAvailable, paxos.NotAvailable]
@@ -118,15 +118,15 @@ def test_a_refused_large_value_ends_the_values_behind_it() -> None:
 
 def test_too_many_waiting_large_values_are_refused() -> None:
     script, g, _ = made()
-    g.large.budget = Budget(250)
+    g.proposals.large.budget = Budget(250)
     waiting = [future(), future()]
     for each in waiting:
-        g.submit(each, LONG, 1.0, 0)
+        g.proposals.submit(each, LONG, 1.0, 0)
     with pytest.raises(paxos.Overloaded, match="large values of 208 bytes wait at this node already"):
-        g.submit(future(), LONG, 1.0, 0)
+        g.proposals.submit(future(), LONG, 1.0, 0)
     while not waiting[1].done():
         script.choose(g)
-    g.submit(future(), LONG, 1.0, 0)
+    g.proposals.submit(future(), LONG, 1.0, 0)
 
 
 class Timers:
@@ -134,7 +134,7 @@ class Timers:
 
     def __init__(self, g: Group) -> None:
         self.calls: list[tuple[float, Any]] = []
-        g.large.later = lambda seconds, call: self.calls.append((seconds, call))
+        g.proposals.large.later = lambda seconds, call: self.calls.append((seconds, call))
 
     def fire(self) -> None:
         due, self.calls = self.calls, []
@@ -146,8 +146,8 @@ def test_a_waiting_value_ends_at_its_own_time_limit() -> None:
     script, g, journal = made()
     timers = Timers(g)
     first, second = future(), future()
-    g.submit(first, LONG, 9.0, 0)
-    g.submit(second, LONG, 1.0, 0)
+    g.proposals.submit(first, LONG, 9.0, 0)
+    g.proposals.submit(second, LONG, 1.0, 0)
     assert timers.calls[0][0] == pytest.approx(1.0)
     timers.fire()
     with pytest.raises(paxos.NotAvailable, match="other large values took too long, so the value was not executed"):
@@ -172,7 +172,7 @@ def test_a_refused_record_is_proposed_again(at: int) -> None:
 
     script.submit = full  # type: ignore[method-assign]
     done = future()
-    g.submit(done, LONG, 5.0, 0)
+    g.proposals.submit(done, LONG, 5.0, 0)
     while not done.done():
         if script.given:
             script.choose(g)
@@ -184,12 +184,12 @@ def test_a_refused_record_is_proposed_again(at: int) -> None:
 def test_abandoned_parts_are_removed() -> None:
     script, g, _ = made()
     done = future()
-    g.submit(done, LONG, 1.0, 0)
+    g.proposals.submit(done, LONG, 1.0, 0)
     script.choose(g)
     script.events.append([(1, 0, script.given.pop(0)[0], UNKNOWN)])
-    g.drain()
+    drain(g)
     assert done.exception(0)
-    table: Any = g.machines[SYSTEM]
+    table: Any = g.applier.by_id[SYSTEM]
     assert len(table.parts) == 1
     while script.given:
         script.choose(g)
@@ -215,9 +215,9 @@ def test_an_interrupt_does_not_stop_later_large_values() -> None:
 
     script.submit = interrupted  # type: ignore[method-assign]
     with pytest.raises(KeyboardInterrupt):
-        g.submit(future(), LONG, 1.0, 0)
+        g.proposals.submit(future(), LONG, 1.0, 0)
     done = future()
-    g.submit(done, LONG, 1.0, 0)
+    g.proposals.submit(done, LONG, 1.0, 0)
     while not done.done():
         script.choose(g)
     assert journal.values == [LONG]
@@ -307,9 +307,9 @@ def test_a_node_with_groups_proposes_one_part_at_a_time(
 def test_more_parts_travel_together_only_if_the_time_is_short(timeout: float, trips: Sequence[int]) -> None:
     """A round trip of 40 ms is not slow. But one part in each would take too long for the short time limit."""
     script, g, journal = made()
-    g.large.budget.at_once, count, done = 1, 0, future()
+    g.proposals.large.budget.at_once, count, done = 1, 0, future()
     script.now = lambda: count * 40_000_000  # type: ignore[method-assign]
-    g.submit(done, bytes(1000), timeout, 0)
+    g.proposals.submit(done, bytes(1000), timeout, 0)
     while not done.done():
         count += 1
         for _ in range(len(script.given)):

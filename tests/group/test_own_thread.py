@@ -72,7 +72,7 @@ def gated(gate: Gate) -> type[Plain]:
 
 async def stopped(group: paxos.NodeGroup) -> None:
     """Waits until a method of the state machine runs at this node. Use it only for methods that stop at a gate."""
-    await until(lambda: group._group.thread is not None, "the state machine stops at the gate")
+    await until(lambda: group._group.applier.thread is not None, "the state machine stops at the gate")
 
 
 async def same(cluster: Cluster, name: str) -> list[bytes]:
@@ -168,7 +168,7 @@ def test_methods_of_one_group_never_run_at_the_same_time(tmp_path: Path, monkeyp
         while not values[-1].done():
             await asyncio.gather(*[group.read(None, consistency="stale", timeout=DEADLINE) for _ in range(5)])
             await group.checkpoint()
-            group._group.manager.make(lambda manifest, error: None)  # as if a checkpoint were due just now
+            group._group.checkpoints.make(lambda manifest, error: None)  # as if a checkpoint were due just now
         assert sorted([await value for value in values]) == list(range(1, 301))
         assert len(await same(c, "careful")) == 300
         assert [node.status().alarms for node in c.nodes.values()] == [{}] * 3
@@ -237,7 +237,7 @@ def test_a_node_gives_up_a_group_whose_apply_hangs(tmp_path: Path) -> None:
         for group in groups.values():
             await group.wait_ready(DEADLINE)
         stuck = (await until(groups[1].master, "the group has a master")).node_id
-        leading.append(groups[stuck]._group.machines[0])
+        leading.append(groups[stuck]._group.applier.by_id[0])
         call = groups[stuck].propose(b"stop", timeout=DEADLINE)
         await stopped(groups[stuck])
         other = groups[stuck % 3 + 1]

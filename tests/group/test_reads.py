@@ -561,7 +561,7 @@ def group_of(engine: Told, last: int = -1) -> tuple[Group, Call]:
         batch_values=10,
     )
     group.applied = last  # as after the replay of the log
-    group.manager = group._divergence = group._background = Mock(results=None)  # instead of group.start()
+    group.checkpoints = group.divergence = group._background = Mock(results=None)  # instead of group.start()
     call = Call()
     group.reads.submit(call, ("a",), single=True, machine=0, consistency="linearizable", max_staleness=None, timeout=5)
     return group, call
@@ -601,7 +601,9 @@ def test_a_read_needs_one_round_trip_even_on_slow_links(at_the_master: bool) -> 
     answers."""
     cluster = SimulatedCluster(lambda node, before: Registers(), seed=1)
     try:
-        assert cluster.run_until(lambda: all(r.group is not None and r.group.settled for r in cluster.replicas), 20)
+        assert cluster.run_until(
+            lambda: all(r.group is not None and r.group.mastership.settled for r in cluster.replicas), 20
+        )
         cluster.world.network(delay=(60 * MS, 60 * MS))
         cluster.run(1.0)
         master = cluster.master()

@@ -85,7 +85,7 @@ class Nodes(Cluster):
         await until(lambda: all(self.alarms[id_] for id_ in ids), "the alarms of all nodes")
 
     def values(self, id_: int) -> list[bytes]:
-        machine = self.nodes[id_]._group.machines[0]
+        machine = self.nodes[id_]._group.applier.by_id[0]
         assert isinstance(machine, Letters)
         return machine.values
 

@@ -16,7 +16,7 @@ from paxos.members.mastership import lease_not_chosen
 from paxos.members.membership import ChangeKind, MembershipChange
 from paxos.members.membership_changes import MOST
 from paxos.tasks.messages import ChangeDone, ChangeRefused, RequestChange, encode
-from scripted_engine import MEMBERS, OutsiderEngine, group
+from scripted_engine import MEMBERS, OutsiderEngine, drain, group
 
 Future = concurrent.futures.Future
 ADD = MembershipChange(ChangeKind.ADD, 9, address="h:9")
@@ -30,7 +30,7 @@ def wished(g: Any, change: MembershipChange = ADD) -> Future[paxos.Members]:
 
 def turn(g: Any, engine: OutsiderEngine) -> None:
     engine.events = [[(9, 0, 1)]]
-    g.drain()
+    drain(g)
 
 
 def carried(number: int, change: MembershipChange = ADD) -> tuple[Any, ...]:
@@ -52,10 +52,10 @@ def test_requests_that_arrive_together_are_judged_once(monkeypatch: pytest.Monke
     judged: list[MembershipChange] = []
     monkeypatch.setattr(membership_changes, "judge", lambda table, change, situation: judged.append(change) or table)
     engine.events = [[carried(number) for number in range(MOST + 10)]]
-    g.drain()
+    drain(g)
     assert len(judged) == MOST, "each request once, and no more than are kept"
     engine.events = [[carried(5)]]
-    g.drain()
+    drain(g)
     assert len(judged) == 2 * MOST, "a repeated request is kept"
 
 
@@ -79,7 +79,7 @@ def answered(g: Any, engine: OutsiderEngine, kind: type[ChangeDone | ChangeRefus
     """Lets the master, node 2, answer the first request of node 1."""
     g.mastership.chosen(paxos.Master(2, 1), 0)
     engine.events = [[(8, 0, 2, encode(kind((engine.status()["restart_count"] << 32) + 1, *fields)))]]
-    g.drain()
+    drain(g)
 
 
 def test_no_text_of_another_node_has_control_characters(caplog: pytest.LogCaptureFixture) -> None:
@@ -93,7 +93,7 @@ def test_no_text_of_another_node_has_control_characters(caplog: pytest.LogCaptur
     row = struct.pack("<IIQQQII", 9, 0, 9, 9, 0, 0, len(evil)) + evil.encode()
     answered(g, engine, ChangeDone, 0, table()[:4] + struct.pack("<I", 1) + table()[8:] + row)
     engine.events = [[carried(7, MembershipChange(ChangeKind.ADD, 9, address=evil))]]
-    g.drain()
+    drain(g)
     assert len(caplog.messages) == 2
     assert not future.done()
     answered(g, engine, ChangeRefused, evil.encode())

@@ -9,6 +9,7 @@ from typing import Any, cast
 from unittest.mock import Mock
 
 import pytest
+from paxos.node.group_calls import Creating
 
 from nodes import STATUS, table
 from paxos.alarm import Alarms
@@ -18,7 +19,6 @@ from paxos.errors import ConfigError, NotAvailable
 from paxos.group.group import Group
 from paxos.members.mastership import Master
 from paxos.members.membership import Table
-from paxos.node.group_calls import Creating
 from paxos.node.groups import Groups
 from paxos.system.group_table import GroupRow, GroupTable
 from paxos.system.records import CreateGroup, DropGroup, KnownKinds, SetHosts
@@ -67,9 +67,9 @@ def no_tasks(engine: Any) -> Tasks:
 def groups_of(engine: Other, table: GroupTable) -> Groups:
     def make(row: GroupRow, view: object, whole: bool) -> Group:
         side = Mock(applied=0)
-        side.leads.return_value = side.waits.return_value = side.applying = False
-        side.manager.look.return_value = True
-        side.manager.under_way = False
+        side.leads.return_value = side.waits.return_value = side.applier.applying = False
+        side.checkpoints.look.return_value = True
+        side.checkpoints.under_way = False
         return side  # type: ignore[no-any-return]
 
     groups = Groups(engine, group(engine, table=table), no_tasks(engine), {}, make)  # type: ignore[arg-type]
@@ -199,7 +199,7 @@ def test_a_node_starts_before_its_groups_are_made() -> None:
 
 def turns(groups: Groups, ticks: int) -> list[int]:
     """Calls tick() several times. Returns how often each group was asked to compare its values meanwhile."""
-    sides = list(groups._groups.values())
+    sides = list(groups._runtime.groups.values())
     before = [side.compare.call_count for side in sides]  # type: ignore[attr-defined]
     for _ in range(ticks):
         groups.tick()
@@ -212,7 +212,7 @@ def test_a_tick_costs_idle_groups_nothing() -> None:
     groups = groups_of(engine, table)
     fill(table, "a", "b")
     restore(groups, 5)
-    for side in groups._groups.values():
+    for side in groups._runtime.groups.values():
         side.compare.return_value = False  # type: ignore[attr-defined]
     turns(groups, 2)
     assert turns(groups, 3) == [0, 0]
@@ -235,7 +235,7 @@ def test_timed_checkpoints_of_many_groups_begin_a_few_at_a_time() -> None:
     groups = groups_of(engine, table)
     fill(table, *map(str, range(120)))
     restore(groups, 5)
-    looks = [side.manager.look for side in groups._groups.values()]
+    looks = [side.checkpoints.look for side in groups._runtime.groups.values()]
     groups.tick()
     assert sum(look.call_count for look in looks) == 20  # type: ignore[attr-defined]
     for _ in range(5):
@@ -252,7 +252,7 @@ def test_a_node_that_still_votes_in_a_group_that_moves_away_runs_it() -> None:
     row = table.change(2, CreateGroup("a", "ledger", [(own, "01" * 16), (own + 1, "02" * 16)], False)).group
     assert row is not None
     table.change(3, SetHosts(row.id, [own + 1, own + 2]))
-    groups._groups.clear()  # the node restarts
+    groups._runtime.groups.clear()  # the node restarts
     restore(groups, 5)
     assert list(groups._groups) == [row.id]
 
@@ -261,16 +261,18 @@ def test_a_checkpoint_that_had_to_wait_goes_on() -> None:
     """Nothing continued it in groups that do not hold the log back, so ``checkpoint()`` never ended."""
     engine, table, done = Other(), GroupTable(), Mock()
     groups = groups_of(engine, table)
-    groups.first.manager.timed = False  # type: ignore[misc]
+    groups.first.checkpoints.timed = False  # type: ignore[misc]
     fill(table, "a")
     restore(groups, 5)
-    (side,) = groups._groups.values()
+    (side,) = groups._runtime.groups.values()
     policy = CheckpointPolicy(1 << 30)
-    side.manager = CheckpointManager(cast("Any", engine), Mock(), Mock(), Mock(), {}, policy, Mock(), Path(), Alarms(1))
-    side.manager.busy = lambda: True
-    side.manager.make(done)
+    side.checkpoints = CheckpointManager(
+        cast("Any", engine), Mock(), Mock(), Mock(), {}, policy, Mock(), Path(), Alarms(1)
+    )
+    side.checkpoints.busy = lambda: True
+    side.checkpoints.make(done)
     done.assert_not_called()
-    side.manager.busy = lambda: False
+    side.checkpoints.busy = lambda: False
     groups.tick()
     done.assert_called_once()
 
@@ -285,7 +287,7 @@ def test_masterships_go_to_voters_that_take_them() -> None:
         groups.table.change(node, KnownKinds(node, ("ledger",)))
     for name in "abcdefgh":
         groups.table.change(5, CreateGroup(name, "ledger", voters, True))
-    without, *sides = cast("Any", groups._groups.values())
+    without, *sides = cast("Any", groups._runtime.groups.values())
     without.mastership.now = None
     for side in sides:
         side.leads.return_value = True
@@ -312,9 +314,9 @@ def test_a_refused_change_of_members_does_not_stop_the_others() -> None:
     engine = Other()
     groups = groups_of(engine, GroupTable())
     fill(groups.table, "a", "b")
-    for side in (sides := cast("Any", list(groups._groups.values()))):
+    for side in (sides := cast("Any", list(groups._runtime.groups.values()))):
         side.leads.return_value = True
-        side.changes.read.return_value = (Table.decode(table((1, 0))), 5)
+        side.members.read.return_value = (Table.decode(table((1, 0))), 5)
         side.change_members.side_effect = ConfigError("these bytes are not a table of members")
     groups._follow({})
     assert [side.change_members.call_count for side in sides] == [1, 1]
@@ -325,12 +327,12 @@ def test_a_group_whose_events_wait_follows_the_cluster_later() -> None:
     engine = Other()
     groups = groups_of(engine, GroupTable())
     fill(groups.table, "a")
-    (side,) = cast("Any", groups._groups.values())
-    side.changes.read.return_value = (Table.decode(table((1, 0))), 5)
-    side.applying = True
+    (side,) = cast("Any", groups._runtime.groups.values())
+    side.members.read.return_value = (Table.decode(table((1, 0))), 5)
+    side.applier.applying = True
     groups._follow({1: None})
     side.change_members.assert_not_called()
-    side.applying, side.leads.return_value = False, True
+    side.applier.applying, side.leads.return_value = False, True
     groups._follow({})
     side.change_members.assert_called_once()
 
@@ -344,10 +346,10 @@ def test_a_lost_request_for_another_host_is_repeated() -> None:
         groups.table.change(node, KnownKinds(node, ("ledger",)))
     groups.table.change(3, CreateGroup("a", "ledger", [(1, "01" * 16), (2, "02" * 16)], False))
     groups.table.leaving[2] = 0
-    (side,) = cast("Any", groups._groups.values())
+    (side,) = cast("Any", groups._runtime.groups.values())
     side.leads.return_value = True
-    side.changes.read.return_value = (Table.decode(table((1, 0), (2, 0))), 5)
-    groups.first.changes.read = Mock(return_value=(Table.decode(table((1, 0), (2, 0), (3, 0))), 5))  # type: ignore[method-assign]
+    side.members.read.return_value = (Table.decode(table((1, 0), (2, 0))), 5)
+    groups.first.members.read = Mock(return_value=(Table.decode(table((1, 0), (2, 0), (3, 0))), 5))  # type: ignore[method-assign]
     groups.propose = Mock()  # type: ignore[method-assign]
     engine.now = lambda: at  # type: ignore[method-assign]
     groups._follow({})

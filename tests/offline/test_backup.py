@@ -142,7 +142,7 @@ def test_a_checkpoint_that_began_before_a_write_is_not_used(tmp_path: Path, monk
         assert began.wait(DEADLINE)
         node.execute(b"late")
         backup = pool.submit(node.backup, io.BytesIO())
-        wait(lambda: len(node._group.manager._waiting) == 2, "the backup waits for the early checkpoint")
+        wait(lambda: len(node._group.checkpoints._waiting) == 2, "the backup waits for the early checkpoint")
         go_on.set()
         assert backup.result(DEADLINE).instances[""] > early.result()
 
@@ -189,12 +189,12 @@ def test_a_slow_reader_keeps_only_its_own_checkpoint_until_it_closes(tmp_path: P
             for _ in range(2):
                 node.execute(b"more")
                 newest = node.checkpoint()
-            store = node._group.manager.store
+            store = node._group.checkpoints.store
             wait(lambda: [each.instance for each in store.list()] == [newest, *kept], "the others are removed")
 
         with node.open_backup() as stream:
             stream.read(20)
-            move_on(node._group.manager.newest)
+            move_on(node._group.checkpoints.newest)
         move_on()
 
 
@@ -260,13 +260,13 @@ def test_a_large_value_under_way_is_restored(tmp_path: Path, monkeypatch: pytest
     with running(tmp_path / "old", **options) as (node,):
         group = node.create_group("a", kind="listed", timeout=DEADLINE)
         group.execute(whole, key="whole", timeout=DEADLINE)
-        propose, parts_chosen = group._group.large._propose, threading.Event()
+        propose, parts_chosen = group._group.proposals.large._propose, threading.Event()
 
         def never_join(large: Any, index: int | None) -> None:
             parts_chosen.set() if index is None else propose(large, index)
 
-        monkeypatch.setattr(group._group.large, "_propose", never_join)
-        group._group.large.add(Future(), half, node._groups.now() + 10**12, 0)
+        monkeypatch.setattr(group._group.proposals.large, "_propose", never_join)
+        group._group.proposals.large.add(Future(), half, node._runtime.groups.now() + 10**12, 0)
         assert parts_chosen.wait(DEADLINE)
         assert node.backup(tmp_path / "backup").bytes > len(whole) + 1_000_000
     restore(tmp_path / "backup", to=tmp_path / "new", nodes=[1, 2])

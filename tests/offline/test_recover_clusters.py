@@ -48,7 +48,7 @@ async def started(
 
 
 def journal(node: paxos.Node) -> list[bytes]:
-    machine = node._group.machines[0]
+    machine = node._group.applier.by_id[0]
     assert isinstance(machine, Journal)
     return machine.values
 
@@ -143,7 +143,7 @@ def test_a_checkpoint_is_recovered_after_a_member_was_replaced(tmp_path: Path) -
             async with started(tmp_path / "new", alone, [5], KvStateMachine) as fresh:
                 await fresh[5].wait_ready(DEADLINE)
                 await put(fresh[5], 99)
-                machine = fresh[5]._group.machines[0]
+                machine = fresh[5]._group.applier.by_id[0]
                 assert isinstance(machine, KvStateMachine)
                 assert sorted(machine._data) == sorted(b"key%d" % number for number in [*range(15), 99]), restart
                 await fresh[5].checkpoint()

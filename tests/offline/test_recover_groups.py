@@ -30,7 +30,7 @@ async def write(cluster: Cluster, name: str, *values: bytes, node: int = 1) -> N
 
 
 def values(cluster: Cluster, name: str, node: int) -> list[bytes]:
-    machine = cluster.nodes[node].group(name)._group.machines[0]
+    machine = cluster.nodes[node].group(name)._group.applier.by_id[0]
     assert isinstance(machine, Journal)
     return machine.values
 
@@ -202,7 +202,7 @@ def test_a_program_gets_the_new_groups_although_log_follows_the_checkpoint(tmp_p
         finally:
             go_on.set()
         group.execute(b"new", timeout=DEADLINE)
-        assert group._group.machines[0].values == [b"old", b"new"]
+        assert group._group.applier.by_id[0].values == [b"old", b"new"]
 
 
 @pytest.mark.parametrize("saved", [False, True], ids=["no checkpoint", "checkpoint"])
@@ -240,6 +240,8 @@ def test_open_applies_the_log_with_the_old_groups_and_needs_no_other_node(tmp_pa
         async with await start("new/1", 2, Failing) as node:  # the cancelled call has freed the directory
             assert node._group.error is not None
         async with await start("new/1", 2) as node:
-            assert [node.group(name)._group for name in "ab"] == [node._groups.running()[id_] for id_ in (3, 4)]
+            assert [node.group(name)._group for name in "ab"] == [
+                node._runtime.groups.snapshot()[id_] for id_ in (3, 4)
+            ]
 
     asyncio.run(story())

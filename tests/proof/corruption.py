@@ -174,7 +174,7 @@ class Scene:
         made: list[object] = []
         for replica in self.cluster.replicas:
             assert replica.group is not None
-            replica.group.manager.make(lambda manifest, error: made.append(manifest))
+            replica.group.checkpoints.make(lambda manifest, error: made.append(manifest))
         self.wait(lambda: len(made) == len(self.cluster.replicas), "the checkpoints are made")
         assert all(manifest is not None for manifest in made)
 
@@ -235,7 +235,7 @@ class Scene:
             aside = self.victim.handle.status()["quarantined"] is not None
             self.put(self.victim if self.alone else self.others[0], 3)
             self.level()
-            installed = self.victim.group.manager.installed
+            installed = self.victim.group.checkpoints.installed
         self.cluster.crash(self.victim)
         if not self.victim.start():
             return "does not start again", str(self.victim.error)

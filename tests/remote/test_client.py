@@ -315,7 +315,7 @@ def test_a_client_goes_on_at_another_node(tmp_path: Path) -> None:
 
             await asyncio.gather(*[write(i) for i in range(8)], read(), close())
             assert (await client.status()).node_id == 2
-            machine = nodes[1]._group.machines[0]
+            machine = nodes[1]._group.applier.by_id[0]
             assert isinstance(machine, Register)
             applied = machine.values
             assert len(applied) == len(set(applied))

@@ -165,7 +165,7 @@ class Cluster:
                 left -= min(left, 500)
 
     def of(self, id_: int) -> mirror_machines.Journal:
-        machine = self.nodes[id_]._group.machines[0]
+        machine = self.nodes[id_]._group.applier.by_id[0]
         assert isinstance(machine, mirror_machines.Journal)
         return machine
 

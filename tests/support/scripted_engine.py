@@ -1,24 +1,36 @@
-"""A group with a scripted engine: the test determines the events of the engine, and sees the calls to it."""
+"""A node with a scripted engine: the test determines the events of the engine, and sees the calls to it."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections import deque
+from collections.abc import Callable, Sequence
+from pathlib import Path
 from typing import Any
 from unittest.mock import Mock
 
 from nodes import STATUS, Journal, table
 from paxos.alarm import Alarms
+from paxos.checkpoints.policy import CheckpointPolicy
+from paxos.config import Options
+from paxos.group.events import Event
 from paxos.group.group import Group
+from paxos.node.assemble import assemble
+from paxos.node.kinds import Kinds
+from paxos.node.platform import Platform
+from paxos.node.runtime import NodeRuntime
 
 
 class Script:
-    """Replaces an engine. drain() returns the prepared events."""
+    """Replaces an engine. Each drain takes the next list of ``events``."""
+
+    node: NodeRuntime
 
     def __init__(self) -> None:
         self.events: list[list[Any]] = []
         self.submitted = 0
         self.resigned: list[bool] = []
         self.heard = 1 << 40
+        self.poked: set[int] = set()
 
     def submit(self, machine: int, values: Sequence[bytes], deadline_ns: int) -> int:
         assert deadline_ns < 1 << 63
@@ -34,23 +46,30 @@ class Script:
     def now(self) -> int:
         return 1
 
-    def drain(self, max_values: int) -> list[Any]:
-        return self.events.pop(0) if self.events else []
-
     def drain_groups(self, max_values: int, parts: dict[int, list[Any]], receivers: object, applied: object) -> None:
-        for event in self.drain(max_values):
-            parts.setdefault(event[1], []).append(event)
+        for event in self.events.pop(0) if self.events else []:
+            parts.setdefault(0 if event[0] in (Event.LOG, Event.FORMED) else event[1], []).append(event)
+
+    def group(self, id_: int) -> Script:
+        return self
+
+    def group_ids(self) -> list[int]:
+        return []
+
+    def found(self) -> tuple[bool, str, int, int]:
+        return False, "", 0, 0
 
     def alive(self) -> None:
         """The test does not look for a hanging Python side."""
 
-    def files(self) -> None:
-        """There is no data directory."""
+    def files(self) -> Any:
+        """The data directory is empty."""
+        return Mock(names=list)
 
     def resign(self, may_lead: bool) -> None:
         self.resigned.append(may_lead)
 
-    def transfer(self, node: int) -> None:
+    def transfer(self, node: int, any_priority: bool = True) -> None:
         """The test decides which node becomes the master."""
 
     def set_lease(self, lease_ns: int) -> None:
@@ -60,10 +79,10 @@ class Script:
         """Takes each proposal at once."""
 
     def poke(self) -> None:
-        """The test calls drain() itself."""
+        self.poked.add(0)
 
     def status(self) -> dict[str, Any]:
-        return {**STATUS, "heard_chosen": self.heard}
+        return {**STATUS, "heard_chosen": self.heard, "segment_bytes": 1 << 20, "formed": False, "holder": None}
 
     def membership(self) -> bytes:
         return table((1, 0), (2, 0), (3, 0))
@@ -74,12 +93,56 @@ def chosen(instance: int, *values: bytes, seq: int | None = None) -> tuple[Any, 
     return (0, 0, instance, instance * 7, [(0, list(values))], settled)
 
 
-def group(script: Script, machine: Any = Journal, alarms: Alarms | None = None, **options: Any) -> Group:
-    limits: dict[str, Any] = {"max_value": 100, "batch_bytes": 1000, "batch_values": 2} | options
-    made = Group(script, machine, alarms or Alarms(1), **limits)  # type: ignore[arg-type]
-    made.manager = made._scrub = made._divergence = made._background = Mock(results=None)  # instead of made.start()
-    made.versions = Mock(starting=False)
+class NoThreads:
+    """A background whose timers never end, and whose work never runs."""
+
+    def __init__(self, engine: Any) -> None:
+        self.engine = engine
+        self.due: deque[Callable[[], object]] = deque()
+        self.run = self.later = self.watch = Mock()
+
+    def soon(self, call: Callable[[], object]) -> None:
+        self.due.append(call)
+        self.engine.poke()
+
+    def deliver(self) -> None:
+        while self.due:
+            self.due.popleft()()
+
+    def close(self) -> None:
+        self.due.clear()
+
+
+def no_checkpoints(*parts: object) -> Mock:
+    return Mock(under_way=False, timed=False, **{"open.return_value": None})
+
+
+def node(
+    engine: Any, machine: Any = Journal, alarms: Alarms | None = None, kinds: Any = None, **options: Any
+) -> NodeRuntime:
+    """Returns a node that the real function has built. It is not started, and makes no checkpoints."""
+    limits: dict[str, Any] = {"max_value": 100, "batch_bytes": 1000, "batch_values": 2, "scrub_rate": 0} | options
+    platform = Platform(
+        engine=engine, background=NoThreads(engine), workers=Mock(), wall_clock=lambda: 0, new_maker=Mock(),
+        policy=CheckpointPolicy(1 << 30), directory=Path(), addresses={}, simulated=True,
+        manager=no_checkpoints,  # type: ignore[arg-type]
+    )  # fmt: skip
+    made = assemble(platform, Options(**limits), Kinds(machine, kinds), alarms or Alarms(1))
+    platform.background.deliver()  # each task takes its first step
+    engine.poked.clear()
     return made
+
+
+def group(script: Script, machine: Any = Journal, alarms: Alarms | None = None, **options: Any) -> Group:
+    """Returns the first group of a new node. ``script.node`` is this node."""
+    script.node = node(script, machine, alarms, **options)
+    return script.node.first
+
+
+def drain(group: Group) -> None:
+    """Lets the node of a group take the next events."""
+    script: Any = group.engine
+    script.node.drain()
 
 
 class OutsiderEngine(Script):

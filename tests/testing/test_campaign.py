@@ -528,14 +528,14 @@ def test_no_checkpoint_is_made_while_one_state_machine_is_ahead(request: pytest.
     # Alone the node cannot know that the last instances are chosen.
     assert node.start()
     durable = node.machine[0].instance  # type: ignore[index]
-    assert cluster.run_until(lambda: node.group.applied >= 0 and node.group.manager.applied()[1] is not None, 10)  # type: ignore[union-attr]
+    assert cluster.run_until(lambda: node.group.applied >= 0 and node.group.checkpoints.applied()[1] is not None, 10)  # type: ignore[union-attr]
     assert node.group is not None
     assert node.group.applied < durable
 
     def checkpoint() -> tuple[object, BaseException | None]:
         told: list[tuple[object, BaseException | None]] = []
         assert node.group is not None
-        node.group.manager.make(lambda manifest, error: told.append((manifest, error)))
+        node.group.checkpoints.make(lambda manifest, error: told.append((manifest, error)))
         assert cluster.run_until(lambda: bool(told), 10)
         return told[0]
 
@@ -586,7 +586,7 @@ def test_an_installed_checkpoint_drops_older_values_from_memory(make_registers) 
     def checkpoint(replica: Replica) -> int:
         told: list[Manifest] = []
         assert replica.group is not None
-        replica.group.manager.make(lambda manifest, error: told.append(manifest))
+        replica.group.checkpoints.make(lambda manifest, error: told.append(manifest))
         assert cluster.run_until(lambda: bool(told), 10)
         assert cluster.run_until(lambda: replica.status()["first_kept"] == told[0].instance, 10)
         return told[0].instance
@@ -595,21 +595,21 @@ def test_an_installed_checkpoint_drops_older_values_from_memory(make_registers) 
     assert cluster.run_until(cluster.level, 10)
     node = next(replica for replica in cluster.replicas if replica is not master_of(cluster))
     others = [replica for replica in cluster.replicas if replica is not node]
-    node.group.manager.store.remove(checkpoint(node))
+    node.group.checkpoints.store.remove(checkpoint(node))
     cluster.crash(node)
     for other in others:
-        other.group.manager.able = False
+        other.group.checkpoints.able = False
     assert node.start()
     write(5)
     assert cluster.run_until(lambda: node.status()["chosen"] == master_of(cluster).status()["chosen"], 10)
-    assert node.group.hollow
+    assert node.group.state.needs_checkpoint
     cluster.cut([node], others)
     write(20)
     assert cluster.run_until(lambda: cluster.level(others), 10)
     for other in others:
-        other.group.manager.able = True
+        other.group.checkpoints.able = True
         assert checkpoint(other) > node.status()["chosen"]
     cluster.world.heal()
-    assert cluster.run_until(lambda: node.group.manager.installed == 1, 30)
+    assert cluster.run_until(lambda: node.group.checkpoints.installed == 1, 30)
     write(5)
     assert cluster.run_until(cluster.level, 10)

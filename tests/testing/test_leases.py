@@ -97,7 +97,10 @@ def test_a_read_under_a_lease_sends_nothing_until_the_lease_ends() -> None:
         assert master.handle.lease() == -1
 
         def leader() -> Replica | None:
-            return next((o for o in others if o.group and o.group.settled and o.group.master_id == o.id), None)
+            return next(
+                (o for o in others if o.group and o.group.mastership.settled and o.group.mastership.master_id == o.id),
+                None,
+            )
 
         assert cluster.run_until(lambda: leader() is not None, 5)
         second = Call(leader() or master, b"set:k:2:")

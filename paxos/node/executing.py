@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from paxos.errors import (
     ConfigError,
@@ -18,13 +18,12 @@ from paxos.errors import (
     ValueTooLarge,
     VersionRefused,
 )
+from paxos.group.group import Group
+from paxos.node.runtime import NodeRuntime
 from paxos.system.answers import Answer, Verdict
 from paxos.system.keys import MAX_KEYS, keyed_value
 from paxos.system.records import KeyedValue, Lifetime
 from paxos.tasks.completion import Completion, complete, complete_with, nanoseconds
-
-if TYPE_CHECKING:
-    from paxos.group.group import Group
 
 __all__ = ["Executing", "Term", "Timing", "checked_key", "in_doubt", "set_key_lifetime"]
 
@@ -85,18 +84,19 @@ def in_doubt(error: BaseException) -> BaseException:
 class Timing:
     """A call that waits until the clock of the node runs, and gets the :class:`Term` for a call of ``length`` seconds.
 
-    ``go`` begins the call, on any thread. ``timeout`` is in seconds.
+    ``attempt`` begins the call, on any thread. ``timeout`` is in seconds.
     """
 
-    def __init__(self, group: Group, completion: Completion, timeout: float, length: float) -> None:
+    def __init__(self, node: NodeRuntime, group: Group, completion: Completion, timeout: float, length: float) -> None:
+        self._node = node
         self._group = group
         self._completion = completion
-        self._until = group.now() + nanoseconds(timeout)
+        self._until = group.engine.now() + nanoseconds(timeout)
         self._length = nanoseconds(length) + MARGIN
         self._pause = FIRST_AGAIN
         self._doubt = False
 
-    def go(self) -> None:
+    def attempt(self) -> None:
         """Makes the next attempt."""
         try:
             if not self.done():
@@ -109,23 +109,32 @@ class Timing:
 
     def _new_term(self) -> Term:
         group = self._group
-        if (refusal := group.refusal(None)) is not None:
+        if (refusal := group.state.refusal(None)) is not None:
             raise refusal
-        clock = group.versions.stamps.clock
-        if (now := clock.now()) is None or not group.versions.formed:
-            group.later(0, clock.start)
+        versions = self._node.cluster.versions
+        clock = versions.stamps.clock
+        if (now := clock.now()) is None or not versions.formed:
+            self._node.tasks.background.soon(clock.start)
             raise NotAvailable("this node has not reached a majority in time; the value was not executed")
         return Term(now, now + min(self._length, group.agreed.keys.lifetime))
 
     def done(self) -> bool:
         return self._completion.done()
 
+    def set_result(self, answer: Answer | None, /) -> None:
+        """Takes the result of the pause before the next attempt, which is None."""
+        self.attempt()
+
     def set_exception(self, error: BaseException, /) -> None:
         self._doubt |= isinstance(error, OutcomeUnknown)
         passing = isinstance(error, NotAvailable | Overloaded | DiskFull | OutcomeUnknown)
-        if passing and self._group.refusal(None) is None and self._group.now() + self._pause * 1e9 < self._until:
+        if (
+            passing
+            and self._group.state.refusal(None) is None
+            and self._group.engine.now() + self._pause * 1e9 < self._until
+        ):
             pause, self._pause = self._pause, min(2 * self._pause, AGAIN)
-            self._group.retry(self, pause)
+            self._node.tasks.start(self._node.tasks.sleep(pause), self)
         else:
             self.end(error)
 
@@ -139,6 +148,7 @@ class Executing(Timing):
 
     def __init__(
         self,
+        node: NodeRuntime,
         group: Group,
         completion: Completion,
         value: bytes,
@@ -147,17 +157,17 @@ class Executing(Timing):
         machine: int,
         term: Term | None = None,
     ) -> None:
-        super().__init__(group, completion, timeout, timeout)
+        super().__init__(node, group, completion, timeout, timeout)
         value = value if type(value) is bytes else memoryview(value).tobytes()
-        if (refusal := group.refusal(machine)) is not None:
+        if (refusal := group.state.refusal(machine)) is not None:
             raise refusal
-        if len(value) > group.max_value - KEYED_HEAD:
+        if len(value) > (limit := group.proposals.max_value - KEYED_HEAD):
             raise ValueTooLarge(
-                f"value of {len(value)} bytes is above the limit of {group.max_value - KEYED_HEAD} (option max_value, less "
+                f"value of {len(value)} bytes is above the limit of {limit} (option max_value, less "
                 f"{KEYED_HEAD} bytes for the key)"
             )
-        group.validate((value,), machine)
-        self._since = group.version_for((value,), machine)
+        group.proposals.validate((value,), machine)
+        self._since = group.proposals.version_for((value,), machine)
         self._value, self._key, self._machine, self._term = value, key, machine, term
 
     def _attempt(self) -> None:
@@ -165,11 +175,17 @@ class Executing(Timing):
         if self._term is None:
             self._term = self._new_term()
         if self._key is None:
-            self._key, self._term = f"n{group.unique()} {self._term.kept}".encode(), self._term._replace(kept=0)
+            self._key, self._term = (
+                f"n{group.proposals.unique()} {self._term.kept}".encode(),
+                self._term._replace(kept=0),
+            )
         record = keyed_value(self._key, *self._term, self._machine, self._value, self._since).encode()
-        group.submit_record(self, record, max(self._until - group.now(), 0) / 1e9, self._machine)
+        group.proposals.submit_record(self, record, max(self._until - group.engine.now(), 0) / 1e9, self._machine)
 
-    def set_result(self, answer: Answer, /) -> None:
+    def set_result(self, answer: Answer | None, /) -> None:
+        if answer is None:
+            self.attempt()
+            return
         if answer.verdict is Verdict.DONE:
             complete(self._completion, answer.result)
             return
@@ -178,10 +194,10 @@ class Executing(Timing):
         self.end(kind(f"key {self._key[1:].decode(errors='replace')!r:.80}: {text}" if self._key and named else text))
 
 
-def set_key_lifetime(group: Group, completion: Completion, seconds: float, timeout: float) -> None:
+def set_key_lifetime(node: NodeRuntime, group: Group, completion: Completion, seconds: float, timeout: float) -> None:
     """Sets the lifetime of new keys; see :meth:`paxos.Node.set_key_lifetime`."""
     if isinstance(seconds, bool) or not isinstance(seconds, int | float) or not 1 <= seconds <= YEAR:
         raise ConfigError(f"the lifetime of keys must be from 1 to {YEAR} seconds, not {seconds!r}")
-    if not group.versions.formed:
+    if not node.cluster.versions.formed:
         raise NotAvailable("the cluster has not been formed yet: call this after wait_ready() has returned")
-    group.submit_record(completion, Lifetime(int(seconds * 1e9)).encode(), timeout)
+    group.proposals.submit_record(completion, Lifetime(int(seconds * 1e9)).encode(), timeout)

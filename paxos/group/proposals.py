@@ -1,89 +1,85 @@
-"""The part of a group that takes proposals: it checks them, hands them to the engine, and ends those without a result."""
+"""The proposals of a group: checks them, hands them to the engine, and ends those that get no result."""
 
 from __future__ import annotations
 
 import itertools
-from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Protocol
+import threading
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, Final
 
-from paxos.engine._receiver import Receiver, plain_size
-from paxos.errors import ConfigError, Diverged, NotAvailable, PaxosError, ValueTooLarge
+from paxos.config import Options
+from paxos.engine._meter import Meter
+from paxos.engine._node_base import NodeBase
+from paxos.engine._receiver import Callers, plain_size
+from paxos.errors import OutcomeUnknown, PaxosError, ValueTooLarge
 from paxos.group.events import SETTLED, UNKNOWN
-from paxos.group.group_status import in_group
-from paxos.group.large_values import InOrder, LargeValues
-from paxos.machine.statemachine import RESERVED, StateMachine, refuse_invalid
+from paxos.group.large_values import Budget, InOrder, LargeValues
+from paxos.group.state import GroupState
+from paxos.machine.statemachine import RESERVED, StateMachine, refuse_invalid, validates
 from paxos.system.records import SKIPS, SYSTEM
+from paxos.tasks.background import Background
 from paxos.tasks.completion import Completion, Many, Part, cuts, fail, nanoseconds
+from paxos.tasks.runner import Future
 
-if TYPE_CHECKING:
-    from paxos.engine._node_base import NodeBase
-    from paxos.members.membership_changes import MembershipChanges
-    from paxos.node.versions import Versions
-    from paxos.system.agreed import Agreed
+__all__ = ["LATE", "Proposals"]
 
-__all__ = ["LATE", "Proposing"]
-
-LATE = 10**9  # if the engine has not ended a proposal this many ns after its time limit, the group does it
+#: If the engine has not ended a proposal this many ns after its deadline, the group ends it.
+LATE: Final = 10**9
 
 
-class Retried(Protocol):
-    """A call with several attempts or steps."""
+class Proposals(Callers):
+    """The proposals that were made at this node for one group. The ``submit`` methods may be called on any thread.
 
-    def go(self) -> None: ...
-    def end(self, error: PaxosError, /) -> None: ...
+    ``machines`` are the user's state machines. No other start of any node has the text ``start``. The timers of
+    ``background`` must also run during a slow ``apply``.
+    """
 
+    # A node may have thousands of groups. With slots, the attributes share few cache lines.
+    __slots__ = ("_engine", "_numbers", "_options", "_start", "_state", "_validating", "large", "machines", "max_value")
 
-class Proposing(Receiver):
-    """The base class of :class:`paxos.group.group.Group`, which sets the attributes. Any thread may call its methods."""
+    def __init__(
+        self,
+        engine: NodeBase,
+        state: GroupState,
+        machines: Mapping[int, StateMachine],
+        options: Options,
+        start: str,
+        budget: Budget,
+        background: Background,
+    ) -> None:
+        self._engine = engine
+        self._state = state
+        self.machines = machines
+        self._options = options
+        self.max_value = options.max_value
+        self._start, self._numbers = start, itertools.count()
+        self._validating = frozenset(id_ for id_, machine in machines.items() if validates(machine))
+        self.large = LargeValues(self, engine, state.node_id, start, budget, background)
+        self.machine = next(iter(machines))
+        if machines[self.machine].commands_of is None:
+            self.submit_one = engine.submit_one
+        self.gather = engine.gather
+        # A thread holds the lock from the submission of a proposal until the proposal is in `waiting`. So the applying
+        # thread always finds the proposal there.
+        self.lock = threading.Lock()
+        self.follow_state()
 
-    __slots__ = (
-        "_batch_bytes", "_batch_values", "_engine", "_machines", "_numbers", "_start", "_validating", "agreed",
-        "changes", "closed", "error", "gone", "large", "later", "max_value", "name", "node_id", "retrying", "versions",
-    )  # fmt: skip
+    def follow_state(self) -> None:
+        """Opens or closes the fast path, which does not ask for the state of the group."""
+        fast = self._state.serves and self.machine not in self._validating
+        self.fast_limit = min(self.max_value, self.large.above) if fast else -1
 
-    _batch_bytes: int
-    _batch_values: int
-    _engine: NodeBase
-    _machines: dict[int, StateMachine]
-    _numbers: itertools.count[int]
-    _start: str
-    _validating: set[int]
-    agreed: Agreed
-    changes: MembershipChanges
-    closed: bool
-    error: BaseException | None
-    gone: Callable[[], PaxosError]
-    large: LargeValues
-    later: Callable[[float, Callable[[], object]], None]
-    max_value: int
-    name: str
-    node_id: int
-    retrying: dict[Retried, None]
-    versions: Versions
-
-    def now(self) -> int:
-        """Returns the time of the node's steady clock in ns."""
-        return self._engine.now()
+    def measure(self, meter: Meter | None) -> None:
+        """Counts proposals and applied values with this meter from now on."""
+        self.meter = meter
 
     def unique(self) -> str:
         """Returns a text that no other call of this method returns in this group, on any node."""
         return f"{self._start} {next(self._numbers)}"
 
-    def retry(self, call: Retried, seconds: float) -> None:
-        """Continues a call later, on the applying thread. Ends it if the group is closed before."""
-
-        def go() -> None:
-            self.retrying.pop(call, None)
-            call.go()
-
-        self.retrying[call] = None
-        self.later(seconds, go)
-        if self.closed:  # `close` may have ended all calls before this one was added
-            call.end(self.gone())
-
     def version_for(self, values: Sequence[bytes], machine: int) -> int:
         """Returns the version of the rules that values need. Raises an error if they must be commands, but are none."""
-        taker = self._machines.get(machine)
+        taker = self.machines.get(machine)
         return 1 if taker is None or taker.commands_of is None else max(map(taker.refuse, values), default=1)
 
     def submit(self, completion: Completion, value: bytes, timeout: float, machine: int) -> None:
@@ -102,7 +98,7 @@ class Proposing(Receiver):
             raise self._too_large(value)
         if machine in self._validating:
             self.validate((value,), machine)
-        if (refusal := self.refusal(machine)) is not None:
+        if (refusal := self._state.refusal(machine)) is not None:
             raise self.counted(refusal)
         if len(value) > self.large.above:
             self.large.add(completion, bytes(value), engine.now() + nanoseconds(timeout), machine)
@@ -114,7 +110,7 @@ class Proposing(Receiver):
 
         ``completion`` gets its result when the outcome of every value is known. ``timeout`` is in seconds.
         """
-        if (refusal := self.refusal(machine)) is not None:
+        if (refusal := self._state.refusal(machine)) is not None:
             raise self.counted(refusal)
         if values:
             try:
@@ -123,12 +119,14 @@ class Proposing(Receiver):
                 self.counted(error)
                 raise
         values = list(values)  # another thread may change the caller's list
-        count, most = len(values), min(self.max_value, self._batch_bytes - 64, self.large.above)
+        count, most = len(values), min(self.max_value, self._options.batch_bytes - 64, self.large.above)
         if (
-            count <= self._batch_values and 0 < plain_size(values) <= most
+            count <= self._options.batch_values and 0 < plain_size(values) <= most
         ):  # one chunk, so no loop over the values is needed
             self.validate(values, machine)
-            self.hand_over(Part(Many(completion, count), 0, count), values, self.now() + nanoseconds(timeout), machine)
+            self.hand_over(
+                Part(Many(completion, count), 0, count), values, self._engine.now() + nanoseconds(timeout), machine
+            )
             return
         # Check all values before the first one is submitted. Otherwise an invalid value could end this call after other
         # values were submitted.
@@ -141,13 +139,13 @@ class Proposing(Receiver):
         if not values:
             completion.set_result([])
             return
-        ends = cuts(values, self._batch_bytes - 64, self._batch_values, self.large.above)
-        InOrder(self, many, values, ends, self._engine.now() + nanoseconds(timeout), machine).go_on()
+        ends = cuts(values, self._options.batch_bytes - 64, self._options.batch_values, self.large.above)
+        InOrder(self, many, values, ends, self._engine.now() + nanoseconds(timeout), machine).propose_next()
 
     def hand_over(self, entry: Completion | Part, values: Sequence[bytes], deadline: int, into: int) -> None:
         """Hands values to the engine. ``deadline`` is a time of the engine in ns. ``entry`` receives the results."""
         with self.lock:
-            if (refusal := self.refusal(into if into < RESERVED else None)) is not None:
+            if (refusal := self._state.refusal(into if into < RESERVED else None)) is not None:
                 raise self.counted(refusal)
             begun = None if self.meter is None else self._engine.now()
             try:
@@ -160,14 +158,14 @@ class Proposing(Receiver):
     def validate(self, values: Sequence[bytes], machine: int) -> None:
         """Raises InvalidValue if the state machine refuses one of the values before they are proposed."""
         if machine in self._validating:
-            refuse_invalid(self._machines[machine], values)
+            refuse_invalid(self.machines[machine], values)
 
     def submit_record(self, completion: Completion, record: bytes, timeout: float, machine: int | None = None) -> None:
         """Hands a record for the system state machine to the engine. ``completion`` receives its answer.
 
         If the record contains a value, ``machine`` is the state machine for this value. ``timeout`` is in seconds.
         """
-        if (refusal := self.refusal(machine)) is not None:
+        if (refusal := self._state.refusal(machine)) is not None:
             raise self.counted(refusal)
         deadline = self._engine.now() + nanoseconds(timeout)
         if machine is not None and len(record) > self.large.above:
@@ -175,29 +173,25 @@ class Proposing(Receiver):
         else:
             self.hand_over(completion, (record,), deadline, SYSTEM)
 
+    async def commit(self, record: bytes, deadline: int) -> Any:
+        """Proposes a record for a task, and returns its answer. ``deadline`` is a time of the engine in ns."""
+        answer: Future[Any] = Future()
+        self.submit_record(answer, record, max(deadline - self._engine.now(), 0) / 1e9)
+        try:
+            await answer.wait()
+        except PaxosError as closing:
+            if not answer.done():
+                raise OutcomeUnknown(f"{closing}, while a proposal was under way") from closing
+        return answer.result()
+
     def mark(self) -> int:
         """Returns the part of the cluster's signature that each session id contains; 0: the cluster is not formed."""
-        if self.closed:
-            raise self.gone()
+        if self._state.closed:
+            raise self._state.gone()
         return int(self._engine.status()["signature"][:8] or "0", 16)
 
     def _too_large(self, value: bytes) -> ValueTooLarge:
         return ValueTooLarge(f"value of {len(value)} bytes is above the limit of {self.max_value} (option max_value)")
-
-    def refusal(self, machine: int | None, do: str = "propose") -> PaxosError | None:
-        """Returns the error for proposals or reads if this node takes none for ``machine``, else None."""
-        if self.closed:
-            return self.gone()
-        if self.changes.outside is not None:
-            return self.changes.refusal(do)
-        if self.error is not None:
-            why = "differs from others" if isinstance(self.error, Diverged) else "has failed"
-            error = NotAvailable(f"the state machine of this node {why} ({self.error!r}); {do} at another node")
-            error.__cause__ = self.error
-            return in_group(self, error)
-        if machine is None or machine in self._machines:
-            return None
-        return ConfigError(f"there is no state machine {machine} in this group; it has {sorted(self._machines)}")
 
     def propose_skip(self, completion: Completion, record: bytes, deadline: int) -> None:
         """Proposes a record that decides to skip a value. A node with a failed state machine may do this, too."""
@@ -205,22 +199,29 @@ class Proposing(Receiver):
             seq = self._engine.submit(SKIPS, (record,), deadline)
             self.waiting[seq] = completion, deadline, None
 
-    def _end_late(self, now: int) -> None:
+    def end_late(self, now: int) -> None:
         """Ends proposals whose time limit has passed long ago. The engine does this in time, unless its disk hangs."""
         # The copy is needed because `submit_one` adds callers without the lock.
         late = [seq for seq, (_, deadline, _) in self.waiting.copy().items() if deadline + LATE <= now]
         for seq in late:
-            self._settle(seq, UNKNOWN)
+            self.settle(seq, UNKNOWN)
 
-    def _settle(self, seq: int, code: int) -> None:
+    def settle(self, seq: int, code: int) -> None:
+        """Ends the proposal with this number. ``code`` is that of the engine's event, and selects the error."""
         kind, text = SETTLED[code]
         with self.lock:
             entry = self.waiting.pop(seq, None)
         if entry is not None:
-            fail(entry[0], self.counted(in_group(self, kind(text))))
+            fail(entry[0], self.counted(self._state.explain(kind(text))))
 
-    def _settle_all(self, make: Callable[[], PaxosError]) -> None:
+    def end_all(self, make: Callable[[], PaxosError]) -> None:
+        """Ends each waiting proposal with a new error."""
         with self.lock:
             waiting, self.waiting = self.waiting, {}
         for entry, _, _ in waiting.values():
             fail(entry, self.counted(make()))
+
+    def close(self) -> None:
+        """Ends all waiting proposals, because the group was closed."""
+        self.end_all(lambda: OutcomeUnknown("the node was closed while the proposal was under way"))
+        self.large.close(self._state.gone)

@@ -1,0 +1,246 @@
+"""Applies the chosen instances of a group in order, and knows how far its state machines are."""
+
+from __future__ import annotations
+
+import logging
+import threading
+from collections.abc import Callable, MutableMapping, Sequence
+from typing import TYPE_CHECKING, TypeVar
+
+from paxos.alarm import Alarms, ends_process
+from paxos.checkpoints.manifest import Manifest
+from paxos.engine._node_base import NodeBase
+from paxos.engine._receiver import Receiver
+from paxos.errors import ConfigError, UnknownVersion
+from paxos.group.events import UNKNOWN, Settled
+from paxos.group.proposals import Proposals
+from paxos.group.state import GroupState
+from paxos.machine.statemachine import StateMachine
+from paxos.system.answers import Runs
+from paxos.system.machines import Machines
+from paxos.system.skip_list import ValueId, advice
+
+if TYPE_CHECKING:
+    from paxos.engine._node_base import _Event
+
+__all__ = ["Applier"]
+
+logger = logging.getLogger("paxos")
+
+T = TypeVar("T")
+
+
+class Applier(Receiver):
+    """Runs the state machines of one group on the applying thread. Use it on that thread only.
+
+    ``last`` has the last instance that each state machine had applied at its start. :class:`ThreadApplier` is the other
+    kind of applier.
+    """
+
+    # A node may have thousands of groups. With slots, the attributes share few cache lines.
+    __slots__ = ("_alarms", "_claimed", "_engine", "_last", "_proposals", "machines", "restores", "state", "thread")
+
+    def __init__(
+        self,
+        engine: NodeBase,
+        state: GroupState,
+        machines: Machines,
+        last: MutableMapping[int, int],
+        proposals: Proposals,
+        alarms: Alarms,
+    ) -> None:
+        super().__init__(proposals)
+        self._engine = engine
+        self.state = state
+        self.machines = machines
+        self._last = last
+        self._proposals = proposals
+        self._alarms = alarms
+        # The highest instance that a state machine claims to have applied before this process started.
+        self._claimed = max(last.values())
+        self.applied = min(last.values())
+        #: How often the state machines were restored from a checkpoint.
+        self.restores = 0
+        #: The other thread on which a method of the state machines runs now, or None.
+        self.thread: threading.Thread | None = None
+        if len(proposals.machines) == 1 and machines.results is None:
+            self.apply_batch = proposals.machines[self.machine].apply_batch
+
+    # -- the thread of the state machines
+
+    def run(self, work: Callable[[], T], done: Callable[[T | None, BaseException | None], object]) -> None:
+        """Calls ``work``, which uses the state machines, and then ``done``. An error of ``work`` is raised here."""
+        done(work(), None)
+
+    def when_idle(self, call: Callable[[], object]) -> None:
+        """Runs ``call`` as soon as no method of the state machines runs. This kind of applier runs it now."""
+        call()
+
+    def before_next_instance(self, call: Callable[[], object]) -> None:
+        """Like ``when_idle``, but ``call`` comes after all calls of that method."""
+        call()
+
+    def admit(self, events: Sequence[_Event]) -> Sequence[_Event]:
+        """Takes new events. Returns the events that the group must handle now."""
+        return events
+
+    # -- the fast path
+
+    def open_fast_path(self) -> None:
+        """Lets the engine apply the next instances itself, if they need no work of the library; see Receiver."""
+        if self.apply_batch is not None and self.state.serves and self.machines.agreed.plain:
+            self.since = max(self._last.values())
+            self.fast_path = not self.machines.skips.instances
+
+    def close_fast_path(self) -> None:
+        """Makes the next instances arrive as events."""
+        self.fast_path = False
+
+    def raised(self, instance: int, values: list[bytes], place: int | None, error: BaseException) -> None:
+        if place is not None:
+            self.machines.blame(instance, place, values[place])
+        self._apply_failed(instance, error)
+
+    # -- the general path
+
+    def apply(self, instance: int, chain: int, runs: Runs, settled: Settled) -> None:
+        """Applies an instance, and answers the callers whose proposals it contains."""
+        if instance <= self.applied:
+            # The state machines have restored a checkpoint that contains this instance. So this node never learns the
+            # results of the proposals in this instance.
+            for seq, *_ in settled:
+                self._proposals.settle(seq, UNKNOWN)
+            return
+        self.applying = True
+        try:
+            if instance != self.applied + 1:
+                raise RuntimeError(f"instance {instance} was delivered after instance {self.applied}")
+            results = self.timed(self.machines.apply, instance, runs)
+        except BaseException as error:
+            self._apply_failed(instance, error)
+            return
+        finally:
+            self.applying = False
+        self._applied(instance, chain, results, settled)
+
+    def replay(self, instance: int, chain: int, runs: Runs) -> None:
+        """Applies an instance on this thread, before the group starts."""
+        Applier.apply(self, instance, chain, runs, ())
+
+    def _applied(self, instance: int, chain: int, results: Sequence[Sequence[object]], settled: Settled) -> None:
+        self.applied = instance
+        self.checksum, self.chained = chain, True
+        if not settled:
+            return
+        # This instance contains a proposal of this process. So no state machine can have applied it before the process
+        # started.
+        self.check_claim(instance)
+        self._proposals.answer_all(results, settled)
+
+    # -- failures
+
+    def _apply_failed(self, instance: int, error: BaseException) -> None:
+        # Ctrl-C counts as a failure, too, because only a part of the instance may have been applied.
+        self._fail(instance, error, self.machines.failed)
+        if ends_process(error):
+            raise error
+
+    def fail(self, error: BaseException) -> None:
+        """Stops applying values, because the state machines cannot continue with the next instance."""
+        self._fail(self.applied + 1, error)
+
+    def _fail(self, instance: int, error: BaseException, value: ValueId | None = None, differs: bool = False) -> None:
+        """Raises the alarm, and stops applying. ``value`` is the value that could not be applied, if it is known."""
+        if isinstance(error, UnknownVersion):
+            self._alarms.sound("unknown-version", "%s. Until then it applies nothing", error, instance=instance)
+            self.state.fail(error, str(error))
+            return
+        which, way_out = advice(value)
+        self._alarms.sound(
+            "apply-failed",
+            "the state machine raised at instance %d%s. This node stops applying and gives up the mastership, but "
+            "still votes. Correct the state machine (or after a MemoryError, give the node more memory), and restart the "
+            "node: it continues with instance %d%s",
+            instance, which, self.applied + 1, way_out, instance=instance, place=value.place if value else None,
+            checksum=value.checksum if value else None, error=error,
+        )  # fmt: skip
+        text = f"the state machine of this node raised at instance {instance}: {error!r}"
+        self.state.fail(error, text, differs=differs)
+        if value is not None and self.machines.skips.undecided(value.instance) is not None:
+            self._engine.resign(True)  # if all nodes have failed, one of them must lead to decide about this value
+
+    def check_claim(self, instance: int) -> None:
+        """Stops applying if a state machine claims this instance, which was not chosen when this process started."""
+        if instance <= self._claimed:
+            self.fail_ahead(instance)
+
+    def check_watermark(self, chosen: int) -> None:
+        """Stops applying if the state machines have instances from ``chosen`` on, although none of those was chosen."""
+        if max(self.applied, self._claimed) >= chosen:
+            self.fail_ahead(chosen)
+
+    def fail_ahead(self, chosen: int) -> None:
+        """Stops applying values, because the state machine has applied instances that were never chosen (rule 16).
+
+        Its state may be the last copy of some values. So no checkpoint of another node may replace it.
+        """
+        if self.state.error is None:
+            error = ConfigError(
+                f"the state machine has applied instance {max(self.applied, self._claimed)}, but the cluster is "
+                f"only at instance {chosen}: the state belongs to another cluster, or the cluster has lost its log"
+            )
+            self._fail(self.applied, error, differs=True)
+
+    def report_left_behind(self, seconds: float) -> None:
+        """Logs that the node closes although the applying thread has not ended within ``seconds``."""
+        what = f"apply() of instance {self.applied + 1}" if self.applying else "a call of a function of this program"
+        logger.error(
+            "the node closes, but %s has not returned within %g s. It still runs in its thread: do not use this state "
+            "machine again", what, seconds,
+        )  # fmt: skip
+
+    # -- the applied state, as checkpoints see it
+
+    @property
+    def by_id(self) -> dict[int, StateMachine]:
+        """The state machines, including those of the library."""
+        return self.machines.machines
+
+    @property
+    def chain(self) -> int | None:
+        """The chain checksum after the last applied instance. None: the checksum is not known."""
+        return self.checksum if self.chained else None
+
+    @property
+    def stopped(self) -> bool:
+        """Whether the group applies no more values."""
+        return self.state.error is not None
+
+    @property
+    def differs(self) -> bool:
+        """Whether the values or results of this node differ from those of other nodes (rule 19)."""
+        return self.state.differs
+
+    def last(self) -> dict[int, int]:
+        """Returns the last instance that each state machine has applied."""
+        return {id_: max(instance, self.applied) for id_, instance in self._last.items()}
+
+    def contains_skipped(self, instance: int) -> bool:
+        """Returns whether a checkpoint of this instance may contain the effects of a skipped value (rule 34)."""
+        return self.machines.skips.contains_skipped(instance)
+
+    def started(self, chain: int) -> None:
+        """Takes the chain checksum after the last applied instance from the log. 0: the log does not know it."""
+        if chain:
+            self.checksum, self.chained = chain, True
+
+    def restored(self, manifest: Manifest) -> None:
+        """Call this after the state machines have restored a checkpoint."""
+        last = manifest.instance - 1
+        self._last.update({id_: max(instance, last) for id_, instance in self._last.items()})
+        self.fast_path = False
+        if min(self._last.values()) == last:
+            self.applied, self.checksum, self.chained = last, manifest.chain, True
+        self.restores += 1
+        self.state.need_checkpoint(False)
+        self._engine.poke()  # reads may wait for these instances

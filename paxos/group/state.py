@@ -1,0 +1,151 @@
+"""Whether a group works on this node. If it does not, the errors for its callers."""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Callable, Collection
+from typing import TypeVar
+
+from paxos.engine._node_base import NodeBase
+from paxos.errors import ConfigError, Diverged, NodeClosed, NotAvailable, PaxosError, StateMachineFailed
+from paxos.members.membership import voters as voters_of
+
+__all__ = ["GroupState", "State", "node_closed"]
+
+E = TypeVar("E", bound=PaxosError)
+
+
+class State(enum.Enum):
+    """The state of a group on one node. If several states apply, the last one in this list counts."""
+
+    RUNNING = "running"
+    NEEDS_CHECKPOINT = "needs a checkpoint"
+    """The log lacks the next instance of the state machines. The group takes calls, but does not lead."""
+    FAILED = "failed"
+    """The group applies no more values until the node restarts. The node still votes (rule 17)."""
+    OUTSIDE = "outside"
+    """This node is no member of the group any more."""
+    CLOSED = "closed"
+
+
+def node_closed() -> PaxosError:
+    """Returns the error for calls at a closed node."""
+    return NodeClosed("the node has been closed")
+
+
+class GroupState:
+    """The state of one group, and the facts from which the state follows. Any thread may read the attributes.
+
+    The first group has no ``name``. ``machines`` are the ids of the user's state machines.
+    """
+
+    __slots__ = (
+        "_engine", "_failure", "_listeners", "_machines", "closed", "differs", "error", "gone", "name", "needs_checkpoint",
+        "node_id", "outside", "serves", "value",
+    )  # fmt: skip
+
+    def __init__(self, engine: NodeBase, node_id: int, name: str, machines: Collection[int]) -> None:
+        self._engine = engine
+        self.node_id = node_id
+        self.name = name
+        self._machines = machines
+        self._listeners: tuple[Callable[[State], object], ...] = ()
+        self.value = State.RUNNING
+        #: Whether the group takes proposals and reads.
+        self.serves = True
+        self.needs_checkpoint = False
+        #: Why the group has stopped applying values. None: the group has not stopped.
+        self.error: BaseException | None = None
+        self._failure = ""
+        #: Whether the values or results of this node differ from those of other nodes (rule 19).
+        self.differs = False
+        #: Why this node is no member any more. None: this node is a member.
+        self.outside: str | None = None
+        self.closed = False
+        #: Returns the error for calls after the group was closed.
+        self.gone: Callable[[], PaxosError] = node_closed
+
+    def watch(self, listener: Callable[[State], object]) -> None:
+        """After each new fact, calls ``listener`` with the state that this fact alone would cause."""
+        self._listeners += (listener,)
+
+    def _change(self, cause: State) -> None:
+        if self.closed:
+            self.value = State.CLOSED
+        elif self.outside is not None:
+            self.value = State.OUTSIDE
+        elif self.error is not None:
+            self.value = State.FAILED
+        else:
+            self.value = State.NEEDS_CHECKPOINT if self.needs_checkpoint else State.RUNNING
+        self.serves = self.value in (State.RUNNING, State.NEEDS_CHECKPOINT)
+        for listener in self._listeners:
+            listener(cause)
+
+    # -- new facts
+
+    def need_checkpoint(self, needed: bool) -> None:
+        """Notes whether the log lacks the next instance. This node must not lead until it has fetched a checkpoint."""
+        if needed != self.needs_checkpoint:
+            self.needs_checkpoint = needed
+            self._engine.resign(not needed)
+            self._change(State.NEEDS_CHECKPOINT if needed else State.RUNNING)
+
+    def fail(self, error: BaseException, text: str, *, differs: bool = False) -> None:
+        """Stops applying values, and gives up the mastership. Waiting proposals end with an error that says ``text``."""
+        self._failure, self.error = text, error
+        self.differs |= differs
+        self._engine.resign(False)
+        self._change(State.FAILED)
+
+    def set_outside(self, why: str | None) -> None:
+        """Notes why this node is no member any more. None: this node is a member again."""
+        if why != self.outside:
+            self.outside = why
+            self._change(State.RUNNING if why is None else State.OUTSIDE)
+
+    def close(self, gone: Callable[[], PaxosError] = node_closed) -> None:
+        """Refuses all further calls with ``gone()``. May be called on any thread. Only the first call counts."""
+        if not self.closed:
+            self.gone, self.closed = gone, True
+            self._change(State.CLOSED)
+            self._listeners = ()  # the listeners and this object would keep each other alive
+
+    # -- errors for callers
+
+    def refusal(self, machine: int | None = None, do: str = "propose") -> PaxosError | None:
+        """Returns the error for a call of the state machine ``machine``, or None if this node takes the call.
+
+        ``do`` is the verb for the message.
+        """
+        if self.closed:
+            return self.gone()
+        if self.outside is not None:
+            return NotAvailable(f"{self.outside}, so it is not a member: {do} at another node")
+        if self.error is not None:
+            why = "differs from others" if isinstance(self.error, Diverged) else "has failed"
+            error = NotAvailable(f"the state machine of this node {why} ({self.error!r}); {do} at another node")
+            error.__cause__ = self.error
+            return self.explain(error)
+        if machine is None or machine in self._machines:
+            return None
+        return ConfigError(f"there is no state machine {machine} in this group; it has {sorted(self._machines)}")
+
+    def failure(self) -> PaxosError:
+        """Returns the error for a proposal that was under way when the group failed."""
+        error = self.explain(StateMachineFailed(self._failure))
+        error.__cause__ = self.error
+        return error
+
+    def explain(self, error: E) -> E:
+        """Adds the name of the group to an error. If the group has lost its majority, also names the silent nodes."""
+        if self.name:
+            error.args = (f"group {self.name!r}: {error}{self._silent() if type(error) is NotAvailable else ''}",)
+        return error
+
+    def _silent(self) -> str:
+        voters, up = sorted(voters_of(self._engine.membership())), self._engine.status()["peers"]
+        silent = [node for node in voters if node != self.node_id and not up.get(node)]
+        if 2 * len(silent) < len(voters):
+            return ""
+        return f". The group needs a majority of its nodes {voters}, but the nodes {silent} do not answer: start them"

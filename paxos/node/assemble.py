@@ -1,0 +1,161 @@
+"""Builds a node from its parts. Real nodes and simulated nodes come from this one function."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from functools import partial
+
+from paxos.alarm import Alarms
+from paxos.checkpoints.checkpoint import CheckpointStore
+from paxos.checkpoints.manager import CheckpointManager
+from paxos.checkpoints.scrub import Scrub
+from paxos.config import Options
+from paxos.errors import Diverged
+from paxos.group.applier import Applier
+from paxos.group.divergence import Divergence
+from paxos.group.group import Group
+from paxos.group.large_values import Budget
+from paxos.group.own_thread import ThreadApplier
+from paxos.group.proposals import Proposals
+from paxos.group.reads import Reads
+from paxos.group.skip_vote import Skipping
+from paxos.group.state import GroupState
+from paxos.machine.statemachine import StateMachineFactory
+from paxos.members.known import KnownMembers
+from paxos.members.mastership import Mastership
+from paxos.node.balancing import Balancer
+from paxos.node.checkpoint_turns import CheckpointTurns
+from paxos.node.cluster import Cluster
+from paxos.node.dropped_files import DroppedFiles
+from paxos.node.groups import Groups, TableChanges
+from paxos.node.kinds import Kinds
+from paxos.node.platform import Platform
+from paxos.node.runtime import NodeRuntime
+from paxos.node.versions import Versions
+from paxos.system.agreed import FIRST
+from paxos.system.group_table import GroupRow, GroupTable
+from paxos.system.machines import Machines
+from paxos.system.results import Results
+from paxos.system.skip_list import SkipList
+from paxos.tasks.background import Guard, Shared
+from paxos.tasks.peers import Peers
+from paxos.tasks.runner import Tasks
+
+__all__ = ["assemble"]
+
+
+def assemble(platform: Platform, options: Options, kinds: Kinds, alarms: Alarms) -> NodeRuntime:
+    """Returns a node that is not started yet; see :meth:`NodeRuntime.start`. Makes the state machines of the first group."""
+    engine, background = platform.engine, platform.background
+    running: dict[int, Group] = {}  # only Groups changes this dictionary
+    turns = CheckpointTurns(engine, running)
+    builder = _GroupBuilder(platform, options, kinds, alarms, turns, running)
+    changes = TableChanges()
+    table = GroupTable(changes)
+    first = running[0] = builder.first(table)
+    tasks = Tasks(background, engine.now, first.guard.report)
+    versions = Versions(
+        first, running, tasks, kinds.versions, platform.wall_clock,
+        automatic=options.auto_upgrade, compares=not platform.simulated,
+    )  # fmt: skip
+    files = DroppedFiles(engine, table, first.tasks, None if platform.simulated else platform.directory)
+    groups = Groups(engine, running, table, changes, builder, versions, files)
+    cluster = Cluster(groups, versions, tasks, tuple(sorted(kinds.versions)), platform.addresses)
+    scrub = Scrub(
+        engine, first.checkpoints.store, first.tasks.background, first.checkpoints, options.scrub_rate, alarms,
+        pause=platform.scrub_pause, oldest_log_user=turns.oldest_log_user,
+    )  # fmt: skip
+    return NodeRuntime(platform, tasks, groups, cluster, turns, Balancer(first, table, running, tasks), scrub)
+
+
+class _GroupBuilder:
+    """Builds the groups of one node. ``running`` are the groups that run on the node."""
+
+    def __init__(
+        self,
+        platform: Platform,
+        options: Options,
+        kinds: Kinds,
+        alarms: Alarms,
+        turns: CheckpointTurns,
+        running: Mapping[int, Group],
+    ) -> None:
+        self._platform = platform
+        self._options = options
+        self._kinds = kinds
+        self._alarms = alarms
+        self._turns = turns
+        self._budget = Budget(options.max_pending_bytes, running, platform.parts)
+        status = platform.engine.status()
+        self._own = status["node_id"], status["incarnation"]
+        self._start = f"{status['incarnation']} {status['restart_count']}"
+
+    def first(self, table: GroupTable) -> Group:
+        """Returns the first group. The table of groups is one of its state machines."""
+        return self._build(0, "", FIRST, self._kinds.factory(FIRST), table)
+
+    def named(self, row: GroupRow) -> Group:
+        """Returns a group of the table. Raises each exception of the user's factory."""
+        return self._build(row.id, row.name, row.kind, self._kinds.factory(row.kind))
+
+    def stand_in(self, row: GroupRow) -> Group:
+        """Returns a group of the table whose state machines do nothing."""
+        return self._build(row.id, row.name, row.kind, self._kinds.stand_in(row.kind))
+
+    def _build(
+        self, id_: int, name: str, kind: str, factory: StateMachineFactory, table: GroupTable | None = None
+    ) -> Group:
+        platform, options = self._platform, self._options
+        engine = platform.engine.group(id_)
+        alarms = self._alarms.of_group(name) if name else self._alarms
+        guard = Guard(alarms, platform.strict)
+        own = self._kinds.make(id_, kind, factory)
+        last = {number: machine.last_applied() for number, machine in own.items()}
+        results = Results(own) if options.check_results else None
+        machines = Machines(own, last, SkipList(engine.files()), results, table)
+
+        # Time limits must hold during a slow `apply`. So proposals and reads use the background of the node.
+        state = GroupState(engine, self._own[0], name, own)
+        proposals = Proposals(engine, state, own, options, self._start, self._budget, platform.background)
+        parts = engine, state, machines, last, proposals, alarms
+        if any([machine.own_thread for machine in own.values()]):
+            applier: Applier = ThreadApplier(*parts, platform.workers, guard, options.stuck_limit)
+        else:
+            applier = Applier(*parts)
+        reads = Reads(engine, state, own, lambda: applier.applied + 1, platform.background)
+
+        # All other parts use the state machines. So their callbacks wait while a method of a state machine runs.
+        background = Shared(platform.background, applier.when_idle)
+        tasks, peers = Tasks(background, engine.now, guard.report), Peers(engine)
+        members = KnownMembers(engine, peers, alarms, self._own)
+        store = CheckpointStore(engine.files())
+        directory = platform.directory / f"group-{id_}" if id_ else platform.directory
+        maker = platform.new_maker(id_, engine, store, background, applier, directory, factory)
+        checkpoints = platform.manager(
+            engine, store, peers, tasks, applier, platform.policy, maker, directory, alarms,
+            partial(self._turns.may_begin, id_), platform.free_space,
+        )  # fmt: skip
+        diverged = partial(_diverged, state, checkpoints, alarms)
+        # Each node has the first group, so its comparison is the one that never rests. An idle named group has no timer.
+        divergence = Divergence(
+            engine, peers, tasks, alarms, diverged, results=results, heal=options.heal_divergence, timed=not id_
+        )
+        skip_vote = Skipping(engine, peers, tasks, alarms, applier, proposals, members, checkpoints, diverged)
+        return Group(
+            id_, kind, engine, state, alarms, guard, tasks, peers, proposals, applier, reads, Mastership(alarms), members,
+            checkpoints, divergence, skip_vote,
+        )  # fmt: skip
+
+
+def _diverged(
+    state: GroupState, checkpoints: CheckpointManager, alarms: Alarms, instance: int, error: Diverged
+) -> None:
+    """Stops a group whose values or results differ from those of the majority (rule 19).
+
+    The node applies no more values, and offers no more checkpoints to other nodes.
+    """
+    alarms.sound("diverged", "%s", error, instance=instance)
+    if state.error is None:
+        text = f"this node differs from other nodes at instance {instance} and has stopped applying: {error}"
+        state.fail(error, text, differs=True)
+    checkpoints.withdraw()

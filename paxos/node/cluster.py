@@ -1,0 +1,210 @@
+"""What all nodes agree on: the table of groups, the versions, and the members of the cluster.
+
+The cluster keeps these facts in the first group, and uses that group as any program would.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import contextmanager
+from typing import Final
+
+from paxos.engine._readings import dropped_up_to
+from paxos.errors import ConfigError, GroupRefused, NotAvailable, OutcomeUnknown, PaxosError
+from paxos.group.group import Group
+from paxos.group.state import State
+from paxos.members.members_copy import keep_copy
+from paxos.members.membership_changes import MembershipChanges
+from paxos.members.own_place import OwnPlace
+from paxos.node.groups import Groups
+from paxos.node.member_steps import MemberSteps
+from paxos.node.versions import Versions
+from paxos.system.group_table import GroupAnswer, GroupRow, checked_name
+from paxos.system.records import CreateGroup, DropGroup, KnownKinds
+from paxos.tasks.completion import Completion, nanoseconds
+from paxos.tasks.runner import Task, Tasks
+
+__all__ = ["Cluster"]
+
+#: Seconds between two attempts to report the own kinds.
+REPORT_AGAIN: Final = 0.25
+
+
+class Cluster:
+    """The cluster, as one node sees it. Use it on the applying thread only, except where a method says otherwise.
+
+    ``tasks`` are those of the node. ``kinds`` are the kinds of groups that this node knows, in sorted order. ``addresses``
+    are those in ``cluster=``.
+    """
+
+    def __init__(
+        self, groups: Groups, versions: Versions, tasks: Tasks, kinds: tuple[str, ...], addresses: Mapping[int, str]
+    ) -> None:
+        self._groups = groups
+        self._first = first = groups.first
+        self._table = groups.table
+        self.versions = versions
+        self._tasks = tasks
+        self.kinds = kinds
+        self.steps = MemberSteps(first, groups.table, groups.running)
+        self.place = place = OwnPlace(
+            first.engine, first.alarms, first.members, first.mastership, first.state.set_outside
+        )
+        self.changes = MembershipChanges(
+            first.engine, first.peers, first.tasks, first.mastership, first.members, place, self.steps, addresses
+        )
+        self._reporting: Task | None = None
+        self._old_below = (
+            0  # until this node has applied the instances below this one, the table may name dropped groups
+        )
+
+    def start(self) -> None:
+        """Starts the first group, and with it the engine."""
+        first = self._first
+        dropped, chosen = dropped_up_to(first.engine), first.engine.found()[3]
+        first.tasks.start(keep_copy(first.engine, first.members, first.tasks))
+        first.start(self.versions.begin)
+        if self._table.outdated(dropped):
+            self._old_below = chosen
+
+    def has_old_groups(self) -> bool:
+        """Whether the table may still name groups from before ``paxos recover``. May be called on any thread.
+
+        The records that replace these groups are in this node's own log. So a caller that waits needs no other node.
+        """
+        return self._first.applied + 1 < self._old_below and self._first.state.value is State.RUNNING
+
+    def notice(self, first: Group) -> None:
+        """Call this after the first group has handled events."""
+        self.versions.notice(first)
+        self._groups.follow_table()
+        self.changes.turn()
+        if self.versions.starting:
+            self.versions.continue_start()
+        if (self._reporting is None or self._reporting.done()) and self._must_report_kinds():
+            self._reporting = first.tasks.start(self._report_kinds())
+
+    def tend_members(self, active: Mapping[int, None]) -> None:
+        """Makes the members of the named groups follow those of the cluster. Call this every second.
+
+        The groups ``active`` have had events since the last call.
+        """
+        self.steps.find_members()
+        self._groups.free_moved()
+        if self._table.rows or self._table.leaving:
+            for node in self.steps.follow_cluster(active):
+                self.changes.remove_as_master(node)
+
+    def close(self) -> None:
+        """Ends all requests to change the members."""
+        self.changes.close()
+
+    # -- the kinds of this node
+
+    def _must_report_kinds(self) -> bool:
+        """Whether the table needs the kinds of this node. A cluster without groups needs none, so ``kinds=`` is free there."""
+        known = self._table.kinds.get(self._first.node_id) == self.kinds
+        # The versions come first, because the first group of a kind begins with the highest one that its nodes know.
+        return not known and self.steps.any() and self._first.mastership.settled and self.versions.reported
+
+    async def _report_kinds(self) -> None:
+        while self._must_report_kinds():
+            self.steps.propose_once(KnownKinds(self._first.node_id, self.kinds).encode())
+            await self._tasks.sleep(REPORT_AGAIN)
+
+    # -- calls of the program: any thread
+
+    def create_group(
+        self, completion: Completion, name: str, kind: str, voters: Iterable[int] | None, timeout: float
+    ) -> None:
+        """Makes a group. ``completion`` gets its row after this node has applied the record.
+
+        Waits until the cluster is formed, and until all nodes know the kind.
+        """
+        checked_name("group", name)
+        if kind not in self.kinds:
+            raise ConfigError(
+                f"group {name!r}: this node does not know the kind {kind!r}, only {list(self.kinds)}; add it to kinds="
+            )
+        wanted, deadline = None if voters is None else tuple(voters), self._tasks.now() + nanoseconds(timeout)
+        self.steps.expect_groups()
+        self._tasks.start(self._create(name, kind, wanted, deadline), completion)
+
+    def drop_group(self, completion: Completion, name: str, timeout: float) -> None:
+        """Drops a group on all nodes."""
+        self._groups.row(name)
+        deadline = self._tasks.now() + nanoseconds(timeout)
+        self._tasks.start(self._drop(name, deadline), completion)
+
+    async def _create(self, name: str, kind: str, voters: tuple[int, ...] | None, deadline: int) -> GroupRow | None:
+        first, table = self._first, self._table
+        with _about_group(name):
+            obstacle: PaxosError
+            async for _ in self._tasks.attempts(deadline, first=0.02):
+                if not first.members.present().voters:
+                    obstacle = self._not_formed()
+                    continue
+                seen = first.applied
+                early = table.newest == 0 and first.mastership.master_id not in table.kinds
+                members = self._first_voters(name, voters)
+                if leaving := self._leaving(members):
+                    # This change began before there were groups, so the new group would not follow it.
+                    obstacle = GroupRefused(f"group {name!r}: the nodes {leaving} are leaving the cluster")
+                elif early:
+                    # Until the master has reported its kinds, it may begin such a change at any moment.
+                    obstacle = NotAvailable("no master has answered in time")
+                else:
+                    answer = await self._commit(
+                        CreateGroup(name, kind, members, voters is None, seen).encode(), deadline
+                    )
+                    if not answer.refusal:
+                        return answer.group
+                    obstacle = GroupRefused(f"group {name!r}: {answer.refusal}")
+                    if not answer.missing:
+                        break
+            raise obstacle
+
+    async def _drop(self, name: str, deadline: int) -> None:
+        with _about_group(name):
+            answer = await self._commit(DropGroup(name).encode(), deadline)
+        if answer.refusal:
+            raise GroupRefused(f"group {name!r}: {answer.refusal}")
+
+    async def _commit(self, record: bytes, deadline: int) -> GroupAnswer:
+        answer: GroupAnswer = await self._first.proposals.commit(record, deadline)
+        return answer
+
+    def _not_formed(self) -> NotAvailable:
+        down = [node for node, connected in self._first.engine.status()["peers"].items() if not connected]
+        return NotAvailable(
+            "this node has not formed or joined a cluster in time. To form one, all nodes must run, but there "
+            f"is no connection to the nodes {down}"
+        )
+
+    def _first_voters(self, name: str, voters: tuple[int, ...] | None) -> list[tuple[int, str]]:
+        """Returns the first members of a new group. Raises ConfigError if they cannot be members."""
+        members = self._first.members.present()
+        wanted = members.voters if voters is None else voters
+        found = [(node, member.incarnation) for node in wanted if (member := members.get(node)) and member.incarnation]
+        if not wanted or len(set(wanted)) != len(wanted) or len(found) != len(wanted):
+            raise ConfigError(
+                f"group {name!r}: voters={list(wanted)!r} must name different members of the cluster that have joined; "
+                f"there are {list(members.voters)}"
+            )
+        return found
+
+    def _leaving(self, members: Iterable[tuple[int, str]]) -> list[int]:
+        """Returns those of the members that are being removed, or whose place in the cluster another node is taking."""
+        present = self._first.members.present()
+        leaving = {*present.leaving, *(member.replaces for member in present.members)}
+        return [node for node, _ in members if node in leaving]
+
+
+@contextmanager
+def _about_group(name: str) -> Iterator[None]:
+    """Adds the name of the group and the way out to the errors after which a call may be repeated."""
+    try:
+        yield
+    except (NotAvailable, OutcomeUnknown) as error:
+        error.args = (f"group {name!r}: {error}. You may repeat this call",)
+        raise

@@ -1,0 +1,71 @@
+"""The user's code on a node: the state machines of the first group, and those of each kind of named groups."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from paxos.errors import ConfigError
+from paxos.machine.inspection import known_versions
+from paxos.machine.statemachine import SnapshotReader, SnapshotWriter, StateMachine, StateMachineFactory, make_machines
+from paxos.system.agreed import FIRST
+from paxos.system.group_table import checked_name
+
+__all__ = ["Kinds", "NoMachine"]
+
+
+class NoMachine(StateMachine):
+    """Takes the place of a state machine: in the first group if the program uses only other groups, and in a group whose
+    kind has raised an exception."""
+
+    def validate(self, value: bytes) -> None:
+        """Refuses every value."""
+        raise ConfigError("this node has no state_machine=: propose in a group, see create_group()")
+
+    def apply(self, instance: int, value: bytes) -> None:
+        """Ignores the value. Another node may have a state machine by mistake."""
+
+    def snapshot(self, writer: SnapshotWriter) -> None:
+        """Writes nothing."""
+
+    def restore(self, reader: SnapshotReader) -> None:
+        """Reads nothing."""
+
+
+class Kinds:
+    """The arguments ``state_machine`` and ``kinds`` of :meth:`paxos.Node.open`. Raises ConfigError if they are not valid."""
+
+    def __init__(
+        self, state_machine: StateMachineFactory | None, kinds: Mapping[str, StateMachineFactory] | None = None
+    ) -> None:
+        if state_machine is None and not kinds:
+            raise ConfigError("a node needs state_machine=, or kinds= for its groups")
+        named = {checked_name("kinds=: kind", kind): make for kind, make in (kinds or {}).items()}
+        self._factories = {FIRST: NoMachine if state_machine is None else state_machine, **named}
+        #: The versions of the rules that this node knows, for each kind of named groups.
+        self.versions = {kind: known_versions(make) for kind, make in named.items()}
+
+    def factory(self, kind: str) -> StateMachineFactory:
+        """Returns the user's factory for a kind. Raises ConfigError if this node does not know the kind."""
+        if kind not in self._factories:
+            raise ConfigError(f"kinds= has no {kind!r} on this node, only {sorted(self.versions)}")
+        return self._factories[kind]
+
+    def stand_in(self, kind: str) -> StateMachineFactory:
+        """Returns a factory of state machines that have the ids of this kind, but do nothing."""
+        factory = self._factories.get(kind)
+        return dict.fromkeys(factory, NoMachine) if isinstance(factory, Mapping) else NoMachine
+
+    def make(self, group: int, kind: str, factory: StateMachineFactory) -> dict[int, StateMachine]:
+        """Returns the state machines for the group with this id. The simulator replaces this method."""
+        machines = make_machines(factory)
+        self.check_versions(kind, factory, machines)
+        return machines
+
+    def check_versions(self, kind: str, factory: StateMachineFactory, machines: Mapping[int, StateMachine]) -> None:
+        """Raises ConfigError if new state machines know other versions than this node has reported for their kind."""
+        made = known_versions({id_: type(machine) for id_, machine in machines.items()})
+        if factory is self._factories.get(kind) and made != self.versions.get(kind, made):
+            raise ConfigError(
+                f"kinds=: the function for {kind!r} must name the versions of its state machines before it is called. "
+                "Write `function.versions = YourClass.versions`, or use the class, or functools.partial"
+            )

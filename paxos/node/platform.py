@@ -1,0 +1,67 @@
+"""What differs between a real node and a simulated one. :func:`paxos.node.assemble.assemble` builds both."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Protocol
+
+from paxos.checkpoints.checkpoint import CheckpointStore
+from paxos.checkpoints.maker import AppliedState, Maker
+from paxos.checkpoints.manager import CheckpointManager
+from paxos.checkpoints.policy import CheckpointPolicy
+from paxos.checkpoints.scrub import PAUSE
+from paxos.engine._node_base import NodeBase
+from paxos.group.own_thread import Workers
+from paxos.machine.statemachine import StateMachineFactory
+from paxos.tasks.background import Background, NodeBackground
+
+__all__ = ["NewMaker", "Platform"]
+
+
+class NewMaker(Protocol):
+    """Returns the object that makes the checkpoints of one group. It decides whether and how a mirror is started."""
+
+    def __call__(
+        self,
+        group: int,
+        engine: NodeBase,
+        store: CheckpointStore,
+        background: Background,
+        applied: AppliedState,
+        directory: Path,
+        factory: StateMachineFactory,
+        /,
+    ) -> Maker: ...
+
+
+@dataclass(frozen=True, kw_only=True)
+class Platform:
+    """The engine, the threads, the wall clock and the mirrors of one node."""
+
+    engine: NodeBase
+    """The engine has recovered its log, but is not started. It also has the steady clock."""
+    background: NodeBackground
+    workers: Workers
+    wall_clock: Callable[[], int]
+    """Returns ns since the epoch."""
+    new_maker: NewMaker
+    policy: CheckpointPolicy
+    directory: Path
+    """The data directory. The state machines of groups keep their files below it."""
+    addresses: Mapping[int, str]
+    """The addresses in ``cluster=``, by node."""
+    free_space: Callable[[], int] = lambda: 0
+    """Returns the free bytes on the volume of the data directory."""
+
+    # Only a simulation sets the following fields.
+
+    simulated: bool = False
+    """Whether ``directory`` is only a name. Simulated nodes also do not compare their code."""
+    strict: bool = False
+    """Whether an unexpected exception is raised, and not only reported as an alarm."""
+    manager: type[CheckpointManager] = CheckpointManager
+    scrub_pause: float = PAUSE
+    parts: tuple[int, int] | None = None
+    """Smaller sizes for large values; see :class:`paxos.group.large_values.Budget`."""

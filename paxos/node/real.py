@@ -1,0 +1,119 @@
+"""Opens a node on this machine: checks the surroundings, recovers the data directory, and starts the threads."""
+
+from __future__ import annotations
+
+import logging
+import os
+import resource
+import shutil
+import time
+from collections.abc import Callable, Mapping
+from pathlib import Path
+from typing import Final
+
+from paxos.alarm import Alarm, Alarms
+from paxos.checkpoints.checkpoint import CheckpointStore
+from paxos.checkpoints.maker import AppliedState, Maker
+from paxos.checkpoints.mirror import refuse_in_child
+from paxos.checkpoints.policy import CheckpointPolicy
+from paxos.checkpoints.same_code import loaded_code
+from paxos.children import open_standard_streams
+from paxos.config import Options, address_text, engine_options, parse_address, parse_cluster, unprotected
+from paxos.engine._node_base import NodeBase
+from paxos.errors import ConfigError
+from paxos.group.own_thread import WorkerThreads
+from paxos.machine.statemachine import StateMachineFactory
+from paxos.mounts import check_mount, warn_of_volume
+from paxos.network._engine import Engine
+from paxos.network.credentials import Sources
+from paxos.node.assemble import assemble
+from paxos.node.certificates import Certificates
+from paxos.node.kinds import Kinds
+from paxos.node.platform import Platform
+from paxos.node.runtime import NodeRuntime
+from paxos.tasks.background import Background, Threads
+
+__all__ = ["open_node"]
+
+#: Size of the segment that the largest value of any node needs, in bytes.
+LARGEST_FILE: Final = 67_239_936
+
+
+def open_node(
+    path: str | os.PathLike[str],
+    node_id: int,
+    cluster: Mapping[int, str],
+    bind: str | None,
+    kinds: Kinds,
+    options: Options,
+    call: Callable[[Callable[[Alarm], None], Alarm], object] | None = None,
+) -> tuple[Engine, NodeRuntime]:
+    """Returns a running node. This function blocks until the node runs. You may call it on any thread.
+
+    :param call: function that runs ``on_alarm`` on the right thread; see :class:`Alarms`.
+    """
+    refuse_in_child()
+    code = loaded_code() if options.mirror else None
+    _check_surroundings(path, options)
+    book = parse_cluster(node_id, cluster)
+    sources, danger = Sources(options), unprotected(book, bind, options)
+    credentials = sources.read()
+    engine = Engine(
+        os.fspath(path), node_id, book, bind=parse_address(bind) if bind is not None else None,
+        credentials=credentials, insecure=options.insecure, refuse_new=danger, spin_ns=int(options.spin * 1e9),
+        **engine_options(options),
+    )  # fmt: skip
+    threads = Threads(engine.poke)
+    directory = Path(path).absolute()
+    mirrored: set[int] = set()
+
+    def new_maker(
+        group: int,
+        view: NodeBase,
+        store: CheckpointStore,
+        background: Background,
+        applied: AppliedState,
+        place: Path,
+        factory: StateMachineFactory,
+    ) -> Maker:
+        return Maker(
+            view, store, background, applied, place, factory if options.mirror else None,
+            rate=options.checkpoint_rate or None, group=group, mirrored=mirrored, code=code,
+        )  # fmt: skip
+
+    platform = Platform(
+        engine=engine, background=threads, workers=WorkerThreads(threads.soon), wall_clock=time.time_ns,
+        new_maker=new_maker, policy=CheckpointPolicy.of(options), directory=directory,
+        addresses={node: address_text(*address) for node, address in book.items()},
+        free_space=lambda: shutil.disk_usage(directory).free,
+    )  # fmt: skip
+    alarms, runtime = Alarms(node_id, options.on_alarm, call), None
+    try:
+        runtime = assemble(platform, options, kinds, alarms)
+        runtime.start()
+        if credentials is not None:
+            runtime.tasks.start(Certificates(engine, sources, credentials, runtime.tasks, alarms).watch())
+            if options.insecure:
+                danger = "this node has TLS, but insecure=True still lets anybody in. Remove it when all nodes have TLS"
+        if danger is not None:
+            alarms.sound("insecure", "%s", danger, level=logging.ERROR)
+    except BaseException:
+        threads.close()
+        engine.stop()
+        if runtime is not None:
+            runtime.close()
+        raise
+    return engine, runtime
+
+
+def _check_surroundings(path: str | os.PathLike[str], options: Options) -> None:
+    open_standard_streams()
+    if options.require_mount is not None:
+        check_mount(options.require_mount, path)
+    warn_of_volume(path)
+    largest = resource.getrlimit(resource.RLIMIT_FSIZE)[0]
+    if largest != resource.RLIM_INFINITY and largest < max(options.segment_bytes, LARGEST_FILE):
+        raise ConfigError(
+            f"this process may write files of at most {largest} bytes, but a file of the log may need "
+            f"{max(options.segment_bytes, LARGEST_FILE)} bytes. Raise the limit with LimitFSIZE= of systemd, or ulimit -f"
+        )

@@ -1,0 +1,266 @@
+"""A running node. It takes the events of the engine, hands them to the groups, and does the regular work of all groups.
+
+All groups of a node share its log, its connections, its native thread and the thread that applies values.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from typing import TYPE_CHECKING, Final
+from weakref import WeakKeyDictionary
+
+from paxos.checkpoints.scrub import Scrub
+from paxos.errors import NodeClosed
+from paxos.group.group import Group
+from paxos.group.state import node_closed
+from paxos.node.balancing import Balancer
+from paxos.node.checkpoint_turns import CheckpointTurns
+from paxos.node.cluster import Cluster
+from paxos.node.comparisons import Comparisons
+from paxos.node.groups import SLICE, Groups
+from paxos.node.platform import Platform
+from paxos.status import NodeStatus
+from paxos.tasks.runner import Tasks
+
+if TYPE_CHECKING:
+    from paxos.engine._node_base import _Event
+
+__all__ = ["RUNTIMES", "NodeRuntime"]
+
+#: The largest number of values that a single group applies before the event loop can run other tasks.
+VALUES_OF_ONE: Final = 2048
+#: The same for several groups. With more values, the state of a group would have left the caches of the processor before
+#: its callers continue.
+VALUES_OF_MANY: Final = 256
+#: The largest number of events of one group that are handled at once. Each event of the first group may make groups.
+PIECE: Final = 64
+#: ns between two checks which group should make a checkpoint.
+CHECK_EVERY: Final = 50_000_000
+
+#: The runtime of each ``Node`` and ``SyncNode`` that has an engine in this process. A simulated node is not listed.
+RUNTIMES: Final[WeakKeyDictionary[object, NodeRuntime]] = WeakKeyDictionary()
+
+
+class NodeRuntime:
+    """The parts that exist once in a node. Use it on the applying thread only, except where a method says otherwise.
+
+    Its owner calls ``drain`` whenever the descriptor of the engine is readable, and ``tick`` once in a second.
+    """
+
+    def __init__(
+        self,
+        platform: Platform,
+        tasks: Tasks,
+        groups: Groups,
+        cluster: Cluster,
+        turns: CheckpointTurns,
+        balancer: Balancer,
+        scrub: Scrub,
+    ) -> None:
+        self.engine = platform.engine
+        self._background = platform.background
+        self._workers = platform.workers
+        #: The tasks of the node. Their steps also run while the state machine of a group runs on its own thread.
+        self.tasks = tasks
+        self.groups = groups
+        self.first = groups.first
+        self.cluster = cluster
+        self._versions = cluster.versions
+        self._turns = turns
+        self.balancer = balancer
+        self._scrub = scrub
+        self._comparisons = Comparisons(groups.running)
+        self._appliers = groups.appliers
+        # The events that their groups have not handled yet. None: the group has no event, but must watch its time limits.
+        self._unhandled: deque[tuple[int, list[_Event] | None]] = deque()
+        # These have the ids of groups as keys. An idle group is in neither of them, so a tick costs nothing for it.
+        self._active: dict[int, None] = {}  # groups with events since the last tick, except on the fast path
+        self._written: dict[int, None] = {}  # groups that have applied values on the fast path since the last tick
+        self._check_at = 0
+        self._ended = False  # whether nobody waits for the applying thread any more, so that it must handle no events
+
+    def start(self) -> None:
+        """Restores the state of the first group, and starts the engine. May be called on any thread."""
+        status = self.engine.status()
+        if status["quarantined"] is not None:
+            self.first.alarms.sound(
+                "log-set-aside",
+                "%s. The log was moved to %s; nothing was deleted. This node fetches its data from the other nodes. "
+                "It votes again after the other nodes have accepted it as a new incarnation and it has caught up",
+                status["damage"], status["quarantined"], path=status["quarantined"],
+            )  # fmt: skip
+        self.cluster.start()
+
+    # -- events
+
+    def drain(self) -> int:
+        """Takes events from the engine, and hands them to their groups. If more are left, the descriptor stays readable.
+
+        Returns the number of groups that have applied values on the fast path.
+        """
+        engine = self.engine
+        applied: dict[int, None] = {}
+        if not self._unhandled:
+            events: dict[int, list[_Event]] = {}
+            limit = VALUES_OF_ONE if len(self._appliers) == 1 else VALUES_OF_MANY
+            try:
+                engine.drain_groups(limit, events, self._appliers, applied)
+            except MemoryError as error:
+                for group in self.groups.running.values():
+                    group.out_of_memory(error)
+            except BaseException:
+                engine.poke()  # so that a later call handles the remaining events
+                raise
+            finally:
+                self._written |= applied
+                if events or engine.poked or self._versions.starting:
+                    self._queue(events)
+        if self._unhandled:
+            self._handle_events()
+        if (now := engine.now()) >= self._check_at and not self.first.closed:
+            self._check_at = now + CHECK_EVERY
+            self.first.guard(self._turns.start_if_due)
+        return len(applied)
+
+    def _queue(self, events: dict[int, list[_Event]]) -> None:
+        poked = self.engine.poked
+        while poked:
+            events.setdefault(poked.pop(), [])
+        # The first group comes first, because it may make the other groups. A starting node waits for a certain instance.
+        if 0 in events or self._versions.starting:
+            self._unhandled.append((0, events.pop(0, [])))
+        self._unhandled += events.items()
+
+    def _handle_events(self) -> None:
+        """Hands the queued events to their groups. Then runs the callbacks and tasks that are due."""
+        engine, running, first = self.engine, self.groups.running, self.first
+        until = engine.now() + SLICE
+        self.groups.claim_thread()
+        while self._unhandled and not self._ended:
+            # Take one group at a time. If an exception such as Ctrl-C ends this method, the next call handles the rest.
+            id_, events = self._unhandled.popleft()
+            if events is not None:
+                self._active[id_] = None
+                if len(events) > PIECE and len(running) > 1:
+                    self._unhandled.appendleft((id_, events[PIECE:]))
+                    events = events[:PIECE]
+            if (group := running.get(id_)) is not None:  # else it was dropped, or could not be made
+                group.handle(events or (), self._versions.notice if id_ else self.cluster.notice)
+                if events is None and group.checkpoints.under_way:
+                    group.guard(group.checkpoints.look)
+            if self._unhandled:
+                engine.alive()
+                if engine.now() >= until:
+                    engine.poke()  # the next call handles the rest
+                    break
+        first.guard(self._background.deliver)
+        first.guard(self._turns.start_waiting)
+
+    def tick(self) -> None:
+        """Does the regular work. Groups without events may have calls that are late, for example because the disk hangs."""
+        # This is the only loop over all groups. It takes about 2 ms for 10,000 idle groups.
+        late: list[tuple[int, None]] = [
+            (id_, None)
+            for id_, group in self.groups.running.items()
+            if group.waits() or (group.checkpoints.under_way and id_ not in self._turns.waiting)
+        ]
+        if not any([events is None for _, events in self._unhandled]):
+            self._unhandled += late or [(0, None)]
+        self._handle_events()
+        if not self.first.closed:
+            self._turns.start_timed()
+            self.first.applier.when_idle(self._tend_groups)  # the table of groups is a state machine of the first group
+
+    def _tend_groups(self) -> None:
+        """Compares the values of the named groups, and adapts their members and masters."""
+        active, written = self._active | self.groups.take_changed(), self._written
+        self._active, self._written = {}, {}
+        active.pop(0, None)
+        written.pop(0, None)
+        self._comparisons.continue_with(written | active)
+        self.cluster.tend_members(active)
+        if self.groups.table.rows:
+            self.balancer.balance(bool(active))
+
+    # -- any thread
+
+    def status(self, group: Group) -> NodeStatus:
+        """Returns the present state and the counters of a group and of this node."""
+        try:
+            s = group.engine.status()
+        except NodeClosed:
+            raise group.state.gone() from None  # the group was dropped
+        members, checkpoints, agreed = group.members.now, group.checkpoints, group.agreed
+        own = members.get(group.node_id)
+        return NodeStatus(
+            node_id=s["node_id"], role=s["role"], master_id=s["master_id"], mastership=s["mastership"][1],
+            lease=s["lease_ns"] / 1e9, formed=s["formed"], chosen=s["chosen"], members_version=members.version,
+            member_role=own.role if own is not None and group.state.outside is None else "none",
+            applied=group.applied + 1, commits=s["commits"], checksum=group.applier.checksum,
+            log_writes=s["log_writes"], log_bytes=s["log_bytes"],
+            log_records=s["log_records"], log_seconds=s["log_ns"] / 1e9,
+            log_mode=s["log_mode"], first_kept=s["first_kept"], log_segments=s["log_segments"],
+            disk_full=s["disk_full"], groups=len(self.groups.table.rows),
+            checkpoint=checkpoints.newest, checkpoint_error=checkpoints.failures.last,
+            installed=checkpoints.installed, votes=s["votes"], compared=group.divergence.compared,
+            scrubbed_bytes=self._scrub.scrubbed_bytes, scrub_damage=self._scrub.damage,
+            elections=s["elections"], rounds=s["rounds"], proposed_values=s["proposed_values"],
+            frames_sent=s["frames_sent"], frames_received=s["frames_received"], bytes_sent=s["bytes_sent"],
+            bytes_received=s["bytes_received"], frames_refused=s["frames_refused"], pending=s["pending_chunks"],
+            reads=group.reads.answered, read_rounds=s["read_rounds"],
+            peers=s["peers"], state_machine_error=repr(group.error) if group.error is not None else None,
+            alarms=group.alarms.counts, version=agreed.in_force, format=self.first.agreed.format,
+            held_back_by=tuple(self._versions.held_back([group.kind] if group.kind else self._versions.known)),
+            time=agreed.time / 1e9, keys=len(agreed.keys), key_lifetime=agreed.keys.lifetime / 1e9,
+            certificate_expires=s.get("certificate_expires", 0),
+        )  # fmt: skip
+
+    # -- the end: `refuse_calls`, then `stop`, then the owner stops the engine, then `close`
+
+    def refuse_calls(self) -> None:
+        """Makes all groups refuse new calls. May be called on any thread."""
+        for group in self.groups.snapshot().values():
+            group.state.close()
+
+    def leave_behind(self, seconds: float) -> None:
+        """Call this before ``stop`` if the applying thread has not ended within ``seconds``."""
+        groups = self.groups.snapshot().values()
+        stuck = (group for group in groups if group.applier.applying and group.applier.thread is None)
+        self._ended = True
+        next(stuck, self.first).leave_behind(seconds)
+
+    def stop(self, seconds: float = 30.0) -> None:
+        """Ends all background work, and waits until it has ended. May be called on any thread after ``refuse_calls``.
+
+        Waits up to ``seconds`` for the state machines that run on their own threads.
+        """
+        self.first.checkpoints.store.files.hurry()  # a master hands over only after this method
+        self._scrub.close()
+        groups = self.groups.snapshot().values()
+        for group in groups:
+            group.stop()
+        self._workers.close(seconds)
+        for group in groups:
+            if group.applier.thread is not None:
+                group.leave_behind(seconds)
+        self._background.close()
+
+    def close(self) -> None:
+        """Ends all groups and all waiting calls."""
+        self._scrub.close()
+        self._ended = True
+        for group in self.groups.snapshot().values():
+            group.close()
+        self.cluster.close()
+        self.tasks.close(node_closed)
+
+    def abandon(self) -> None:
+        """Ends a simulated node whose process was killed. Waiting calls get no answer."""
+        self._ended = True
+        self._background.close()
+        self._scrub.close()
+        self.tasks.abandon()
+        for group in self.groups.running.values():
+            group.state.close()
+            group.stop()
+            group.tasks.abandon()
