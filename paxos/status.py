@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
@@ -139,6 +139,9 @@ class NodeStatus:
     """The number of alarms by kind; see :class:`paxos.Alarm`."""
     version: int = 1
     """The version of the rules that is in force in this group; see :class:`paxos.StateMachine`."""
+    kind_versions: dict[str, int] = field(default_factory=dict)
+    """The version that the cluster has agreed on for each kind of groups. Each group of the kind follows with its next
+    instance. Only the status of the node has these versions."""
     held_back_by: tuple[int, ...] = ()
     """The members that have not reported the highest version that another member knows. They keep ``upgrade`` from raising
     the version. The status of the node covers all kinds of groups."""

@@ -249,17 +249,20 @@ class Node(NodeGroup, AnyNode):
             lambda future: self._change(future, timeout, ChangeKind.MOVE, node_id, address=address)
         )
 
-    async def upgrade(self, *, timeout: float = 10.0) -> int:
+    async def upgrade(self, *, kind: str | None = None, timeout: float = 10.0) -> int:
         """Puts the newest rules in force that all members know, in all groups. Returns the version of the first group.
 
         Call it at any node, after all nodes have the new code. It also raises the format of the cluster, if a new release
         of this library has a new one. Afterwards no node can go back to the old code. You may repeat the call.
 
+        :param kind: raise only the version of this kind, which all groups of the kind share. ``""``: only that of the first
+            group. ``status().kind_versions`` has the versions of the kinds.
+        :raises ConfigError: the kind is not known.
         :raises VersionRefused: some members do not know the newest version or format. The message names them. Versions that
             all members know were put in force nevertheless.
         :raises OutcomeUnknown, NotAvailable: the call has not ended in time, or this node has stopped.
         """
-        return await self._start(lambda future: self._runtime.cluster.versions.upgrade(future, timeout))
+        return await self._start(lambda future: self._runtime.cluster.versions.upgrade(future, timeout, kind))
 
     async def create_group(
         self, name: str, *, kind: str, voters: Sequence[int] | None = None, timeout: float = 10.0

@@ -464,9 +464,9 @@ class SyncNode(SyncGroup, AnyNode):
             lambda future: self._change(future, timeout, ChangeKind.MOVE, node_id, address=address), timeout
         )
 
-    def upgrade(self, *, timeout: float = 10.0) -> int:
+    def upgrade(self, *, kind: str | None = None, timeout: float = 10.0) -> int:
         """Puts the newest rules in force that all members know; see :meth:`paxos.Node.upgrade`."""
-        return self._ask(lambda future: self._runtime.cluster.versions.upgrade(future, timeout), timeout)
+        return self._ask(lambda future: self._runtime.cluster.versions.upgrade(future, timeout, kind), timeout)
 
     def create_group(
         self, name: str, *, kind: str, voters: Sequence[int] | None = None, timeout: float = 10.0

@@ -6,27 +6,44 @@ import asyncio
 
 import click
 
-from paxos.remote.operators import LIMIT
+from paxos.remote.operators import LIMIT, kind_title
 
-from .resp_client import request
+from .resp_client import as_dict, request
 from .target import Target, at_option
 
 
 @click.command(
     "upgrade",
     epilog="""\b
-Example:
+Examples:
   paxos upgrade --at unix:/run/app/paxos.sock
+  paxos upgrade --group shop --at unix:/run/app/paxos.sock
 """,
 )
+@click.option("--group", metavar="NAME", help="Only the kind of this group, and so ALL groups of this kind. '' is the "
+              "first group.  [default: all kinds]")  # fmt: skip
 @at_option
-def command(at: Target) -> None:
+def command(group: str | None, at: Target) -> None:
     """Put new rules and formats in force, after all nodes have the new code.
 
-    Afterwards no node can go back to the old code. If some members still have it, the command names them. See
-    docs/how-to/change-your-code.md.
+    All groups of a kind share one version of the rules, and the whole cluster has one format. Afterwards no node can go back
+    to the old code. If some members still have it, the command names them. See docs/how-to/change-your-code.md.
     """
-    before, version = asyncio.run(request(at, "PAXOS.UPGRADE", timeout=LIMIT + 10, late=". You may repeat the command"))
-    click.echo(
-        f"version {version} of the rules is in force (before: {before['paxos_version']}), with the newest format"
-    )
+    words = () if group is None else ("GROUP", group)
+    timeout = 2 * LIMIT + 10  # the node first catches up, and then upgrades
+    _, reply = asyncio.run(request(at, "PAXOS.UPGRADE", *words, timeout=timeout, late=". You may repeat the command"))
+    told = as_dict(reply)
+    kinds = [as_dict(row) for row in told["kinds"]]
+    for row in kinds:
+        groups = f" ({row['groups']} group{'' if row['groups'] == 1 else 's'})" if row["kind"] else ""
+        change = _change(row["before"], row["version"])
+        click.echo(f"{kind_title(row['kind'])}{groups}: version {row['version']} of the rules{change}")
+    click.echo(f"the cluster: format {told['format']}{_change(told['format_before'], told['format'])}")
+    if any(row["kind"] and row["groups"] and row["before"] != row["version"] for row in kinds):
+        click.echo(
+            "All groups of a kind follow its version, each with its next instance. A group needs a master for this"
+        )
+
+
+def _change(before: int, now: int) -> str:
+    return ", as before" if before == now else f" (before: {before})"

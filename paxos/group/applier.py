@@ -155,7 +155,7 @@ class Applier(Receiver):
             self._alarms.sound("unknown-version", "%s. Until then it applies nothing", error, instance=instance)
             self.state.fail(error, str(error))
             return
-        which, way_out = advice(value)
+        which, way_out = advice(value, self.state.name)
         self._alarms.sound(
             "apply-failed",
             "the state machine raised at instance %d%s. This node stops applying and gives up the mastership, but "

@@ -210,6 +210,7 @@ class NodeRuntime:
             reads=group.reads.answered, read_rounds=s["read_rounds"],
             peers=s["peers"], state_machine_error=repr(group.error) if group.error is not None else None,
             alarms=group.alarms.counts, version=agreed.in_force, format=self.first.agreed.format,
+            kind_versions={} if group.kind else self._versions.of_kinds(),
             held_back_by=tuple(self._versions.held_back([group.kind] if group.kind else self._versions.known)),
             time=agreed.time / 1e9, keys=len(agreed.keys), key_lifetime=agreed.keys.lifetime / 1e9,
             certificate_expires=s.get("certificate_expires", 0),

@@ -13,7 +13,7 @@ import sys
 from collections.abc import Callable, Iterable, Mapping
 from typing import Final
 
-from paxos.errors import NotAvailable, OutcomeUnknown, PaxosError, VersionRefused
+from paxos.errors import ConfigError, NotAvailable, OutcomeUnknown, PaxosError, VersionRefused
 from paxos.group.group import Group
 from paxos.machine.inspection import UNVERSIONED, Span, fingerprint
 from paxos.node.stamps import Stamps
@@ -84,6 +84,14 @@ class Versions:
 
     def members(self) -> list[Incarnation]:
         return [(member.node_id, member.incarnation) for member in self._first.members.present().members]
+
+    def _all_kinds(self) -> set[str]:
+        """Returns the kinds that this node knows, or that a member has reported."""
+        return {*self.known, *(kind for row in self._first.agreed.rows.values() for kind in row.spans)}
+
+    def of_kinds(self) -> dict[str, int]:
+        """Returns the agreed version of each kind, except that of the first group."""
+        return {kind: self._first.agreed.version_of(kind) for kind in sorted(self._all_kinds() - {FIRST})}
 
     def held_back(self, kinds: Iterable[str]) -> list[int]:
         """Returns the members that do not know the highest version that another member knows, for one of these kinds."""
@@ -209,12 +217,12 @@ class Versions:
 
     # -- upgrades
 
-    def upgrade(self, completion: Completion, timeout: float) -> None:
+    def upgrade(self, completion: Completion, timeout: float, kind: str | None) -> None:
         """Raises the format of the cluster, and then the versions of the rules. May be called on any thread.
 
-        ``completion`` gets the version of the first group, or an error.
+        With ``kind``, raises only the version of this kind. ``completion`` gets the version of the first group, or an error.
         """
-        self._tasks.start(self._upgrade(self._tasks.now() + nanoseconds(timeout)), completion)
+        self._tasks.start(self._upgrade(self._tasks.now() + nanoseconds(timeout), kind), completion)
 
     async def _upgrade_when_possible(self) -> None:
         agreed = self._first.agreed
@@ -226,10 +234,12 @@ class Versions:
                 except PaxosError as error:
                     logger.debug("the automatic upgrade will be tried again: %s", error)
 
-    async def _upgrade(self, deadline: int) -> int:
+    async def _upgrade(self, deadline: int, only: str | None = None) -> int:
+        if only is not None and only not in self._all_kinds():
+            raise ConfigError(f"kind={only!r}: this node knows only the kinds {sorted(self._all_kinds())}")
         try:
             await self._raise_format(deadline)
-            await self._raise_versions(deadline)
+            await self._raise_versions(deadline, only)
         except PaxosError as error:
             if self._tasks.closed:
                 raise OutcomeUnknown(f"{error}. Call upgrade() again at another node") from error
@@ -258,16 +268,16 @@ class Versions:
                 "this release, or remove them. Then upgrade again"
             )
 
-    async def _raise_versions(self, deadline: int) -> None:
+    async def _raise_versions(self, deadline: int, only: str | None) -> None:
         agreed = self._first.agreed
 
         def held_back() -> list[int]:
-            return self.held_back({*self.known, *(kind for row in agreed.rows.values() for kind in row.spans)})
+            return self.held_back(self._all_kinds() if only is None else [only])
 
         await self._poll(lambda: self.reported and not held_back(), self._patience(deadline))
         kinds = agreed.kinds
-        if raised := agreed.possible(members := self.members()):
-            await self._commit(Raise(members).encode(), deadline)
+        if raised := agreed.possible(members := self.members(), only):
+            await self._commit(Raise(members, kind=only).encode(), deadline)
             for kind in raised:
                 where = f" for the kind {kind!r}" if kind else ""
                 logger.warning("version %d of the rules is in force%s", agreed.version_of(kind), where)

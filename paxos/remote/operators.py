@@ -22,18 +22,28 @@ from __future__ import annotations
 
 import asyncio
 import concurrent.futures
+import contextlib
 import inspect
 import io
 import threading
+from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from typing import Any, Final, NamedTuple, Protocol, TypeAlias
 
-from paxos.errors import CheckpointFailed, ConfigError, NodeClosed, NotAvailable, PaxosError, UnknownGroup
+from paxos.errors import (
+    CheckpointFailed,
+    ConfigError,
+    NodeClosed,
+    NotAvailable,
+    PaxosError,
+    UnknownGroup,
+    VersionRefused,
+)
 from paxos.members.membership import Members
 from paxos.remote.backups import BackupSender
 from paxos.status import GroupInfo, NodeStatus
 
-__all__ = ["COMMANDS", "LIMIT", "Operator", "PublicNode", "group_title", "status_fields"]
+__all__ = ["COMMANDS", "LIMIT", "Operator", "PublicNode", "group_title", "kind_title", "status_fields"]
 
 #: Time limit for ``PAXOS.SKIP`` and ``PAXOS.UPGRADE``, in seconds.
 LIMIT: Final = 30.0
@@ -63,7 +73,8 @@ class PublicNode(PublicGroup, Protocol):
     def group(self, name: str) -> PublicGroup: ...
     def groups(self) -> list[GroupInfo]: ...
     def members(self) -> Members: ...
-    def upgrade(self, *, timeout: float) -> object: ...
+    def read_many(self, queries: Sequence[Any], *, timeout: float) -> object: ...
+    def upgrade(self, *, kind: str | None, timeout: float) -> object: ...
     def open_backup(self, *, partial: bool) -> io.RawIOBase: ...
 
 
@@ -94,13 +105,15 @@ class Operator:
         self.backup.close()
 
 
-async def _call(method: Callable[..., Any], *arguments: object, **options: object) -> Any:
-    """Calls a method that waits, and returns its result.
+async def _call(method: Any, *arguments: object, **options: object) -> Any:
+    """Calls a method of a node or group that waits, and returns its result.
 
     A method of a ``SyncNode`` blocks, so it gets a thread. Calls that hang could use up the threads of a pool, and then the
     command that repairs the node would never start.
     """
-    if inspect.iscoroutinefunction(method):
+    if inspect.iscoroutinefunction(
+        method.__self__.checkpoint
+    ):  # a Node or NodeGroup. Some of their methods return futures
         return await method(*arguments, **options)
     outcome: concurrent.futures.Future[object] = concurrent.futures.Future()
     outcome.set_running_or_notify_cancel()
@@ -299,8 +312,50 @@ def _has_failed(node: PublicNode, name: str) -> bool:
 # ---- PAXOS.UPGRADE ----
 
 
-async def _upgrade(operator: Operator, words: Words) -> object:
-    return await _call(operator.node.upgrade, timeout=LIMIT)
+async def _upgrade(operator: Operator, words: Words) -> dict[str, object]:
+    """Raises the versions of all kinds, or of the kind of one group. All groups of a kind share one version.
+
+    The reply has the old and the new format, and the old and the new version of each of these kinds.
+    """
+    node, name = operator.node, _group_option("paxos.upgrade", words)
+    # After this read, the node knows the present groups and versions, even if it has just started.
+    with contextlib.suppress(ConfigError):  # the first group has no state machine with the id 0
+        await _call(node.read_many, (), timeout=LIMIT)
+    kinds = {"": ""} | {info.name: info.kind for info in node.groups()}
+    if name is not None and name not in kinds:
+        node.group(name)  # raises UnknownGroup, with the possible reasons
+    kind = None if name is None else kinds[name]
+    before = node.status()
+    try:
+        await _call(node.upgrade, kind=kind, timeout=LIMIT)
+    except VersionRefused as error:
+        raised = [
+            f"{kind_title(each)} from version {_version(before, each)} to {version}"
+            for each, version in _versions(node.status()).items()
+            if version != _version(before, each)
+        ]
+        if raised:
+            raise VersionRefused(f"{error}. Raised nevertheless: {', '.join(raised)}") from error
+        raise
+    after, counts = node.status(), Counter(kinds.values())
+    rows = [
+        {"kind": each, "groups": counts[each], "before": _version(before, each), "version": _version(after, each)}
+        for each in (sorted({*counts, *_versions(after)}) if kind is None else [kind])
+    ]
+    return {"kinds": rows, "format_before": before.format, "format": after.format}
+
+
+def _versions(status: NodeStatus) -> dict[str, int]:
+    return {"": status.version, **status.kind_versions}
+
+
+def _version(status: NodeStatus, kind: str) -> int:
+    return _versions(status).get(kind, 1)
+
+
+def kind_title(kind: str) -> str:
+    """Returns the words for a kind of groups in a message. The kind of the first group is empty."""
+    return f"kind {kind!r}" if kind else "the first group"
 
 
 # ---- PAXOS.MEMBERS and PAXOS.MEMBER ----

@@ -219,15 +219,15 @@ class _Connection(asyncio.BufferedProtocol):
 
 
 class _Reply:
-    """Stands for the future of a call. It sends the result to the client. ``form`` makes a reply of the result."""
+    """Stands for the future of a call. It sends the result to the client."""
 
-    __slots__ = ("_connection", "_ended", "_number", "form")
+    __slots__ = ("_connection", "_ended", "_form", "_number")
 
     def __init__(self, connection: _Connection, number: bytes) -> None:
         self._connection = connection
         self._number = number
         self._ended = False
-        self.form: Callable[[Any], object] | None = None
+        self._form: Callable[[Any], object] | None = None
 
     @property
     def runtime(self) -> NodeRuntime:
@@ -239,12 +239,16 @@ class _Reply:
         """Whether this is the applying thread of the node."""
         return self._connection.server.here
 
+    def convert_with(self, form: Callable[[Any], object]) -> None:
+        """Sends ``form(result)`` instead of the result."""
+        self._form = form
+
     def done(self) -> bool:
         return self._ended
 
     def set_result(self, result: object, /) -> None:
         try:
-            data = encode(result if self.form is None else self.form(result))
+            data = encode(result if self._form is None else self._form(result))
         except TypeError as error:
             data = encode(error)
         self._send(data)
@@ -314,7 +318,7 @@ def _propose_many(group: Group, reply: _Reply, timeout: float, machine: bytes, c
 
 
 def _term(group: Group, reply: _Reply, timeout: float, length: bytes) -> None:
-    reply.form = list
+    reply.convert_with(list)
     Timing(reply.runtime, group, reply, timeout, float(length)).attempt()
 
 
@@ -351,7 +355,7 @@ def _open_session(group: Group, reply: _Reply, timeout: float, lifetime: bytes) 
     def opened(session: Session) -> bytes:
         return str(Token(session.id, 0)).encode()
 
-    reply.form = opened
+    reply.convert_with(opened)
     tokens.open_session(group.proposals, reply, int(lifetime), timeout)
 
 
@@ -363,7 +367,7 @@ def _outcome(group: Group, reply: _Reply, timeout: float, token: bytes) -> None:
     def known(outcome: Outcome) -> list[object]:
         return [outcome.applied, outcome.result]
 
-    reply.form = known
+    reply.convert_with(known)
     tokens.outcome(group.proposals, reply, Token.parse(token.decode()), timeout)
 
 

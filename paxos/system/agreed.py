@@ -144,7 +144,7 @@ class Agreed:
             self.rows = {**self.rows, change.node: change}
         elif isinstance(change, Raise):
             self._raise_format(change.format)
-            raised = self.possible(change.members)
+            raised = self.possible(change.members, change.kind)
             self._next = max(self._next, raised.pop(FIRST, 1))
             self.kinds = self.kinds | raised
         else:
@@ -189,9 +189,12 @@ class Agreed:
                 found[node] = row.spans[kind]
         return found
 
-    def possible(self, members: Sequence[Incarnation]) -> dict[str, int]:
-        """Returns the kinds whose version can rise, with the highest version that all these members know."""
-        kinds = sorted({kind for row in self.rows.values() for kind in row.spans})
+    def possible(self, members: Sequence[Incarnation], only: str | None = None) -> dict[str, int]:
+        """Returns the kinds whose version can rise, with the highest version that all these members know.
+
+        With ``only``, considers only this kind.
+        """
+        kinds = sorted({kind for row in self.rows.values() for kind in row.spans if only in (None, kind)})
         common = {kind: min((high for _, high in self.spans(kind, members).values()), default=1) for kind in kinds}
         return {kind: version for kind, version in common.items() if version > self.version_of(kind)}
 

@@ -234,6 +234,8 @@ class Raise(_Tagged, frozen=True):
 
     members: list[Incarnation]
     format: int = 0
+    kind: str | None = None
+    """The only kind of groups whose version rises. None: all kinds."""
 
 
 class Lifetime(_Tagged, frozen=True):

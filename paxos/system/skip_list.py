@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import logging
 import re
+import shlex
 from collections.abc import Mapping
 from typing import Final, NamedTuple, cast
 
@@ -42,14 +43,18 @@ class ValueId(NamedTuple):
     """The checksum of the value, as 8 hexadecimal digits."""
 
 
-def advice(value: ValueId | None) -> tuple[str, str]:
-    """Returns two parts of an alarm: which value could not be applied, and how to skip it. None: it is not known."""
+def advice(value: ValueId | None, group: str) -> tuple[str, str]:
+    """Returns two parts of an alarm: which value could not be applied, and how to skip it.
+
+    ``value`` is None if it is not known. ``group`` is the name of its group.
+    """
     if value is None:
         return "", ""
+    option, owner = (f" --group {shlex.quote(group)}", f"node.group({group!r})") if group else ("", "node")
     return (
         f": it could not apply the value at place {value.place} (checksum {value.checksum})",
-        f". If no node can apply this value, you can skip it: paxos skip {' '.join(map(str, value))} --at HOST:PORT, or "
-        "node.skip() in your own service",
+        f". If no node can apply this value, you can skip it: paxos skip {' '.join(map(str, value))}{option} --at HOST:PORT, "
+        f"or {owner}.skip{tuple(value)!r} in your own service",
     )
 
 

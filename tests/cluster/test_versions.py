@@ -264,6 +264,9 @@ def test_the_command_line_upgrades(tmp_path: Path, capsys: pytest.CaptureFixture
     async def story(c: Cluster) -> None:
         await deploy(c, FeeBank, 1, serve=f"unix:{tmp_path}/s")
         assert await asyncio.to_thread(main, ["upgrade", "--at", f"unix:{tmp_path}/s"]) == 0
-        assert capsys.readouterr().out == "version 2 of the rules is in force (before: 1), with the newest format\n"
+        assert capsys.readouterr().out.splitlines() == [
+            "the first group: version 2 of the rules (before: 1)",
+            f"the cluster: format {formats.NEWEST}, as before",
+        ]
 
     run(tmp_path, story, machine=Bank, count=1)

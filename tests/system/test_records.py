@@ -39,7 +39,7 @@ WRITTEN: list[tuple[r.Record, bytes]] = [
     (r.CloseSession(SESSION), tagged('{"type":"CloseSession","session":[258,3,67438087]}')),
     (r.FenceToken(SESSION, 8, 5), tagged('{"type":"FenceToken","session":[258,3,67438087],"seq":8,"acked":5}')),
     (r.Knows(1, "ab", {"": (1, 2)}), tagged('{"type":"Knows","node":1,"incarnation":"ab","spans":{"":[1,2]}}')),
-    (r.Raise([(1, "ab")], 3), tagged('{"type":"Raise","members":[[1,"ab"]],"format":3}')),
+    (r.Raise([(1, "ab")], 3), tagged('{"type":"Raise","members":[[1,"ab"]],"format":3,"kind":null}')),
     (r.Lifetime(5), tagged('{"type":"Lifetime","ns":5}')),
     (r.Skip(1, 2, "0000abcd"), tagged('{"type":"Skip","instance":1,"place":2,"checksum":"0000abcd"}')),
     (r.CreateGroup("a", "k", [(1, "ab")], True, 4), tagged(

@@ -1,0 +1,330 @@
+"""``paxos checkpoint``, ``skip`` and ``upgrade`` reach every group, at both ports, and print what they have done."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import json
+import re
+import shlex
+import threading
+from collections.abc import AsyncIterator, Awaitable, Callable
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import paxos
+from banks import Bank, FeeBank
+from nodes import DEADLINE, Cluster, book, until
+from paxos.cli import main
+from paxos.cli.resp_client import ReplyError, RespClient
+from paxos.kv import KvServer
+
+
+class Words(paxos.StateMachine):
+    """Counts values. It cannot apply ``poison``, and has no snapshot after ``unsaved``."""
+
+    def __init__(self) -> None:
+        self.count = 0
+        self.unsaved = False
+
+    def apply(self, instance: int, value: bytes) -> int:
+        if value == b"poison":
+            raise RuntimeError("cannot apply this")
+        self.unsaved |= value == b"unsaved"
+        self.count += 1
+        return self.count
+
+    def snapshot(self, writer: paxos.SnapshotWriter) -> None:
+        if self.unsaved:
+            raise ZeroDivisionError("of the snapshot")
+        writer.write(b"%d" % self.count)
+
+    def restore(self, reader: paxos.SnapshotReader) -> None:
+        self.count = int(reader.read(100))
+
+
+class Site:
+    """A cluster whose node 1 takes commands at ``port``."""
+
+    def __init__(self, path: Path, port: str, capsys: pytest.CaptureFixture[str]) -> None:
+        self.alarms: list[paxos.Alarm] = []
+        self._path, self._port, self._capsys = path, port, capsys
+        self._addresses = book(3)
+        self.at = book(1)[1]
+
+    @contextlib.asynccontextmanager
+    async def running(self, count: int = 1, machine: Any = Words, **kinds: Any) -> AsyncIterator[paxos.Node]:
+        """Starts the nodes, or starts them again. Yields node 1."""
+        addresses = {id_: self._addresses[id_] for id_ in range(1, count + 1)}
+        # With the default limits, no group makes a checkpoint by itself.
+        self.cluster = Cluster(
+            self._path, machine, addresses=addresses, limits={}, kinds=kinds or {"words": Words}, mirror=False
+        )
+        async with contextlib.AsyncExitStack() as stack:
+            stack.push_async_callback(self.cluster.stop)
+            serve = self.at if self._port == "serve" else None
+            await self.cluster.start(1, serve=serve, on_alarm=self.alarms.append)
+            for id_ in range(2, count + 1):
+                await self.cluster.start(id_)
+            await self.cluster.ready()
+            self.node = self.cluster.nodes[1]
+            if serve is None:
+                server = KvServer(self.node)
+                await server.start(*paxos.parse_address(self.at))
+                stack.push_async_callback(server.close)
+            yield self.node
+
+    async def group(self, name: str, kind: str = "words") -> paxos.NodeGroup:
+        group = await self.node.create_group(name, kind=kind, timeout=DEADLINE)
+        await group.wait_ready(DEADLINE)
+        return group
+
+    async def paxos(self, *words: object, status: int = 0) -> str:
+        """Runs a command at node 1, checks its exit status, and returns what it has printed."""
+        where = [self.at] if words[0] == "checkpoint" else ["--at", self.at]
+        self._capsys.readouterr()
+        found = await asyncio.to_thread(main, [*map(str, words), *where])
+        out, err = self._capsys.readouterr()
+        assert found == status, out + err
+        return err if status else out
+
+    async def poison(self, group: paxos.NodeGroup) -> paxos.Alarm:
+        """Makes a group fail, and returns its alarm."""
+        self.alarms.clear()
+        with pytest.raises(paxos.PaxosError):
+            await group.propose(b"poison", timeout=DEADLINE)
+        return await until(lambda: next((one for one in self.alarms if one.kind == "apply-failed"), None), "the alarm")
+
+    def skipped(self) -> list[str | None]:
+        """The groups that have raised the alarm value-skipped."""
+        return [alarm.group for alarm in self.alarms if alarm.kind == "value-skipped"]
+
+
+@pytest.fixture(params=["serve", "redis"])
+def site(request: pytest.FixtureRequest, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> Site:
+    return Site(tmp_path, request.param, capsys)
+
+
+def story(test: Callable[[Site], Awaitable[None]]) -> Callable[[Site], None]:
+    def run(site: Site) -> None:
+        asyncio.run(test(site))
+
+    run.__name__, run.__doc__ = test.__name__, test.__doc__
+    return run
+
+
+def numbers(alarm: paxos.Alarm) -> tuple[object, ...]:
+    return alarm.instance, alarm.place, alarm.checksum
+
+
+@story
+async def test_checkpoint_reaches_one_group_or_all_groups(site: Site) -> None:
+    async with site.running() as node:
+        groups = {"": node, "a": await site.group("a"), "b": await site.group("b")}
+        for group in groups.values():
+            await group.execute(b"one")
+
+        def saved() -> dict[str, int]:
+            return {name: group.status().checkpoint for name, group in groups.items() if group.status().checkpoint}
+
+        said = await site.paxos("checkpoint", "--group", "a")
+        assert list(saved()) == ["a"]
+        assert said == f"node 1: group 'a': a checkpoint of {saved()['a']} instances is on disk, and was read again\n"
+        assert (await site.paxos("checkpoint", "--group", "")).startswith("node 1: the first group: a checkpoint of")
+        before = saved()
+        assert list(before) == ["", "a"]
+        told = json.loads(await site.paxos("checkpoint", "--json"))
+        rows = [{"name": name, "before": before.get(name, 0), "checkpoint": saved()[name]} for name in groups]
+        assert told == {"node": 1, "groups": rows, "elsewhere": []}
+        assert "group 'b': the newest checkpoint already holds all" in await site.paxos("checkpoint")
+
+
+@story
+async def test_failed_groups_keep_no_other_group_from_its_checkpoint(site: Site) -> None:
+    async with site.running():
+        bad = [await site.group(f"bad-{number}") for number in range(5)]  # more than are asked at the same time
+        good = await site.group("good")
+        await site.poison(bad[0])
+        for group in bad[1:]:
+            await group.execute(b"unsaved")
+        await good.execute(b"one")
+        said = await site.paxos("checkpoint", status=1)
+        assert good.status().checkpoint
+        assert "2 of the 7 groups on this node have a checkpoint" in said
+        assert "group 'bad-0': the state machine of this node has failed" in said
+        assert "group 'bad-4': ZeroDivisionError('of the snapshot')" in said
+        assert "of the snapshot" in await site.paxos("checkpoint", "--group", "bad-1", status=1)
+
+
+@story
+async def test_a_group_whose_kind_raises_has_failed_and_is_not_elsewhere(site: Site) -> None:
+    async with site.running():
+        await site.group("a")
+    async with site.running(words=lambda: 1 / 0) as node:
+        await until(node.groups, "the node has applied its log")
+        assert "group 'a' does not run on this node, because its kind raised" in await site.paxos(
+            "checkpoint", status=1
+        )
+
+
+@story
+async def test_commands_name_the_nodes_of_a_group_that_is_elsewhere(site: Site) -> None:
+    async with site.running(2) as node:
+        await node.create_group("far", kind="words", voters=[2], timeout=DEADLINE)
+        for words in (["checkpoint"], ["skip", 1, 0, "00000000"]):
+            assert "is not on this node, but on the nodes [2]" in await site.paxos(*words, "--group", "far", status=1)
+        assert "groups that do not run on node 1 (1): 'far'" in await site.paxos("checkpoint")
+        assert "has not failed at the value" in await site.paxos("skip", 1, 0, "00000000", status=1)
+
+
+@story
+async def test_commands_refuse_an_unknown_group_and_wrong_words(site: Site) -> None:
+    async with site.running() as node:
+        for words in (["checkpoint"], ["skip", 1, 0, "00000000"], ["upgrade"]):
+            assert "there is no group 'shop'" in await site.paxos(*words, "--group", "shop", status=1)
+        with contextlib.closing(await RespClient.connect(paxos.parse_address(site.at)[1])) as client:
+            for line in ("PAXOS.CHECKPOINT GROUP", "PAXOS.UPGRADE KIND a", "PAXOS.SKIP 1 0 00000000 shop"):
+                with pytest.raises(ReplyError, match="ERR wrong number of arguments"):
+                    await client.call(*line.split())
+            with pytest.raises(ReplyError, match="ERR value is not an integer"):
+                await client.call("PAXOS.SKIP", "9" * 5000, "0", "00000000")
+        with pytest.raises(paxos.ConfigError, match="kind='shop': this node knows only the kinds"):
+            await node.upgrade(kind="shop")
+        assert not node.status().checkpoint
+
+
+@pytest.mark.parametrize("name", ["", "-Bob's 100% café"], ids=["first", "named"])
+def test_the_advice_of_the_alarm_skips_the_value_in_its_group_only(site: Site, name: str) -> None:
+    async def body() -> None:
+        async with site.running() as node:
+            group = await site.group(name) if name else node
+            await site.poison(await site.group("other"))
+            await group.execute(b"one")
+            advice = re.search(r"paxos (skip .*) --at HOST:PORT", (await site.poison(group)).text)
+            assert advice is not None
+            said = await site.paxos(*shlex.split(advice[1]))
+            assert said.startswith(f"group {name!r}: the value" if name else "the first group: the value")
+            assert "restart each node that has raised the alarm value-skipped" in said
+            assert await until(site.skipped, "the alarm") == [name or None]
+        async with site.running() as node:
+            await until(lambda: len(node.groups()) == 1 + bool(name), "the node has applied its log")
+            assert await (node.group(name) if name else node).execute(b"two") == 2
+            await until(lambda: node.group("other").status().state_machine_error, "the other group fails again")
+
+    asyncio.run(body())
+
+
+@story
+async def test_skip_finds_the_only_failed_group_and_never_guesses(site: Site) -> None:
+    async with site.running():
+        a, b = await site.group("a"), await site.group("b")
+        alarm = await site.poison(b)
+        assert "has not failed at the value" in await site.paxos("skip", *numbers(alarm), "--group", "a", status=1)
+        assert (await site.paxos("skip", *numbers(alarm))).startswith("group 'b': ")
+        alarm = await site.poison(a)
+        assert "several groups have failed on this node: 'a', 'b'" in await site.paxos(
+            "skip", *numbers(alarm), status=1
+        )
+        assert not site.skipped()
+
+
+@story
+async def test_upgrade_raises_one_kind_or_all_kinds(site: Site) -> None:
+    kinds = {"a": "bank", "b": "bank", "c": "shop"}
+    async with site.running(machine=Bank, bank=Bank, shop=Bank):
+        for name, kind in kinds.items():
+            await site.group(name, kind)
+    async with site.running(machine=FeeBank, bank=FeeBank, shop=FeeBank) as node:
+
+        async def fees() -> list[int]:
+            groups = [node, *map(node.group, kinds)]
+            return [10 + await one.execute(Bank.deposit(0)) - await one.execute(Bank.deposit(10)) for one in groups]
+
+        said = await site.paxos("upgrade", "--group", "a")
+        assert said.splitlines()[0] == "kind 'bank' (2 groups): version 2 of the rules (before: 1)"
+        assert "shop" not in said
+        assert await fees() == [0, 1, 1, 0]
+        said = await site.paxos("upgrade", "--group", "")
+        assert said.splitlines()[0] == "the first group: version 2 of the rules (before: 1)"
+        assert await fees() == [1, 1, 1, 0]
+        assert (await site.paxos("upgrade")).splitlines()[:3] == [
+            "the first group: version 2 of the rules, as before",
+            "kind 'bank' (2 groups): version 2 of the rules, as before",
+            "kind 'shop' (1 group): version 2 of the rules (before: 1)",
+        ]
+        assert await fees() == [1, 1, 1, 1]
+
+
+@story
+async def test_upgrade_says_what_it_has_raised_while_a_node_holds_another_kind_back(site: Site) -> None:
+    async with site.running(2, bank=Bank, shop=Bank) as node:
+        await node.create_group("far", kind="bank", voters=[2], timeout=DEADLINE)
+        await site.group("near", "shop")
+    async with site.running(2, bank=FeeBank, shop=FeeBank) as node:
+        await site.cluster.stop(2)
+        await site.cluster.start(2, kinds={"bank": FeeBank, "shop": Bank})
+        await site.cluster.nodes[2].create_group("last", kind="shop", timeout=DEADLINE)  # node 2 has reported its code
+        said = await site.paxos("upgrade", status=1)
+        assert "the nodes [2] hold the newest version back" in said
+        assert said.endswith("Raised nevertheless: kind 'bank' from version 1 to 2\n")
+        assert "kind 'bank' (1 group): version 2 of the rules, as before" in await site.paxos(
+            "upgrade", "--group", "far"
+        )
+
+
+@pytest.mark.parametrize("count", [25, pytest.param(3000, marks=pytest.mark.proof)])
+def test_the_output_stays_short_for_many_groups(site: Site, count: int) -> None:
+    async def body() -> None:
+        async with site.running() as node:
+            groups = []
+            for first in range(0, count, 25):
+                groups += await asyncio.gather(*(site.group(f"g{number}") for number in range(first, first + 25)))
+            lines = (await site.paxos("checkpoint")).splitlines()
+            assert all(group.status().checkpoint for group in groups)
+            assert lines[20:] == [
+                f"… and {count - 19} more groups: {count - 19} have a new checkpoint, and 0 needed none"
+            ]
+            assert f"kind 'words' ({count} groups): version 1" in await site.paxos("upgrade")
+            alarm = await site.poison(node.group(f"g{count - 1}"))
+            assert (await site.paxos("skip", *numbers(alarm))).startswith(f"group 'g{count - 1}': ")
+
+    asyncio.run(body())
+
+
+def test_commands_that_hang_at_a_sync_node_delay_neither_other_commands_nor_close(tmp_path: Path) -> None:
+    release = threading.Event()
+
+    class Hanging(Words):
+        own_thread = True
+
+        def snapshot(self, writer: paxos.SnapshotWriter) -> None:
+            release.wait(2 * DEADLINE)
+
+    async def body(node: paxos.SyncNode, port: int) -> None:
+        clients = [await RespClient.connect(port) for _ in range(40)]  # more than a pool of asyncio has threads
+        hanging = [
+            asyncio.create_task(client.call("PAXOS.CHECKPOINT", "GROUP", "slow", timeout=2 * DEADLINE))
+            for client in clients
+        ]
+        await until(lambda: len(node._server.commands) == len(clients), "the node has all commands")
+        assert (
+            await asyncio.to_thread(main, ["checkpoint", f"127.0.0.1:{port}", "--group", "a", "--timeout", "30"]) == 0
+        )
+        assert node.group("a").status().checkpoint
+        assert await asyncio.to_thread(main, ["upgrade", "--at", f"127.0.0.1:{port}", "--group", "a"]) == 0
+        await asyncio.to_thread(node.close, 0)
+        for error in await asyncio.gather(*hanging, return_exceptions=True):
+            assert isinstance(error, ReplyError), error
+        for client in clients:
+            client.close()
+
+    at, kinds = book(1)[1], {"words": Words, "hanging": Hanging}
+    try:
+        with paxos.SyncNode.open(tmp_path, node_id=1, cluster=book(1), kinds=kinds, serve=at, mirror=False) as node:
+            for name, kind in (("a", "words"), ("slow", "hanging")):
+                node.create_group(name, kind=kind, timeout=DEADLINE).execute(b"one")
+            asyncio.run(body(node, paxos.parse_address(at)[1]))
+    finally:
+        release.set()
