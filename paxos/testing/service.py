@@ -38,6 +38,7 @@ __all__ = ["Answers", "Entry", "Ledger", "NewLedger", "Service", "ServiceCluster
 T = TypeVar("T")
 
 KIND: Final = "ledger"
+THREAD_KIND: Final = "ledger with own_thread"
 #: The name by which this workload knows the first group.
 FIRST: Final = ""
 #: Each call must succeed within this many simulated seconds after the last fault.
@@ -112,6 +113,18 @@ class NewLedger(Ledger):
         return self.note(request, payload)
 
 
+class ThreadLedger(Ledger):
+    own_thread = True
+
+
+class NewThreadLedger(NewLedger):
+    own_thread = True
+
+
+#: For each code, the same code on a thread of its own.
+_WITH_THREAD: Final[dict[type[Ledger], type[Ledger]]] = {Ledger: ThreadLedger, NewLedger: NewThreadLedger}
+
+
 @dataclass(slots=True)
 class Answers:
     """What the clients of one group were told."""
@@ -155,8 +168,10 @@ class ServiceCluster(SimCluster):
         dice = random.Random(f"service options {seed}")
         self.code: dict[int, type[Ledger]] = dict.fromkeys(range(1, nodes + 1), Ledger)
         self._first = first
+        self._first_has_thread = dice.random() < 0.25
         super().__init__(
-            Ledger, kinds={KIND: Ledger}, nodes=nodes, seed=seed, seconds=seconds, schedule=schedule,
+            ThreadLedger if self._first_has_thread else Ledger, kinds={KIND: Ledger, THREAD_KIND: ThreadLedger},
+            nodes=nodes, seed=seed, seconds=seconds, schedule=schedule, check_results=dice.random() < 0.3,
             on_alarm=self._reopen_if_asked, log_budget=1 << 20, segment_bytes=1 << 17, max_value=1 << 15,
             batch_bytes=dice.choice([1 << 10, 1 << 14]),
             log_hold=dice.choice([0, 1000]), checkpoint_instances=dice.choice([0, 15, 40]),
@@ -164,8 +179,9 @@ class ServiceCluster(SimCluster):
 
     def install(self, node: int, code: type[Ledger]) -> None:
         """Gives a node other code, for its next start."""
-        self.code[node] = self._factories[node] = code
-        self._kinds[node] = {KIND: code}
+        self.code[node] = code
+        self._factories[node] = _WITH_THREAD[code] if self._first_has_thread else code
+        self._kinds[node] = {KIND: code, THREAD_KIND: _WITH_THREAD[code]}
 
     def _reopen_if_asked(self, alarm: Alarm) -> None:
         """Opens a node again if its alarm asks for it, as ``paxos serve`` does."""
@@ -354,7 +370,8 @@ class Service:
             name = next(names)
             try:
                 node = self._sim.node(self._any_node())
-                await node.create_group(name, kind=KIND, voters=self._voters_for_tenant(node), timeout=1)
+                kind = self._dice.choice([KIND, KIND, THREAD_KIND])
+                await node.create_group(name, kind=kind, voters=self._voters_for_tenant(node), timeout=1)
             except PaxosError:
                 await asyncio.sleep(0.1)
                 continue

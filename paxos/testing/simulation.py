@@ -18,7 +18,7 @@ import importlib
 import inspect
 import shlex
 from collections import Counter
-from collections.abc import Callable, Coroutine, Iterable, Sequence
+from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Concatenate, ParamSpec, Protocol, Unpack, cast
 
@@ -127,7 +127,8 @@ class _Run:
 class _Plan:
     """The parameters of ``simulate``."""
 
-    machine: StateMachineFactory
+    machine: StateMachineFactory | None
+    kinds: Mapping[str, StateMachineFactory] | None
     body: Callable[..., Coroutine[Any, Any, object]]
     at: int
     """The position of the cluster among the test's parameters: 1 if the first parameter is ``self``, else 0."""
@@ -154,7 +155,7 @@ class _Plan:
         """
         whole = self.schedule(seed)
         cluster = SimCluster(
-            self.machine, nodes=self.nodes, seed=seed, faults=self.faults, seconds=self.seconds,
+            self.machine, kinds=self.kinds, nodes=self.nodes, seed=seed, faults=self.faults, seconds=self.seconds,
             invariant=self.invariant, durable=self.durable, limit=self.limit,
             schedule=[whole[number] for number in keep], **self.options,
         )  # fmt: skip
@@ -275,8 +276,9 @@ def _seeds(seeds: int | Iterable[int]) -> Sequence[int]:
 
 
 def simulate(
-    machine: StateMachineFactory,
+    machine: StateMachineFactory | None = None,
     *,
+    kinds: Mapping[str, StateMachineFactory] | None = None,
     seeds: int | Iterable[int] = 200,
     nodes: int = 3,
     faults: str | Sequence[str] = "all",
@@ -304,7 +306,7 @@ def simulate(
     """
     fault_kinds(faults)
     chosen_seeds = _seeds(seeds)
-    SimCluster.check(machine, nodes=nodes, seconds=seconds, options=options)
+    SimCluster.check(machine, nodes=nodes, seconds=seconds, options=options, kinds=kinds)
 
     def decorate(body: Body[P]) -> Simulated[P]:
         if not inspect.iscoroutinefunction(body):
@@ -314,7 +316,7 @@ def simulate(
         at = 1 if parameters and parameters[0].name == "self" else 0
         if len(parameters) <= at:
             raise TypeError(f"@simulate: {body.__name__}() must take the cluster as its first parameter")
-        plan = _Plan(machine, body, at, chosen_seeds, nodes, faults, seconds, invariant, durable, limit, options)
+        plan = _Plan(machine, kinds, body, at, chosen_seeds, nodes, faults, seconds, invariant, durable, limit, options)
 
         @functools.wraps(body)
         def test(*args: P.args, **kwargs: P.kwargs) -> None:

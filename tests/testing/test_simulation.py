@@ -344,3 +344,18 @@ def test_the_simulator_is_imported_only_on_demand() -> None:
     subprocess.run([sys.executable, "-c", code], check=True, env={**os.environ, "PYTHONPATH": str(TOP)})
     with pytest.raises(AttributeError, match="no attribute 'nonsense'"):
         paxos.testing.nonsense  # noqa: B018
+
+
+def test_a_simulation_finds_replicas_of_a_tenant_that_differ() -> None:
+    class Private(paxos.StateMachine):
+        def apply(self, instance: int, value: bytes) -> int:
+            return id(self)
+
+    @simulate(kinds={"private": Private}, seeds=1, faults="none")
+    async def story(cluster: SimCluster) -> None:
+        shop = await cluster.node(1).create_group("shop", kind="private")
+        await shop.propose(b"1")
+        await cluster.sleep(1)
+
+    with pytest.raises(SimulationFailed, match="Private of group 1: replicas differ"):
+        story()
