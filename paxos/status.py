@@ -3,12 +3,21 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING
 
-if TYPE_CHECKING:
-    from paxos.members.mastership import Master
+__all__ = ["BackupInfo", "GroupInfo", "Master", "NodeStatus"]
 
-__all__ = ["BackupInfo", "GroupInfo", "NodeStatus"]
+
+@dataclass(frozen=True, slots=True)
+class Master:
+    """A master, and the version of its mastership.
+
+    ``version`` counts how often a master has taken over since the cluster was formed. It is the same number on all
+    nodes and is never used twice. So it can serve as a fencing token: a service that has seen a higher version refuses
+    requests with a lower one.
+    """
+
+    node_id: int
+    version: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -97,8 +106,7 @@ class NodeStatus:
     frames_refused: dict[str, int]
     """The number of refused frames and connections, by reason."""
     groups: int
-    """Number of groups of the cluster besides the first one, as far as this node knows. Only the status of the node counts
-    them."""
+    """Number of groups of the cluster besides the first one, as far as this node knows."""
     first_kept: int
     """The first instance in the log. Older instances are in a checkpoint."""
     log_segments: int

@@ -595,7 +595,7 @@ def test_a_read_finds_a_state_machine_ahead_of_the_cluster(tmp_path: Path, caplo
             with pytest.raises(paxos.NotAvailable, match="applied instance 1000"):
                 await node.read(None, timeout=DEADLINE)
             assert "belongs to another cluster" in (node.status().state_machine_error or "")
-            assert node._group.checkpoints.differs(), "no fetched checkpoint may replace this state"
+            assert node._group.state.differs, "no fetched checkpoint may replace this state"
 
     caplog.set_level(logging.CRITICAL + 1, "paxos")
     asyncio.run(main())

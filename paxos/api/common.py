@@ -76,10 +76,9 @@ def _after_fork() -> None:
     Other threads of the parent may have held locks when it forked. In the child nobody releases these locks. So the
     child must neither use nor delete the old objects.
     """
-    nodes = [node for node in RUNTIMES if isinstance(node, AnyNode)]
+    nodes = [node for node in RUNTIMES.take_all() if isinstance(node, AnyNode)]
     for node in nodes:
         node._leave_to_parent()
-    RUNTIMES.clear()
     for node in nodes:
         if node._server is not None:
             node._server.after_fork()
@@ -187,7 +186,7 @@ class AnyNode(AnyGroup):
         self._thread = threading.current_thread()  # applies values; a SyncNode replaces it by its own
         self._handles: weakref.WeakSet[AnyGroup] = weakref.WeakSet()
         if isinstance(engine, Engine):  # a simulated node has no threads and no descriptors, so it survives a fork
-            RUNTIMES[self] = runtime
+            RUNTIMES.add(self, runtime)
 
     def _leave_to_parent(self) -> None:
         super()._leave_to_parent()

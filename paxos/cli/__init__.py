@@ -21,7 +21,7 @@ __all__ = ["main"]
 def main(arguments: Sequence[str] | None = None) -> int:
     """Runs the command line with ``arguments`` (default: the arguments of this process). Returns the exit status."""
     try:
-        from .app import run
+        from paxos.cli.app import run
 
         return run(arguments)
     except ModuleNotFoundError as error:

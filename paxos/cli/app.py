@@ -10,8 +10,7 @@ from typing import Final
 import click
 
 from paxos import PaxosError
-
-from .output import complain
+from paxos.cli.output import complain
 
 #: Each subcommand is the object ``command`` in the module with its name.
 SUBCOMMANDS: Final = (

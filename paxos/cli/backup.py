@@ -15,12 +15,11 @@ from typing import Final
 import click
 
 from paxos import BackupFailed, BackupInfo
+from paxos.cli.files import exit_on_sigterm, showing_progress
+from paxos.cli.params import json_option
+from paxos.cli.resp_client import ask, connect_node
+from paxos.cli.target import Target, at_option
 from paxos.offline import save_backup
-
-from .files import exit_on_sigterm, showing_progress
-from .params import json_option
-from .resp_client import ask, connect_node
-from .target import Target, at_option
 
 #: Without ``--json``, the commands name at most this number of missing groups.
 SHOWN: Final = 20

@@ -18,10 +18,9 @@ from rich.table import Table
 
 import paxos
 from paxos.children import RUN_MODULE, environment
-
-from .bench_load import LoadOptions
-from .params import json_option
-from .processes import cancel_on_sigterm, free_ports
+from paxos.cli.bench_load import LoadOptions
+from paxos.cli.params import json_option
+from paxos.cli.processes import cancel_on_sigterm, free_ports
 
 #: Time limit for each step, in seconds. A step that contains the warm-up or the measurement gets more time.
 STEP: Final = 20.0

@@ -20,8 +20,7 @@ from collections.abc import Sequence
 from typing import Any
 
 import paxos
-
-from .bench_load import LoadOptions, run_load
+from paxos.cli.bench_load import LoadOptions, run_load
 
 
 class Echo(paxos.StateMachine):

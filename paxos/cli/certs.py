@@ -19,10 +19,9 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from paxos import parse_address
+from paxos.cli.params import parse_nodes, parsed
 from paxos.config import AUTHORITIES, CERTIFICATE, KEY, SECRET_BYTES, address_text, member_id
 from paxos.errors import ConfigError
-
-from .params import parse_nodes, parsed
 
 AUTHORITY_KEY: Final = "ca.key"
 AUTHORITY_DAYS: Final = 7300

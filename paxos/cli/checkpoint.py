@@ -8,12 +8,11 @@ from typing import Any, Final
 
 import click
 
+from paxos.cli.params import json_option, parsed
+from paxos.cli.resp_client import as_dict, request
+from paxos.cli.target import Target, login_options
 from paxos.remote.addresses import parse_endpoint
 from paxos.remote.operators import group_title
-
-from .params import json_option, parsed
-from .resp_client import as_dict, request
-from .target import Target, login_options
 
 #: Without ``--json``, the command names at most this number of groups.
 SHOWN: Final = 20

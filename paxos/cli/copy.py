@@ -12,10 +12,9 @@ from typing import Final
 import click
 
 from paxos import parse_address
-
-from .params import parsed
-from .resp_client import ReplyError, RequestFailed, RespClient, connect, request
-from .target import Target, login_options
+from paxos.cli.params import parsed
+from paxos.cli.resp_client import ReplyError, RequestFailed, RespClient, connect, request
+from paxos.cli.target import Target, login_options
 
 #: Number of keys that are copied at the same time, each with its own connections.
 _WORKERS: Final = 200

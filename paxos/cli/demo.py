@@ -19,11 +19,10 @@ from rich.live import Live
 from rich.table import Table
 
 import paxos
-
-from .demo_load import Load
-from .params import json_option
-from .processes import NodeProcess, cancel_on_sigterm, free_ports
-from .resp_client import ReplyError, RespClient
+from paxos.cli.demo_load import Load
+from paxos.cli.params import json_option
+from paxos.cli.processes import NodeProcess, cancel_on_sigterm, free_ports
+from paxos.cli.resp_client import ReplyError, RespClient
 
 T = TypeVar("T")
 

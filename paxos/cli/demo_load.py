@@ -6,7 +6,7 @@ import asyncio
 import itertools
 import time
 
-from .resp_client import ReplyError, RespClient
+from paxos.cli.resp_client import ReplyError, RespClient
 
 
 class Load:

@@ -12,9 +12,8 @@ from typing import Any, Final
 import click
 
 from paxos import DamagedLog
+from paxos.cli.files import refusing, showing_progress
 from paxos.offline import WITH_INSTANCE, Record, Segment, StoppedNode, System, Value, newest_checkpoint, value_checksum
-
-from .files import refusing, showing_progress
 
 #: Without ``--hex``, the command prints at most this number of bytes of each value.
 SHOWN: Final = 60

@@ -9,10 +9,10 @@ from typing import Any, Final
 
 import click
 
-from .members import print_members
-from .params import check_address, json_option, node_id, parsed
-from .resp_client import request
-from .target import Target, at_option
+from paxos.cli.members import print_members
+from paxos.cli.params import check_address, json_option, node_id, parsed
+from paxos.cli.resp_client import request
+from paxos.cli.target import Target, at_option
 
 #: The node ends a request after a time limit. The command waits this number of seconds longer for the answer.
 GRACE: Final = 5.0

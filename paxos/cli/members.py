@@ -10,9 +10,9 @@ from typing import Any, Final
 
 import click
 
-from .params import json_option
-from .resp_client import RequestFailed, as_dict, request
-from .target import Target, at_option
+from paxos.cli.params import json_option
+from paxos.cli.resp_client import RequestFailed, as_dict, request
+from paxos.cli.target import Target, at_option
 
 #: The number of groups that are printed without --all.
 SHOWN: Final = 20

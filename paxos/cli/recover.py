@@ -12,10 +12,9 @@ from typing import Any
 
 import click
 
+from paxos.cli.files import refusing, showing_progress
+from paxos.cli.params import parse_nodes, parsed
 from paxos.offline import Found, NewCluster, Recovery, RecoveryReport, check_place, make_cluster
-
-from .files import refusing, showing_progress
-from .params import parse_nodes, parsed
 
 #: Without ``--json``, the command prints at most this number of instances from each list.
 SHOWN = 20

@@ -10,9 +10,8 @@ from typing import Any, Final
 import hiredis
 
 from paxos import PaxosError
+from paxos.cli.target import Target, variable
 from paxos.kv.tls import reason_of
-
-from .target import Target, variable
 
 #: Time limit for connecting and logging in, and for the answer to INFO, in seconds.
 _INFO_WITHIN: Final = 10.0

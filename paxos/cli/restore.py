@@ -9,10 +9,9 @@ from pathlib import Path
 
 import click
 
+from paxos.cli.files import exit_on_sigterm, refusing, showing_progress
+from paxos.cli.params import json_option, parse_cluster, parsed
 from paxos.offline import restore
-
-from .files import exit_on_sigterm, refusing, showing_progress
-from .params import json_option, parse_cluster, parsed
 
 
 def bring_back(files: tuple[str, ...], cluster: dict[int, str], to: Path, accept_loss: bool, as_json: bool) -> None:

@@ -21,14 +21,13 @@ import click
 import paxos
 from paxos import parse_address
 from paxos.children import open_standard_streams
+from paxos.cli.output import Output
+from paxos.cli.params import check_address, node_id, parse_cluster, parse_nodes, parsed
 from paxos.config import address_text, own_name_known, reachable_from
 from paxos.kv import Access, KvServer, KvStateMachine, offer_memory
 from paxos.kv.cluster import offer_address
 from paxos.kv.groups import KIND, key_groups, number_of_groups, wait_for_masters
 from paxos.kv.server import MAX_CLIENTS, MAX_VALUE
-
-from .output import Output
-from .params import check_address, node_id, parse_cluster, parse_nodes, parsed
 
 logger = logging.getLogger("paxos")
 

@@ -16,11 +16,10 @@ from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, T
 from rich.table import Table
 
 from paxos import ConfigError
+from paxos.cli.params import json_option, parsed
 from paxos.testing import campaign, parallel_seeds, timeline
 from paxos.testing.campaign import Outcome, Plan
 from paxos.testing.faults import GROUPS, KINDS
-
-from .params import json_option, parsed
 
 
 @dataclass(frozen=True)

@@ -6,10 +6,9 @@ import asyncio
 
 import click
 
+from paxos.cli.resp_client import as_dict, request
+from paxos.cli.target import Target, at_option
 from paxos.remote.operators import LIMIT, group_title
-
-from .resp_client import as_dict, request
-from .target import Target, at_option
 
 
 @click.command(

@@ -15,12 +15,11 @@ from typing import Any, Final, TypeAlias
 
 import click
 
+from paxos.cli.params import parsed
 from paxos.config import address_text
 from paxos.kv.acl_file import read_password
 from paxos.kv.tls import load_authority, load_identity
 from paxos.remote.addresses import parse_endpoint
-
-from .params import parsed
 
 _Command: TypeAlias = Callable[..., Any]
 

@@ -8,11 +8,10 @@ from pathlib import Path
 
 import click
 
+from paxos.cli.backup import print_backup
+from paxos.cli.files import refusing, showing_progress
+from paxos.cli.params import json_option
 from paxos.offline import Finding, Report, verify, verify_backup
-
-from .backup import print_backup
-from .files import refusing, showing_progress
-from .params import json_option
 
 
 def run(directory: Path, as_json: bool) -> bool:

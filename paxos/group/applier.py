@@ -99,6 +99,7 @@ class Applier(Receiver):
     def raised(self, instance: int, values: list[bytes], place: int | None, error: BaseException) -> None:
         if place is not None:
             self.machines.blame(instance, place, values[place])
+        self._engine.poke()  # the fast path brings no event, but the group must do its due work after a failure
         self._apply_failed(instance, error)
 
     # -- the general path

@@ -11,12 +11,12 @@ the log. Clients get linearizable results at every node, unless the server was m
 
 from __future__ import annotations
 
-from .access import Access
-from .machine import KvStateMachine, UnsupportedValue
-from .memory import offer_memory
-from .replies import OK, ErrorReply, Map, Reply, Status
-from .server import KvServer
-from .snapshot import MalformedSnapshot, UnsupportedSnapshot
+from paxos.kv.access import Access
+from paxos.kv.machine import KvStateMachine, UnsupportedValue
+from paxos.kv.memory import offer_memory
+from paxos.kv.replies import OK, ErrorReply, Map, Reply, Status
+from paxos.kv.server import KvServer
+from paxos.kv.snapshot import MalformedSnapshot, UnsupportedSnapshot
 
 __all__ = [
     "OK",

@@ -9,10 +9,9 @@ from pathlib import Path
 
 from paxos import ConfigError
 from paxos.config import address_text, reachable_from
-
-from .acl_file import ANYBODY, default_user, read_password, read_users
-from .tls import Certificates
-from .users import DEFAULT, NOBODY, User
+from paxos.kv.acl_file import ANYBODY, default_user, read_password, read_users
+from paxos.kv.tls import Certificates
+from paxos.kv.users import DEFAULT, NOBODY, User
 
 
 class Access:

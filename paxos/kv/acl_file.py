@@ -11,9 +11,8 @@ from pathlib import Path
 from typing import Final
 
 from paxos import ConfigError
-
-from .commands import IN_CATEGORY, RIGHTS
-from .users import DEFAULT, User, digest_of
+from paxos.kv.commands import IN_CATEGORY, RIGHTS
+from paxos.kv.users import DEFAULT, User, digest_of
 
 #: Largest sizes in bytes. A password must fit into the bytes that a client may send before it has authenticated.
 _MAX_FILE: Final = 1 << 20

@@ -16,10 +16,9 @@ from typing import TYPE_CHECKING, Final, cast
 
 from paxos import NodeClosed, PaxosError, parse_address
 from paxos.config import address_text
-
-from . import values as v
-from .replies import Map, Reply
-from .session import Service
+from paxos.kv import values as v
+from paxos.kv.replies import Map, Reply
+from paxos.kv.session import Service
 
 if TYPE_CHECKING:
     from paxos import Node

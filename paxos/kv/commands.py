@@ -20,17 +20,16 @@ from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Final, Literal, TypeAlias
 
+from paxos.kv import cluster
+from paxos.kv import values as v
+from paxos.kv.groups import CROSS_SLOT, one_slot, slot_of
+from paxos.kv.info import REDIS_VERSION, wanted_sections
+from paxos.kv.machine import NOT_AN_INTEGER, parse_int64
+from paxos.kv.replies import OK, PONG, ErrorReply, Local, Map, Reply, Status
+from paxos.kv.session import Multi, Service, Session, Work
+from paxos.kv.transactions import NEVER, Transaction
+from paxos.kv.users import DEFAULT, NOBODY
 from paxos.remote import operators
-
-from . import cluster
-from . import values as v
-from .groups import CROSS_SLOT, one_slot, slot_of
-from .info import REDIS_VERSION, wanted_sections
-from .machine import NOT_AN_INTEGER, parse_int64
-from .replies import OK, PONG, ErrorReply, Local, Map, Reply, Status
-from .session import Multi, Service, Session, Work
-from .transactions import NEVER, Transaction
-from .users import DEFAULT, NOBODY
 
 Words: TypeAlias = list[bytes]
 Entry: TypeAlias = bytes | Local | Work | Transaction

@@ -19,17 +19,16 @@ from collections.abc import Sequence
 from typing import Final, cast
 
 from paxos import PaxosError
+from paxos.kv._plain import plain_commands, plain_replies
+from paxos.kv.commands import Entry, dispatch
+from paxos.kv.lanes import BATCH_BYTES, BATCH_VALUES, Parts, error_reply
+from paxos.kv.replies import ErrorReply, Local, Reply, encode, size_of
+from paxos.kv.session import Service, Session, Work
+from paxos.kv.strangers import Stranger
+from paxos.kv.tls import Certificates, Handshakes, Tunnel, reason_of
+from paxos.kv.transactions import Transaction
+from paxos.kv.users import NOBODY
 from paxos.remote._requests import ProtocolError, RequestReader
-
-from ._plain import plain_commands, plain_replies
-from .commands import Entry, dispatch
-from .lanes import BATCH_BYTES, BATCH_VALUES, Parts, error_reply
-from .replies import ErrorReply, Local, Reply, encode, size_of
-from .session import Service, Session, Work
-from .strangers import Stranger
-from .tls import Certificates, Handshakes, Tunnel, reason_of
-from .transactions import Transaction
-from .users import NOBODY
 
 logger = logging.getLogger("paxos")
 

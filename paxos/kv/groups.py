@@ -16,9 +16,8 @@ from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, Final, cast
 
 from paxos import NodeClosed, PaxosError
-
-from . import values as v
-from .replies import ErrorReply
+from paxos.kv import values as v
+from paxos.kv.replies import ErrorReply
 
 if TYPE_CHECKING:
     from paxos import Node, NodeGroup

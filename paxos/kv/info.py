@@ -6,9 +6,8 @@ import os
 from collections.abc import Collection, Sequence
 from typing import TYPE_CHECKING, Final
 
+from paxos.kv.groups import slots_of
 from paxos.remote.operators import status_fields
-
-from .groups import slots_of
 
 if TYPE_CHECKING:
     from paxos import NodeStatus

@@ -18,11 +18,10 @@ from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, Final, Protocol, cast
 
 from paxos import Consistency, OutcomeUnknown, PartialOutcome, PaxosError, Refused, ValueTooLarge
-
-from . import values as v
-from .groups import group_of, slot_of
-from .replies import ErrorReply
-from .transactions import Transaction
+from paxos.kv import values as v
+from paxos.kv.groups import group_of, slot_of
+from paxos.kv.replies import ErrorReply
+from paxos.kv.transactions import Transaction
 
 if TYPE_CHECKING:  # a process that only makes snapshots of the state machine needs no nodes
     from paxos import NodeGroup

@@ -19,12 +19,11 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
 from paxos import SnapshotReader, SnapshotWriter, StateMachine
-
-from . import values as v
-from ._plain import apply_sets
-from .replies import OK, ErrorReply, Map, NullArray, Part, Reply
-from .snapshot import ELEMENT, NO_LIMIT, State, Value, bytes_of, read_snapshot, write_snapshot
-from .transactions import ASKED, Transaction
+from paxos.kv import values as v
+from paxos.kv._plain import apply_sets
+from paxos.kv.replies import OK, ErrorReply, Map, NullArray, Part, Reply
+from paxos.kv.snapshot import ELEMENT, NO_LIMIT, State, Value, bytes_of, read_snapshot, write_snapshot
+from paxos.kv.transactions import ASKED, Transaction
 
 WRONGTYPE: Final = ErrorReply("WRONGTYPE Operation against a key holding the wrong kind of value")
 NOT_AN_INTEGER: Final = ErrorReply("ERR value is not an integer or out of range")

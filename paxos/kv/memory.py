@@ -14,8 +14,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final, cast
 
 from paxos import NodeClosed, PaxosError
-
-from .values import OP_MEMORY, encode_bare, encode_maxmemory
+from paxos.kv.values import OP_MEMORY, encode_bare, encode_maxmemory
 
 if TYPE_CHECKING:
     from paxos import Node, NodeGroup

@@ -15,17 +15,16 @@ from collections.abc import Collection, Sequence
 from typing import TYPE_CHECKING, Any, Final, cast
 
 from paxos import ConfigError, Consistency, PaxosError
+from paxos.kv.access import Access
+from paxos.kv.connection import Clients, Connection
+from paxos.kv.groups import group_of
+from paxos.kv.info import info_text
+from paxos.kv.lanes import Lane, error_reply
+from paxos.kv.memory import available_memory
+from paxos.kv.replies import OK, Reply
+from paxos.kv.session import Session
+from paxos.kv.values import OP_MEMORY, encode_bare
 from paxos.remote.listener import Listener
-
-from .access import Access
-from .connection import Clients, Connection
-from .groups import group_of
-from .info import info_text
-from .lanes import Lane, error_reply
-from .memory import available_memory
-from .replies import OK, Reply
-from .session import Session
-from .values import OP_MEMORY, encode_bare
 
 if TYPE_CHECKING:  # a process that only makes snapshots of the state machine needs no nodes
     from paxos import Node, NodeGroup

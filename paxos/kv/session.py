@@ -6,11 +6,10 @@ from collections.abc import Awaitable, Callable, Collection, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Protocol
 
+from paxos.kv.lanes import Lane
+from paxos.kv.replies import ErrorReply, Local, Map, Reply
+from paxos.kv.users import NOBODY, User, digest_of
 from paxos.remote.operators import Operator
-
-from .lanes import Lane
-from .replies import ErrorReply, Local, Map, Reply
-from .users import NOBODY, User, digest_of
 
 if TYPE_CHECKING:  # a process that only makes snapshots of the state machine needs no nodes
     from paxos import Node

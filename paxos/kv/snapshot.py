@@ -25,8 +25,7 @@ from dataclasses import dataclass, field
 from typing import Final, TypeAlias
 
 from paxos import SnapshotReader, SnapshotWriter
-
-from .values import MAX_STRING
+from paxos.kv.values import MAX_STRING
 
 MAGIC: Final = b"PXKV"
 VERSION: Final = 5

@@ -18,8 +18,8 @@ from collections.abc import Mapping, Sequence
 from typing import Final
 from weakref import WeakValueDictionary
 
-from .replies import MAX_ANSWER, ErrorReply, Local, Reply, size_of, too_large
-from .values import READ_ONLY, encode_exec
+from paxos.kv.replies import MAX_ANSWER, ErrorReply, Local, Reply, size_of, too_large
+from paxos.kv.values import READ_ONLY, encode_exec
 
 #: A version that no watched key has.
 NEVER: Final = 0

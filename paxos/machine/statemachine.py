@@ -121,7 +121,7 @@ class StateMachine:
     the same time. Leave this off for a fast ``apply``, because each change of the thread takes time. On the other
     threads, do not call a :class:`paxos.Node`.
 
-    This attribute works only in groups made by :meth:`paxos.Node.create_group`.
+    This attribute works in every group, including the first one. It also works in :mod:`paxos.testing`.
     """
 
     uses_time: bool = False

@@ -13,25 +13,13 @@ from typing import Final
 
 from paxos.alarm import Alarms
 from paxos.errors import NotAvailable, OutcomeUnknown, PaxosError
+from paxos.status import Master
 from paxos.tasks.completion import Completion, complete, complete_with
 from paxos.tasks.subscriptions import Subscriptions
 
 __all__ = ["LEASE_MAX", "Master", "Mastership", "ask", "lease_not_chosen", "no_master", "not_taken_over"]
 
 LEASE_MAX: Final = 60.0  # maximum length of a lease in seconds; the core refuses longer leases
-
-
-@dataclass(frozen=True, slots=True)
-class Master:
-    """A master, and the version of its mastership.
-
-    ``version`` counts how often a master has taken over since the cluster was formed. It is the same number on all
-    nodes and is never used twice. So it can serve as a fencing token: a service that has seen a higher version refuses
-    requests with a lower one.
-    """
-
-    node_id: int
-    version: int
 
 
 @dataclass(frozen=True, slots=True)

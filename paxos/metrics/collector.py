@@ -45,20 +45,21 @@ class Collector:
     """
 
     def __init__(self, *nodes: object, max_groups: int = 64) -> None:
-        if not nodes or not all(any(node is known for known in list(RUNTIMES)) for node in nodes):
+        runtimes = [runtime for node in nodes if (runtime := RUNTIMES.get(node)) is not None]
+        if not nodes or len(runtimes) < len(nodes):
             raise ConfigError(
                 f"Collector{nodes!r}: give a Node or a SyncNode that this process has opened. Groups, clients and "
                 "simulated nodes have no metrics of their own"
             )
-        if len(set(ids := [RUNTIMES[node].first.node_id for node in nodes])) != len(nodes):
+        if len(set(ids := [runtime.first.node_id for runtime in runtimes])) != len(nodes):
             raise ConfigError(f"Collector(): the node ids {ids} must differ. Use one registry for each cluster")
         if not isinstance(max_groups, int) or max_groups < 0:
             raise ConfigError(f"Collector(max_groups={max_groups!r}): give a whole number from 0 on")
         self._nodes = nodes
         self._max_groups = max_groups
         self._begun = time.time()
-        for node in nodes:
-            RUNTIMES[node].groups.measure()
+        for runtime in runtimes:
+            runtime.groups.measure()
 
     def collect(self) -> Iterator[Metric]:
         """Yields the present metrics. The registry calls this method on any thread. It does not wait for the nodes."""

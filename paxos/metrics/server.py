@@ -82,7 +82,8 @@ class MetricsServer:
             return HTTPStatus.OK, self._page
         if path not in (b"/metrics", b"/healthz", b"/readyz"):
             return HTTPStatus.NOT_FOUND, b"the pages are /metrics, /healthz and /readyz\n"
-        health = _STARTING if node is None else _STOPPING if RUNTIMES[node].first.closed else Health.of(node)
+        closed = (runtime := RUNTIMES.get(node)) is not None and runtime.first.closed
+        health = _STARTING if node is None else _STOPPING if closed else Health.of(node)
         if health.healthy if path == b"/healthz" else health.ready:
             return HTTPStatus.OK, b"ok\n"
         return HTTPStatus.SERVICE_UNAVAILABLE, f"{health.reason}\n".encode()

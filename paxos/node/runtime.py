@@ -6,8 +6,9 @@ All groups of a node share its log, its connections, its native thread and the t
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Hashable
 from typing import TYPE_CHECKING, Final
-from weakref import WeakKeyDictionary
+from weakref import WeakKeyDictionary, ref
 
 from paxos.checkpoints.scrub import Scrub
 from paxos.errors import NodeClosed
@@ -37,8 +38,32 @@ PIECE: Final = 64
 #: ns between two checks which group should make a checkpoint.
 CHECK_EVERY: Final = 50_000_000
 
-#: The runtime of each ``Node`` and ``SyncNode`` that has an engine in this process. A simulated node is not listed.
-RUNTIMES: Final[WeakKeyDictionary[object, NodeRuntime]] = WeakKeyDictionary()
+
+class _Registry:
+    """Finds the runtime of each ``Node`` and ``SyncNode`` that has an engine in this process. A simulated node is not listed.
+
+    The references to the runtimes are weak, too. Otherwise a callback that refers to its node would keep the node for ever.
+    """
+
+    def __init__(self) -> None:
+        self._runtimes: WeakKeyDictionary[object, ref[NodeRuntime]] = WeakKeyDictionary()
+
+    def add(self, node: object, runtime: NodeRuntime) -> None:
+        self._runtimes[node] = ref(runtime)
+
+    def get(self, node: object) -> NodeRuntime | None:
+        """Returns the runtime of a node. Returns None for all other objects, and for a node of the parent process."""
+        found = self._runtimes.get(node) if isinstance(node, Hashable) and node in self._runtimes else None
+        return None if found is None else found()
+
+    def take_all(self) -> list[object]:
+        """Forgets all nodes, and returns them."""
+        nodes = list(self._runtimes)
+        self._runtimes.clear()
+        return nodes
+
+
+RUNTIMES: Final = _Registry()
 
 
 class NodeRuntime:

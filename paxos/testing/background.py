@@ -112,6 +112,24 @@ class SimMaker(Maker):
         """Whether there is a child process that does nothing."""
         return self._job is not None and self.hangs_since is not None
 
+    def slow_down(self, takes: int) -> None:
+        """Makes the child process work for ``takes`` ns on each checkpoint."""
+        self.takes = takes
+
+    def hang(self) -> None:
+        """Stops the child process, or the next one."""
+        self.hangs_since = self._node.world.now
+
+    def die(self) -> None:
+        """Ends the child process, or the next one, before its work is done."""
+        self.dies = True
+
+    def spare_later_children(self) -> None:
+        """Cancels the faults that have found no child process."""
+        self.dies = False
+        if not self.hanging:
+            self.hangs_since = None
+
     def make(self, cut: Cut, done: Made, newest: Manifest | None, *, here: bool) -> None:
         rate = self._options.checkpoint_rate
         calm = not (self.takes or self.dies or rate) and self.hangs_since is None

@@ -389,7 +389,7 @@ def _run_registers(plan: Plan, outcome: Outcome, inspect: Inspect | None) -> Non
             groups.process_ended(replica)
         faults.ended(replica)
 
-    cluster.on_ended = ended
+    cluster.when_ended(ended)
     with closing(cluster):
         with _recorded(outcome, cluster, faults, inspect):
             drifts = life.drifts if leases is None else leases.drifts(len(life.modes))
@@ -481,9 +481,7 @@ def _reported(cluster: Cluster, replicas: Sequence[Replica]) -> None:
     makers = [(replica, replica.maker, replica.group) for replica in replicas if replica.maker]
     hanging = [each for each in makers if each[1].hanging]
     for _, maker, _ in makers:
-        maker.dies = False  # the fault found no child process, and must not end a later one
-        if not maker.hanging:
-            maker.hangs_since = None
+        maker.spare_later_children()
     if not cluster.run_until(lambda: not any(maker.hanging for _, maker, _ in hanging), HANGS + 10):
         raise Violation(f"a checkpoint still hangs {HANGS + 10:g} s after the last fault")
     for replica, _, group in hanging:

@@ -67,7 +67,7 @@ class Diverged(Violation):
         self.instance = instance
 
 
-class _Watched(StateMachine):
+class Watched(StateMachine):
     """Wraps a state machine. Checks the values that the state machine gets, and the results that it gives."""
 
     def __init__(self, cluster: Cluster, node: int, key: tuple[int, int], inner: StateMachine) -> None:
@@ -109,8 +109,8 @@ class _Watched(StateMachine):
         return getattr(self.inner, "digest", None)
 
 
-class _WatchedSnapshots(_Watched):
-    """Like ``_Watched``, but for state machines that support snapshots."""
+class _WatchedSnapshots(Watched):
+    """Like ``Watched``, but for state machines that support snapshots."""
 
     def snapshot(self, writer: SnapshotWriter) -> None:
         group = self.cluster.replicas[self.node - 1].side(self.key[0])
@@ -132,7 +132,7 @@ class _Manager(CheckpointManager):
     def _restore(self, manifest: Manifest, machines: list[int]) -> None:
         super()._restore(manifest, machines)
         for machine in map(self._state.by_id.__getitem__, machines):
-            if isinstance(machine, _Watched):
+            if isinstance(machine, Watched):
                 machine.restored(manifest.instance - 1)
 
     def _is_made(self, manifest: Manifest | None, error: BaseException | None) -> None:
@@ -156,7 +156,7 @@ def quiet() -> Iterator[None]:
 class Callback:
     """A completion that passes the result of a call to ``then``, or its error to ``failed``.
 
-    If the caller sets ``settled``, the outcome is ignored.
+    After ``give_up``, the outcome is ignored.
     """
 
     def __init__(
@@ -167,6 +167,10 @@ class Callback:
         self.then = then
         self.failed = failed
         self.settled = False
+
+    def give_up(self) -> None:
+        """Ends the call without an outcome."""
+        self.settled = True
 
     def done(self) -> bool:
         return self.settled
@@ -202,7 +206,7 @@ class _Kinds(Kinds):
         if replica.copy:
             return bare
         return {
-            id_: (_WatchedSnapshots if has_snapshot(machine) else _Watched)(
+            id_: (_WatchedSnapshots if has_snapshot(machine) else Watched)(
                 replica.cluster, replica.id, (group, id_), machine
             )
             for id_, machine in bare.items()
@@ -253,6 +257,14 @@ class Replica:
     def up(self) -> bool:
         """Whether the process runs."""
         return self.group is not None
+
+    def set_wall_clock(self, ahead: int) -> None:
+        """Sets the wall clock of this machine ``ahead`` ns ahead of the right time."""
+        self.skew = ahead
+
+    def forget_error(self) -> None:
+        """Call this after the disk of this node was replaced."""
+        self.error = None
 
     def start(self) -> bool:
         """Starts the process. Returns False if the process ended at once or refused to start: see ``error``."""
@@ -362,7 +374,7 @@ class Cluster:
     At first, the cluster consists of the ``first`` nodes with the lowest ids. The other nodes may join later. ``own``
     contains the options of single nodes, by node id. They replace the common ``options``.
     ``kinds`` contains the kinds of groups that the nodes know, with a factory for the state machines of each kind.
-    ``on_ended(replica)`` is called whenever a process has ended. A node may stop applying values only because of an
+    A node may stop applying values only because of an
     error in ``may_raise``. With ``parts=(a, b)``, values of more than ``a`` bytes travel in parts of ``b`` bytes.
     ``options`` are those of the engine, and ``node_options`` are those of the Python side; see :class:`paxos.Options`.
     """
@@ -409,6 +421,10 @@ class Cluster:
             self.world.disk(index, direct=works)
         for replica in self.replicas:
             replica.start()
+
+    def when_ended(self, call: Callable[[Replica], None] | None) -> None:
+        """Calls ``call`` whenever a process has ended. None: calls nothing any more."""
+        self.on_ended = call
 
     def kinds_of(self, node: int) -> Mapping[str, Factory]:
         """Returns the kinds of groups that a node knows."""
@@ -471,7 +487,7 @@ class Cluster:
         if self.on_ended is not None:
             self.on_ended(replica)
 
-    def compare(self, machine: _Watched, instance: int, values: Sequence[bytes], results: Sequence[object]) -> None:
+    def compare(self, machine: Watched, instance: int, values: Sequence[bytes], results: Sequence[object]) -> None:
         """Checks that every replica gets the same values and gives the same results."""
         history = self.histories.setdefault(machine.key, [])
         if instance == len(history):

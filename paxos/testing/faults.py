@@ -508,7 +508,7 @@ class Faults:
             world.spare(index)
         elif kind == "jump":
             world.clock(index, jump=(1 + fault.number % 20) * SECOND // 4)
-            replica.skew = (fault.number % 3 - 1) * 3600 * SECOND
+            replica.set_wall_clock((fault.number % 3 - 1) * 3600 * SECOND)
         elif kind == "stand":
             world.stand(index, self._group(fault))
         elif kind == "transfer":
@@ -564,12 +564,12 @@ class Faults:
         if maker is None or group is None or group.applied < 0 or not group.checkpoints.able:
             return False
         if kind == "checkpoint-slow":
-            maker.takes = fault.length
-            self._until(fault, lambda: setattr(maker, "takes", 0))
+            maker.slow_down(fault.length)
+            self._until(fault, lambda: maker.slow_down(0))
         elif kind == "checkpoint-hangs":
-            maker.hangs_since = self.world.now  # the node must end this child process itself, also after the last fault
+            maker.hang()  # the node must end this child process itself, also after the last fault
         else:
-            maker.dies = True
+            maker.die()
         group.checkpoint(_Checkpoint())
         return True
 

@@ -102,7 +102,7 @@ class Moves:
         self.faults.rotten.pop(replica.id, None)
         if replica.up:
             self.cluster.crash(replica)
-        replica.error = None
+        replica.forget_error()
         self.cluster.world.wipe(replica.index)
         self.cluster.world.call_at(self.cluster.now + 20 * MS, lambda: self.faults.revive(replica))
 

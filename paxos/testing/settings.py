@@ -8,10 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextvars import ContextVar
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final
-
-if TYPE_CHECKING:
-    from paxos.testing.simulation import Report
+from typing import Any, Final
 
 __all__ = ["Settings", "current", "parse_keep"]
 
@@ -30,8 +27,8 @@ class Settings:
     """Write the timeline of the run that failed, or of the only run, to this file."""
     test: str | None = None
     """The name under which pytest finds the test."""
-    report: Callable[[str, Report], None] | None = None
-    """A function to call after each simulation, with the name of the simulation and its report."""
+    report: Callable[[str, Any], None] | None = None
+    """A function to call after each simulation, with the name of the simulation and its ``Report``."""
 
 
 current: Final[ContextVar[Settings]] = ContextVar("paxos.testing.settings", default=Settings())  # noqa: B039  # frozen

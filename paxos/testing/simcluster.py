@@ -44,7 +44,7 @@ from paxos.testing.loop import Blocking, SimLoop
 
 if TYPE_CHECKING:
     from paxos.testing._sim import SimNodeBase
-    from paxos.testing.cluster import _Watched
+    from paxos.testing.cluster import Watched
 
 __all__ = ["Invariant", "SimCluster", "fault_kinds", "schedule_for"]
 
@@ -200,7 +200,7 @@ class _Cluster(Cluster):
         self.owner._cut_off(replica)  # first, because the waiting calls must get their errors
         super()._on_ended(index)
 
-    def compare(self, machine: _Watched, instance: int, values: Sequence[bytes], results: Sequence[object]) -> None:
+    def compare(self, machine: Watched, instance: int, values: Sequence[bytes], results: Sequence[object]) -> None:
         super().compare(machine, instance, values, results)
         if self.owner._durable:
             self.used[id(machine.inner)] = machine.inner
@@ -270,7 +270,7 @@ class SimCluster:
         self.loop = SimLoop(self.cluster.world)
         self.loop.on_turn(self._look)
         self.faults = Faults(self.cluster, self._started)
-        self.cluster.on_ended = self.faults.ended
+        self.cluster.when_ended(self.faults.ended)
         for replica, drift in zip(self.cluster.replicas, drifts, strict=True):
             self.cluster.world.clock(replica.index, ppm=drift)
             self._started(replica)
@@ -359,7 +359,7 @@ class SimCluster:
         if self.closed:
             return
         self.closed = True
-        self.cluster.on_ended = None
+        self.cluster.when_ended(None)
         for replica in self.cluster.replicas:
             self._cut_off(replica)
         self.loop.abandon()
@@ -597,7 +597,7 @@ class SimCluster:
 
     def set_clock(self, node: int, ahead: float) -> None:
         """Sets the wall clock of a node ``ahead`` seconds ahead of the right time. The number may be negative."""
-        self._replica(node).skew = int(ahead * SECOND)
+        self._replica(node).set_wall_clock(int(ahead * SECOND))
 
     def partition(self, *groups: Sequence[int], both: bool = True) -> None:
         """Cuts groups of nodes off from one another, as in ``partition([1], [2, 3])``.

@@ -163,7 +163,7 @@ class TokenClient(Client):
     def finish(self) -> None:
         if self.token is not None:
             self._next("unknown under tokens")
-        self.call.settled = True
+        self.call.give_up()
 
 
 def judge_sessions(replicas: Iterable[Replica], group: int = 0) -> None:

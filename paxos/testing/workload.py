@@ -104,7 +104,7 @@ class Client:
         self.workload = workload
         self.to: Replica | None = None  # the node of the newest call
         self.call = Callback()
-        self.call.settled = True  # no call is under way yet
+        self.call.give_up()  # no call is under way yet
 
     def later(self, delay: int, call: Callable[[], None] | None = None) -> None:
         """Waits for ``delay`` ns. Then begins the next operation, or calls ``call``."""
@@ -118,7 +118,7 @@ class Client:
     def process_ended(self, replica: Replica) -> None:
         """Handles the end of a node's process. If a call was under way at this node, it gets no answer."""
         if self.to is replica and not self.call.settled:
-            self.call.settled = True
+            self.call.give_up()
             self.interrupted()
 
     def interrupted(self) -> None:
@@ -213,7 +213,7 @@ class PlainClient(Client):
 
     def finish(self) -> None:
         if not self.call.settled:
-            self.call.settled = True
+            self.call.give_up()
             self.workload.outcomes["unknown"] += 1
 
 

@@ -202,7 +202,7 @@ def test_a_large_group_has_one_mirror_at_a_time(tmp_path: Path, monkeypatch: pyt
                 store = CheckpointStore(folder.files().part(f"g{id_}-"))
                 (manifest,) = store.list()
                 assert manifest.instance == made[id_ - 1]
-                copy: Any = Machines({0: machines.Journal()}, {}, SkipList(), table=GroupTable()).machines
+                copy: Any = Machines({0: machines.Journal()}, {}, SkipList()).machines
                 restore_machines(store, manifest, copy, tmp_path)
                 assert copy[0].values == [b"%d" % number for number in range(20)]
             folder.close()

@@ -139,7 +139,7 @@ class Life:
 
         self.cluster = Cluster(
             lambda node, before: Registers(), seed=seed, segment_size=1 << 17, max_value=1 << 12, batch_bytes=1 << 12,
-            log_budget=budget, scrub_rate=rate,
+            log_budget=budget, node_options=paxos.Options(scrub_rate=rate),
         )  # fmt: skip
         self.workload = Workload(self.cluster, random.Random(seed), clients=2, keys=2, rate=100)
         assert self.cluster.run_until(lambda: self.cluster.master() is not None, 10)

@@ -223,7 +223,7 @@ def test_an_unexpected_exception_raises_an_alarm(quiet: pytest.LogCaptureFixture
     def broken() -> None:
         raise ZeroDivisionError
 
-    g._guarded(broken)
+    g.guard(broken)
     assert [(alarm.kind, type(alarm.error)) for alarm in heard] == [("bug", ZeroDivisionError)]
     assert lines(quiet) == [heard[0].text]
 
@@ -252,15 +252,14 @@ def test_a_node_in_the_minority_raises_alarms(quiet: pytest.LogCaptureFixture, m
 def test_a_diverged_group_raises_an_alarm(quiet: pytest.LogCaptureFixture) -> None:
     heard: list[paxos.Alarm] = []
     g = group(Script(), alarms=Alarms(1, heard.append))
-    g.diverged(12, paxos.Diverged("it differs"))
+    g.divergence._stop(12, paxos.Diverged("it differs"))
     assert heard == [paxos.Alarm("diverged", "it differs", 1, instance=12)]
 
 
 class Unhealed(Recycled):
     """A damaged segment that stays, because no checkpoint can be made."""
 
-    def stopped(self) -> bool:
-        return False
+    stopped = False
 
     def make(self, done: Callable[[None, BaseException], object], *, here: bool) -> None:
         done(None, paxos.StorageError("no room"))
@@ -288,7 +287,7 @@ def simulated() -> Iterator[SimulatedNodes]:
     heard: list[paxos.Alarm] = []
     made = SimulatedNodes(
         lambda node, before: Registers(), seed=1, segment_size=1 << 17, max_value=1 << 12, batch_bytes=1 << 12,
-        log_budget=1 << 24, scrub_rate=1 << 22, on_alarm=heard.append,
+        log_budget=1 << 24, node_options=paxos.Options(scrub_rate=1 << 22), on_alarm=heard.append,
     )  # fmt: skip
     made.heard = heard  # type: ignore[attr-defined]
     yield made

@@ -24,10 +24,11 @@ from nodes import DEADLINE, Journal, book
 PACKAGE = Path(paxos.__file__).parent
 SOON = 5.0  # after close() has returned, all other calls must end within this many seconds
 #: The functions whose calls could most easily miss the end of a node.
-MISSING = {"SyncNode._each", "Group._call"}
+MISSING = {"SyncNode._each", "Tasks.start"}
 MODULES = [
     ["api/sync.py", "api/common.py", "alarm.py", "tasks/background.py", "tasks/completion.py", "members/mastership.py"],
     ["group/group.py", "system/machines.py", "tasks/subscriptions.py", "group/tokens.py"],
+    ["group/state.py", "group/applier.py", "group/proposals.py", "node/runtime.py", "tasks/runner.py"],
     ["group/reads.py", "members/membership_changes.py", "group/skip_vote.py"],
     ["checkpoints/manager.py", "checkpoints/maker.py", "checkpoints/checkpoint.py", "checkpoints/snapshot.py"],
 ]

@@ -464,9 +464,8 @@ def test_a_simulated_node_with_a_wrong_log_stops_and_recovers(
         monkeypatch.setattr(cluster, "compare", lambda *anything: None)
 
         def drain(index: int) -> None:
-            group = cluster.replicas[index].group
-            if group is not None:
-                group.drain()
+            if cluster.replicas[index].up:
+                cluster.replicas[index].drain()
 
         cluster.world.on_python = drain
         assert wrong.start()

@@ -6,6 +6,7 @@ import concurrent.futures
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -15,8 +16,9 @@ from nodes import DEADLINE, Journal, book
 from paxos.alarm import Alarms
 from paxos.group.group import Group
 from paxos.protocol._codec import checksum
+from paxos.system.group_table import GroupRow
 from paxos.system.records import SKIPS
-from scripted_engine import group
+from scripted_engine import node
 
 FAILURES = {b"error": ValueError, b"interrupt": KeyboardInterrupt}
 
@@ -33,6 +35,13 @@ class Machine(Journal):
         return value
 
 
+def group_of(engine: Any, id_: int, alarms: Alarms | None = None) -> Group:
+    """Returns the Python side of a group that already runs in the engine."""
+    runtime = node(engine, Machine, alarms, {"machine": Machine}, batch_values=10)
+    row = GroupRow(id_, str(id_), "machine", 0, (), True, (), ())
+    return runtime.groups._builder.named(row) if id_ else runtime.first
+
+
 class Sides:
     """A node with the groups 1 and 2, and their Python sides. Both groups have applied a value."""
 
@@ -43,22 +52,18 @@ class Sides:
         self.engines.until(lambda: self.engine.status()["formed"])
         self.engines.make_groups(1, 2)
         self.alarms = Alarms(1)
-        self.groups: dict[int, Group] = {}
-        for id_ in (1, 2):
-            side = group(self.engine.group(id_), Machine, self.alarms, batch_values=10)  # type: ignore[arg-type]
-            side.applier.apply_batch = side.proposals.machines[0].apply_batch
-            self.groups[id_] = side
+        self.groups = {id_: group_of(self.engine, id_, self.alarms) for id_ in (1, 2)}
         first = [self.propose(id_, b"first") for id_ in (1, 2)]
         while not all(future.done() for future in first):
             self.wait(*(id_ for id_ in (1, 2) if not first[id_ - 1].done()))
             for id_, events in self.take().items():
                 if id_:
-                    self.groups[id_].handle(events)
+                    self.groups[id_].handle(events, Mock())
         assert all(side.applier.fast_path for side in self.groups.values())
 
     def propose(self, id_: int, *values: bytes) -> concurrent.futures.Future[Any]:
         future: concurrent.futures.Future[Any] = concurrent.futures.Future()
-        self.groups[id_].submit_many(future, values, HOUR / 1e9, 0)
+        self.groups[id_].proposals.submit_many(future, values, HOUR / 1e9, 0)
         return future
 
     def wait(self, *ids: int) -> None:
@@ -69,9 +74,9 @@ class Sides:
         )
 
     def take(self, **left: list[Any]) -> dict[int, list[Any]]:
-        """Takes the events of the engine. Returns those that did not take the short way."""
+        """Takes the events of the engine. Returns those that did not take the fast path."""
         self.left: dict[int, list[Any]] = {0: []} | {int(id_[1:]): events for id_, events in left.items()}
-        self.engine.drain_groups(1000, self.left, self.groups, {})
+        self.engine.drain_groups(1000, self.left, {id_: side.applier for id_, side in self.groups.items()}, {})
         return self.left
 
 
@@ -96,8 +101,8 @@ def test_values_wait_behind_other_events_of_their_group(make_engines: MakeEngine
 
 def test_values_that_a_state_machine_has_applied_take_the_long_way(make_engines: MakeEngines) -> None:
     s = Sides(make_engines)
-    s.groups[1]._last[0] = s.groups[1].applied + 1  # as after a restart, if the state machine stores its own state
-    s.groups[1].handle(())
+    s.groups[1].applier._last[0] = s.groups[1].applied + 1  # as after a restart, if the machine stores its own state
+    s.groups[1].handle((), Mock())
     s.propose(1, b"a")
     s.wait(1)
     assert [event[0] for event in s.take()[1]] == [0]
@@ -110,7 +115,7 @@ def test_the_value_that_a_state_machine_could_not_apply_is_named(make_engines: M
     s.take()
     (outcome, *_) = hit.exception(0).outcomes  # type: ignore[union-attr]
     assert isinstance(outcome, paxos.StateMachineFailed)
-    failed = s.groups[1]._applier.failed
+    failed = s.groups[1].applier.machines.failed
     assert failed is not None
     assert (failed.place, failed.checksum) == (1, f"{checksum(b'error'):08x}")
     assert s.alarms.counts == {"apply-failed": 1}
@@ -124,7 +129,7 @@ def test_an_interrupt_in_one_group_loses_no_event_of_others(make_engines: MakeEn
     s.wait(2)
     with pytest.raises(KeyboardInterrupt):
         s.take()
-    s.groups[2].handle(s.left[2])
+    s.groups[2].handle(s.left[2], Mock())
     assert behind.result(0) == [1]
 
 
@@ -139,31 +144,36 @@ def test_another_thread_may_propose_during_the_search_for_late_proposals(make_en
             return False
 
     side.proposals.submit(concurrent.futures.Future(), b"a", 3600, 0)
-    side._end_late(Now())
+    side.proposals.end_late(Now())
     assert len(side.proposals.waiting) == 2
 
 
+@pytest.mark.parametrize("id_", [0, 1])
 @pytest.mark.parametrize(("machine", "left"), [(0, 0), (SKIPS, 2)])
-def test_the_first_group_applies_nothing_ahead_of_a_skip(make_engines: MakeEngines, machine: int, left: int) -> None:
-    c = make_engines(1)
-    c.start()
-    c.propose(c.wait_master(), b"first")
-    engine = c.running[1]
-    side = group(engine)  # type: ignore[arg-type]
-    side.applied, side.applier.apply_batch, side.applier.fast_path = (
-        c.last(1),
-        side.proposals.machines[0].apply_batch,
-        True,
-    )
+def test_the_first_group_applies_nothing_ahead_of_a_skip(
+    make_engines: MakeEngines, machine: int, left: int, id_: int
+) -> None:
+    """The same holds for a named group."""
+    if id_:
+        s = Sides(make_engines)
+        c, side = s.engines, s.groups[id_]
+    else:
+        c = make_engines(1)
+        c.start()
+        c.propose(c.wait_master(), b"first")
+        side = group_of(c.running[1], 0)
+        side.applier.applied, side.applier.fast_path = c.last(1), True
+    engine, before = side.engine, side.applied
     engine.submit(0, [b"a"], engine.now() + HOUR)
-    c.until(lambda: engine.status()["delivered"] == side.applied + 2, [1])
+    c.until(lambda: engine.status()["delivered"] == before + 2, [1])
     engine.submit(machine, [b"b"], engine.now() + HOUR)
-    c.until(lambda: engine.status()["delivered"] == side.applied + 3, [1])
+    c.until(lambda: engine.status()["delivered"] == before + 3, [1])
     parts: dict[int, list[Any]] = {}
-    engine.drain_groups(1000, parts, {0: side}, {})
-    assert len(parts.get(0, ())) == left
+    c.running[1].drain_groups(1000, parts, {id_: side.applier}, {})
+    assert len(parts.get(id_, ())) == left
+    assert side.applied == before + 2 - left
 
 
 def test_propose_many_proposes_all_values_of_an_iterator(tmp_path: Path) -> None:
-    with paxos.SyncNode.open(tmp_path, node_id=1, cluster=book(1), state_machine=Journal) as node:
-        assert node.propose_many(iter([b"a", b"b"]), timeout=DEADLINE) == [0, 1]  # type: ignore[call-overload]
+    with paxos.SyncNode.open(tmp_path, node_id=1, cluster=book(1), state_machine=Journal) as opened:
+        assert opened.propose_many(iter([b"a", b"b"]), timeout=DEADLINE) == [0, 1]  # type: ignore[call-overload]

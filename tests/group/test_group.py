@@ -12,7 +12,6 @@ import threading
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any
-from unittest.mock import Mock
 
 import pytest
 from hypothesis import given
@@ -44,12 +43,12 @@ def test_a_hand_over_that_happens_during_the_call_is_not_missed() -> None:
         def membership(self) -> bytes:
             members = super().membership()
             if g.mastership.now == paxos.Master(1, 1):  # another thread handles the events of the engine
-                g.mastership.heard(2)
+                g.mastership.heard(2, True)
                 g.mastership.chosen(paxos.Master(2, 2), 0)
             return members
 
     g = group(Elected())
-    g.mastership.heard(1)
+    g.mastership.heard(1, True)
     g.mastership.chosen(paxos.Master(1, 1), 0)
     new = future()
     hand_over(g, 2, new)
@@ -70,14 +69,14 @@ def test_a_call_at_the_master_ends_when_another_mastership_begins(
     call: Callable[[Group, Any], None], master: int, kind: type[paxos.PaxosError], words: str
 ) -> None:
     g = group(Script())
-    g.mastership.heard(1)
+    g.mastership.heard(1, True)
     g.mastership.chosen(paxos.Master(1, 1), 0)
     result = future()
     call(g, result)
-    g.mastership.heard(0)
+    g.mastership.heard(0, False)
     assert not result.done()
     g.mastership.chosen(paxos.Master(master, 2), 0)
-    g.mastership.heard(master)
+    g.mastership.heard(master, True)
     with pytest.raises(kind, match=words):
         result.result(0)
 
@@ -95,7 +94,7 @@ class HandledAtOnce:
     def __exit__(self, *_: object) -> None:
         self.lock.release()
         if self.group.engine.events:  # type: ignore[attr-defined]
-            self.group.drain()
+            drain(self.group)
 
 
 @pytest.mark.parametrize(
@@ -104,7 +103,7 @@ class HandledAtOnce:
         lambda g, result: g.proposals.submit(result, b"v", 1.0, 0),
         lambda g, result: g.proposals.submit_many(result, [b"v"], 1.0, 0),
         lambda g, result: g.proposals.submit_record(result, OpenSession(1, 1).encode(), 1.0),
-        lambda g, result: g.propose_skip(result, Skip(*ValueId(5, 0, "00000000")).encode(), 1),
+        lambda g, result: g.proposals.propose_skip(result, Skip(*ValueId(5, 0, "00000000")).encode(), 1),
     ],
     ids=["value", "values", "session", "skip"],
 )
@@ -115,7 +114,7 @@ def test_a_result_that_arrives_during_the_call_is_not_lost(call: Callable[[Group
             return super().submit(machine, values, deadline_ns)
 
     g = group(Fast())
-    g.lock = HandledAtOnce(g)  # type: ignore[assignment]
+    g.proposals.lock = HandledAtOnce(g)  # type: ignore[assignment]
     result = future()
     call(g, result)
     assert result.done()
@@ -178,7 +177,7 @@ def test_a_value_that_validate_refuses_is_not_proposed() -> None:
     with pytest.raises(paxos.InvalidValue, match="value 2 of 3, b'six'"):
         g.proposals.submit_many(future(), [b"4", b"5", b"six"], 1.0, 0)
     with pytest.raises(paxos.InvalidValue):
-        propose(g, future(), b"five", paxos.Token(SessionId(1, 0, 1), 0), 1.0, 0)
+        propose(g.proposals, future(), b"five", paxos.Token(SessionId(1, 0, 1), 0), 1.0, 0)
     assert script.submitted == 0
     g.proposals.submit(future(), b"5", 1.0, 0)
     g.proposals.submit(future(), b"five", 1.0, 1)
@@ -579,18 +578,18 @@ def test_an_unknown_chain_checksum_stays_unknown_until_the_next_instance() -> No
         def status(self) -> dict[str, Any]:
             return {**super().status(), "quarantined": None}
 
-    def started(known: int) -> tuple[Group, Mock, Formed]:
-        script, manager = Formed(), Mock()
-        manager.open.return_value = None
+    def started(known: int) -> tuple[Group, Formed]:
+        script = Formed()
+        script.start = lambda applied: known  # type: ignore[attr-defined]
         g = group(script, Durable)
-        g.applied = 4
-        g.start(manager, Mock(), Mock(), Mock(), lambda applied: known)
-        return g, manager, script
+        g.applier.applied = 4
+        g.start(lambda group: None)
+        return g, script
 
-    _, manager, _ = started(99)
-    assert manager.applied() == (4, 99)
-    g, manager, script = started(0)
-    assert manager.applied() == (4, None)
+    g, _ = started(99)
+    assert (g.applier.applied, g.applier.chain) == (4, 99)
+    g, script = started(0)
+    assert (g.applier.applied, g.applier.chain) == (4, None)
     script.events = [[chosen(5, b"v")]]
     drain(g)
-    assert manager.applied() == (5, 35)
+    assert (g.applier.applied, g.applier.chain) == (5, 35)

@@ -9,6 +9,7 @@ import tracemalloc
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from hypothesis import given, settings
@@ -118,7 +119,7 @@ def test_a_refused_large_value_ends_the_values_behind_it() -> None:
 
 def test_too_many_waiting_large_values_are_refused() -> None:
     script, g, _ = made()
-    g.proposals.large.budget = Budget(250)
+    g.proposals.large.budget = Budget(250, ())
     waiting = [future(), future()]
     for each in waiting:
         g.proposals.submit(each, LONG, 1.0, 0)
@@ -134,7 +135,7 @@ class Timers:
 
     def __init__(self, g: Group) -> None:
         self.calls: list[tuple[float, Any]] = []
-        g.proposals.large.later = lambda seconds, call: self.calls.append((seconds, call))
+        g.proposals.large._background = Mock(later=lambda seconds, call: self.calls.append((seconds, call)))
 
     def fire(self) -> None:
         due, self.calls = self.calls, []
@@ -307,7 +308,11 @@ def test_a_node_with_groups_proposes_one_part_at_a_time(
 def test_more_parts_travel_together_only_if_the_time_is_short(timeout: float, trips: Sequence[int]) -> None:
     """A round trip of 40 ms is not slow. But one part in each would take too long for the short time limit."""
     script, g, journal = made()
-    g.proposals.large.budget.at_once, count, done = 1, 0, future()
+    g.proposals.large.budget, count, done = (
+        Budget(1 << 20, range(2)),
+        0,
+        future(),
+    )  # with two groups, one part at a time
     script.now = lambda: count * 40_000_000  # type: ignore[method-assign]
     g.proposals.submit(done, bytes(1000), timeout, 0)
     while not done.done():

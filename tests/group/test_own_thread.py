@@ -209,8 +209,8 @@ def test_a_slow_group_gets_its_values_when_it_takes_them(tmp_path: Path, monkeyp
         await stopped(slow)
         calls += [slow.propose(b"%05d" % i * 1000, timeout=DEADLINE) for i in range(200)]
         await until(lambda: slow.status().commits >= 201, "all values are chosen")
-        assert isinstance(group, own_thread.OwnThreadGroup)
-        assert sum(event[0] == 0 for event in group._kept) < 150
+        assert isinstance(group.applier, own_thread.ThreadApplier)
+        assert sum(event[0] == 0 for event in group.applier._kept) < 150
         gate.open.set()
         assert sorted([await call for call in calls]) == list(range(1, 202))
         assert len(set(await same(c, "slow"))) == 201
@@ -296,7 +296,7 @@ def test_work_waits_or_fails_if_no_thread_can_start(monkeypatch: pytest.MonkeyPa
 
     calls: SimpleQueue[Callable[[], object]] = SimpleQueue()
     outcomes: list[tuple[object, BaseException | None]] = []
-    workers = own_thread.Workers(calls.put)
+    workers = own_thread.WorkerThreads(calls.put)
 
     def run(work: Callable[[], object]) -> None:
         workers.run(work, lambda result, error: outcomes.append((result, error)))

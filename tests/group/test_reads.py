@@ -9,8 +9,7 @@ from unittest.mock import Mock
 import pytest
 
 import paxos
-from nodes import STATUS, table
-from paxos.alarm import Alarms
+from paxos.checkpoints.manifest import Manifest
 from paxos.engine._node_base import NodeBase
 from paxos.errors import PaxosError
 from paxos.group.events import Event
@@ -19,6 +18,8 @@ from paxos.group.reads import MAX_WAITING, Reads
 from paxos.testing.cluster import MS
 from paxos.testing.cluster import Cluster as SimulatedCluster
 from paxos.testing.workload import Registers
+from scripted_engine import Script
+from scripted_engine import group as scripted_group
 
 SECOND = 10**9
 
@@ -91,8 +92,8 @@ class World:
         self.machines = {0: Machine(self), 1: Machine(self)}
         self.timers: list[tuple[int, Callable[[], object]]] = []
         machines = cast("dict[int, paxos.StateMachine]", self.machines)
-        self.reads = Reads(cast(NodeBase, self.engine), machines, lambda: self.applied, lambda machine: self.refusal)
-        self.reads.later = self.later
+        state = Mock(refusal=lambda machine, do: self.refusal, explain=lambda error: error)
+        self.reads = Reads(cast(NodeBase, self.engine), state, machines, lambda: self.applied, cast("Any", self))
 
     def later(self, seconds: float, call: Callable[[], object]) -> None:
         self.timers.append((self.engine.time + int(seconds * SECOND), call))
@@ -499,42 +500,11 @@ def test_invalid_read_options_are_refused(options: dict[str, Any], words: str) -
 # ---- reads in their group ----
 
 
-class Told(Engine):
-    """An engine that also returns the events that a test gives it."""
+class Told(Script):
+    """An engine that returns the events that a test gives it, and takes questions for the read index."""
 
-    submit_one = gather = None
-
-    def __init__(self) -> None:
-        super().__init__()
-        self.events: list[tuple[Any, ...]] = []
-
-    def drain(self, most: int) -> list[tuple[Any, ...]]:
-        events, self.events = self.events, []
-        return events
-
-    def files(self) -> None:
-        """There is no data directory."""
-
-    def resign(self, may_lead: bool) -> None:
-        pass
-
-    def status(self) -> dict[str, Any]:
-        return STATUS
-
-    def membership(self) -> bytes:
-        return table((1, 0))
-
-
-class Restores:
-    """A background that restores a checkpoint at the next turn."""
-
-    def __init__(self, group: Group, applied: int) -> None:
-        self.group = group
-        self.applied = applied
-
-    def deliver(self) -> None:
-        self.group.applied = self.applied
-        self.group._last = {0: self.applied}
+    def ask_read(self, token: int) -> None:
+        """The test gives the answer."""
 
 
 class Seen(paxos.StateMachine):
@@ -552,16 +522,8 @@ class Seen(paxos.StateMachine):
 
 def group_of(engine: Told, last: int = -1) -> tuple[Group, Call]:
     """A group with a read that waits there."""
-    group = Group(
-        cast(NodeBase, engine),
-        lambda: Seen(last),
-        Alarms(1),
-        max_value=100,
-        batch_bytes=1000,
-        batch_values=10,
-    )
-    group.applied = last  # as after the replay of the log
-    group.checkpoints = group.divergence = group._background = Mock(results=None)  # instead of group.start()
+    group = scripted_group(engine, lambda: Seen(last))
+    group.applier.applied = last  # as after the replay of the log
     call = Call()
     group.reads.submit(call, ("a",), single=True, machine=0, consistency="linearizable", max_staleness=None, timeout=5)
     return group, call
@@ -570,17 +532,17 @@ def group_of(engine: Told, last: int = -1) -> tuple[Group, Call]:
 def test_a_restored_checkpoint_answers_reads_that_wait_for_its_instances() -> None:
     engine = Told()
     group, call = group_of(engine)
-    group._background = cast("Any", Restores(group, 41))
-    engine.events = [(Event.READ_INDEX, 0, 42, 1)]
-    group.drain()
+    group.tasks.background.soon(lambda: group.applier.restored(Manifest(42, 7, bytes(16), b"", ())))
+    engine.events = [[(Event.READ_INDEX, 0, 42, 1)]]
+    engine.drain_while_readable()
     assert call.result == "a", "no other event may come for a long time"
     # The instances of the checkpoint do not show that the state machine is ahead.
     second = Call()
     group.reads.submit(
         second, ("b",), single=True, machine=0, consistency="linearizable", max_staleness=None, timeout=5
     )
-    engine.events = [(Event.READ_INDEX, 0, 30, 2)]
-    group.drain()
+    engine.events = [[(Event.READ_INDEX, 0, 30, 2)]]
+    engine.drain_while_readable()
     assert (group.error, second.result) == (None, "b")
 
 
@@ -588,8 +550,8 @@ def test_a_restored_checkpoint_answers_reads_that_wait_for_its_instances() -> No
 def test_a_confirmed_read_reveals_a_state_machine_that_is_ahead(index: int, ahead: bool) -> None:
     engine = Told()
     group, call = group_of(engine, last=7)
-    engine.events = [(Event.READ_INDEX, 0, index, 1)]
-    group.drain()
+    engine.events = [[(Event.READ_INDEX, 0, index, 1)]]
+    engine.drain_while_readable()
     assert (group.error is not None) is ahead
     assert isinstance(call.error, paxos.NotAvailable) is ahead
     assert call.result == (None if ahead else "a")

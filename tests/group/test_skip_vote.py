@@ -16,7 +16,7 @@ import pytest
 import paxos
 from nodes import DEADLINE, Cluster, book, until
 from paxos.alarm import Alarm
-from paxos.group.group import Group
+from paxos.group.proposals import Proposals
 from paxos.group.skip_vote import Reply, Skipping
 from paxos.offline import Recovery, make_cluster
 from paxos.system.skip_list import SkipList, ValueId
@@ -112,10 +112,10 @@ def run(path: Path, story: Any, count: int = 3) -> None:
 class Fake:
     """Stands for the group, the engine and the applier of node 1, whose state machine has failed."""
 
-    applied, now, later, newest = 5, lambda self: 0, None, 0
+    applied, now, newest, node_id = 5, lambda self: 0, 0, 1
 
     def __init__(self, value: ValueId) -> None:
-        self.failed, self.skips, self.changes, self.manager = value, SkipList(), self, self
+        self.failed, self.skips, self.machines, self.state, self.background = value, SkipList(), self, self, self
         self.voters = (1, 2, 3, 4, 5)
         self.proposed = 0
 
@@ -139,9 +139,9 @@ def test_a_majority_of_the_replies_decides_about_a_value() -> None:
     for replies in product((None, *Reply), repeat=4):
         fake: Any = Fake(value)
         peers = Peers(fake)
-        skipping = Skipping(fake, fake, peers, fake)
+        skipping = Skipping(fake, peers, fake, fake, fake, fake, fake, fake, fake)
         calls: list[Any] = []
-        skipping.later = lambda seconds, call: calls.append(call)  # noqa: B023
+        fake.later = lambda seconds, call: calls.append(call)  # noqa: B023
         answer: Future[None] = Future()
         skipping.begin(answer, value, 1)
         skipping.turn()
@@ -211,13 +211,13 @@ def test_a_value_is_not_skipped_without_a_majority(tmp_path: Path) -> None:
 def test_nodes_that_have_agreed_never_apply_the_value(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """All nodes end after they have agreed, before the cluster has decided (rule 33)."""
 
-    def lost(self: Group, completion: Any, record: bytes, deadline: int) -> None:
+    def lost(self: Proposals, completion: Any, record: bytes, deadline: int) -> None:
         raise paxos.NotAvailable("lost")
 
     async def story(nodes: Nodes) -> None:
         value = await nodes.poisoned()
         with monkeypatch.context() as patch:
-            patch.setattr(Group, "propose_skip", lost)
+            patch.setattr(Proposals, "propose_skip", lost)
             await nodes.restart()
             await nodes.failed(1, 2, 3)
             with pytest.raises(paxos.NotAvailable, match="lost"):

@@ -14,7 +14,7 @@ from unittest.mock import Mock
 import pytest
 import uvloop
 
-from paxos.engine._receiver import Receiver
+from paxos.engine._receiver import Callers
 from paxos.machine.commands import _Typed
 from paxos.tasks.completion import Many, Part, complete
 
@@ -24,10 +24,10 @@ NAME: contextvars.ContextVar[int] = contextvars.ContextVar("name")
 
 def together(callers: Sequence[Any], gather: Any = None) -> None:
     """Gives each caller its index, as the result of one instance."""
-    receiver = Receiver()
-    receiver.gather = gather or Mock()
-    receiver.waiting = {seq: (caller, 0, None) for seq, caller in enumerate(callers)}
-    receiver.answer_all([range(len(callers))], [(seq, 0, seq, 1) for seq in range(len(callers))])
+    waiting = Callers()
+    waiting.gather = gather or Mock()
+    waiting.waiting = {seq: (caller, 0, None) for seq, caller in enumerate(callers)}
+    waiting.answer_all([range(len(callers))], [(seq, 0, seq, 1) for seq in range(len(callers))])
 
 
 def one_by_one(callers: Sequence[Any]) -> None:

@@ -24,7 +24,7 @@ ADD = MembershipChange(ChangeKind.ADD, 9, address="h:9")
 
 def wished(g: Any, change: MembershipChange = ADD) -> Future[paxos.Members]:
     future: Future[paxos.Members] = Future()
-    g.changes.wish(future, change, 10.0)
+    g.engine.node.cluster.changes.wish(future, change, 10.0)
     return future
 
 
@@ -48,7 +48,7 @@ def test_requests_that_arrive_together_are_judged_once(monkeypatch: pytest.Monke
     g = group(engine)
     turn(g, engine)
     g.mastership.chosen(paxos.Master(1, 1), 0)
-    g.mastership.heard(1)
+    g.mastership.heard(1, True)
     judged: list[MembershipChange] = []
     monkeypatch.setattr(membership_changes, "judge", lambda table, change, situation: judged.append(change) or table)
     engine.events = [[carried(number) for number in range(MOST + 10)]]
@@ -113,7 +113,7 @@ def test_a_request_at_a_removed_node_has_an_unknown_outcome() -> None:
     turn(g, engine)
     assert not future.done()
     engine.replaced, engine.members = True, table(*MEMBERS[1:])
-    g.changes.changed()
+    g.members.mark_changed()
     turn(g, engine)
     with pytest.raises(
         paxos.OutcomeUnknown, match="removed from the cluster: ask another node for the outcome of adding node 9"
@@ -128,7 +128,7 @@ def test_closing_a_node_leaves_waiting_requests_with_unknown_outcome() -> None:
     future = wished(g)
     lease: Future[None] = Future()
     g.mastership.wait(lease, paxos.Master(1, 1), lambda mastership: False, lambda now: paxos.NotAvailable())
-    g.changes.close()
+    g.engine.node.cluster.changes.close()
     g.mastership.end()
     for each in (future, lease):
         with pytest.raises(paxos.OutcomeUnknown, match="may still happen"):

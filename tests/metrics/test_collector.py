@@ -6,6 +6,7 @@ import asyncio
 import time
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from prometheus_client import CollectorRegistry, generate_latest
@@ -184,7 +185,7 @@ def test_a_learner_is_not_ready_but_a_follower_is(tmp_path: Path) -> None:
             async with paxos.Node.open(tmp_path / "2", node_id=2, cluster=both, state_machine=Slow) as node:
                 await until(lambda: Health.of(node).ready, "the follower is ready")
                 with pytest.MonkeyPatch.context() as patch:  # a real learner gets its vote within milliseconds
-                    patch.setattr(type(node._group.changes), "role", "learner")
+                    patch.setattr(node._group.members, "now", Mock(get=lambda node_id: Mock(role="learner")))
                     assert Health.of(node).reason == "this node has no vote yet"
 
     asyncio.run(main())

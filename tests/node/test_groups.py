@@ -3,28 +3,26 @@
 from __future__ import annotations
 
 import itertools
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any, cast
 from unittest.mock import Mock
 
 import pytest
-from paxos.node.group_calls import Creating
 
-from nodes import STATUS, table
+from nodes import STATUS, Journal, table
 from paxos.alarm import Alarms
 from paxos.checkpoints.manager import CheckpointManager
 from paxos.checkpoints.policy import CheckpointPolicy
 from paxos.errors import ConfigError, NotAvailable
-from paxos.group.group import Group
+from paxos.group.events import Event
 from paxos.members.mastership import Master
 from paxos.members.membership import Table
-from paxos.node.groups import Groups
+from paxos.node.runtime import NodeRuntime
 from paxos.system.group_table import GroupRow, GroupTable
 from paxos.system.records import CreateGroup, DropGroup, KnownKinds, SetHosts
-from paxos.tasks.runner import Tasks
-from scripted_engine import Script, group
-from virtual_time import raise_it
+from scripted_engine import Script, node
 
 MASTER = 2
 
@@ -37,7 +35,6 @@ class Other(Script):
         self.formed = True
         self.made: list[int] = []
         self.dropped: list[int] = []
-        self.poked: set[int] = set()
 
     def group_ids(self) -> list[int]:
         return [7]
@@ -50,230 +47,249 @@ class Other(Script):
     def drop_group(self, id_: int) -> None:
         self.dropped.append(id_)
 
-    def group(self, id_: int) -> None:
-        """Nobody uses the object."""
-
     def status(self) -> dict[str, Any]:
         return {**super().status(), "holder": None, "formed": self.formed}
 
 
-def no_tasks(engine: Any) -> Tasks:
-    """These tests deliver no background work, so a task would never begin."""
-    tasks = Tasks(Mock(), engine.now, raise_it)
-    tasks.abandon()
-    return tasks
+def mock_group(row: GroupRow) -> Any:
+    side = Mock(id=row.id, applied=0)
+    side.leads.return_value = side.waits.return_value = side.applier.applying = False
+    side.applier.when_idle = lambda call: call()
+    side.checkpoints.look.return_value = True
+    side.checkpoints.under_way = False
+    side.members.read.return_value = (Table.decode(table((1, 0))), 5)
+    return side
 
 
-def groups_of(engine: Other, table: GroupTable) -> Groups:
-    def make(row: GroupRow, view: object, whole: bool) -> Group:
-        side = Mock(applied=0)
-        side.leads.return_value = side.waits.return_value = side.applier.applying = False
-        side.checkpoints.look.return_value = True
-        side.checkpoints.under_way = False
-        return side  # type: ignore[no-any-return]
+def node_of(engine: Other, make: Callable[[GroupRow], Any] = mock_group) -> NodeRuntime:
+    """Returns a node that has caught up. Its first group is real, and ``make`` returns the others."""
+    made = engine.node = node(engine, kinds={"ledger": Journal})
+    made.groups._builder = Mock(named=make)
+    made.cluster.versions.starting = False
+    made.cluster.steps._announced = Mock(return_value=True)  # type: ignore[method-assign]
+    return made
 
-    groups = Groups(engine, group(engine, table=table), no_tasks(engine), {}, make)  # type: ignore[arg-type]
-    groups.versions = Mock()
-    groups._announced = Mock(return_value=True)  # type: ignore[method-assign]
-    return groups
+
+def named(runtime: NodeRuntime) -> dict[int, Any]:
+    """Returns the running groups without the first one."""
+    return {id_: side for id_, side in runtime.groups.running.items() if id_}
 
 
 def fill(table: GroupTable, *names: str) -> None:
-    """Makes groups in a table that nobody watches yet, as a checkpoint does."""
+    """Adds groups to a table. The node learns of them in ``follow`` or ``restore``."""
     table.change(1, KnownKinds(1, ("ledger",)))
     for name in names:
         assert table.change(2, CreateGroup(name, "ledger", [(1, "01" * 16)], True)).group
 
 
-def restore(groups: Groups, last: int) -> None:
+def follow(engine: Other) -> None:
+    """Lets the node follow the records that have changed its table."""
+    engine.poke()
+    engine.drain_while_readable()
+
+
+def install(runtime: NodeRuntime, last: int) -> None:
+    """Makes the present table that of a checkpoint that ends with instance ``last``. So the node gets no single changes."""
+    runtime.groups._changes.clear()
+    runtime.first.applier.restored(Mock(instance=last + 1, chain=1))
+
+
+def restore(engine: Other, last: int) -> None:
     """Makes the groups of a checkpoint that ends with instance ``last``."""
-    groups.first.restored(last)  # type: ignore[misc]
-    groups.make_all()
+    install(engine.node, last)
+    engine.drain_while_readable()
 
 
 def test_events_of_a_group_that_is_not_open_yet_are_ignored() -> None:
-    engine = Other()
-    first = group(engine, table=GroupTable())
-
-    def nothing(row: GroupRow, view: object, whole: bool) -> Group:
-        raise AssertionError(row)
-
-    groups = Groups(engine, first, no_tasks(engine), {}, nothing)  # type: ignore[arg-type]
+    engine, make = Other(), Mock()
+    runtime = node_of(engine, make)
     engine.events = [[(MASTER, 0, STATUS["node_id"], 1, True), (MASTER, 7, 3, 1, False)]]
-    groups.drain()
-    assert (first.master_id, first.settled) == (STATUS["node_id"], True)
+    runtime.drain()
+    assert (runtime.first.mastership.master_id, runtime.first.mastership.settled) == (STATUS["node_id"], True)
+    make.assert_not_called()
 
 
 def test_groups_that_are_newer_than_the_checkpoint_stay() -> None:
     """The log had a group that was made after the newest checkpoint of the first group. At the start, the node dropped
     this group for good, with all its values. Simulated campaigns with groups found this."""
-    engine, table = Other(), GroupTable()
-    groups = groups_of(engine, table)
+    engine = Other()
+    table = node_of(engine).groups.table
     fill(table, *"abcdef")
-    restore(groups, 5)
+    restore(engine, 5)
     assert engine.dropped == []
     fill(table, "g")
     table.change(3, DropGroup("g"))
-    engine.dropped.clear()
-    restore(groups, 6)
+    restore(engine, 6)
     assert engine.dropped == [7]
 
 
 def test_a_node_without_log_makes_its_groups_after_it_has_joined() -> None:
     """The node had a checkpoint with groups, but its log was set aside. It could not start. Simulated campaigns found
     this."""
-    engine, table = Other(), GroupTable()
+    engine = Other()
     engine.formed = False
-    groups = groups_of(engine, table)
-    fill(table, "a")
-    groups.drain()
+    runtime = node_of(engine)
+    fill(runtime.groups.table, "a")
+    restore(engine, 5)
     assert engine.made == []
     engine.formed = True
-    groups.drain()
+    engine.events = [[(Event.FORMED,)]]
+    runtime.drain()
     assert engine.made == [1]
 
 
 def test_the_events_of_many_groups_are_handled_in_slices() -> None:
     """With 10,000 groups, a busy node handled events for more than 10 s without a break. So the engine took the Python
     side for dead, and this node gave up all masterships."""
-    engine, table, at = Other(), GroupTable(), 0
-    groups = groups_of(engine, table)
-    seen, handled, make = [0], [], groups._make
+    engine, at = Other(), 0
+    seen, handled = [0], []
 
     def work(id_: int) -> None:
         nonlocal at
         at += 10_000_000
         handled.append(id_)
 
-    def slow(row: GroupRow, *others: Any) -> Group:
+    def slow(row: GroupRow) -> Any:
         work(row.id)
-        side = make(row, *others)
-        side.handle.side_effect = lambda events: work(row.id)  # type: ignore[attr-defined]
+        side = mock_group(row)
+        side.handle.side_effect = lambda events, notify: work(row.id)
         return side
 
-    groups._make = slow
+    runtime = node_of(engine, slow)
     engine.now = lambda: at  # type: ignore[method-assign]
     engine.alive = lambda: seen.append(at)  # type: ignore[method-assign]
-    fill(table, *map(str, range(30)))
-    restore(groups, 5)
+    take = engine.drain
+
+    def drain(max_values: int) -> list[Any]:
+        engine.alive()  # the real engine takes a drain as a sign of life, too
+        return take(max_values)
+
+    engine.drain = drain  # type: ignore[method-assign]
+    fill(runtime.groups.table, *map(str, range(30)))
+    restore(engine, 5)
     handled.clear()
     engine.poke = Mock()  # type: ignore[method-assign]
-    engine.events = [[(MASTER, id_, 1, 1, True) for id_ in groups._groups], [(MASTER, 1, 1, 1, True)]]
+    engine.events = [[(MASTER, id_, 1, 1, True) for id_ in named(runtime)], [(MASTER, 1, 1, 1, True)]]
     drains = 0
     while len(handled) <= 30:
         before = len(handled)
-        groups.drain()
+        runtime.drain()
         drains += 1
         assert 0 < len(handled) - before <= 2
         assert engine.poke.called == (len(handled) < 30)
         engine.poke.reset_mock()
-    assert handled == [*groups._groups, 1]
+    assert handled == [*named(runtime), 1]
     assert drains == 16
     assert max(after - before for before, after in itertools.pairwise(seen)) <= 10_000_000
 
 
 def test_a_node_starts_before_its_groups_are_made() -> None:
     """It did not vote until it had made thousands of groups. Now each group is made when it is needed, or later."""
-    engine, table, at = Other(), GroupTable(), 0
-    fill(table, *"abcdefgh")
-    groups = groups_of(engine, table)
-    make = groups._make
+    engine, at = Other(), 0
 
-    def slow(*arguments: Any) -> Group:
+    def slow(row: GroupRow) -> Any:
         nonlocal at
         at += 10_000_000
-        return make(*arguments)
+        return mock_group(row)
 
-    groups._make = slow
+    runtime = node_of(engine, slow)
+    groups, table = runtime.groups, runtime.groups.table
+    fill(table, *"abcdefgh")
     engine.now = lambda: at  # type: ignore[method-assign]
-    groups.first.restored(5)  # type: ignore[misc]
-    assert list(groups._groups) == []
+    install(runtime, 5)
+    assert list(named(runtime)) == []
     with ThreadPoolExecutor() as pool, pytest.raises(NotAvailable, match="'h' does not run on this node yet"):
         pool.submit(groups.get, "h").result()  # only the applying thread may make a group
-    assert groups.get("h") is groups._groups[8]
+    assert groups.get("h") is named(runtime)[8]
     table.change(6, DropGroup("a"))
     for made in ([8, 2, 3], [8, 2, 3, 4, 5], [8, 2, 3, 4, 5, 6, 7]):
-        groups.drain()
-        assert list(groups._groups) == made
+        runtime.drain()
+        assert list(named(runtime)) == made
 
 
-def turns(groups: Groups, ticks: int) -> list[int]:
+def turns(runtime: NodeRuntime, ticks: int) -> list[int]:
     """Calls tick() several times. Returns how often each group was asked to compare its values meanwhile."""
-    sides = list(groups._runtime.groups.values())
-    before = [side.compare.call_count for side in sides]  # type: ignore[attr-defined]
+    asked = [side.divergence.catch_up for side in named(runtime).values()]
+    before = [each.call_count for each in asked]
     for _ in range(ticks):
-        groups.tick()
-    return [side.compare.call_count - old for side, old in zip(sides, before, strict=True)]  # type: ignore[attr-defined]
+        runtime.tick()
+    return [each.call_count - old for each, old in zip(asked, before, strict=True)]
 
 
 def test_a_tick_costs_idle_groups_nothing() -> None:
     """With 5,000 idle groups, the ticks took 5 % of a processor."""
-    engine, table = Other(), GroupTable()
-    groups = groups_of(engine, table)
+    engine = Other()
+    runtime = node_of(engine)
+    table = runtime.groups.table
     fill(table, "a", "b")
-    restore(groups, 5)
-    for side in groups._runtime.groups.values():
-        side.compare.return_value = False  # type: ignore[attr-defined]
-    turns(groups, 2)
-    assert turns(groups, 3) == [0, 0]
+    restore(engine, 5)
+    for side in named(runtime).values():
+        side.divergence.catch_up.return_value = False
+    turns(runtime, 2)
+    assert turns(runtime, 3) == [0, 0]
     engine.events = [[(MASTER, 2, 1, 1, True)]]
-    groups.drain()
-    assert turns(groups, 3) == [0, 1]
+    runtime.drain()
+    assert turns(runtime, 3) == [0, 1]
 
 
 def test_busy_groups_do_not_keep_others_from_being_compared() -> None:
     """A node compares the values of 50 groups in a second. It began with the same groups each time."""
-    engine, table = Other(), GroupTable()
-    groups = groups_of(engine, table)
+    engine = Other()
+    runtime = node_of(engine)
+    table = runtime.groups.table
     fill(table, *map(str, range(120)))
-    restore(groups, 5)
-    assert min(turns(groups, 3)) > 0
+    restore(engine, 5)
+    assert min(turns(runtime, 3)) > 0
 
 
 def test_timed_checkpoints_of_many_groups_begin_a_few_at_a_time() -> None:
-    engine, table = Other(), GroupTable()
-    groups = groups_of(engine, table)
+    engine = Other()
+    runtime = node_of(engine)
+    table = runtime.groups.table
     fill(table, *map(str, range(120)))
-    restore(groups, 5)
-    looks = [side.checkpoints.look for side in groups._runtime.groups.values()]
-    groups.tick()
-    assert sum(look.call_count for look in looks) == 20  # type: ignore[attr-defined]
+    restore(engine, 5)
+    first: Any = runtime.first.checkpoints
+    first.timed, first.look.return_value = True, False
+    looks = [side.checkpoints.look for side in named(runtime).values()]
+    runtime.tick()
+    assert sum(look.call_count for look in looks) == 20
     for _ in range(5):
-        groups.tick()
-    assert {look.call_count for look in looks} == {1}, "all groups get their turn"  # type: ignore[attr-defined]
+        runtime.tick()
+    assert {look.call_count for look in looks} == {1}, "all groups get their turn"
 
 
 def test_a_node_that_still_votes_in_a_group_that_moves_away_runs_it() -> None:
     """It may be the master, and then nobody else can change the members of the group."""
-    engine, table, own = Other(), GroupTable(), STATUS["node_id"]
-    groups = groups_of(engine, table)
-    for node in (own, own + 1):
-        table.change(1, KnownKinds(node, ("ledger",)))
+    engine, own = Other(), STATUS["node_id"]
+    runtime = node_of(engine)
+    table = runtime.groups.table
+    for id_ in (own, own + 1):
+        table.change(1, KnownKinds(id_, ("ledger",)))
     row = table.change(2, CreateGroup("a", "ledger", [(own, "01" * 16), (own + 1, "02" * 16)], False)).group
     assert row is not None
     table.change(3, SetHosts(row.id, [own + 1, own + 2]))
-    groups._runtime.groups.clear()  # the node restarts
-    restore(groups, 5)
-    assert list(groups._groups) == [row.id]
+    restore(engine, 5)  # the node restarts
+    assert list(named(runtime)) == [row.id]
 
 
 def test_a_checkpoint_that_had_to_wait_goes_on() -> None:
     """Nothing continued it in groups that do not hold the log back, so ``checkpoint()`` never ended."""
-    engine, table, done = Other(), GroupTable(), Mock()
-    groups = groups_of(engine, table)
-    groups.first.checkpoints.timed = False  # type: ignore[misc]
-    fill(table, "a")
-    restore(groups, 5)
-    (side,) = groups._runtime.groups.values()
+    engine, done = Other(), Mock()
+    runtime = node_of(engine)
+    fill(runtime.groups.table, "a")
+    restore(engine, 5)
+    (side,) = named(runtime).values()
     policy = CheckpointPolicy(1 << 30)
+    state = Mock(by_id={}, applied=-1, stopped=False, applying=True)
     side.checkpoints = CheckpointManager(
-        cast("Any", engine), Mock(), Mock(), Mock(), {}, policy, Mock(), Path(), Alarms(1)
-    )
-    side.checkpoints.busy = lambda: True
+        cast("Any", engine), Mock(), Mock(), Mock(), state, policy, Mock(), Path(), Alarms(1),
+        lambda: True, lambda: 1 << 40,
+    )  # fmt: skip
+    side.guard = lambda call: call()
     side.checkpoints.make(done)
     done.assert_not_called()
-    side.checkpoints.busy = lambda: False
-    groups.tick()
+    state.applying = False
+    runtime.tick()
     done.assert_called_once()
 
 
@@ -281,13 +297,14 @@ def test_masterships_go_to_voters_that_take_them() -> None:
     """This node handed its groups over to a follower for ever, or to a node with priority=0. One group without a master
     stopped this, too."""
     engine, at = Other(), 1
-    groups = groups_of(engine, GroupTable())
-    voters = [(node, f"{node:02x}" * 16) for node in (1, 3, 4)]
-    for node in (1, 3, 4):
-        groups.table.change(node, KnownKinds(node, ("ledger",)))
+    runtime = node_of(engine)
+    voters = [(id_, f"{id_:02x}" * 16) for id_ in (1, 3, 4)]
+    for id_ in (1, 3, 4):
+        runtime.groups.table.change(id_, KnownKinds(id_, ("ledger",)))
     for name in "abcdefgh":
-        groups.table.change(5, CreateGroup(name, "ledger", voters, True))
-    without, *sides = cast("Any", groups._runtime.groups.values())
+        runtime.groups.table.change(5, CreateGroup(name, "ledger", voters, True))
+    follow(engine)
+    without, *sides = named(runtime).values()
     without.mastership.now = None
     for side in sides:
         side.leads.return_value = True
@@ -299,9 +316,9 @@ def test_masterships_go_to_voters_that_take_them() -> None:
     def given() -> list[int]:
         """Returns who was asked to take over groups."""
         for side in sides:
-            side.give_to.reset_mock()
-        groups.spreading.tick(False)
-        return [call.args[0] for side in sides for call in side.give_to.call_args_list]
+            side.engine.transfer.reset_mock()
+        runtime.balancer.balance(False)
+        return [call.args[0] for side in sides for call in side.engine.transfer.call_args_list]
 
     assert given() == [3, 3, 3]
     assert given() == [4, 4, 4]
@@ -312,61 +329,68 @@ def test_masterships_go_to_voters_that_take_them() -> None:
 
 def test_a_refused_change_of_members_does_not_stop_the_others() -> None:
     engine = Other()
-    groups = groups_of(engine, GroupTable())
-    fill(groups.table, "a", "b")
-    for side in (sides := cast("Any", list(groups._runtime.groups.values()))):
+    runtime = node_of(engine)
+    fill(runtime.groups.table, "a", "b")
+    follow(engine)
+    for side in (sides := named(runtime).values()):
         side.leads.return_value = True
-        side.members.read.return_value = (Table.decode(table((1, 0))), 5)
-        side.change_members.side_effect = ConfigError("these bytes are not a table of members")
-    groups._follow({})
-    assert [side.change_members.call_count for side in sides] == [1, 1]
+        side.engine.change.side_effect = ConfigError("these bytes are not a table of members")
+    runtime.cluster.steps.follow_cluster({})
+    assert [side.engine.change.call_count for side in sides] == [1, 1]
 
 
 def test_a_group_whose_events_wait_follows_the_cluster_later() -> None:
     """This node became the master during a slow method of the state machine. The group kept its old members."""
     engine = Other()
-    groups = groups_of(engine, GroupTable())
-    fill(groups.table, "a")
-    (side,) = cast("Any", groups._runtime.groups.values())
-    side.members.read.return_value = (Table.decode(table((1, 0))), 5)
+    runtime = node_of(engine)
+    fill(runtime.groups.table, "a")
+    follow(engine)
+    (side,) = named(runtime).values()
     side.applier.applying = True
-    groups._follow({1: None})
-    side.change_members.assert_not_called()
+    runtime.cluster.steps.follow_cluster({1: None})
+    side.engine.change.assert_not_called()
     side.applier.applying, side.leads.return_value = False, True
-    groups._follow({})
-    side.change_members.assert_called_once()
+    runtime.cluster.steps.follow_cluster({})
+    side.engine.change.assert_called_once()
 
 
 def test_a_lost_request_for_another_host_is_repeated() -> None:
     """If the record with the new host was not chosen, a node that left kept its vote in the group for ever. Simulated
     campaigns with groups found this."""
     engine, at = Other(), 1
-    groups = groups_of(engine, GroupTable())
-    for node in (1, 2):
-        groups.table.change(node, KnownKinds(node, ("ledger",)))
-    groups.table.change(3, CreateGroup("a", "ledger", [(1, "01" * 16), (2, "02" * 16)], False))
-    groups.table.leaving[2] = 0
-    (side,) = cast("Any", groups._runtime.groups.values())
+    runtime = node_of(engine)
+    for id_ in (1, 2):
+        runtime.groups.table.change(id_, KnownKinds(id_, ("ledger",)))
+    runtime.groups.table.change(3, CreateGroup("a", "ledger", [(1, "01" * 16), (2, "02" * 16)], False))
+    runtime.groups.table.leaving[2] = 0
+    follow(engine)
+    (side,) = named(runtime).values()
     side.leads.return_value = True
     side.members.read.return_value = (Table.decode(table((1, 0), (2, 0))), 5)
-    groups.first.members.read = Mock(return_value=(Table.decode(table((1, 0), (2, 0), (3, 0))), 5))  # type: ignore[method-assign]
-    groups.propose = Mock()  # type: ignore[method-assign]
+    submitted = engine.submitted
     engine.now = lambda: at  # type: ignore[method-assign]
-    groups._follow({})
+    runtime.cluster.steps.follow_cluster({})
     at += 3 * 10**9
-    groups._follow({})
-    assert groups.propose.call_count == 2
+    runtime.cluster.steps.follow_cluster({})
+    assert engine.submitted == submitted + 2
 
 
 def test_a_group_is_made_after_its_voters_were_replaced() -> None:
     """A replacement that began before there were groups ends without them. Two of them left a group without a majority."""
-    groups, done = Mock(now=lambda: 0), Mock(done=lambda: False)
-    groups.first.closed, groups.first.applied = False, 0
-    groups.first_voters.return_value = [(1, "01" * 16), (2, "02" * 16)]
-    groups.going.return_value = (2,)
-    Creating(groups, done, "a", "ledger", None, 10**9).go()
-    groups.propose.assert_not_called()
-    groups.going.return_value = ()
-    ((call, _), _) = groups.first.retry.call_args
-    call.go()
-    groups.propose.assert_called_once()
+    engine, done, at = Other(), Mock(done=lambda: False), 1
+    engine.now = lambda: at  # type: ignore[method-assign]
+    runtime = node_of(engine)
+    runtime.groups.table.change(1, KnownKinds(1, ("ledger",)))
+    runtime.first.mastership.heard(1, True)
+    leaving = runtime.cluster._leaving = Mock(return_value=[2])  # type: ignore[method-assign]
+    background: Any = runtime.tasks.background
+    runtime.cluster.create_group(done, "a", "ledger", None, 1.0)
+    background.deliver()
+    leaving.assert_called_once()
+    assert engine.submitted == 0
+    leaving.return_value = []
+    ((_, again), _) = background.later.call_args
+    at += 10**8
+    again()
+    background.deliver()
+    assert engine.submitted == 1

@@ -550,7 +550,7 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "no-op-does-not-advance",
         "16: an instance without values does not count as applied",
-        "group/group.py:_applied",
+        "group/applier.py:_applied",
         "        self.applied = instance\n",
         "        self.applied = instance if results else self.applied\n",
     ),
@@ -649,16 +649,16 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "checkpoint-not-asked-for",
         "repair: a node that needs deleted instances does not fetch a checkpoint",
-        "group/group.py:_handle_events",
-        "                    self._guarded(self.manager.behind)\n",
-        "                    pass\n",
+        "group/group.py:_handle_event",
+        "self.guard(self.checkpoints.behind)",
+        "pass",
     ),
     Mutant(
         "restores-what-is-ahead",
         "16: a checkpoint replaces a state machine that has applied more instances than the checkpoint",
         "checkpoints/manager.py:_fetched",
-        "        behind = [id_ for id_, instance in self.last().items() if instance < manifest.instance - 1]\n",
-        "        behind = list(self._machines)\n",
+        " if instance < manifest.instance - 1]",
+        "]",
     ),
     Mutant(
         "checkpoint-of-states-apart",
@@ -670,9 +670,9 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "chain-unknown-taken-for-nought",
         "19: a checkpoint is made although its chain checksum is not known",
-        "group/group.py:start",
-        "self.checksum if self.chained else None)",
-        "self.checksum)",
+        "group/applier.py:chain",
+        "self.checksum if self.chained else None",
+        "self.checksum",
         hunt="test group/test_group.py::test_an_unknown_chain_checksum_stays_unknown_until_the_next_instance",
     ),
     # -- the end of a segment

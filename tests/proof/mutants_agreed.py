@@ -28,9 +28,9 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "batch-without-a-stamp",
         "37: a master proposes values before its clock runs",
-        "group/group.py:stamp",
-        "stamps(timed, version, wait)",
-        "stamps(timed, version, False)",
+        "node/stamps.py:update",
+        "stamps(*stamps)",
+        "stamps(*stamps[:2], False)",
         hunt="test cluster/test_time.py::test_values_wait_for_the_clock_of_a_new_master",
     ),
     Mutant(
@@ -100,8 +100,8 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "format-raised-unasked",
         "38: the format rises although a member runs an older release",
-        "node/upgrading.py:_run",
-        "yield from self._ask_for_format(newest)",
+        "node/versions.py:_raise_format",
+        "await self._ask_for_format(newest, deadline)",
         "pass",
         hunt="test cluster/test_versions.py::test_the_format_rises_only_when_all_members_know_it",
     ),
@@ -156,7 +156,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "doubt-forgotten",
         "18: execute reports a refusal, although an earlier attempt may be chosen",
-        "group/executing.py:end",
+        "node/executing.py:end",
         "self._doubt",
         "False",
         hunt="test cluster/test_keys.py::test_a_call_that_may_have_been_executed_is_never_called_refused",

@@ -60,10 +60,10 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "newer-groups-dropped",
         "35: a restart drops all groups that are newer than the checkpoint of the first group",
-        "node/groups.py:_align",
+        "node/groups.py:_follow_checkpoint",
         "self.table.was_dropped(id_)",
         "id_ not in self.table.rows",
-        hunt="groups",
+        hunt="test node/test_groups.py::test_groups_that_are_newer_than_the_checkpoint_stay",
     ),
     Mutant(
         "places-of-another-table",
@@ -121,8 +121,8 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "new-members-not-asked-for",
         "liveness: a node cannot return to a group whose other members have all been replaced",
-        "node/groups.py:tick",
-        "        self._find_members()\n",
+        "node/cluster.py:tend_members",
+        "        self.steps.find_members()\n",
         "",
         hunt="test cluster/test_groups_simulated.py::test_a_node_returns_to_a_group_whose_other_members_are_new",
     ),

@@ -545,8 +545,8 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "removed-without-a-table",
         "30: a node considers itself removed although no table of members says so",
-        "members/membership_changes.py:_where_am_i",
-        '        if self.removed or not status["replaced"]:\n',
+        "members/own_place.py:_check",
+        '        if self.removed or not self._engine.status()["replaced"]:\n',
         "        if self.removed:\n",
         hunt="test group/test_alarms.py::test_a_removed_or_replaced_node_raises_one_alarm",
     ),

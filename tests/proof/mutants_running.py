@@ -127,7 +127,7 @@ RUNNING: Final[tuple[Mutant, ...]] = (
     Mutant(
         "result-before-its-caller",
         "liveness: the result of a session record is lost if it arrives before the call has returned",
-        "group/proposing.py:hand_over",
+        "group/proposals.py:hand_over",
         "            self.waiting[seq] = entry, deadline, begun\n",
         "        self.waiting[seq] = entry, deadline, begun\n",
         hunt="test group/test_group.py::test_a_result_that_arrives_during_the_call_is_not_lost",

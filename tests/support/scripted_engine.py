@@ -46,9 +46,17 @@ class Script:
     def now(self) -> int:
         return 1
 
+    def drain(self, max_values: int) -> list[Any]:
+        return self.events.pop(0) if self.events else []
+
     def drain_groups(self, max_values: int, parts: dict[int, list[Any]], receivers: object, applied: object) -> None:
-        for event in self.events.pop(0) if self.events else []:
+        for event in self.drain(max_values):
             parts.setdefault(0 if event[0] in (Event.LOG, Event.FORMED) else event[1], []).append(event)
+
+    def drain_while_readable(self) -> None:
+        """Does what the owner of a node does: it drains as long as there are events or pokes."""
+        while self.events or self.poked:
+            self.node.drain()
 
     def group(self, id_: int) -> Script:
         return self
@@ -129,7 +137,8 @@ def node(
     )  # fmt: skip
     made = assemble(platform, Options(**limits), Kinds(machine, kinds), alarms or Alarms(1))
     platform.background.deliver()  # each task takes its first step
-    engine.poked.clear()
+    if engine.poked:
+        engine.poked.clear()
     return made
 
 

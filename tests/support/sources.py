@@ -11,7 +11,7 @@ TOP = Path(__file__).resolve().parent.parent.parent
 
 
 def imports(path: Path, text: str) -> Iterator[tuple[int, str]]:
-    """(line, absolute module) of all imports that a Python or Cython file does at run time, also inside functions."""
+    """(line, absolute module) of all imports of a Python or Cython file, also inside functions and only for types."""
     package = path.relative_to(TOP).parent.parts
     if path.suffix != ".py":
         for number, line in enumerate(text.splitlines(), 1):
@@ -19,15 +19,7 @@ def imports(path: Path, text: str) -> Iterator[tuple[int, str]]:
                 yield number, found[1] or found[2]
         return
     tree = ast.parse(text)
-    for_types = {
-        id(inner)
-        for node in ast.walk(tree)
-        if isinstance(node, ast.If) and isinstance(node.test, ast.Name) and node.test.id == "TYPE_CHECKING"
-        for inner in ast.walk(node)
-    }
     for node in ast.walk(tree):
-        if id(node) in for_types:
-            continue
         if isinstance(node, ast.Import):
             for alias in node.names:
                 yield node.lineno, alias.name

@@ -1,0 +1,49 @@
+"""What follows from groups that are all alike, on a real node."""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import threading
+import weakref
+from pathlib import Path
+
+import paxos
+from nodes import DEADLINE, Journal, book
+
+
+def test_the_first_group_may_have_its_own_thread(tmp_path: Path) -> None:
+    """Its slow ``apply`` delays neither the event loop nor a named group."""
+    entered, gate = threading.Event(), threading.Event()
+
+    class Slow(paxos.StateMachine):
+        own_thread = True
+
+        def apply(self, instance: int, value: bytes) -> bool:
+            entered.set()
+            return threading.current_thread() is not threading.main_thread() and gate.wait(DEADLINE)
+
+    async def main() -> None:
+        async with paxos.Node.open(
+            tmp_path, node_id=1, cluster=book(1), state_machine=Slow, kinds={"journal": Journal}
+        ) as node:
+            named = await node.create_group("named", kind="journal", timeout=DEADLINE)
+            slow = node.propose(b"slow", timeout=DEADLINE)
+            assert await asyncio.to_thread(entered.wait, DEADLINE)
+            await named.propose(b"quick", timeout=DEADLINE)
+            assert not slow.done()
+            gate.set()
+            assert await slow
+
+    asyncio.run(main())
+
+
+def test_a_closed_node_is_freed_although_its_callback_refers_to_it(tmp_path: Path) -> None:
+    def used() -> weakref.ref[paxos.SyncNode]:
+        with paxos.SyncNode.open(tmp_path, node_id=1, cluster=book(1), state_machine=Journal) as node:
+            node.on_master_change(lambda master: node.is_master())
+        return weakref.ref(node)
+
+    gone = used()
+    gc.collect()
+    assert gone() is None
