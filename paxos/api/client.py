@@ -20,7 +20,6 @@ from paxos.group.tokens import LIFETIME, Outcome, Session, Token
 from paxos.machine.commands import Command, Query, method_for, typed, typed_many
 from paxos.members.mastership import Master, no_master
 from paxos.members.membership import Members
-from paxos.node.executing import checked_key
 from paxos.remote.addresses import give_up
 from paxos.remote.executing import execute
 from paxos.remote.link import Call, Link
@@ -28,6 +27,7 @@ from paxos.remote.loop_thread import LoopThread
 from paxos.remote.replies import LARGEST, VERSION
 from paxos.status import NodeStatus
 from paxos.system.group_table import checked_name
+from paxos.system.keys import checked_key
 from paxos.tasks.completion import Completion
 
 __all__ = ["Client", "ClientGroup", "SyncClient", "SyncClientGroup", "connect", "connect_sync"]

@@ -21,10 +21,11 @@ from paxos.members.mastership import Master
 from paxos.members.membership import ChangeKind, Members, MembershipChange
 from paxos.network._engine import Engine
 from paxos.node.backup import CATCH_UP, BackupStream
-from paxos.node.executing import Executing, checked_key
+from paxos.node.executing import Executing
 from paxos.node.runtime import RUNTIMES, NodeRuntime
 from paxos.remote.server import Server
 from paxos.status import NodeStatus
+from paxos.system.keys import checked_key
 from paxos.tasks.completion import Completion
 
 if TYPE_CHECKING:

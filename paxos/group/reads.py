@@ -20,15 +20,17 @@ import threading
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any, Literal, TypeAlias
+from typing import TYPE_CHECKING, Any, Literal, TypeAlias
 
 from paxos.alarm import ends_process
-from paxos.engine._node_base import NodeBase
 from paxos.errors import ConfigError, NotAvailable, Overloaded
-from paxos.group.state import GroupState
 from paxos.machine.statemachine import StateMachine
 from paxos.tasks.background import Background
 from paxos.tasks.completion import Completion, complete, complete_with, nanoseconds
+
+if TYPE_CHECKING:  # clients use this module, too, and must not load the engine
+    from paxos.engine._node_base import NodeBase
+    from paxos.group.state import GroupState
 
 __all__ = ["CONSISTENCIES", "Consistency", "Reads"]
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import threading
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from paxos.errors import (
     ConfigError,
@@ -19,11 +19,13 @@ from paxos.errors import (
     SessionExpired,
     ValueTooLarge,
 )
-from paxos.group.proposals import Proposals
 from paxos.system.answers import Answer, Verdict
 from paxos.system.records import CloseSession, FenceToken, OpenSession, SessionId, TokenValue
 from paxos.system.sessions import MAX_LIFETIME, WINDOW
 from paxos.tasks.completion import Completion
+
+if TYPE_CHECKING:  # clients use this module, too, and must not load the engine
+    from paxos.group.proposals import Proposals
 
 __all__ = ["LIFETIME", "Outcome", "Session", "Token", "close_session", "open_session", "outcome", "propose"]
 

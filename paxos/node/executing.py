@@ -13,7 +13,6 @@ from paxos.errors import (
     OutcomeUnknown,
     Overloaded,
     PaxosError,
-    Refused,
     ResultNotKept,
     ValueTooLarge,
     VersionRefused,
@@ -23,9 +22,9 @@ from paxos.node.runtime import NodeRuntime
 from paxos.system.answers import Answer, Verdict
 from paxos.system.keys import MAX_KEYS, keyed_value
 from paxos.system.records import KeyedValue, Lifetime
-from paxos.tasks.completion import Completion, complete, complete_with, nanoseconds
+from paxos.tasks.completion import Completion, complete, complete_with, in_doubt, nanoseconds
 
-__all__ = ["Executing", "Term", "Timing", "checked_key", "in_doubt", "set_key_lifetime"]
+__all__ = ["Executing", "Term", "Timing", "set_key_lifetime"]
 
 #: Seconds until the second attempt, and the longest time between later ones.
 FIRST_AGAIN: Final = 0.005
@@ -61,24 +60,6 @@ class Term(NamedTuple):
 
     kept: int
     expiry: int
-
-
-def checked_key(key: object) -> bytes | None:
-    """Returns the key of a caller as bytes. Raises ConfigError if it is not valid."""
-    if key is None:
-        return None
-    if not isinstance(key, str | bytes) or not 0 < len(key) <= 1024:
-        raise ConfigError(f"key={key!r:.80} must be a str or bytes with a length of 1 to 1024")
-    return b"k" + (key if isinstance(key, bytes) else key.encode("utf-8", "surrogatepass"))
-
-
-def in_doubt(error: BaseException) -> BaseException:
-    """Returns the error for a call of which an earlier attempt may have been executed."""
-    if not isinstance(error, Refused) or isinstance(error, KeyReused | Fenced):
-        return error
-    doubt = OutcomeUnknown(f"an attempt of this call may have been executed. The last attempt has ended with {error!r}")
-    doubt.__cause__ = error
-    return doubt
 
 
 class Timing:

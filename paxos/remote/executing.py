@@ -6,9 +6,8 @@ import os
 from typing import Any, Final
 
 from paxos.errors import NotAvailable, OutcomeUnknown, Overloaded
-from paxos.node.executing import in_doubt
 from paxos.remote.link import Call, Link
-from paxos.tasks.completion import nanoseconds
+from paxos.tasks.completion import in_doubt, nanoseconds
 
 __all__ = ["execute"]
 

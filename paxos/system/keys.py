@@ -17,11 +17,12 @@ from typing import Final
 
 import msgspec
 
+from paxos.errors import ConfigError
 from paxos.machine.statemachine import StateMachine
 from paxos.system.answers import EXPIRED, FENCED, FULL, MAX_RESULT, Answer, Given, Step, Verdict
 from paxos.system.records import KeyedValue
 
-__all__ = ["MAX_KEYS", "KeyTable", "keyed_value"]
+__all__ = ["MAX_KEYS", "KeyTable", "checked_key", "keyed_value"]
 
 _TABLE: Final = struct.Struct("<QI")  # lifetime, keys
 _ENTRY: Final = struct.Struct("<16s16sQBI")  # key, value, until, verdict, size of the result
@@ -35,6 +36,15 @@ AT_ONCE: Final = 4096
 
 def _checksum(data: bytes) -> bytes:
     return hashlib.blake2b(data, digest_size=16).digest()
+
+
+def checked_key(key: object) -> bytes | None:
+    """Returns the key of a caller as bytes. Raises ConfigError if it is not valid."""
+    if key is None:
+        return None
+    if not isinstance(key, str | bytes) or not 0 < len(key) <= 1024:
+        raise ConfigError(f"key={key!r:.80} must be a str or bytes with a length of 1 to 1024")
+    return b"k" + (key if isinstance(key, bytes) else key.encode("utf-8", "surrogatepass"))
 
 
 def keyed_value(key: bytes, kept: int, expiry: int, machine: int, value: bytes, since: int = 1) -> KeyedValue:

@@ -9,9 +9,20 @@ from concurrent.futures import InvalidStateError
 from dataclasses import dataclass
 from typing import Any, Final, Protocol
 
-from paxos.errors import PartialOutcome, PaxosError
+from paxos.errors import Fenced, KeyReused, OutcomeUnknown, PartialOutcome, PaxosError, Refused
 
-__all__ = ["NOBODY", "Completion", "Many", "Part", "complete", "complete_with", "cuts", "fail", "nanoseconds"]
+__all__ = [
+    "NOBODY",
+    "Completion",
+    "Many",
+    "Part",
+    "complete",
+    "complete_with",
+    "cuts",
+    "fail",
+    "in_doubt",
+    "nanoseconds",
+]
 
 FOREVER = 10**17  # a time in ns that is longer than any time limit, but easily fits into 64 bits
 
@@ -119,6 +130,15 @@ class Many:
             complete_with(self.completion, PartialOutcome(message, self.outcomes))
         else:
             complete(self.completion, self.outcomes)
+
+
+def in_doubt(error: BaseException) -> BaseException:
+    """Returns the error for a call of which an earlier attempt may have been executed."""
+    if not isinstance(error, Refused) or isinstance(error, KeyReused | Fenced):
+        return error
+    doubt = OutcomeUnknown(f"an attempt of this call may have been executed. The last attempt has ended with {error!r}")
+    doubt.__cause__ = error
+    return doubt
 
 
 def fail(entry: Completion | Part | None, error: PaxosError) -> None:

@@ -378,6 +378,8 @@ class Tasks:
         Python cannot free a coroutine without running its ``finally`` blocks. They run now, and not at a moment that the
         garbage collector chooses. They can start no work and no task, and the killed engine ignores them.
         """
+        if self.closed:
+            return  # later calls must still get the error of `close`
         self.abandoned = True
         self._end_all()
         self.report = _log

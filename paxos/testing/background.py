@@ -101,7 +101,7 @@ class SimMaker(Maker):
     ) -> None:
         super().__init__(engine, store, background, applied, directory)
         self._node = node
-        self._options = options
+        self._paced_rate, self._in_child = options.checkpoint_rate, options.mirror
         self._job: tuple[Writing, Made] | None = None
         self.takes = 0  # ns that the child process works for each checkpoint
         self.hangs_since: int | None = None  # from this time on, the child process does nothing
@@ -131,9 +131,9 @@ class SimMaker(Maker):
             self.hangs_since = None
 
     def make(self, cut: Cut, done: Made, newest: Manifest | None, *, here: bool) -> None:
-        rate = self._options.checkpoint_rate
+        rate = self._paced_rate
         calm = not (self.takes or self.dies or rate) and self.hangs_since is None
-        if here or calm or not self._options.mirror:
+        if here or calm or not self._in_child:
             super().make(cut, done, newest, here=here)
             return
         writing = Writing(self._store, cut, self._directory / "snapshot")

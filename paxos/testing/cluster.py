@@ -278,9 +278,10 @@ class Replica:
             return False
         self.masters, self.tick_at = {}, 0
         alarms = Alarms(self.id, None if self.copy else cluster.on_alarm)
-        node_options = replace(
-            cluster.node_options, **{name: options.get(name, default) for name, default in SHARED_OPTIONS.items()}
-        )
+        node_options = cluster.node_options
+        shared = {name: options.get(name, default) for name, default in SHARED_OPTIONS.items()}
+        if any(getattr(node_options, name) != value for name, value in shared.items()):
+            node_options = replace(node_options, **shared)
         try:
             self.runtime = assemble(self._platform(handle, node_options), node_options, _Kinds(self), alarms)
             self.handle, self.group = handle, self.runtime.first

@@ -480,8 +480,8 @@ def test_a_manifest_with_wrong_counts_is_damage() -> None:
         (count + 4, 1, "counts are not possible"),
         (count - 4, 1 << 31, "2147483648 bytes are missing"),
         (8, 5, "says 5"),
-        (12, 1 << 8 | 1, "offset 13: bytes that must be zero"),
-        (12, 1 << 24 | 1, "offset 13: bytes that must be zero"),
+        (12, 1 << 8 | good[12], "offset 13: bytes that must be zero"),
+        (12, 1 << 24 | good[12], "offset 13: bytes that must be zero"),
         (56 + 7 + 4, 1 << 24, "offset 70: a byte that must be zero"),
     ):
         with pytest.raises(DamagedCheckpoint, match=why):

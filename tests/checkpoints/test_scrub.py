@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import functools
 import logging
 import struct
 from pathlib import Path
@@ -181,7 +180,9 @@ def test_a_running_node_finds_a_flipped_bit_and_repairs_its_log(which: str, busy
         life.damage(hurt, oldest if which == "sealed" else current)
         incarnation, starts = life.cluster.world.incarnation(1), life.cluster.world.life(1)
         group = hurt.group
-        assert life.cluster.run_until(lambda: group.status().scrub_damage == 1, 30)
+        assert life.cluster.run_until(
+            lambda: life.cluster.replicas[group.node_id - 1].runtime.status(group).scrub_damage == 1, 30
+        )
         assert life.cluster.run_until(lambda: life.outcome(hurt) != "damaged", 60)
         assert life.cluster.world.life(1) == starts
         assert life.cluster.world.incarnation(1) == incarnation
@@ -270,7 +271,7 @@ def test_a_checkpoint_is_kept_after_one_failed_read(calls: int | None) -> None:
             assert (group.checkpoints.newest, group.checkpoints._server.newest) == (made, made), (
                 "the checkpoint stays, and is offered again"
             )
-            assert group.status().scrub_damage == 1
+            assert life.cluster.replicas[group.node_id - 1].runtime.status(group).scrub_damage == 1
             assert group.checkpoints.may_make(), "the failed read does not prevent later checkpoints"
             cluster.crash(keeps, power=True)
         assert keeps.start()
@@ -287,7 +288,9 @@ def test_a_checkpoint_is_kept_after_one_failed_read(calls: int | None) -> None:
 @pytest.fixture
 def eager(monkeypatch: pytest.MonkeyPatch) -> None:
     """Each pass of the scrub follows right after the last one."""
-    monkeypatch.setattr("paxos.node.assemble.Scrub", functools.partial(Scrub, pause=0.05))
+    monkeypatch.setattr(
+        "paxos.node.assemble.Scrub", lambda *parts, **options: Scrub(*parts, **options | {"pause": 0.05})
+    )
 
 
 @pytest.mark.usefixtures("eager")

@@ -37,7 +37,7 @@ def test_groups_with_something_under_way_come_first(
             (calm,) = nodes[1].groups()
             stuck = dataclasses.replace(calm, name="stuck", master=None, joining=(2,), leaving=(1,))
             away = dataclasses.replace(calm, name="away", master=None, instance=None)
-            monkeypatch.setattr(Groups, "all", lambda self: [*[calm] * 998, away, stuck])
+            monkeypatch.setattr(Groups, "infos", lambda self: [*[calm] * 998, away, stuck])
             lines = await members()
             assert lines[-21] == "stuck none 1 node 2 joins, node 1 leaves, waits for a master"
             assert lines[-1].startswith("… and 980 more")

@@ -26,18 +26,19 @@ def cluster() -> Iterator[Cluster]:
 
 
 def inside(cluster: Cluster) -> Members:
-    """Returns the members of the group."""
-    return max((r.sides[GROUP].members.present() for r in cluster.replicas[:3] if r.up), key=lambda m: m.version)
+    """Returns the newest members of the group. A node that has left may never learn that its removal is in force."""
+    known = (r.sides[GROUP].members.present() for r in cluster.replicas[:3] if r.up)
+    return max(known, key=lambda members: (members.version, not members.pending))
 
 
 def test_a_report_of_the_voters_erases_no_announcement(cluster: Cluster) -> None:
-    groups = master_of(cluster).groups
+    groups, steps = master_of(cluster).groups, master_of(cluster).runtime.cluster.steps
     finish(cluster, ask(cluster, ChangeKind.ADD, 4))
-    assert cluster.run_until(lambda: bool(groups.held(4)), 10)
+    assert cluster.run_until(lambda: bool(steps.held(4)), 10)
     cluster.crash(cluster.replicas[3])
     finish(cluster, ask(cluster, ChangeKind.ADD, 5))
     assert cluster.run_until(lambda: 5 in groups.table.rows[GROUP].voters, 20)
-    assert groups.held(4) == ["one"]
+    assert steps.held(4) == ["one"]
 
 
 @pytest.mark.parametrize("kind", [ChangeKind.REPLACE, ChangeKind.ADD], ids=["replace", "add and remove"])
@@ -66,14 +67,15 @@ def test_a_former_master_does_not_remove_a_node_that_was_added_again(cluster: Cl
     finish(cluster, ask(cluster, ChangeKind.REPLACE, 4, old.id))
     assert cluster.run_until(lambda: old.id in former.groups.first.members.present().leaving, 20)
     cluster.world.pause_python(former.index, True)
-    changes = cluster.replicas[3].groups.first.changes
-    assert cluster.run_until(lambda: old.id not in changes.members.ids, 10)
+    runtime = cluster.replicas[3].runtime
+    changes, members = runtime.cluster.changes, runtime.first.members
+    assert cluster.run_until(lambda: old.id not in members.now.ids, 10)
     cluster.crash(old)
     assert former.handle is not None
     former.handle.transfer(4)
     assert cluster.run_until(cluster.replicas[3].groups.first.leads, 10)
     changes.wish(Callback(), MembershipChange.checked(ChangeKind.ADD, old.id, 0, f"node{old.id}:7101"), 10)
-    assert cluster.run_until(lambda: old.id in changes.members.ids, 10)
+    assert cluster.run_until(lambda: old.id in members.now.ids, 10)
     cluster.run(0.1)  # the former master learns of it, too
     cluster.world.pause_python(former.index, False)
-    assert not cluster.run_until(lambda: old.id not in changes.members.ids, 12)
+    assert not cluster.run_until(lambda: old.id not in members.now.ids, 12)

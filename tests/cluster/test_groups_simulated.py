@@ -109,11 +109,11 @@ def test_a_node_that_lost_its_log_joins_the_first_group_first(cluster: Cluster) 
 def test_the_first_group_gets_no_voter_that_is_leaving(cluster: Cluster) -> None:
     """The removal began before there were groups, so it does not wait for this one."""
     master = master_of(cluster)
-    changes = master.group.changes  # type: ignore[union-attr]
+    changes = master.runtime.cluster.changes  # type: ignore[union-attr]
     gone = cluster.replicas[master.index - 1].id
     changes.wish(Callback(), MembershipChange.checked(ChangeKind.REMOVE, gone, 0, ""), 10)
-    assert cluster.run_until(lambda: gone in changes.present().leaving, 10)
-    assert master.groups.going([(gone, ""), (master.id, "")]) == (gone,)  # type: ignore[union-attr]
+    assert cluster.run_until(lambda: gone in master.group.members.present().leaving, 10)
+    assert master.runtime.cluster._leaving([(gone, ""), (master.id, "")]) == [gone]
     results: list[Any] = []
     master.runtime.cluster.create_group(
         Callback(results.append, results.append), "one", "registers", (gone, master.id), 5
@@ -255,7 +255,7 @@ def test_a_node_learns_that_a_group_has_moved_away() -> None:
         side = gone.sides[group]
         assert cluster.run_until(lambda: side.state.outside is not None, 10)
         with pytest.raises(NotAvailable, match=r"moved away.*propose at another node"):
-            gone.submit(Callback(), b"set:k:late:", group=group)
+            side.proposals.submit(Callback(), b"set:k:late:", 5.0, 0)
         with pytest.raises(NotAvailable, match=r"'one'.*\[2, 3, 4\]"):
             gone.groups.get("one")
     finally:
@@ -282,12 +282,14 @@ def test_a_group_that_has_moved_away_leaves_nothing_behind() -> None:
         wait(cluster, gone.group.checkpoint)  # type: ignore[union-attr]
         cluster.crash(gone)
         assert gone.start()
-        assert cluster.run_until(lambda: group in gone.sides and gone.sides[group].closed, 10)
-        assert group not in gone.groups._groups
+        assert cluster.run_until(lambda: group in gone.sides, 10)
+        side = gone.sides[group]
+        assert cluster.run_until(lambda: side.closed, 10)
+        assert group not in gone.groups.running
         fill(cluster, 3)
         assert gone.status()["log_size"] < 2 * BUDGET
         with pytest.raises(NotAvailable, match="moved away"):
-            gone.submit(Callback(), b"set:k:late:", group=group)
+            side.proposals.submit(Callback(), b"set:k:late:", 5.0, 0)
     finally:
         cluster.close()
 
@@ -430,7 +432,7 @@ def test_nodes_that_gave_up_their_log_do_not_agree_to_skip_a_value(small: Cluste
     small.master(group).submit(Callback(), b"set:poison:1:", group=group)  # type: ignore[union-attr]
     ill = [small.replicas[i].sides[group] for i in (1, 2)]
     assert small.run_until(lambda: all(side.error is not None for side in ill), 10)
-    value = ill[0]._applier.failed
+    value = ill[0].applier.machines.failed
     assert value is not None
     fill(small, 6)
     assert small.run_until(lambda: all(side.checkpoints.newest > value.instance for side in ill), 10)
@@ -460,6 +462,7 @@ def test_few_groups_make_checkpoints_at_the_same_time(
 
     make_one = Maker.make
     monkeypatch.setattr(Maker, "make", begin)
+    monkeypatch.setattr("paxos.testing.background.SimMaker.progress", Maker.progress)
     for side in node.sides.values():
         side.checkpoint(Callback(made.append, failed.append))
     assert cluster.run_until(lambda: len(made) + len(failed) == 20, 70)
@@ -523,7 +526,7 @@ def test_a_group_keeps_its_majority_if_a_voter_loses_its_log_while_another_leave
     until = cluster.now + 20 * MS
     side = master.sides[group]
     while cluster.now < until:  # node `lost` answers, but the group has not taken its new incarnation in
-        side.change_members(side.members.read()[0].without(leaving.id).change())
+        side.engine.change(side.members.read()[0].without(leaving.id).change())
         cluster.run(0.001)
     assert cluster.run_until(lambda: cluster.votes(lost), 20)
     write(cluster, group, b"after")
@@ -552,10 +555,11 @@ def test_a_replacement_ends_when_the_new_node_is_removed_before_it_came(kind: Ch
     kinds = {"registers": lambda node, before: Registers()}
     with contextlib.closing(Cluster(kinds["registers"], kinds=kinds, nodes=4, first=3)) as cluster:
         cluster.crash(cluster.replicas[3])
-        group, groups = make(cluster), master_of(cluster).groups
+        group, runtime = make(cluster), master_of(cluster).runtime
+        groups = runtime.groups
         replacement = MembershipChange.checked(ChangeKind.REPLACE, 4, groups.first.node_id % 3 + 1, "node4:7101")
-        wait(cluster, lambda done: groups.first.changes.wish(done, replacement, 10))
-        wait(cluster, lambda done: groups.first.changes.wish(done, MembershipChange.checked(kind, 4, 0, ""), 10))
+        wait(cluster, lambda done: runtime.cluster.changes.wish(done, replacement, 10))
+        wait(cluster, lambda done: runtime.cluster.changes.wish(done, MembershipChange.checked(kind, 4, 0, ""), 10))
         assert cluster.run_until(lambda: not groups.table.leaving, 10)
         assert groups.first.members.now.ids == cluster.rows()[group].voters == (1, 2, 3)
 
@@ -603,9 +607,9 @@ def test_a_node_that_is_removed_while_it_joins_a_group_leaves_that_group_first(s
     kinds = {"registers": lambda node, before: Registers()}
     with contextlib.closing(Cluster(kinds["registers"], kinds=kinds, nodes=4, first=3)) as cluster:
         group, master = make(cluster), master_of(cluster)
-        changes, inside = master.groups.first.changes, master.sides[group].changes
+        changes, inside = master.runtime.cluster.changes, master.sides[group].members
         wait(cluster, lambda done: changes.wish(done, MembershipChange.checked(ChangeKind.ADD, 4, 0, "node4:7101"), 10))
-        assert cluster.run_until(lambda: 4 in inside.members.voters, 10)
+        assert cluster.run_until(lambda: 4 in inside.now.voters, 10)
         if stops:
             cluster.crash(cluster.replicas[3])
         wait(cluster, lambda done: changes.wish(done, MembershipChange.checked(ChangeKind.REMOVE, 4, 0, ""), 10))
@@ -634,11 +638,11 @@ def test_a_node_that_stops_before_its_promotion_in_a_group_can_be_removed(step: 
     kinds = {"registers": lambda node, before: Registers()}
     with contextlib.closing(Cluster(kinds["registers"], kinds=kinds, nodes=4, first=3)) as cluster:
         group, master = make(cluster), master_of(cluster)
-        changes, inside = master.groups.first.changes, master.sides[group].changes
+        changes, inside = master.runtime.cluster.changes, master.sides[group].members
         wait(cluster, lambda done: changes.wish(done, MembershipChange.checked(ChangeKind.ADD, 4, 0, "node4:7101"), 10))
         assert cluster.run_until(lambda: bool(master.runtime.cluster.steps.held(4)), 10)
         cluster.crash(cluster.replicas[3])
-        assert cluster.run_until(lambda: (4 in inside.members.ids) == (step == "learner"), 10)
+        assert cluster.run_until(lambda: (4 in inside.now.ids) == (step == "learner"), 10)
         assert [(info.joining, info.leaving) for info in master.groups.infos()] == [((4,), ())]
         wait(cluster, lambda done: changes.wish(done, MembershipChange.checked(ChangeKind.REMOVE, 4, 0, ""), 10))
         assert inside.present().ids == (1, 2, 3)

@@ -72,7 +72,7 @@ async def test_a_call_that_may_have_been_executed_is_never_called_refused(world:
     world.partition([me], [node for node in (1, 2, 3) if node != me])
     call = asyncio.create_task(master.execute(Bank.deposit(1), timeout=5))
     await world.sleep(2)
-    master._group._settle_all(lambda: paxos.OutcomeUnknown("as after a change of the master"))
+    master._group.proposals.end_all(lambda: paxos.OutcomeUnknown("as after a change of the master"))
     with pytest.raises(paxos.OutcomeUnknown, match="NotAvailable"):
         await call
 

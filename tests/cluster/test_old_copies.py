@@ -276,7 +276,7 @@ def test_a_learner_that_is_removed_restarted_and_added_again_is_not_ignored(seed
         change(cluster, ChangeKind.REMOVE, 4)
         assert learner.start()
         finish(cluster, ask(cluster, ChangeKind.ADD, 4))
-        assert cluster.run_until(lambda: learner.groups.first.changes.removed, 15)
+        assert cluster.run_until(lambda: learner.runtime.cluster.place.removed, 15)
         cluster.crash(learner)
         cluster.world.wipe(learner.index)
         assert learner.start()

@@ -187,7 +187,7 @@ def test_a_stalled_master_accepts_one_proposal_as_a_probe(load: Load, many: bool
             if many:
                 group.proposals.submit_many(Call(load), [value], 60.0, 0)
             else:
-                group.submit(Call(load), value, 60.0, 0)
+                group.proposals.submit(Call(load), value, 60.0, 0)
         except paxos.Overloaded:
             return False
         return True

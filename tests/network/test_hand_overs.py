@@ -152,7 +152,7 @@ def test_a_spinning_engine_polls_and_keeps_its_timers(make_engines: MakeEngines)
 
 
 def test_the_option_spin_reaches_the_engine(tmp_path: Path) -> None:
-    with mock.patch("paxos.api.common.Engine", side_effect=InterruptedError) as engine, pytest.raises(InterruptedError):
+    with mock.patch("paxos.node.real.Engine", side_effect=InterruptedError) as engine, pytest.raises(InterruptedError):
         paxos.SyncNode.open(tmp_path, node_id=1, cluster=book(1), state_machine=Journal, spin=0.002)
     assert engine.call_args.kwargs["spin_ns"] == 2_000_000
 
@@ -169,7 +169,7 @@ def test_the_next_values_of_several_groups_are_one_burst(tmp_path: Path) -> None
         async with cluster(tmp_path, 1, kinds={"journal": Journal}) as nodes:
             node = nodes[1]
             groups = [await node.create_group(name, kind="journal") for name in "abc"]
-            node._group.gather = order.append
+            node._group.proposals.gather = order.append
             async with asyncio.timeout(DEADLINE):
                 while order != [True, "woken", "woken", "woken", False]:  # the values must arrive in one drain
                     order.clear()

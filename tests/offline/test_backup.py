@@ -266,7 +266,7 @@ def test_a_large_value_under_way_is_restored(tmp_path: Path, monkeypatch: pytest
             parts_chosen.set() if index is None else propose(large, index)
 
         monkeypatch.setattr(group._group.proposals.large, "_propose", never_join)
-        group._group.proposals.large.add(Future(), half, node._runtime.groups.now() + 10**12, 0)
+        group._group.proposals.large.add(Future(), half, node._runtime.engine.now() + 10**12, 0)
         assert parts_chosen.wait(DEADLINE)
         assert node.backup(tmp_path / "backup").bytes > len(whole) + 1_000_000
     restore(tmp_path / "backup", to=tmp_path / "new", nodes=[1, 2])

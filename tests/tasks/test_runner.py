@@ -213,8 +213,8 @@ def test_abandoned_tasks_have_no_effect(rig: Rig) -> None:
 
 
 def test_steps_wait_while_the_background_of_their_group_holds_callbacks_back(rig: Rig) -> None:
-    shared, held = Shared(rig.time), list[Callable[[], object]]()
-    shared.turn = held.append
+    held = list[Callable[[], object]]()
+    shared = Shared(rig.time, held.append)
     Tasks(shared, lambda: 0, raise_it).start(rig.tasks.future().wait(0), rig.outcome)
     for _ in range(2):
         rig.time.advance(1)

@@ -528,7 +528,7 @@ def test_no_checkpoint_is_made_while_one_state_machine_is_ahead(request: pytest.
     # Alone the node cannot know that the last instances are chosen.
     assert node.start()
     durable = node.machine[0].instance  # type: ignore[index]
-    assert cluster.run_until(lambda: node.group.applied >= 0 and node.group.checkpoints.applied()[1] is not None, 10)  # type: ignore[union-attr]
+    assert cluster.run_until(lambda: node.group.applied >= 0 and node.group.applier.chain is not None, 10)  # type: ignore[union-attr]
     assert node.group is not None
     assert node.group.applied < durable
 

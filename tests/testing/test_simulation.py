@@ -321,7 +321,7 @@ def test_other_misuse_of_the_simulation_is_refused(sim_cluster: MakeSimCluster) 
         simulate(Counter)(clients).run(1, keep=[9999])
     with pytest.raises(ConfigError, match="seed=-1"):
         sim_cluster(Counter, seed=-1)
-    with pytest.raises(ConfigError, match="the factory made a int"):
+    with pytest.raises(ConfigError, match="made a int for id 0"):
         sim_cluster(int)
     cluster = sim_cluster(Counter)
     with pytest.raises(ConfigError, match="there is no node 4; there are 1 to 3"):
