@@ -115,7 +115,7 @@ class _Done:
 class Scene:
     """A cluster in which the node ``victim`` has ended. Its directory has every kind of file and record."""
 
-    def __init__(self, nodes: int, seed: int = 1) -> None:
+    def __init__(self, nodes: int, seed: int = 3) -> None:
         self.cluster = Cluster(
             lambda node, before: Registers(), nodes=nodes, seed=seed, segment_size=SEGMENT, batch_bytes=1024,
             max_value=1024, policy=CheckpointPolicy(budget=1 << 40),
