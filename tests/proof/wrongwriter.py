@@ -97,7 +97,7 @@ WRITES: Final[list[tuple[str, str, Callable[[Newest], None]]]] = [
 #: Changes of a segment's header: (name, report of the next start, minimum number of segments that the log must have for
 #: this report, function that makes the change).
 HEADERS: Final[list[tuple[str, str, int, Callable[[bytearray], None]]]] = [
-    ("a header of a later version", "version", 1, lambda segment: struct.pack_into("<I", segment, 8, 2)),
+    ("a header of a later version", "version", 1, lambda segment: struct.pack_into("<I", segment, 8, 99)),
     ("a header with an odd size", "damaged", 1, lambda segment: struct.pack_into("<Q", segment, 24, 12345)),
     ("a header with an odd length", "damaged", 1, lambda segment: struct.pack_into("<I", segment, 68, 5)),
     ("a header with another length", "damaged", 1, lambda segment: struct.pack_into("<I", segment, 68, 17)),
