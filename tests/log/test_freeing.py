@@ -59,7 +59,7 @@ def test_a_closing_node_frees_the_rest_at_once(tmp_path: Path) -> None:
             files = nodes[1]._engine.files()
             with files.create("large") as file:
                 file.append(DATA)
-            with mock.patch("os.ftruncate", side_effect=lambda *_: nodes[1]._groups.stop()) as truncate:
+            with mock.patch("os.ftruncate", side_effect=lambda *_: nodes[1]._runtime.stop()) as truncate:
                 files.remove_in_steps("large")
             assert truncate.call_count == 1
 

@@ -21,13 +21,13 @@ def lives(plan: Plan, first: int, count: int) -> Outcome:
     return total
 
 
-@pytest.mark.parametrize("count", [3 if CHECKED else 6, pytest.param(20, marks=pytest.mark.proof)])
+@pytest.mark.parametrize("count", [6, pytest.param(20, marks=pytest.mark.proof)])
 def test_membership_changes_survive_all_faults(count: int) -> None:
     """Each step is checked for the voters and for what they have promised and accepted. At the end no acknowledged
     value may be lost."""
     total = lives(Plan(nodes=0, spares=3), 0, count)
     done = total.operations
-    assert done["memberships"] > 15 * count  # the first three runs, which are all that the checked build does, have 51
+    assert done["memberships"] > 15 * count
     assert done["answered"] > 50 * count
     for what in ("add", "remove", "set", "role", "replace", "address", "destroyed"):
         assert done[f"membership: {what}"] > count // 2, what
