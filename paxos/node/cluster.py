@@ -28,6 +28,9 @@ __all__ = ["Cluster"]
 
 #: Seconds between two attempts to report the own kinds.
 REPORT_AGAIN: Final = 0.25
+#: A refused request for a group is repeated only while this many ns, or half of its time, are left. A later attempt would
+#: run into the deadline, and its error would hide the reason of the refusal.
+LAST_ATTEMPT: Final = 500_000_000
 
 
 class Cluster:
@@ -138,6 +141,7 @@ class Cluster:
 
     async def _create(self, name: str, kind: str, voters: tuple[int, ...] | None, deadline: int) -> GroupRow | None:
         first, table = self._first, self._table
+        repeat_until = deadline - min(LAST_ATTEMPT, (deadline - self._tasks.now()) // 2)
         with _about_group(name):
             obstacle: PaxosError
             async for _ in self._tasks.attempts(deadline, first=0.02):
@@ -154,13 +158,12 @@ class Cluster:
                     # Until the master has reported its kinds, it may begin such a change at any moment.
                     obstacle = NotAvailable("no master has answered in time")
                 else:
-                    answer = await self._commit(
-                        CreateGroup(name, kind, members, voters is None, seen).encode(), deadline
-                    )
+                    record = CreateGroup(name, kind, members, voters is None, seen).encode()
+                    answer = await self._commit(record, deadline)
                     if not answer.refusal:
                         return answer.group
                     obstacle = GroupRefused(f"group {name!r}: {answer.refusal}")
-                    if not answer.missing:
+                    if not answer.missing or self._tasks.now() > repeat_until:
                         break
             raise obstacle
 

@@ -329,7 +329,7 @@ def test_a_group_without_majority_is_named_while_others_go_on(tmp_path: Path) ->
         assert await other.propose(b"1", timeout=DEADLINE) == 1
         await c.stop(3)
         with pytest.raises((paxos.NotAvailable, paxos.OutcomeUnknown), match=r"group 'b': .* may repeat this call"):
-            await c.nodes[1].create_group("b", kind="sum", timeout=0.1)
+            await c.nodes[1].create_group("b", kind="sum", timeout=1.5)
 
     run(tmp_path, story, kinds=KINDS)
 
@@ -431,7 +431,7 @@ def test_bad_requests_name_the_group(tmp_path: Path) -> None:
             await until(lambda: bool(c.nodes[3].groups()) and c.nodes[3].group("a") is None, "node 3 knows the group")
         await until(lambda: c.nodes[1]._runtime.groups.table.kinds[3] == ("journal",), "node 3 has reported its kinds")
         with pytest.raises(paxos.GroupRefused, match=r"group 'b': the nodes \[3\] do not know .* kinds=, and restart"):
-            await node.create_group("b", kind="sum", timeout=0.1)
+            await node.create_group("b", kind="sum", timeout=1.5)
 
     run(tmp_path, story, kinds=KINDS)
 

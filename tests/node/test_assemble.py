@@ -1,4 +1,4 @@
-"""What follows from groups that are all alike, on a real node."""
+"""What follows from groups that are all alike."""
 
 from __future__ import annotations
 
@@ -8,8 +8,11 @@ import threading
 import weakref
 from pathlib import Path
 
+import pytest
+
 import paxos
 from nodes import DEADLINE, Journal, book
+from paxos.testing import SimCluster
 
 
 def test_the_first_group_may_have_its_own_thread(tmp_path: Path) -> None:
@@ -47,3 +50,18 @@ def test_a_closed_node_is_freed_although_its_callback_refers_to_it(tmp_path: Pat
     gone = used()
     gc.collect()
     assert gone() is None
+
+
+def test_the_reason_of_a_refused_group_is_not_hidden_by_the_deadline() -> None:
+    """The last attempt began at the deadline. So the caller read that no master could be reached."""
+
+    async def story(cluster: SimCluster) -> None:
+        await cluster.deploy(3, kinds={"other": Journal})
+        await cluster.settle()
+        cluster.cluster.world.network(delay=(40_000_000, 40_000_000))
+        for node in (1, 2):
+            with pytest.raises(paxos.GroupRefused, match=r"the nodes \[3\] do not know the kind"):
+                await cluster.node(node).create_group("shop", kind="journal", timeout=2)
+
+    with SimCluster(kinds={"journal": Journal}) as cluster:
+        cluster.run(story(cluster))
