@@ -1,4 +1,4 @@
-"""What many groups cost. Clusters with different numbers of groups take turns, so other work slows down all of them.
+"""The cost of many groups. Clusters with different numbers of groups take turns, so other work slows down all of them.
 
 The clients run at one node, and share the groups. ``--benchmark-checkout`` adds a cluster with the library of another
 revision, which may be so old that it has no groups.

@@ -1,1 +1,1 @@
-"""What the benchmarks share: node processes, loads, and the report. This folder has no benchmark."""
+"""The node processes, loads and report that the benchmarks share. This folder has no benchmark."""

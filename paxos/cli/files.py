@@ -1,4 +1,4 @@
-"""What the subcommands share that read or write large files: progress bars, errors about paths, and clean-up."""
+"""Progress bars, errors about paths, and clean-up for the subcommands that read or write large files."""
 
 from __future__ import annotations
 

@@ -48,7 +48,7 @@ class Command:
     last_key: int = 0
     """The index of the last word that is a key. The keys begin with word 1. 0: there are no keys. -1: the last word."""
     after_multi: Literal["queued", "runs", "refused"] = "queued"
-    """What happens to the command in a transaction. A command whose handler returns :class:`Work` is always refused."""
+    """The treatment of the command in a transaction. A command whose handler returns :class:`Work` is always refused."""
     for_everybody: bool = False
     """Whether the command needs no authentication."""
     subcommands: Mapping[bytes, Command] = field(default_factory=dict)

@@ -4,7 +4,7 @@ The server keeps the commands of each connection in order, and gives them to the
 one batch under way. Commands that arrive meanwhile form the next batch. So the pipelined commands of a connection take
 effect in the order in which they were sent, and a busy connection makes larger batches.
 
-What clients have sent, and answers that they have not taken, need memory. The server counts these bytes. If all clients
+Requests of clients need memory, and so do answers that they have not taken. The server counts these bytes. If all clients
 together hold too many, it disconnects the client that holds the most.
 """
 

@@ -16,7 +16,7 @@ if TYPE_CHECKING:  # a process that only makes snapshots of the state machine ne
 
 
 class Logins(Protocol):
-    """What sessions use of :class:`paxos.kv.Access`."""
+    """The methods that sessions use of :class:`paxos.kv.Access`."""
 
     users: dict[bytes, User]
 

@@ -1,1 +1,1 @@
-"""What a user writes: state machines and their commands."""
+"""The state machines and commands that a user writes."""

@@ -1,1 +1,1 @@
-"""What exists once in a node, and the function that builds a node."""
+"""The parts that exist once in a node, and the function that builds a node."""

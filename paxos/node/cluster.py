@@ -1,4 +1,4 @@
-"""What all nodes agree on: the table of groups, the versions, and the members of the cluster.
+"""The facts that all nodes agree on: the table of groups, the versions, and the members of the cluster.
 
 The cluster keeps these facts in the first group, and uses that group as any program would.
 """

@@ -1,4 +1,4 @@
-"""What differs between a real node and a simulated one. :func:`paxos.node.assemble.assemble` builds both."""
+"""The parts that differ between a real node and a simulated one. :func:`paxos.node.assemble.assemble` builds both."""
 
 from __future__ import annotations
 
