@@ -21,6 +21,7 @@ import paxos
 import paxos.metrics
 import paxos.recipes
 from paxos.cli.app import cli
+from paxos.config import BOUNDS
 from paxos.metrics import catalog
 
 FOLDER = Path("docs/reference")
@@ -170,15 +171,30 @@ def api() -> str:
     return "\n".join(out) + "\n"
 
 
+def range_of(option: str) -> str:
+    """Returns the bounds and the unit of an option. Large numbers of bytes get a binary prefix."""
+    if (bounds := BOUNDS.get(option)) is None:
+        return ""
+
+    def shown(number: float) -> str:
+        for shift, unit in ((50, "PiB"), (40, "TiB"), (30, "GiB"), (20, "MiB"), (10, "KiB")):
+            if bounds.unit.startswith("bytes") and number >= 1 << shift:
+                return f"{number / (1 << shift):g} {unit}"
+        return "1 byte" if bounds.unit == "bytes" and number == 1 else f"{number:,}"
+
+    unit = bounds.unit.removeprefix("bytes")
+    return f"{'0, or ' if bounds.or_zero else ''}{shown(bounds.least)} to {shown(bounds.most)} {unit.strip()}".strip()
+
+
 def options() -> str:
     defaults = {field.name: field.default for field in dataclasses.fields(paxos.Options)}
     out = [
         NOTE,
         "# Options\n\nKeyword arguments of `Node.open` and `SyncNode.open`. Times are in seconds, sizes in bytes.\n",
-        "| option | default | meaning |\n| --- | --- | --- |",
+        "| option | default | range | meaning |\n| --- | --- | --- | --- |",
     ]
     for name, _, said in attributes(paxos.Options):
-        out.append(f"| `{name}` | `{defaults[name]!r}` | {cell(said)} |")
+        out.append(f"| `{name}` | `{defaults[name]!r}` | {range_of(name)} | {cell(said)} |")
     return "\n".join(out) + "\n"
 
 

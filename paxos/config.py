@@ -10,16 +10,19 @@ import re
 import socket
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, fields
-from typing import Any, Literal, TypedDict, Unpack
+from typing import Any, Final, Literal, TypedDict, TypeVar, Unpack
 
 from paxos.alarm import Alarm
 from paxos.errors import ConfigError
 
 __all__ = [
     "AUTHORITIES",
+    "BOUNDS",
     "CERTIFICATE",
+    "DEFAULTS",
     "KEY",
     "SECRET_BYTES",
+    "Bounds",
     "NodeOptions",
     "Options",
     "address_text",
@@ -35,6 +38,8 @@ __all__ = [
 
 logger = logging.getLogger("paxos")
 
+N = TypeVar("N", int, float)
+
 MAX_MEMBERS = 31
 MAX_ID = (1 << 32) - 2  # the largest node id
 MAX_HOST = 247  # maximum number of characters in a host, so that HOST:PORT fits into a membership
@@ -43,6 +48,44 @@ SECRET_BYTES = 32
 AUTHORITIES = "ca.crt"
 CERTIFICATE = "tls.crt"
 KEY = "tls.key"
+
+
+@dataclass(frozen=True, slots=True)
+class Bounds:
+    """The values that an option with a number may have. ``or_zero``: 0 is valid too, and means no limit."""
+
+    least: float
+    most: float
+    unit: str = ""
+    or_zero: bool = False
+
+    def check(self, name: str, value: Any) -> None:
+        """Raises ConfigError if the option ``name`` cannot have this value."""
+        is_number = isinstance(value, int | float) and not isinstance(value, bool)
+        if not (is_number and (self.least <= value <= self.most or (self.or_zero and value == 0))):
+            number = f"a number of {self.unit}" if self.unit else "a number"
+            raise ConfigError(
+                f"option {name}={value!r} is out of range: give {number} from {self.least} to {self.most}"
+            )
+
+
+def _is_path(path: object) -> bool:
+    return isinstance(path, str | os.PathLike) and path != "" and "\0" not in str(path)
+
+
+def _is_secret(secret: object) -> bool:
+    if isinstance(secret, bytes):
+        return len(secret) == SECRET_BYTES
+    # If the text of a secret counted as a path, the error about the missing file would show it.
+    return _is_path(secret) and not re.fullmatch(r"[0-9a-fA-F\s]{64,}", str(secret))
+
+
+def _is_id(node: object) -> bool:
+    return isinstance(node, int) and not isinstance(node, bool) and 0 < node <= MAX_ID
+
+
+def _number(default: N, bounds: Bounds) -> N:
+    return field(default=default, metadata={"bounds": bounds})
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,71 +98,70 @@ class Options:
     Invalid values, and combinations that cannot work, raise :exc:`ConfigError`.
     """
 
-    window: int = 8
-    """Number of instances that the master proposes at the same time, 1 to 64."""
-    batch_bytes: int = 1 << 20
+    window: int = _number(8, Bounds(1, 64))
+    """Number of instances that the master proposes at the same time."""
+    batch_bytes: int = _number(1 << 20, Bounds(1, 16 << 20, "bytes"))
     """Largest total size of the values in one instance. A larger value gets an instance of its own."""
-    batch_values: int = 4096
+    batch_values: int = _number(4096, Bounds(1, 1 << 20))
     """Largest number of values in one instance."""
-    heartbeat: float = 0.05
+    heartbeat: float = _number(0.05, Bounds(0.001, 20, "seconds"))
     """Time between two heartbeats while this node is the master. The other nodes adapt to it."""
-    election_timeout: float = 0.3
+    election_timeout: float = _number(0.3, Bounds(0.01, 60, "seconds"))
     """If a node receives no message from a master for a random time, it asks for an election. The random time is
     between ``election_timeout`` and twice ``election_timeout``. This option must be at least three times
     ``heartbeat``. If the master has a longer ``heartbeat``, this node waits longer."""
-    priority: int = 1
+    priority: int = _number(1, Bounds(0, 1000))
     """Nodes with a higher priority are preferred as the master. If a node with a higher priority stays caught up for
     some time, the master hands over to it. This time is four times ``election_timeout`` at first, and longer after
     repeated hand-overs. 0: this node votes, but never becomes the master."""
-    stuck_limit: float = 10.0
+    stuck_limit: float = _number(10.0, Bounds(0.1, 3600, "seconds"))
     """A master gives up the mastership if new chosen values wait for its Python code for longer than this time."""
-    max_value: int = 10 << 20
-    """Largest size of a value that is proposed at this node, at most 64 MiB. Larger values are refused with
-    ``ValueTooLarge``. The node learns larger values of other nodes, whatever this option says."""
-    segment_bytes: int = 64 << 20
+    max_value: int = _number(10 << 20, Bounds(1, 64 << 20, "bytes"))
+    """Largest size of a value that is proposed at this node. Larger values are refused with ``ValueTooLarge``.
+    The node learns larger values of other nodes, whatever this option says."""
+    segment_bytes: int = _number(64 << 20, Bounds(64 << 10, 1 << 30, "bytes"))
     """Length up to which the segments of the log grow, a multiple of 4096. Segments begin shorter and grow with the log.
     A larger value gets a longer segment."""
     direct_io: bool = True
     """Write the log with ``O_DIRECT|O_DSYNC`` if the file system allows it. Otherwise ``fdatasync`` is used."""
-    spin: float = 0.0
-    """After a write of the log, the native thread polls for this many seconds before it sleeps, at most 0.01. This saves the
+    spin: float = _number(0.0, Bounds(0, 0.01, "seconds"))
+    """After a write of the log, the native thread polls for this many seconds before it sleeps. This saves the
     time to wake it, but keeps a core busy while values arrive. Try 0.001 if the machine has a core to spare."""
-    max_wait: float = 1.0
+    max_wait: float = _number(1.0, Bounds(0, 60, "seconds"))
     """Limit for the expected waiting time of a new proposal. If the node expects a longer wait, it refuses the proposal
     at once with ``Overloaded``. The error contains the expected time. 0: no limit."""
-    max_pending: int = 16384
+    max_pending: int = _number(16384, Bounds(1, 65534))
     """Largest number of proposals that are under way at this node. Further proposals are refused with
     ``Overloaded``."""
-    max_pending_bytes: int = 128 << 20
+    max_pending_bytes: int = _number(128 << 20, Bounds(1, 1 << 40, "bytes"))
     """Largest total size of the proposals that are under way at this node. Further proposals are refused with
     ``Overloaded``."""
-    log_budget: int = 1 << 30
+    log_budget: int = _number(1 << 30, Bounds(1, 1 << 50, "bytes"))
     """Planned size of the log, at least four times ``segment_bytes`` and four times the largest value. When the log
     reaches about half of this size, the node makes a checkpoint. It then deletes the part of the log that the checkpoint
     covers. If a checkpoint takes long or fails, the log exceeds this size as long as the disk has room. On a small
     volume, the planned size is at most half of the room that is left."""
-    log_hold: int = 10_000
+    log_hold: int = _number(10_000, Bounds(0, 1 << 50))
     """Number of instances that stay in the log although a checkpoint covers them. Nodes that return after a short
     absence learn these instances from the log. The kept instances take at most a quarter of ``log_budget``."""
     quarantine: bool = True
     """Repair a damaged log when the node starts. The node moves the damaged log to ``quarantine/``, joins the cluster
     again as a new incarnation, and fetches its data from the other nodes. If this option is False, or if there are no
     other nodes, a node with a damaged log refuses to start."""
-    checkpoint_instances: int = 0
+    checkpoint_instances: int = _number(0, Bounds(0, 1 << 50))
     """Number of instances after which a checkpoint is made, even if the log is small. 0: only the size of the log
     decides."""
-    checkpoint_seconds: float = 0.0
+    checkpoint_seconds: float = _number(0.0, Bounds(0, 10**9, "seconds"))
     """Time after which a checkpoint is made if anything was applied, even if the log is small. 0: only the size of the
     log decides."""
-    checkpoints_kept: int = 2
-    """Number of checkpoints that stay on disk, at least 1. The older checkpoints are used if the newest one is
-    damaged."""
-    checkpoint_rate: int = 0
+    checkpoints_kept: int = _number(2, Bounds(1, 1000))
+    """Number of checkpoints that stay on disk. The older checkpoints are used if the newest one is damaged."""
+    checkpoint_rate: int = _number(0, Bounds(64 << 10, 1 << 50, "bytes per second", or_zero=True))
     """Largest speed for writing a checkpoint, in bytes per second. With a limit, writing a checkpoint slows down the
     writes to the log less. 0: no limit."""
-    fetch_rate: int = 0
+    fetch_rate: int = _number(0, Bounds(64 << 10, 1 << 50, "bytes per second", or_zero=True))
     """Largest speed for fetching a checkpoint from another node, in bytes per second. 0: no limit."""
-    scrub_rate: int = 4 << 20
+    scrub_rate: int = _number(4 << 20, Bounds(0, 1 << 50, "bytes per second"))
     """The node regularly reads its log and checkpoints again, to find damage early. This option is the reading speed in
     bytes per second. 0: the node does not read them again."""
     heal_divergence: bool = True
@@ -173,40 +215,18 @@ class Options:
     """
 
     def __post_init__(self) -> None:
-        def check(name: str, low: float, high: float, unit: str = "") -> None:
-            value = getattr(self, name)
-            if isinstance(value, bool) or not isinstance(value, int | float) or not low <= value <= high:
-                raise ConfigError(f"option {name}={value!r} is out of range: give a number{unit} from {low} to {high}")
-
-        def check_rate(name: str) -> None:
-            if getattr(self, name) != 0:  # no limit
-                check(name, 64 << 10, 1 << 50, " of bytes per second")
-
-        check("window", 1, 64)
-        check("batch_bytes", 1, 16 << 20)
-        check("batch_values", 1, 1 << 20)
-        check("heartbeat", 0.001, 20, " of seconds")
-        check("election_timeout", 0.01, 60, " of seconds")
-        check("priority", 0, 1000)
-        check("stuck_limit", 0.1, 3600, " of seconds")
-        check("max_value", 1, 64 << 20)
-        check("segment_bytes", 64 << 10, 1 << 30)
-        check("spin", 0, 0.01, " of seconds")
-        check("max_wait", 0, 60, " of seconds")
-        check("max_pending", 1, 65534)
-        check("max_pending_bytes", 1, 1 << 40)
-        largest = max(self.batch_bytes, self.max_value) + (68 << 10)  # with the segment's header and other records
-        check("log_budget", 4 * max(self.segment_bytes, largest), 1 << 50)
-        check("log_hold", 0, 1 << 50)
-        check("checkpoint_instances", 0, 1 << 50)
-        check("checkpoint_seconds", 0, 10**9)
-        check("checkpoints_kept", 1, 1000)
-        check_rate("checkpoint_rate")
-        check_rate("fetch_rate")
-        check("scrub_rate", 0, 1 << 50)
         for option in fields(self):
-            if isinstance(option.default, bool) and not isinstance(value := getattr(self, option.name), bool):
+            value = getattr(self, option.name)
+            if "bounds" in option.metadata:
+                option.metadata["bounds"].check(option.name, value)
+            elif isinstance(option.default, bool) and not isinstance(value, bool):
                 raise ConfigError(f"option {option.name}={value!r} must be True or False")
+        largest = max(self.batch_bytes, self.max_value) + (68 << 10)  # with the segment's header and other records
+        if self.log_budget < (least := 4 * max(self.segment_bytes, largest)):
+            raise ConfigError(
+                f"option log_budget={self.log_budget} is less than four segments or four of the largest values: give a "
+                f"number from {least} on"
+            )
         if self.tls is not None and not _is_path(self.tls):
             raise ConfigError(f"option tls={self.tls!r} must be the path of a folder that `paxos certs` has made")
         if self.secret is not None and not _is_secret(self.secret):  # this message must not show the value
@@ -255,8 +275,15 @@ class Options:
         return cls(**options)
 
 
+#: Other modules take the default and the bounds of an option from here.
+DEFAULTS: Final = Options()
+BOUNDS: Final[dict[str, Bounds]] = {
+    option.name: option.metadata["bounds"] for option in fields(Options) if option.metadata
+}
+
+
 class NodeOptions(TypedDict, total=False):
-    """The keyword arguments of ``Node.open`` and ``SyncNode.open``. :class:`Options` explains them."""
+    """The keyword arguments of ``Node.open`` and ``SyncNode.open``, for type checkers. :class:`Options` explains them."""
 
     window: int
     batch_bytes: int
@@ -432,21 +459,6 @@ def own_name_known(node_id: int, cluster: Mapping[int, str], bind: str | None, s
             )  # fmt: skip
         return False
     return True
-
-
-def _is_path(path: object) -> bool:
-    return isinstance(path, str | os.PathLike) and path != "" and "\0" not in str(path)
-
-
-def _is_secret(secret: object) -> bool:
-    if isinstance(secret, bytes):
-        return len(secret) == SECRET_BYTES
-    # If the text of a secret counted as a path, the error about the missing file would show it.
-    return _is_path(secret) and not re.fullmatch(r"[0-9a-fA-F\s]{64,}", str(secret))
-
-
-def _is_id(node: object) -> bool:
-    return isinstance(node, int) and not isinstance(node, bool) and 0 < node <= MAX_ID
 
 
 def member_id(node_id: int) -> int:

@@ -19,8 +19,9 @@ from rich.table import Table
 import paxos
 from paxos.children import RUN_MODULE, environment
 from paxos.cli.bench_load import LoadOptions
-from paxos.cli.params import json_option
+from paxos.cli.params import json_option, window_option
 from paxos.cli.processes import cancel_on_sigterm, free_ports
+from paxos.config import DEFAULTS
 
 #: Time limit for each step, in seconds. A step that contains the warm-up or the measurement gets more time.
 STEP: Final = 20.0
@@ -245,7 +246,7 @@ Examples:
 )
 @click.option("--clients", type=click.IntRange(1, 100_000), default=1, show_default=True,
               help="Number of clients. Each has one call under way.")  # fmt: skip
-@click.option("--value-size", type=click.IntRange(0, 10 << 20), default=100, show_default=True,
+@click.option("--value-size", type=click.IntRange(0, DEFAULTS.max_value), default=100, show_default=True,
               help="Size of a value in bytes.")  # fmt: skip
 @click.option("--seconds", type=click.FloatRange(0.1, 3600), default=5.0, show_default=True,
               help="Length of the measurement.")  # fmt: skip
@@ -258,8 +259,7 @@ Examples:
 )
 @click.option("--batch", type=click.IntRange(1, 100_000), default=1, show_default=True,
               help="Number of values in one call. With more than 1, the clients call propose_many.")  # fmt: skip
-@click.option("--window", type=click.IntRange(1, 64), default=8, show_default=True,
-              help="Number of instances that are proposed at the same time.")  # fmt: skip
+@window_option
 @click.option("--groups", type=click.IntRange(0, 10_000), default=0, metavar="N",
               help="Spread the clients over N groups, led by all nodes.  [default: only the first group]")  # fmt: skip
 @click.option("--loop", type=click.Choice(["asyncio", "uvloop"]), default="asyncio", show_default=True,

@@ -9,7 +9,7 @@ from typing import Any
 import click
 
 from paxos import ConfigError, parse_address
-from paxos.config import MAX_ID
+from paxos.config import BOUNDS, DEFAULTS, MAX_ID
 
 
 def parse_cluster(text: str) -> dict[int, str]:
@@ -58,4 +58,7 @@ def parsed(parse: Callable[[Any], object]) -> Callable[[click.Context, click.Par
 
 
 node_id = click.IntRange(1, MAX_ID)
+window_option = click.option("--window", type=click.IntRange(int(BOUNDS["window"].least), int(BOUNDS["window"].most)),
+                             default=DEFAULTS.window, show_default=True,
+                             help="Number of instances that are proposed at the same time.")  # fmt: skip
 json_option = click.option("--json", "as_json", is_flag=True, help="Print only one JSON object.")

@@ -22,12 +22,12 @@ import paxos
 from paxos import parse_address
 from paxos.children import open_standard_streams
 from paxos.cli.output import Output
-from paxos.cli.params import check_address, node_id, parse_cluster, parse_nodes, parsed
-from paxos.config import address_text, own_name_known, reachable_from
+from paxos.cli.params import check_address, node_id, parse_cluster, parse_nodes, parsed, window_option
+from paxos.config import DEFAULTS, address_text, own_name_known, reachable_from
 from paxos.kv import Access, KvServer, KvStateMachine, offer_memory
 from paxos.kv.cluster import offer_address
 from paxos.kv.groups import KIND, key_groups, number_of_groups, wait_for_masters
-from paxos.kv.server import MAX_CLIENTS, MAX_VALUE
+from paxos.kv.server import MAX_CLIENTS
 
 logger = logging.getLogger("paxos")
 
@@ -52,26 +52,19 @@ class ServeOptions:
     node_id: int
     cluster: dict[int, str]
     bind: str | None
-    tls: Path | None
-    secret: Path | None
-    insecure: bool
     data: Path
     resp: tuple[str, int]
     timeout: float
-    window: int
     groups: int
     """The number of groups that have the keys. The log of an existing cluster has its own number, which counts."""
     reads: paxos.Consistency
     lease: float | None
-    require_mount: str | None
     when_removed: str
-    follow: tuple[int, ...] | None
     options: dict[str, Any]
-    """Further options of the node; see :class:`paxos.Options`."""
+    """The options of the node; see :class:`paxos.Options`."""
     log_level: str
     until_stdin_ends: bool
     access: Access = field(default_factory=Access)
-    metrics: str | None = None
 
 
 def listen(address: tuple[str, int]) -> socket.socket:
@@ -206,15 +199,8 @@ async def _run(
                 node_id=options.node_id,
                 cluster=options.cluster,
                 bind=options.bind,
-                tls=options.tls,
-                secret=options.secret,
-                insecure=options.insecure,
                 state_machine=KvStateMachine,
                 kinds={KIND: KvStateMachine},
-                window=options.window,
-                metrics=options.metrics,
-                follow=options.follow or (),
-                require_mount=options.require_mount,
                 on_alarm=on_alarm,
                 **options.options,
             )
@@ -286,7 +272,7 @@ async def _serve(
 
     Calls ``on_groups`` if the cluster has its keys in several groups, and ``--groups`` does not say so.
     """
-    max_value = options.options.get("max_value", MAX_VALUE)
+    max_value = options.options.get("max_value", DEFAULTS.max_value)
     server = KvServer(
         node,
         timeout=options.timeout,
@@ -470,13 +456,7 @@ Example, on each of three machines with its own --id:
               help="With --resp-tls: Redis clients need a certificate from an authority in this file.")  # fmt: skip
 @click.option("--timeout", type=click.FloatRange(0.001, 600), default=5.0, show_default=True,
               help="Seconds until a command that is not finished gets an error.")  # fmt: skip
-@click.option(
-    "--window",
-    type=click.IntRange(1, 64),
-    default=8,
-    show_default=True,
-    help="Number of instances that are proposed at the same time.",
-)
+@window_option
 @click.option("--groups", type=click.IntRange(1, 1024), default=1, show_default=True, metavar="N",
               help="Spread the keys of a new cluster over N groups. Each has its own master, so large values delay fewer "
               "keys. Commands and transactions with several keys then need keys with the same {tag}. An existing cluster "
@@ -517,6 +497,9 @@ def command(**given: Any) -> None:
     Redis clients can use any node. A write is acknowledged after it is on the disks of a majority.
     """
     files = {name: given.pop(f"resp_{name}") for name in ("password_file", "acl_file", "tls", "client_ca")}
+    # A command-line option with the name of a node option sets that option.
+    of_node = {option.name: given.pop(option.name, None) for option in fields(paxos.Options)}
+    given["options"] |= {name: value for name, value in of_node.items() if value is not None}
     options = ServeOptions(**given, access=Access(**files))
     if options.node_id not in options.cluster:
         named = ", ".join(map(str, options.cluster))

@@ -15,6 +15,7 @@ from collections.abc import Collection, Sequence
 from typing import TYPE_CHECKING, Any, Final, cast
 
 from paxos import ConfigError, Consistency, PaxosError
+from paxos.config import DEFAULTS
 from paxos.kv.access import Access
 from paxos.kv.connection import Clients, Connection
 from paxos.kv.groups import group_of
@@ -31,9 +32,6 @@ if TYPE_CHECKING:  # a process that only makes snapshots of the state machine ne
 
 logger = logging.getLogger("paxos")
 
-#: Default limit for the encoded size of one command, in bytes. The node's own ``max_value`` must not be smaller.
-MAX_VALUE: Final = 10 * 1024 * 1024
-
 #: Default limit for the number of clients.
 MAX_CLIENTS: Final = 10_000
 
@@ -45,7 +43,8 @@ class KvServer:
 
     :param timeout: seconds after which a command is answered with an error.
     :param max_value: size limit of one command, in bytes. A larger command is answered with an error. If a command
-        exceeds the limit by more than 512 KiB, the server closes the connection.
+        exceeds the limit by more than 512 KiB, the server closes the connection. The node's own ``max_value`` must not be
+        smaller.
     :param max_clients: largest number of connections at the same time.
     :param client_memory: largest number of bytes that all clients hold together, in unfinished and unanswered commands
         and in answers that they have not taken. Default: an eighth of the memory of this machine or container.
@@ -59,7 +58,7 @@ class KvServer:
         node: Node,
         *,
         timeout: float = 5.0,
-        max_value: int = MAX_VALUE,
+        max_value: int = DEFAULTS.max_value,
         max_clients: int = MAX_CLIENTS,
         client_memory: int | None = None,
         reads: Consistency = "linearizable",

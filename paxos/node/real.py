@@ -18,7 +18,7 @@ from paxos.checkpoints.mirror import refuse_in_child
 from paxos.checkpoints.policy import CheckpointPolicy
 from paxos.checkpoints.same_code import loaded_code
 from paxos.children import open_standard_streams
-from paxos.config import Options, address_text, engine_options, parse_address, parse_cluster, unprotected
+from paxos.config import BOUNDS, Options, address_text, engine_options, parse_address, parse_cluster, unprotected
 from paxos.engine._node_base import NodeBase
 from paxos.errors import ConfigError
 from paxos.group.own_thread import WorkerThreads
@@ -36,7 +36,7 @@ from paxos.tasks.background import Background, Threads
 __all__ = ["open_node"]
 
 #: Size of the segment that the largest value of any node needs, in bytes.
-LARGEST_FILE: Final = 67_239_936
+LARGEST_FILE: Final = int(BOUNDS["max_value"].most) + (128 << 10)
 
 
 def open_node(

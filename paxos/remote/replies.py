@@ -9,6 +9,7 @@ from __future__ import annotations
 from typing import Final
 
 from paxos import errors
+from paxos.config import BOUNDS
 from paxos.errors import Overloaded, PaxosError
 
 __all__ = ["LARGEST", "VERSION", "decode_error", "encode"]
@@ -16,7 +17,7 @@ __all__ = ["LARGEST", "VERSION", "decode_error", "encode"]
 #: Version of the calls in :mod:`paxos.remote.server`. A client sends it first.
 VERSION: Final = 2
 #: Largest total size of the values in one call, in bytes. It is the largest ``max_value`` that a node may have.
-LARGEST: Final = 64 << 20
+LARGEST: Final = int(BOUNDS["max_value"].most)
 
 _ERRORS: Final[dict[str, type[Exception]]] = {
     **{name: getattr(errors, name) for name in errors.__all__ if name != "PartialOutcome"},

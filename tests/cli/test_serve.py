@@ -147,8 +147,8 @@ def test_serve_builds_its_state_again_after_a_value_was_skipped(
     peer, resp = free_ports(2)
     options = serve.ServeOptions(
         node_id=1, cluster={1: f"127.0.0.1:{peer}"}, bind=None, data=tmp_path / "1", resp=("127.0.0.1", resp),
-        timeout=5.0, window=8, groups=1, reads="linearizable", lease=None, require_mount=None, when_removed="exit", follow=None,
-        options={}, log_level="info", until_stdin_ends=False, tls=None, secret=None, insecure=False,
+        timeout=5.0, groups=1, reads="linearizable", lease=None, when_removed="exit",
+        options={}, log_level="info", until_stdin_ends=False,
     )  # fmt: skip
 
     async def body() -> None:
