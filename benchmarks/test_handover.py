@@ -19,7 +19,7 @@ import pytest
 
 import paxos
 from harness.report import Report
-from paxos.cli.demo_load import Load
+from paxos.cli.demo import Load
 from paxos.cli.processes import NodeProcess, free_ports
 from paxos.cli.resp_client import RespClient
 

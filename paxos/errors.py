@@ -8,6 +8,8 @@ The type of an error tells whether the proposal was executed:
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 __all__ = [
     "BackupFailed",
     "CheckpointFailed",
@@ -217,3 +219,14 @@ class CheckpointFailed(PaxosError):
 
 class BackupFailed(PaxosError):
     """A backup could not be made, for the reason in the message. The node continues."""
+
+
+def group_title(name: str) -> str:
+    """Returns the words for a group in a message."""
+    return f"group {name!r}" if name else "the first group"
+
+
+def listed(texts: Sequence[str], separator: str = ", ") -> str:
+    """Joins texts for a message. A long list would hide the advice, so the result only counts the texts after the tenth."""
+    more = [f"and {len(texts) - 10} more"] if len(texts) > 10 else []
+    return separator.join([*texts[:10], *more])

@@ -13,13 +13,13 @@ from typing import Annotated, Final, Literal, TypeVar
 import msgspec
 
 from paxos.checkpoints.manifest import MAX_MANIFEST, Manifest
-from paxos.errors import DamagedBackup, DamagedCheckpoint
+from paxos.errors import DamagedBackup, DamagedCheckpoint, group_title
 from paxos.log.disk_formats import unknown_version
 from paxos.protocol._codec import checksum
 from paxos.status import BackupInfo
 from paxos.system.group_table import MAX_GROUPS, MAX_NAME
 
-__all__ = ["END", "MAGIC", "BackupHead", "BackupReader", "Framer", "GroupHead", "Section", "group_text"]
+__all__ = ["END", "MAGIC", "BackupHead", "BackupReader", "Framer", "GroupHead", "Section"]
 
 T = TypeVar("T")
 
@@ -63,11 +63,6 @@ class Section:
     head: GroupHead
     manifest: Manifest | None
     pieces: Iterator[tuple[int, int, bytes]]
-
-
-def group_text(name: str) -> str:
-    """Returns the words for a group in messages."""
-    return f"group {name!r}" if name else "the first group"
 
 
 class Framer:
@@ -148,7 +143,7 @@ class BackupReader:
         )
 
     def _manifest(self, name: str) -> Manifest:
-        body = self._record(f"the manifest of {group_text(name)}", MAX_MANIFEST)
+        body = self._record(f"the manifest of {group_title(name)}", MAX_MANIFEST)
         try:
             manifest = Manifest.decode(body, "the manifest")
         except DamagedCheckpoint as error:
@@ -163,7 +158,7 @@ class BackupReader:
         done, total = 0, manifest.stored
         for index, entry in enumerate(manifest.entries):
             file = f"file {entry.path!r}" if entry.path else "the snapshot"
-            what = f"{file} of state machine {entry.machine} in {group_text(name)}"
+            what = f"{file} of state machine {entry.machine} in {group_title(name)}"
             whole = 0
             for piece, crc in enumerate(entry.pieces):
                 data = self._record(what, entry.piece_size(piece))

@@ -51,7 +51,7 @@ from paxos.log._files import Files
 from paxos.log._logreader import LogReader
 from paxos.log._reserve import with_reserve
 from paxos.machine.statemachine import StateMachineFactory, make_machines
-from paxos.system.group_table import GroupTable
+from paxos.system.group_table import GroupTable, files_of_group
 from paxos.system.machines import Machines
 from paxos.system.skip_list import SkipList
 
@@ -110,7 +110,7 @@ class MirrorJob:
     def files(self, folder: DataDir) -> Files:
         """Returns the checkpoint files of the group."""
         files = folder.files()
-        return files.part(f"g{self.group}-") if self.group else files
+        return files_of_group(files, self.group)
 
 
 # -- whether a mirror is possible

@@ -25,37 +25,6 @@ from paxos.offline import save_backup
 SHOWN: Final = 20
 
 
-def back_up(at: Target, file: str, partial: bool, rate: float | None, timeout: float, as_json: bool) -> None:
-    """Fetches a backup, and prints what it holds. If the backup goes to stdout, prints to stderr."""
-    to = sys.stdout.buffer if file == "-" else file
-    words = ["BEGIN", "PARTIAL"] if partial else ["BEGIN"]
-    part, asked = io.BytesIO(), 0.0
-
-    async def fetch() -> io.BytesIO:
-        return io.BytesIO(await ask(client, at, "BACKUP", *words, timeout=timeout))
-
-    def read(size: int) -> bytes:
-        nonlocal part, asked, words
-        if data := part.read(size):
-            return data
-        if rate is not None:
-            time.sleep(max(asked + part.tell() / (rate * 1e6) - time.monotonic(), 0))
-            asked = time.monotonic()
-        part, words = runner.run(fetch()), ["NEXT"]
-        progress("the node makes a checkpoint", 1, 1)
-        return part.read(size)
-
-    with exit_on_sigterm(), asyncio.Runner() as runner, showing_progress() as progress:
-        client, _ = runner.run(connect_node(at))
-        with closing(client):
-            progress("the node makes a checkpoint", 0, 1)
-            try:
-                info = save_backup(read, to, progress)
-            except OSError as error:
-                raise BackupFailed(f"stdout: {error.strerror}. The backup is incomplete") from error
-    print_backup("stdout" if file == "-" else file, info, as_json, err=file == "-")
-
-
 def print_backup(name: str, info: BackupInfo, as_json: bool, err: bool = False) -> None:
     """Prints what a verified backup holds. ``err``: print to stderr."""
     if as_json:
@@ -101,4 +70,30 @@ def command(file: str, at: Target, partial: bool, rate: float | None, timeout: f
     """
     if file == "-" and sys.stdout.isatty():
         raise click.UsageError("stdout is a terminal: name a file, or use a pipe")
-    back_up(at, file, partial, rate, timeout, as_json)
+    to = sys.stdout.buffer if file == "-" else file
+    words = ["BEGIN", "PARTIAL"] if partial else ["BEGIN"]
+    part, asked = io.BytesIO(), 0.0
+
+    async def fetch() -> io.BytesIO:
+        return io.BytesIO(await ask(client, at, "BACKUP", *words, timeout=timeout))
+
+    def read(size: int) -> bytes:
+        nonlocal part, asked, words
+        if data := part.read(size):
+            return data
+        if rate is not None:
+            time.sleep(max(asked + part.tell() / (rate * 1e6) - time.monotonic(), 0))
+            asked = time.monotonic()
+        part, words = runner.run(fetch()), ["NEXT"]
+        progress("the node makes a checkpoint", 1, 1)
+        return part.read(size)
+
+    with exit_on_sigterm(), asyncio.Runner() as runner, showing_progress() as progress:
+        client, _ = runner.run(connect_node(at))
+        with closing(client):
+            progress("the node makes a checkpoint", 0, 1)
+            try:
+                info = save_backup(read, to, progress)
+            except OSError as error:
+                raise BackupFailed(f"stdout: {error.strerror}. The backup is incomplete") from error
+    print_backup("stdout" if file == "-" else file, info, as_json, err=file == "-")

@@ -11,8 +11,8 @@ import click
 from paxos.cli.params import json_option, parsed
 from paxos.cli.resp_client import as_dict, request
 from paxos.cli.target import Target, login_options
+from paxos.errors import group_title
 from paxos.remote.addresses import parse_endpoint
-from paxos.remote.operators import group_title
 
 #: Without ``--json``, the command names at most this number of groups.
 SHOWN: Final = 20

@@ -6,6 +6,7 @@ import asyncio
 import hashlib
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection
+from contextlib import closing
 from functools import partial
 from typing import Final
 
@@ -15,6 +16,7 @@ from paxos import parse_address
 from paxos.cli.params import parsed
 from paxos.cli.resp_client import ReplyError, RequestFailed, RespClient, connect, request
 from paxos.cli.target import Target, login_options
+from paxos.errors import listed
 
 #: Number of keys that are copied at the same time, each with its own connections.
 _WORKERS: Final = 200
@@ -24,9 +26,6 @@ _PIECE: Final = 1 << 16
 _ELEMENTS: Final = 1000
 #: Time limit for a command, in seconds. KEYS may take long.
 _WITHIN: Final = 60.0
-#: The largest number of keys that an error names.
-_NAMED: Final = 10
-
 #: A function that handles one key, with the clients of the old and the new service.
 _Do = Callable[[RespClient, RespClient, bytes], Awaitable[None]]
 
@@ -53,11 +52,10 @@ async def run(old: Target, new: Target) -> None:
         # Perhaps only the master has changed. So find out whether a client has written.
         differ = await _differences(old, new)
         if differ or await _state(old) != after:
-            named = ": " + ", ".join([repr(key[:100]) for key in differ[:_NAMED]]) if differ else ""
+            named = ": " + listed([repr(key[:100]) for key in differ]) if differ else ""
             raise RequestFailed(
-                f"clients have written while the keys were copied, and {len(differ)} keys differ{named}"
-                f"{', …' if len(differ) > _NAMED else ''}. Stop all clients, start a new, empty service, and repeat the "
-                "command with its address"
+                f"clients have written while the keys were copied, and {len(differ)} keys differ{named}. Stop all "
+                "clients, start a new, empty service, and repeat the command with its address"
             )
     click.echo(f"copied {len(keys)} keys from {old} to {new}")
 
@@ -116,16 +114,9 @@ async def _keys(at: Target, prefix: bytes = b"") -> list[bytes]:
 
 async def _work(old: Target, new: Target, keys: deque[bytes], do: _Do) -> None:
     """Calls ``do`` for one key after the other until none is left."""
-    source = await connect(old)
-    try:
-        target = await connect(new)
-        try:
-            while keys:
-                await do(source, target, keys.popleft())
-        finally:
-            target.close()
-    finally:
-        source.close()
+    with closing(await connect(old)) as source, closing(await connect(new)) as target:
+        while keys:
+            await do(source, target, keys.popleft())
 
 
 async def _write(target: RespClient, expected: object, command: str, key: bytes, *words: str | bytes) -> None:

@@ -6,6 +6,7 @@ import json
 import struct
 from collections.abc import Iterator
 from dataclasses import asdict, dataclass
+from itertools import islice
 from pathlib import Path
 from typing import Any, Final
 
@@ -13,7 +14,17 @@ import click
 
 from paxos import DamagedLog
 from paxos.cli.files import refusing, showing_progress
-from paxos.offline import WITH_INSTANCE, Record, Segment, StoppedNode, System, Value, newest_checkpoint, value_checksum
+from paxos.offline import (
+    TYPES,
+    WITH_INSTANCE,
+    Record,
+    Segment,
+    StoppedNode,
+    System,
+    Value,
+    newest_checkpoint,
+    value_checksum,
+)
 
 #: Without ``--hex``, the command prints at most this number of bytes of each value.
 SHOWN: Final = 60
@@ -197,16 +208,10 @@ def _wanted(options: LogOptions, record: Record) -> bool:
 
 
 def _records(node: StoppedNode, options: LogOptions) -> None:
-    left = options.limit
     if options.types == ("write",):
         _writes(node, options)
         return
-    for record in node.records():
-        if left == 0:
-            return
-        if not _wanted(options, record):
-            continue
-        left = None if left is None else left - 1
+    for record in islice((record for record in node.records() if _wanted(options, record)), options.limit):
         segment, offset = node.place(record.position)
         told = record.fields()
         fields: dict[str, Any] = {"kind": "record", "segment": segment, "offset": offset, "type": record.type,
@@ -222,17 +227,12 @@ def _records(node: StoppedNode, options: LogOptions) -> None:
 
 
 def _writes(node: StoppedNode, options: LogOptions) -> None:
-    left = options.limit
-    for number in node.numbers():
-        for write in node.writes(number):
-            if left == 0:
-                return
-            left = None if left is None else left - 1
-            told = asdict(write)
-            line = f"{number}:{write.offset}  write  restart_count={write.restart_count} length={write.length}"
-            line += f" records={write.records}"
-            line += " ends the segment" if write.ends else ""
-            _out(options, {"kind": "record", "type": "write", "segment": number} | told, line)
+    writes = ((number, write) for number in node.numbers() for write in node.writes(number))
+    for number, write in islice(writes, options.limit):
+        line = f"{number}:{write.offset}  write  restart_count={write.restart_count} length={write.length}"
+        line += f" records={write.records}"
+        line += " ends the segment" if write.ends else ""
+        _out(options, {"kind": "record", "type": "write", "segment": number} | asdict(write), line)
 
 
 def _word(what: object) -> str:
@@ -319,11 +319,6 @@ def _printable(data: bytes) -> str:
     return text + (" …" if len(data) > SHOWN else "")
 
 
-RECORD_TYPES = [
-    "write", "identity", "formation", "formed", "promise", "accept", "learn", "watermark", "base", "starts", "dropped",
-]  # fmt: skip
-
-
 @click.command(
     "log",
     epilog="""\b
@@ -349,7 +344,7 @@ Examples:
     type=click.IntRange(min=0),
     help="With --records: only records about this instance and earlier ones.",
 )
-@click.option("--type", "types", type=click.Choice(RECORD_TYPES), multiple=True,
+@click.option("--type", "types", type=click.Choice(list(TYPES.values())), multiple=True,
               help="With --records: only records of this type. You may repeat this. write: show the writes to the log "
               "instead of single records.")  # fmt: skip
 @click.option("--limit", type=click.IntRange(min=1), help="With --records: the largest number of records to print.")

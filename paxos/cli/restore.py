@@ -14,27 +14,6 @@ from paxos.cli.params import json_option, parse_cluster, parsed
 from paxos.offline import restore
 
 
-def bring_back(files: tuple[str, ...], cluster: dict[int, str], to: Path, accept_loss: bool, as_json: bool) -> None:
-    """Makes the new cluster, and prints the next steps."""
-    backups = [sys.stdin.buffer if file == "-" else file for file in files]
-    with exit_on_sigterm(), refusing(), showing_progress() as progress:
-        made = restore(*backups, to=to, nodes=list(cluster), accept_loss=accept_loss, progress=progress)
-    if as_json:
-        click.echo(json.dumps(asdict(made)))
-        return
-    click.echo(f"A new cluster was made, signature {made.signature}:")
-    for node, path in made.directories.items():
-        click.echo(f"  node {node} at {cluster[node]}: {path}")
-    if made.lost_groups:
-        click.echo(f"LOST groups: {', '.join(map(repr, made.lost_groups))}", err=True)
-    addresses = ",".join(f"{node}={address}" for node, address in cluster.items())
-    click.echo(
-        "Move each directory to its machine. Never copy one twice. Then start your program on it, or:\n"
-        f"  paxos serve --id ID --cluster {addresses} --data DIRECTORY --resp HOST:PORT\n"
-        "Add --secret FILE or --tls DIR. A backup has no secret and no certificates: `paxos certs` makes new ones."
-    )
-
-
 @click.command(
     "restore",
     epilog="""\b
@@ -67,4 +46,20 @@ def command(files: tuple[str, ...], cluster: dict[int, str], to: Path, accept_lo
     """
     if "-" in files and (sys.stdin.isatty() or files.count("-") > 1):
         raise click.UsageError("- stands for one backup in a pipe: use a pipe, or name a file")
-    bring_back(files, cluster, to, accept_loss, as_json)
+    backups = [sys.stdin.buffer if file == "-" else file for file in files]
+    with exit_on_sigterm(), refusing(), showing_progress() as progress:
+        made = restore(*backups, to=to, nodes=list(cluster), accept_loss=accept_loss, progress=progress)
+    if as_json:
+        click.echo(json.dumps(asdict(made)))
+        return
+    click.echo(f"A new cluster was made, signature {made.signature}:")
+    for node, path in made.directories.items():
+        click.echo(f"  node {node} at {cluster[node]}: {path}")
+    if made.lost_groups:
+        click.echo(f"LOST groups: {', '.join(map(repr, made.lost_groups))}", err=True)
+    addresses = ",".join(f"{node}={address}" for node, address in cluster.items())
+    click.echo(
+        "Move each directory to its machine. Never copy one twice. Then start your program on it, or:\n"
+        f"  paxos serve --id ID --cluster {addresses} --data DIRECTORY --resp HOST:PORT\n"
+        "Add --secret FILE or --tls DIR. A backup has no secret and no certificates: `paxos certs` makes new ones."
+    )

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import errno
 import logging
 import os
 import resource
@@ -28,6 +27,7 @@ from paxos.kv import Access, KvServer, KvStateMachine, offer_memory
 from paxos.kv.cluster import offer_address
 from paxos.kv.groups import KIND, key_groups, number_of_groups, wait_for_masters
 from paxos.kv.server import MAX_CLIENTS
+from paxos.remote.listener import listen
 
 logger = logging.getLogger("paxos")
 
@@ -65,24 +65,6 @@ class ServeOptions:
     log_level: str
     until_stdin_ends: bool
     access: Access = field(default_factory=Access)
-
-
-def listen(address: tuple[str, int]) -> socket.socket:
-    """Returns a socket that listens on the address of ``--resp``. Raises ConfigError, which says what to do."""
-    host, port = address
-    try:
-        found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
-        family, where = found[0][0], found[0][4]
-        both = family == socket.AF_INET6 and socket.has_dualstack_ipv6()
-        return socket.create_server(where, family=family, dualstack_ipv6=both)
-    except OSError as error:
-        way_out = {
-            errno.EADDRINUSE: "the port is in use; stop the process that has it, or give another port",
-            errno.EADDRNOTAVAIL: "the address is not one of this machine",
-            errno.EACCES: "no permission for this port; use one above 1023",
-        }
-        why = way_out.get(error.errno or 0, f"cannot listen: {error.strerror}")
-        raise paxos.ConfigError(f"--resp {host}:{port}: {why}") from None
 
 
 def same_port(options: ServeOptions) -> bool:
@@ -190,7 +172,7 @@ async def _run(
             return options
         waited += 1
     # Listen first. If the port is in use, the error must come before any change in the data directory.
-    sock = listen(options.resp)
+    sock = listen(options.resp, "--resp")
     try:
         options.access.protect(sock)
         opening = asyncio.create_task(

@@ -20,6 +20,7 @@ from paxos.cli.params import json_option, parsed
 from paxos.testing import campaign, parallel_seeds, timeline
 from paxos.testing.campaign import Outcome, Plan
 from paxos.testing.faults import GROUPS, KINDS
+from paxos.testing.settings import parse_keep
 
 
 @dataclass(frozen=True)
@@ -276,15 +277,6 @@ def parse_faults(text: str) -> tuple[str, ...]:
             raise ValueError(f"there is no fault {name!r}. Use all, none, or some of: {known}")
         kinds += groups[name]
     return tuple(dict.fromkeys(kinds))
-
-
-def parse_keep(text: str) -> tuple[int, ...]:
-    """Parses the numbers of the faults to keep, or ``none``."""
-    if text == "none":
-        return ()
-    if not all(part.isdecimal() for part in text.split(",")):
-        raise ValueError(f"{text!r} is not a list of fault numbers, such as 3,7,9, or none")
-    return tuple(sorted({int(part) for part in text.split(",")}))
 
 
 @click.command(

@@ -7,9 +7,7 @@ who reaches the port could use up the descriptors and the memory of the node.
 from __future__ import annotations
 
 import asyncio
-import errno
 import os
-import socket
 import time
 from http import HTTPStatus
 from typing import Any, Final
@@ -17,13 +15,12 @@ from typing import Any, Final
 from prometheus_client import CollectorRegistry, ProcessCollector, generate_latest
 
 from paxos.config import parse_address
-from paxos.errors import ConfigError
 from paxos.logs import logger
 from paxos.metrics.collector import Collector
 from paxos.metrics.health import Health
 from paxos.node.runtime import RUNTIMES
 from paxos.remote.addresses import give_up
-from paxos.remote.listener import Listener
+from paxos.remote.listener import Listener, listen
 from paxos.remote.loop_thread import LoopThread
 
 __all__ = ["MetricsServer"]
@@ -46,7 +43,7 @@ class MetricsServer:
     """Listens at once, so that a node counts as healthy during a long recovery. Raises ConfigError if it cannot listen."""
 
     def __init__(self, address: str, node_id: int) -> None:
-        self._socket = _listen(address)
+        self._socket = listen(parse_address(address), "the node cannot serve metrics at")
         self._node: object | None = None
         self._registry = CollectorRegistry()
         ProcessCollector(registry=self._registry)
@@ -142,20 +139,6 @@ class _Connection(asyncio.Protocol):
         )
         self._transport.write(head.encode() + (b"" if words[:1] == [b"HEAD"] else body))
         self._transport.close()
-
-
-def _listen(address: str) -> socket.socket:
-    try:
-        family, _, _, _, where = socket.getaddrinfo(*parse_address(address), type=socket.SOCK_STREAM)[0]
-        both = family == socket.AF_INET6 and socket.has_dualstack_ipv6()
-        return socket.create_server(where, family=family, dualstack_ipv6=both)
-    except (OSError, UnicodeError) as error:
-        why = {
-            errno.EADDRINUSE: "the port is in use. Give each node a port of its own",
-            errno.EADDRNOTAVAIL: "this machine has no such address. Use one of its own, or 0.0.0.0 for all",
-            errno.EACCES: "this user has no permission for the port. Use one above 1023",
-        }.get(getattr(error, "errno", 0), f"{error}. Correct the address")
-        raise ConfigError(f"the node cannot serve metrics at {address}: {why}") from error
 
 
 def _after_fork() -> None:

@@ -17,11 +17,20 @@ from typing import Any, Final, TypeVar
 import msgspec
 from typing_extensions import Buffer
 
-from paxos.checkpoints.backup_format import END, MAGIC, BackupHead, Framer, GroupHead, group_text
+from paxos.checkpoints.backup_format import END, MAGIC, BackupHead, Framer, GroupHead
 from paxos.checkpoints.files import MANIFEST, file_name, read_manifest
 from paxos.checkpoints.manifest import Manifest
 from paxos.checkpoints.snapshot import table_in
-from paxos.errors import BackupFailed, DamagedCheckpoint, NodeClosed, NotAvailable, PaxosError, UnknownGroup
+from paxos.errors import (
+    BackupFailed,
+    DamagedCheckpoint,
+    NodeClosed,
+    NotAvailable,
+    PaxosError,
+    UnknownGroup,
+    group_title,
+    listed,
+)
 from paxos.group.group import Group
 from paxos.node.groups import Groups
 from paxos.system.group_table import GroupRow
@@ -32,8 +41,6 @@ T = TypeVar("T")
 
 #: Seconds within which a group must find its master and catch up, by default.
 CATCH_UP: Final = 30.0
-#: An error names at most this number of groups.
-_NAMED: Final = 5
 _PARTIAL: Final = (
     "Use a node that has all groups. Or make partial backups at several nodes (--partial, partial=True), and restore "
     "them together"
@@ -141,9 +148,8 @@ class _Taking:
         """Raises BackupFailed if this node lacks groups, so that the caller need not wait for a useless copy."""
         node, rows = self._groups.first.node_id, self._groups.table.rows.copy().values()
         if away := [row for row in rows if not row.everywhere and node not in row.hosts]:
-            named = ", ".join(f"{row.name!r} is on the nodes {list(row.hosts)}" for row in away[:_NAMED])
-            more = ", …" if len(away) > _NAMED else ""
-            raise BackupFailed(f"node {node} lacks {len(away)} of {len(rows)} groups: {named}{more}. {_PARTIAL}")
+            named = listed([f"{row.name!r} is on the nodes {list(row.hosts)}" for row in away])
+            raise BackupFailed(f"node {node} lacks {len(away)} of {len(rows)} groups: {named}. {_PARTIAL}")
 
     def _left_out(self, row: GroupRow, error: PaxosError) -> GroupHead:
         """Returns the record for a group without a checkpoint. Raises an error if the backup cannot do without it."""
@@ -167,7 +173,7 @@ class _Taking:
                 f"no majority has confirmed within {self._timeout:g} s that this node has all values. Try again, or try "
                 "another node"
             )
-            raise BackupFailed(f"no backup of {group_text(group.name)}: {why}") from error
+            raise BackupFailed(f"no backup of {group_title(group.name)}: {why}") from error
 
     def _checkpoint(self, group: Group) -> Manifest:
         """Returns a checkpoint with all acknowledged values. The node keeps it until the next call."""
@@ -182,7 +188,7 @@ class _Taking:
                     raise group.state.gone() from None  # perhaps only the group has ended
                 except Exception as error:  # snapshot() may raise any exception
                     why = error if isinstance(error, PaxosError) else repr(error)
-                    raise BackupFailed(f"a backup needs a checkpoint of {group_text(group.name)}: {why}") from error
+                    raise BackupFailed(f"a backup needs a checkpoint of {group_title(group.name)}: {why}") from error
             self._pins.enter_context(store.pinned(range(instance, instance + 1)))
         return self._read(group, instance, partial(read_manifest, store.files, file_name(instance, MANIFEST)))
 
@@ -205,7 +211,7 @@ class _Taking:
                 group.tasks.background.soon(partial(group.checkpoints.spoiled, instance, str(error)))
             why = group.state.gone() if group.closed else error
             raise BackupFailed(
-                f"node {group.node_id} cannot read its checkpoint of {group_text(group.name)}: {why}. Try again, or try "
+                f"node {group.node_id} cannot read its checkpoint of {group_title(group.name)}: {why}. Try again, or try "
                 "another node"
             ) from error
 

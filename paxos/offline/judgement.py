@@ -259,6 +259,14 @@ class _Known:
     before: list[int]
     as_of: int
 
+    @classmethod
+    def decode(cls, data: bytes, trusted: bool, chosen: int) -> _Known:
+        """Raises struct.error or ValueError for invalid bytes."""
+        found = membership_fields(data)
+        return cls(
+            trusted, found["version"], chosen, found["members"], found["in_force"], found["before"], found["as_of"]
+        )
+
 
 @dataclass(frozen=True, slots=True)
 class _Voters:
@@ -356,10 +364,7 @@ class Judgement:
     def _tables(self) -> Iterator[_Known]:
         """Yields all memberships in the logs and checkpoints."""
         if self._first is not None:
-            fields = membership_fields(self._first)
-            yield _Known(
-                True, fields["version"], 0, fields["members"], fields["in_force"], fields["before"], fields["as_of"]
-            )
+            yield _Known.decode(self._first, True, 0)
         for survivor in self.survivors:
             system, trusted = survivor.system, survivor.state != "distrusted"
             if system.formed:
@@ -369,11 +374,7 @@ class Judgement:
                 )  # fmt: skip
             for checkpoint in survivor.checkpoints:
                 with suppress(struct.error, ValueError):
-                    fields = membership_fields(checkpoint.manifest.membership)
-                    yield _Known(
-                        trusted, fields["version"], checkpoint.manifest.instance, fields["members"], fields["in_force"],
-                        fields["before"], fields["as_of"],
-                    )  # fmt: skip
+                    yield _Known.decode(checkpoint.manifest.membership, trusted, checkpoint.manifest.instance)
 
     def _electorates(self, known: _Known) -> list[_Voters]:
         """Returns all possible sets of voters. The cluster may have continued with any of them."""

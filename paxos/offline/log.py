@@ -14,9 +14,11 @@ from typing_extensions import Buffer
 from paxos.engine._replay import Replay
 from paxos.errors import ConfigError
 from paxos.log._data_dir import DataDir, StoppedDataDir
+from paxos.log._files import Files
 from paxos.log._recovery import Recovered, recover
 from paxos.offline.records import Record, formation_fields, incarnation_text, membership_fields
 from paxos.protocol._codec import checksum
+from paxos.system.group_table import files_of_group
 
 __all__ = ["Place", "Progress", "Segment", "StoppedNode", "System", "Write"]
 
@@ -179,6 +181,13 @@ class StoppedNode:
         """The bytes of a segment. Call ``read()`` first."""
         return memoryview(self._views[number])
 
+    def checkpoint_files(self, group: int = 0) -> Files | None:
+        """The files of a group in ``checkpoints/``. None if the data directory lacks this folder."""
+        try:
+            return files_of_group(self.folder.files(), group)
+        except FileNotFoundError:
+            return None
+
     def read(self, progress: Progress = silent) -> Recovered:
         """Reads the whole log, and recovers it in memory as the node does when it starts. Returns the result."""
         if self._found is None:
@@ -257,12 +266,10 @@ class StoppedNode:
         """Converts the position of a record to (segment, offset)."""
         return divmod(position, self.read().segment_size)
 
-    def records(self, progress: Progress = silent) -> Iterator[Record]:
+    def records(self) -> Iterator[Record]:
         """The records in log order, up to the end of the log or the first damage."""
         found = self.read()
         for index in range(found.legible):
-            if index % 4096 == 0:
-                progress("reading the records", index, found.legible)
             yield Record(*found.record(index))
 
     def groups(self) -> list[int]:

@@ -27,7 +27,7 @@ from typing import Any, Final
 from paxos.checkpoints.checkpoint import CheckpointStore
 from paxos.checkpoints.manifest import PIECE, PLAIN, Entry, Manifest
 from paxos.checkpoints.snapshot import TABLE_FILE
-from paxos.config import MAX_ID
+from paxos.config import MAX_ID, MAX_MEMBERS
 from paxos.errors import ConfigError, DirectoryInUse, RecoveryRefused, StorageError
 from paxos.log._data_dir import sync_directory
 from paxos.log._files import Files
@@ -53,7 +53,7 @@ from paxos.offline.recover import Recovery
 from paxos.offline.survivors import Checkpoint
 from paxos.offline.verify import verify
 from paxos.protocol._codec import checksum
-from paxos.system.group_table import GroupRow, GroupTable
+from paxos.system.group_table import GroupRow, GroupTable, files_of_group
 from paxos.system.records import SKIPS, SYSTEM, CreateGroup, DropGroup, KnownKinds, NodeLeaving, TableRecord
 from paxos.system.skip_list import SkipList, ValueId, skipped_by
 
@@ -65,7 +65,6 @@ MARKER: Final = "paxos-recover"
 REPORT: Final = "recovered.json"
 FLUSH: Final = 1 << 20
 _SKIPS: Final = SKIPS.to_bytes(4, "little")
-MAX_MEMBERS: Final = 31
 FORMATION, FORMED, PROMISE, LEARN, WATERMARK, BASE, DROPPED = 3, 4, 5, 7, 8, 9, 11
 #: The largest number of records about groups in one instance.
 RECORDS: Final = 256
@@ -429,7 +428,7 @@ class _Maker:
         the log, and never sees the BASE record.
         """
         more = mastership_values(kept.mastership, kept.lease) + more
-        places = [log.files().part(f"g{group}-") if group else log.files() for log in logs.values()]
+        places = [files_of_group(log.files(), group) for log in logs.values()]
         chain = self._copy_checkpoint(kept, places, membership, table)
         first, end = kept.source.manifest.instance if kept.source else 0, kept.end
         # Every log needs a BASE record, even a log that begins at instance 0. This record contains the members and the

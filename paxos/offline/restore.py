@@ -24,7 +24,7 @@ from paxos.checkpoints.checkpoint import CheckpointStore
 from paxos.checkpoints.files import PieceFile, StreamReader
 from paxos.checkpoints.manifest import Entry, Manifest
 from paxos.checkpoints.snapshot import TABLE_FILE, table_in
-from paxos.errors import ConfigError, DamagedBackup, RecoveryRefused, StorageError
+from paxos.errors import ConfigError, DamagedBackup, RecoveryRefused, StorageError, listed
 from paxos.log._data_dir import DataDir, segment_number
 from paxos.log._files import Files
 from paxos.offline.judgement import beyond_lost_nodes
@@ -44,8 +44,6 @@ Backup = str | os.PathLike[str] | BinaryIO
 _LIMITS: Final = {"instance": 1 << 55, "version": (1 << 31) - 1, "mastership": 1 << 62, "lease_ns": 60 * 10**9 + 1}
 #: The table of groups has at most this size in bytes, and this size for each group in addition.
 _TABLE, _ROW = 4 << 20, 4 << 10
-#: An error names at most this number of groups.
-_NAMED: Final = 10
 
 
 def verify_backup(backup: Backup, progress: Progress = silent) -> BackupInfo:
@@ -110,10 +108,9 @@ def _has_log(directory: Path) -> bool:
 
 
 def _groups_missing(lost: list[GroupRow]) -> RecoveryRefused:
-    named = ", ".join(f"{row.name!r} (on the nodes {list(row.voters)})" for row in lost[:_NAMED])
-    more = f" and {len(lost) - _NAMED} more" if len(lost) > _NAMED else ""
+    named = listed([f"{row.name!r} (on the nodes {list(row.voters)})" for row in lost])
     return RecoveryRefused(
-        f"the new cluster would lack these groups: {named}{more}. Also name backups of the nodes that have them. If none "
+        f"the new cluster would lack these groups: {named}. Also name backups of the nodes that have them. If none "
         "exist, accept the loss (--accept-loss)"
     )
 

@@ -272,10 +272,8 @@ class Survivor:
             self.state = "not formed"
 
     def _names(self) -> list[str]:
-        try:
-            return [] if self.quarantined else self.log.folder.files().names()
-        except FileNotFoundError:
-            return []
+        files = None if self.quarantined else self.log.checkpoint_files()
+        return [] if files is None else files.names()
 
     def _walk(self, progress: Progress) -> None:
         # Each other group begins with a BASE record.
@@ -313,14 +311,8 @@ class Survivor:
 
     def _read_checkpoint_folder(self) -> None:
         """Finds the checkpoints. If the node's values are marked as wrong from some instance on, drops these values."""
-        if self.quarantined:
+        if self.quarantined or (files := self.log.checkpoint_files(self.group)) is None:
             return
-        try:
-            files = self.log.folder.files()
-        except FileNotFoundError:
-            return
-        if self.group:
-            files = files.part(f"g{self.group}-")
         if kept := [name for name in files.names() if name.startswith(FILE)]:
             raise RecoveryRefused(
                 f"{self.path}: the file checkpoints/{f'g{self.group}-' if self.group else ''}{kept[0]} has values that a failed "

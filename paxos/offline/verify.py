@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import re
-from contextlib import closing, suppress
+from contextlib import closing
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
@@ -116,17 +116,15 @@ def verify(directory: str | os.PathLike[str] | DataDir, progress: Progress = sil
 def _groups(node: StoppedNode, report: Report) -> list[int]:
     """Returns the ids of all groups that have records or files."""
     groups = {0, *(node.groups() if report.node is not None else ())}
-    with suppress(FileNotFoundError):
-        groups.update(map(group_of_file, node.folder.files().names()))
+    if (files := node.checkpoint_files()) is not None:
+        groups.update(map(group_of_file, files.names()))
     return sorted(groups)
 
 
 def newest_checkpoint(node: StoppedNode, group: int = 0) -> int | None:
     """Returns the instance of the newest checkpoint of a group with an undamaged manifest, or None. Does not read the data
     of the checkpoint."""
-    try:
-        files = node.folder.files().part(f"g{group}-") if group else node.folder.files()
-    except FileNotFoundError:
+    if (files := node.checkpoint_files(group)) is None:
         return None
     return next((manifest.instance for manifest in CheckpointStore(files).list()), None)
 
@@ -267,18 +265,14 @@ class _CheckpointsCheck:
         self.bad: dict[int, list[tuple[str, int | None, str]]] = {}
 
     def check(self) -> None:
-        try:
-            files = self.node.folder.files()
-        except FileNotFoundError:
+        if (files := self.node.checkpoint_files(self.group)) is None:
             self._report_missing()
             return
-        if self.group:
-            files = files.part(f"g{self.group}-")
-            if self.report.node is not None and self.node.has_dropped(self.group):
-                for name in sorted(files.names()):
-                    what = f"{self._size(files, name)} bytes of a group that was dropped"
-                    self.report.find(f"{self.place}{name}", None, "left over", what, "Removed after the next start.")
-                return
+        if self.group and self.report.node is not None and self.node.has_dropped(self.group):
+            for name in sorted(files.names()):
+                what = f"{self._size(files, name)} bytes of a group that was dropped"
+                self.report.find(f"{self.place}{name}", None, "left over", what, "Removed after the next start.")
+            return
         self._check_unapplied(files)
         store = CheckpointStore(files)
         there = store.list()

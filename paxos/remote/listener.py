@@ -7,13 +7,17 @@ many open files, they log thousands of lines.
 from __future__ import annotations
 
 import asyncio
+import errno
 import logging
 import socket
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
-__all__ = ["Listener"]
+from paxos.config import address_text
+from paxos.errors import ConfigError
+
+__all__ = ["Listener", "listen"]
 
 logger = logging.getLogger("paxos")
 
@@ -28,6 +32,24 @@ _PAUSE: Final = 1.0
 _SILENT: Final = 300
 _ASK_EVERY: Final = 60
 _ASK_TIMES: Final = 3
+
+
+def listen(address: tuple[str, int], purpose: str) -> socket.socket:
+    """Returns a socket that listens on an address. Raises ConfigError, which begins with ``purpose`` and says what to do."""
+    host, port = address
+    try:
+        found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
+        family, where = found[0][0], found[0][4]
+        both = family == socket.AF_INET6 and socket.has_dualstack_ipv6()
+        return socket.create_server(where, family=family, dualstack_ipv6=both)
+    except (OSError, UnicodeError) as error:
+        way_out = {
+            errno.EADDRINUSE: "the port is in use; stop the process that has it, or give another port",
+            errno.EADDRNOTAVAIL: "the address is not one of this machine; use one of its own, or 0.0.0.0 for all",
+            errno.EACCES: "no permission for this port; use one above 1023",
+        }
+        why = way_out.get(getattr(error, "errno", 0), f"cannot listen: {error}. Correct the address")
+        raise ConfigError(f"{purpose} {address_text(host, port)}: {why}") from error
 
 
 class Listener:

@@ -38,12 +38,14 @@ from paxos.errors import (
     PaxosError,
     UnknownGroup,
     VersionRefused,
+    group_title,
+    listed,
 )
 from paxos.members.membership import Members
 from paxos.remote.backups import BackupSender
 from paxos.status import GroupInfo, NodeStatus
 
-__all__ = ["COMMANDS", "LIMIT", "Operator", "PublicNode", "group_title", "kind_title", "status_fields"]
+__all__ = ["COMMANDS", "LIMIT", "Operator", "PublicNode", "kind_title", "status_fields"]
 
 #: Time limit for ``PAXOS.SKIP`` and ``PAXOS.UPGRADE``, in seconds.
 LIMIT: Final = 30.0
@@ -52,8 +54,6 @@ _TIMEOUT: Final = 10.0
 _LONGEST: Final = 86400.0
 #: Number of groups that one command asks for a checkpoint at the same time. One slow group then delays no other group.
 _AT_ONCE: Final = 4
-#: Largest number of groups that an error names.
-_NAMED: Final = 10
 _ANY: Final = 1 << 30
 
 Words: TypeAlias = Sequence[bytes]
@@ -175,16 +175,6 @@ def _group(node: PublicNode, name: str) -> PublicGroup:
     return node.group(name) if name else node
 
 
-def group_title(name: str) -> str:
-    """Returns the words for a group in a message."""
-    return f"group {name!r}" if name else "the first group"
-
-
-def _listed(texts: Sequence[str], separator: str) -> str:
-    more = [f"and {len(texts) - _NAMED} more"] if len(texts) > _NAMED else []
-    return separator.join([*texts[:_NAMED], *more])
-
-
 # ---- INFO ----
 
 #: The fields of :class:`paxos.NodeStatus` that ``INFO`` shows as they are, with the prefix ``paxos_``.
@@ -265,7 +255,7 @@ async def _checkpoint_all(node: PublicNode, groups: Sequence[GroupInfo]) -> dict
         reasons = [f"{group_title(name)}: {failed[name]}" for name in names if name in failed]
         raise CheckpointFailed(
             f"{len(made)} of the {len(made) + len(failed)} groups on this node have a checkpoint of their present state. "
-            f"The others have failed: {_listed(reasons, '; ')}"
+            f"The others have failed: {listed(reasons, '; ')}"
         )
     return {"groups": [made[name] for name in names if name in made], "elsewhere": elsewhere}
 
@@ -296,7 +286,7 @@ def _failed_group(node: PublicNode) -> str:
     failed = [info.name for info in node.groups() if _has_failed(node, info.name)]
     if len(failed) > 1:
         raise ConfigError(
-            f"several groups have failed on this node: {_listed([*map(repr, failed)], ', ')}. Nothing was skipped. Name "
+            f"several groups have failed on this node: {listed([*map(repr, failed)])}. Nothing was skipped. Name "
             "the group of the value with --group, as the alarm apply-failed does"
         )
     return failed[0] if failed else ""

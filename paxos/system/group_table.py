@@ -18,11 +18,12 @@ from typing import Final, Protocol
 import msgspec
 
 from paxos.errors import ConfigError
+from paxos.log._files import Files
 from paxos.machine.statemachine import SnapshotReader, SnapshotWriter
 from paxos.members.membership import VOTER, Row, Table
 from paxos.system import records as r
 
-__all__ = ["GroupAnswer", "GroupRow", "GroupTable", "TableListener", "checked_name", "group_of_file"]
+__all__ = ["GroupAnswer", "GroupRow", "GroupTable", "TableListener", "checked_name", "files_of_group", "group_of_file"]
 
 #: The version of the snapshot.
 VERSION: Final = 2
@@ -77,6 +78,11 @@ def checked_name(what: str, name: object) -> str:
     if (size := len(name.encode("utf-8", "surrogatepass"))) > MAX_NAME:
         raise ConfigError(f"{what} {name[:20]!r}...: its name has {size} bytes; at most {MAX_NAME} are possible")
     return name
+
+
+def files_of_group(files: Files, group: int) -> Files:
+    """Returns the part of ``checkpoints/`` that belongs to a group."""
+    return files.part(f"g{group}-") if group else files
 
 
 def group_of_file(name: str) -> int:

@@ -425,11 +425,6 @@ class Attempts:
         self._error: BaseException | None = None  # the error of the newest attempt
         self._unknown: OutcomeUnknown | None = None  # the newest error that leaves the outcome open
 
-    @property
-    def uncertain(self) -> bool:
-        """Whether an earlier attempt may have been executed."""
-        return self._unknown is not None
-
     def __aiter__(self) -> Self:
         return self
 

@@ -57,9 +57,7 @@ def pytest_configure(config: pytest.Config) -> None:
     try:
         numbers = None if keep is None else parse_keep(keep)
     except ValueError as error:
-        raise pytest.UsageError(
-            f"--paxos-keep {keep}: give the numbers of faults, as in 0,3, or none ({error})"
-        ) from error
+        raise pytest.UsageError(f"--paxos-keep {keep}: give the numbers of faults, as in 0,3, or none") from error
     config.stash[SETTINGS] = Settings(seed=seed, seeds=seeds, keep=numbers, trace=option("--paxos-trace"))
 
 

@@ -35,10 +35,10 @@ current: Final[ContextVar[Settings]] = ContextVar("paxos.testing.settings", defa
 
 
 def parse_keep(text: str) -> tuple[int, ...]:
-    """Parses numbers separated by commas, or "none". Raises ValueError."""
-    if text.strip() == "none":
+    """Parses the numbers of the faults to keep, or ``none``. Raises ValueError."""
+    parts = [part.strip() for part in text.split(",")]
+    if parts == ["none"]:
         return ()
-    numbers = tuple(int(part) for part in text.split(","))
-    if min(numbers) < 0:
-        raise ValueError(f"{min(numbers)} is below 0")
-    return numbers
+    if not all(part.isdecimal() for part in parts):
+        raise ValueError(f"{text!r} is not a list of fault numbers, such as 3,7,9, or none")
+    return tuple(sorted({int(part) for part in parts}))

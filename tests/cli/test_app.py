@@ -10,7 +10,7 @@ import pytest
 import paxos
 from paxos.cli import main
 from paxos.cli.params import parse_cluster
-from paxos.cli.serve import listen
+from paxos.remote.listener import listen
 
 GOOD = ["serve", "--id", "1", "--cluster", "1=127.0.0.1:1", "--data", "nowhere"]
 
@@ -107,7 +107,7 @@ def test_the_error_names_a_listen_address_that_is_in_use(tmp_path: Path, capsys:
 def test_an_address_of_another_machine_is_refused() -> None:
     # 192.0.2.0/24 is reserved for documentation, so no machine has an address in it.
     with pytest.raises(paxos.ConfigError, match="is not one of this machine"):
-        listen(("192.0.2.1", 1))
+        listen(("192.0.2.1", 1), "--resp")
 
 
 def test_demo_refuses_a_directory_that_is_not_empty(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:

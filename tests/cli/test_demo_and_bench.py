@@ -15,8 +15,7 @@ import paxos
 from kv_fakes import FakeNode
 from paxos.cli.bench import BenchFailed, summarise
 from paxos.cli.bench_load import TIMED, LoadOptions, percentile, run_load
-from paxos.cli.demo import nodes_table
-from paxos.cli.demo_load import Load
+from paxos.cli.demo import Load, nodes_table
 from paxos.cli.processes import free_ports
 from paxos.cli.resp_client import ReplyError, RespClient
 from paxos.kv import KvServer

@@ -17,10 +17,11 @@ from typing import Any
 import pytest
 
 from paxos.cli.app import run
-from paxos.cli.sim import parse_faults, parse_keep, parse_seeds
+from paxos.cli.sim import parse_faults, parse_seeds
 from paxos.testing import campaign, parallel_seeds
 from paxos.testing.campaign import Outcome, Plan
 from paxos.testing.faults import GROUPS, KINDS, Fault
+from paxos.testing.settings import parse_keep
 
 
 def sim(capsys: pytest.CaptureFixture[str], *arguments: str) -> tuple[int, str, str]:
