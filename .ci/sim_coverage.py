@@ -36,7 +36,6 @@ BESIDE = ["effects", "chosen_cache", "round"]
 TESTS = "an entrance for tests and tools in Python: the engine and the simulator call the C functions"
 EXCLUDED: dict[str, dict[str, str]] = {
     "codec": dict.fromkeys(("checksum", "check_frame"), TESTS),
-    "store": {"PositionIndex": TESTS},
     "segments": dict.fromkeys(("LogStore.__enter__", "LogStore.__exit__"), TESTS),
 }
 EXCLUDED["segments"]["LogStore._run_preparer"] = EXCLUDED.setdefault("segment_pool", {})["pool_prepare"] = (

@@ -80,7 +80,7 @@ def _campaign(options: SimOptions) -> bool:
             options.plan, options.seeds.start, options.seeds.stop, options.jobs or parallel_seeds.cores()
         )
     stopped = False
-    with _progress(options, len(options.seeds)) as step, contextlib.closing(lots):  # type: ignore[type-var]
+    with _progress(len(options.seeds)) as step, contextlib.closing(lots):  # type: ignore[type-var]
         try:
             for lot in lots:
                 played += lot.seeds
@@ -112,7 +112,7 @@ def _campaign(options: SimOptions) -> bool:
 
 
 @contextlib.contextmanager
-def _progress(options: SimOptions, seeds: int) -> Iterator[Any]:
+def _progress(seeds: int) -> Iterator[Any]:
     """Shows a progress bar on stderr, if stderr is a terminal. Yields the function that updates the bar."""
     console = Console(stderr=True)
     columns = (TextColumn("seeds"), BarColumn(), MofNCompleteColumn(), TimeRemainingColumn(),

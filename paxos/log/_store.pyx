@@ -11,7 +11,7 @@ from libc.string cimport memcpy, memmove, memset
 
 from paxos.log._disk cimport DISK_DIRECT, DISK_WRITE
 from paxos.log._log cimport (
-    LOG_END, RECORD_HEAD, WRITE_HEAD, log_aligned, log_append, log_begin, log_blocks, log_close_write, log_crc_right,
+    LOG_END, RECORD_HEAD, log_append, log_begin, log_close_write, log_crc_right,
     log_counts, log_fits, log_known, log_least, log_seed, log_segment_header, log_writer_at, log_written,
 )
 from paxos.log._segment_pool cimport (
@@ -465,28 +465,3 @@ cdef uint64_t highs_at(const Highs *x, uint64_t segment) noexcept nogil:
 cdef void highs_free(Highs *x) noexcept nogil:
     free(x.highs)
     memset(x, 0, sizeof(Highs))
-
-
-cdef class PositionIndex:
-    """Maps instances to the positions of their records, for tests. Only one thread at a time may use an object."""
-    cdef Index index
-
-    def __dealloc__(self):
-        index_free(&self.index)
-
-    def set(self, uint64_t instance, uint64_t position):
-        """Sets the position of the record that holds the value of an instance."""
-        index_set(&self.index, instance, position)
-
-    def get(self, uint64_t instance):
-        """Returns the position of the record of an instance, or 0 if the position is not known."""
-        return index_get(&self.index, instance)
-
-    def trim(self, uint64_t first):
-        """Removes all instances below ``first``."""
-        index_trim(&self.index, first)
-
-    @property
-    def count(self):
-        """The number of instances from the first to the last one in the index. Gaps between them count, too."""
-        return self.index.count

@@ -18,7 +18,7 @@ import functools
 import logging
 from collections import deque
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Final, cast
+from typing import Any, Final, cast
 
 import msgspec
 
@@ -33,9 +33,6 @@ from paxos.remote.addresses import Endpoint, give_up
 from paxos.remote.listener import Listener
 from paxos.remote.operators import COMMANDS, Operator, PublicNode
 from paxos.remote.replies import LARGEST, VERSION, encode
-
-if TYPE_CHECKING:
-    pass
 
 __all__ = ["Server"]
 

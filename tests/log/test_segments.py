@@ -22,7 +22,7 @@ from paxos.errors import DamagedLog, DirectoryInUse, StorageError, WrongDirector
 from paxos.log._data_dir import segment_number
 from paxos.log._recovery import recover
 from paxos.log._segments import LogStore
-from paxos.log._store import PositionIndex
+from proof._position_index import PositionIndex
 from spares import wait_for_spares
 
 BLOCK = 4096
