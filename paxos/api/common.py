@@ -220,7 +220,7 @@ class AnyNode(AnyGroup):
         The backup begins with the first read. Reads wait for checkpoints, so they raise RuntimeError on the thread that
         applies values. For the parameters, and for the errors of reads, see :meth:`paxos.Node.backup`.
         """
-        self.status()  # raises an error in a forked child process
+        self._runtime.engine.ensure_process()
         return BackupStream(self._runtime.groups, partial, timeout, self._thread)
 
     def _change(

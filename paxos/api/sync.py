@@ -524,7 +524,7 @@ class SyncNode(SyncGroup, AnyNode):
             server, serving = self._server, self._serving
             if server is not None and serving is not None:
                 serving.run(server.stop())
-            self._engine.poke()
+            self._engine.group(0).poke()
             until = time.monotonic() + timeout
             self._thread.join(min(timeout, threading.TIMEOUT_MAX))
             if self._thread.is_alive():

@@ -13,7 +13,7 @@ from paxos.checkpoints.manifest import Manifest
 from paxos.checkpoints.mirror import Mirror, MirrorJob, OtherCode, obstacle
 from paxos.checkpoints.same_code import Code
 from paxos.checkpoints.snapshot import Cut, Writing
-from paxos.engine._node_base import NodeBase
+from paxos.engine._node_engine import GroupEngine
 from paxos.errors import CheckpointFailed
 from paxos.machine.statemachine import StateMachine, StateMachineFactory, has_files
 from paxos.tasks.background import Background
@@ -76,7 +76,7 @@ class Maker:
 
     def __init__(
         self,
-        engine: NodeBase,
+        engine: GroupEngine,
         store: CheckpointStore,
         background: Background,
         applied: AppliedState,
@@ -118,17 +118,17 @@ class Maker:
         if newest is not None:
             small = sum(entry.plain for entry in newest.entries) <= SMALL
         else:
-            small = self._group != 0 and status["commits"] <= FEW
+            small = self._group != 0 and status.commits <= FEW
         # A mirror restores the newest checkpoint, and then applies all later instances from the log. This is impossible
         # if some of these instances were deleted from the log.
-        cut_off = (newest.instance if newest is not None else 0) < status["first_kept"]
+        cut_off = (newest.instance if newest is not None else 0) < status.first_kept
         if self._factory is None or here or small or cut_off or (self._group and self._mirrored):
             self._make_here(cut, done)
             return
         mirror = self._mirror = Mirror(
             MirrorJob(
-                str(self._directory.parent if self._group else self._directory), status["node_id"],
-                status["incarnation"], cut, self._factory, self._rate, self._group, self._code,
+                str(self._directory.parent if self._group else self._directory), status.node_id,
+                status.incarnation, cut, self._factory, self._rate, self._group, self._code,
             )
         )  # fmt: skip
         self._mirrored.add(self._group)

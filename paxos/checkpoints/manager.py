@@ -30,7 +30,7 @@ from paxos.checkpoints.progress import HANGS, STALLS, Failures, Progress
 from paxos.checkpoints.snapshot import Cut, has_checkpoints, restore_machines
 from paxos.checkpoints.transfer import Fetch, Server
 from paxos.checkpoints.unapplied import Unapplied
-from paxos.engine._node_base import NodeBase
+from paxos.engine._node_engine import GroupEngine
 from paxos.errors import (
     CheckpointFailed,
     DamagedCheckpoint,
@@ -81,7 +81,7 @@ class CheckpointManager:
 
     def __init__(
         self,
-        engine: NodeBase,
+        engine: GroupEngine,
         store: CheckpointStore,
         peers: Peers,
         tasks: Tasks,
@@ -171,18 +171,18 @@ class CheckpointManager:
         ``last`` contains the result of ``last_applied()`` for each state machine. This method returns the manifest of
         the restored checkpoint, or None.
         """
-        formed, signature, first_kept, log_chosen = self._engine.found()
-        first_kept = self.unapplied.open(first_kept)
+        log = self._engine.recovered()
+        first_kept = self.unapplied.open(log.first_kept)
         self.store.clean()
         needed = min(last.values()) + 1 < first_kept
         chosen: Manifest | None = None
         damaged: list[tuple[int, str]] = []
         for manifest in self.store.list():
-            if formed and manifest.signature.hex() != signature:
+            if log.formed and manifest.signature.hex() != log.signature:
                 raise WrongDirectory(
                     f"the checkpoint of instance {manifest.instance} belongs to another cluster (signature "
-                    f"{manifest.signature.hex()}) than the log (signature {signature}): give this node its own data "
-                    "directory"
+                    f"{manifest.signature.hex()}) than the log (signature {log.signature}): give this node its own "
+                    "data directory"
                 )
             try:
                 self.store.verify_data(manifest)
@@ -205,10 +205,15 @@ class CheckpointManager:
             return None
         # Restoring a checkpoint is faster than replaying the whole log. But the restore is unnecessary if a state
         # machine stores its own state, and the log has all instances after that state.
-        if not needed and formed and chosen.instance <= log_chosen and any(instance >= 0 for instance in last.values()):
+        if (
+            not needed
+            and log.formed
+            and chosen.instance <= log.chosen
+            and any(instance >= 0 for instance in last.values())
+        ):
             return None
         self._restore(chosen, [id_ for id_, instance in last.items() if instance < chosen.instance - 1])
-        if not formed:
+        if not log.formed:
             self._foreign = chosen
         return chosen
 
@@ -220,7 +225,7 @@ class CheckpointManager:
 
         Call this method after the cluster was formed, or after this node has joined.
         """
-        signature = self._engine.status()["signature"]
+        signature = self._engine.node.signature()
         manifest, self._foreign = self._foreign, None
         if manifest is None:
             return
@@ -287,7 +292,7 @@ class CheckpointManager:
         deleted, before the volume is full.
         """
         try:
-            room = self._engine.log_room() // 2
+            room = self._engine.node.log_room() // 2
         except OSError:
             return self._policy.budget  # the next write to the volume reports the problem
         if room < self._policy.budget and not self._told_small:
@@ -303,37 +308,36 @@ class CheckpointManager:
 
         ``new`` is the number of instances that were applied after the last checkpoint.
         """
-        policy = self._policy
-        status = self._engine.status()
+        policy, node = self._policy, self._engine.node
         # The nodes make their checkpoints one after another, so that not all nodes are busy at once. The master is the
         # last, because a busy master delays all nodes.
-        nodes = sorted([status["node_id"], *status["peers"]])
-        rank = len(nodes) if status["master_id"] == status["node_id"] else nodes.index(status["node_id"])
+        nodes = sorted([node.node_id, *node.peers()])
+        rank = len(nodes) if self._engine.master_id() == node.node_id else nodes.index(node.node_id)
         late = 1 + rank / (2 * len(nodes))
         # The size of the log matters only if the log has grown since the last checkpoint. Otherwise a large log that is
         # kept for other nodes would cause one checkpoint after the other.
-        grown = status["log_bytes"] - self._made_at_bytes
+        grown = node.log_written() - self._made_at_bytes
         budget = self._budget()
         # All groups of a node share the log. The one that needs the oldest part of it makes its checkpoint next.
-        holds = status["holder"] in (None, status["group"])
+        holds = node.oldest_log_user() in (None, self._engine.id)
         return (
-            (holds and status["log_size"] * 2 >= budget * late and grown * 8 >= budget)
+            (holds and node.log_used() * 2 >= budget * late and grown * 8 >= budget)
             or 0 < policy.instances * late <= new
             or 0 < policy.seconds * late * 1e9 <= now - self._made_at
         )
 
     def _relieve(self, now: int) -> None:
         """Fetches a checkpoint if this group has stopped, but its old log takes the room that other groups need."""
-        status = self._engine.status()
         # If the group differs from other nodes, its log may be needed to find out who is right.
         if (
-            status["holder"] == status["group"]
+            self._engine.node.oldest_log_user() == self._engine.id
             and now >= self._make_again_at
             and not self._state.differs
             and self._due(now, 0)
         ):
             self._make_again_at = now + int(FETCH_AGAIN * 1e9)
-            self._get(lambda: status["chosen"])
+            chosen = self._engine.chosen()
+            self._get(lambda: chosen)
 
     def make(self, done: Made, *, here: bool = False) -> None:
         """Makes a checkpoint of the present state.
@@ -355,7 +359,7 @@ class CheckpointManager:
 
     def cover(self, manifest: Manifest) -> None:
         """Lets the engine delete the log that a checkpoint covers."""
-        self._engine.base(manifest.instance)
+        self._engine.trim_log_below(manifest.instance)
 
     def _begin(self, here: bool) -> None:
         here = here or bool(self._put_off)
@@ -364,7 +368,6 @@ class CheckpointManager:
             self._put_off = here
             return
         applied, chain = self._state.applied, self._state.chain
-        status = self._engine.status()
         if self._newest is not None and applied + 1 == self.newest and not self._state.stopped:
             self._settle(self._newest, None)  # nothing was applied since the newest checkpoint
             return
@@ -385,13 +388,13 @@ class CheckpointManager:
             return
         self._making = True
         self._given_up = False
-        self._made_at_bytes = status["log_bytes"]
+        self._made_at_bytes = self._engine.node.log_written()
         self._progress.begin(self._engine.now() / 1e9)
         # snapshot() may run on this thread and hang, so another thread must report that.
         returned = self._background.watch(HANGS, lambda: self.failures.add(BLOCKED))
         try:
             self._tell_engine()
-            cut = Cut(applied + 1, chain, bytes.fromhex(status["signature"]), membership)
+            cut = Cut(applied + 1, chain, bytes.fromhex(self._engine.node.signature()), membership)
             self._maker.make(cut, self._is_made, self._newest, here=here)
         except BaseException as error:  # snapshot() of the state machine may raise any exception
             self._is_made(None, error)
@@ -405,7 +408,7 @@ class CheckpointManager:
         if self._state.stopped:
             return "the state machine of this node has failed, perhaps in the middle of an instance"
         applied, chain = self._state.applied, self._state.chain
-        if applied < 0 or chain is None or not self._engine.status()["formed"]:
+        if applied < 0 or chain is None or not self._engine.node.formed():
             return "nothing has been applied since the start, so there is no state for a checkpoint"
         if self._state.contains_skipped(applied + 1):
             return "the node has not yet applied the instance that has decided to skip a value"
@@ -462,8 +465,8 @@ class CheckpointManager:
         budget = self._budget()
         needed = self._policy.budget + self.size
         wait = self._making and not stalls and self._free() < needed
-        short = wait and self._engine.log_used() * 4 >= budget * 3  # values will soon have to wait
-        self._engine.making(wait, short or stalls or self.failures.last is not None, budget)
+        short = wait and self._engine.node.log_used() * 4 >= budget * 3  # values will soon have to wait
+        self._engine.report_checkpoint(wait, short or stalls or self.failures.last is not None, budget)
 
     def _settle(self, manifest: Manifest | None, error: BaseException | None) -> None:
         waiting, self._waiting = self._waiting, []
@@ -480,10 +483,10 @@ class CheckpointManager:
         # Another node may be fetching an older checkpoint. That node will also need the instances after the older
         # checkpoint. So these instances stay in the log while the log is smaller than its budget.
         fetched = self._server.under_way(self._engine.now())
-        if fetched and self._engine.log_used() < self._budget():
-            self._engine.base(min(*fetched, manifest.instance))
+        if fetched and self._engine.node.log_used() < self._budget():
+            self._engine.trim_log_below(min(*fetched, manifest.instance))
         else:
-            self._engine.base(manifest.instance)
+            self._engine.trim_log_below(manifest.instance)
         # The new checkpoint may come from another node, and replace a damaged checkpoint of the same instance.
         damaged, self._damaged = [instance for instance in self._damaged if instance != manifest.instance], []
 
@@ -562,8 +565,7 @@ class CheckpointManager:
             return
 
         def needed() -> int:
-            status = self._engine.status()
-            return status["first_kept"] if self._hollow() else status["chosen"] + 1
+            return self._engine.first_kept() if self._needs_checkpoint() else self._engine.chosen() + 1
 
         self._get(needed)
 
@@ -573,17 +575,17 @@ class CheckpointManager:
             return
 
         def free() -> int:
-            return self._engine.log_room() - self._engine.log_used()
+            return self._engine.node.log_room() - self._engine.node.log_used()
 
         async def fetch() -> None:
             transfer = Fetch(self._peers, self._tasks, self.store, needed, free, self._policy.fetch_rate)
-            self._fetched(await transfer.run(sorted(self._engine.status()["peers"]), self._in_vain))
+            self._fetched(await transfer.run(sorted(self._engine.node.peers()), self._in_vain))
 
         self._fetch = self._tasks.start(fetch())
 
-    def _hollow(self) -> bool:
+    def _needs_checkpoint(self) -> bool:
         """Returns whether the next instance that the state machines need is missing in the log of this node."""
-        return self._state.applied + 1 < self._engine.status()["first_kept"]
+        return self._state.applied + 1 < self._engine.first_kept()
 
     def _fetched(self, manifest: Manifest | None) -> None:
         self._fetch = None
@@ -596,7 +598,7 @@ class CheckpointManager:
         if manifest is None:
             self._in_vain += 1
             if self._state.stopped:
-                if self._engine.log_used() >= self._budget():
+                if self._engine.node.log_used() >= self._budget():
                     self.unapplied.begin(self.newest)
                 return
             # No node has a useful checkpoint now. Ask the other nodes again later, if this node still needs a
@@ -605,7 +607,7 @@ class CheckpointManager:
             self._background.later(FETCH_AGAIN, self._again)
             return
         self._in_vain = 0
-        signature = self._engine.status()["signature"]
+        signature = self._engine.node.signature()
         if manifest.signature.hex() != signature:
             self._alarms.sound(
                 "checkpoint-foreign", "refused a fetched checkpoint of another cluster (instance %d)",
@@ -617,7 +619,7 @@ class CheckpointManager:
         # state.
         behind = [id_ for id_, instance in self._state.last().items() if instance < manifest.instance - 1]
         if self._state.stopped:  # the next start restores the checkpoint
-            self._made_at, self._made_at_bytes = self._engine.now(), self._engine.status()["log_bytes"]
+            self._made_at, self._made_at_bytes = self._engine.now(), self._engine.node.log_written()
             self.failures.clear()
         elif behind:
             try:
@@ -639,7 +641,7 @@ class CheckpointManager:
 
     def _again(self) -> None:
         self._behind = False
-        if not self._closed and self._hollow():
+        if not self._closed and self._needs_checkpoint():
             self.behind()
 
     # -- messages of other nodes
@@ -649,9 +651,8 @@ class CheckpointManager:
         self._server.withdraw()
 
     def _offer(self, node: int, question: AskOffer) -> None:
-        status = self._engine.status()
-        master = status["master_id"] == status["node_id"]
-        others = master and any(up for peer, up in status["peers"].items() if peer != node)
+        master = self._engine.master_id() == self._engine.node.node_id
+        others = master and any(up for peer, up in self._engine.node.peers().items() if peer != node)
         if (
             self._server.newest < question.needed <= self._state.applied + 1
             and (not others or question.number > MASTER_WAITS)

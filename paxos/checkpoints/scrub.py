@@ -22,7 +22,7 @@ from paxos.alarm import Alarms
 from paxos.checkpoints.checkpoint import CheckpointStore
 from paxos.checkpoints.manager import CheckpointManager
 from paxos.checkpoints.manifest import Manifest
-from paxos.engine._node_base import NodeBase
+from paxos.engine._node_engine import GroupEngine
 from paxos.errors import DamagedCheckpoint, DamagedLog
 from paxos.log._scrub import SegmentScrub
 from paxos.tasks.background import Background
@@ -49,7 +49,7 @@ class Scrub:
 
     def __init__(
         self,
-        engine: NodeBase,
+        engine: GroupEngine,
         store: CheckpointStore,
         background: Background,
         manager: CheckpointManager,
@@ -68,7 +68,7 @@ class Scrub:
         self._rate = rate
         self._alarms = alarms
         self._pause = pause
-        self._segment_bytes = engine.status()["segment_bytes"]
+        self._segment_bytes = engine.node.segment_bytes
         self._pass = self._everything()
         self._segment: SegmentScrub | None = None
         self._number = 0  # number of the segment that is being read
@@ -122,7 +122,7 @@ class Scrub:
         self._number = 0
         while (number := self._following()) is not None:
             self._number = number
-            segment = self._segment = self._engine.scrub(number)
+            segment = self._segment = self._engine.node.scrub(number)
             while self._segment is segment and (end := self._unread(segment)):
                 yield partial(segment.step, end, PIECE)
             segment.close()
@@ -140,14 +140,14 @@ class Scrub:
     def _following(self) -> int | None:
         """Returns the number of the next segment to read, or None. Skips a known damaged segment and all segments
         before it."""
-        oldest, current, _ = self._engine.log_span()
+        oldest, current, _ = self._engine.node.log_span()
         number = max(self._number + 1, oldest, self._dropping + 1)
         return number if number <= current else None
 
     def _unread(self, segment: SegmentScrub) -> int:
         """Returns the offset up to which the scrub can read the segment now. Returns 0 if the segment was read
         completely or was deleted."""
-        oldest, current, used = self._engine.log_span()
+        oldest, current, used = self._engine.node.log_span()
         if self._number < oldest or segment.ended:
             return 0
         end = used if self._number == current else self._segment_bytes
@@ -165,7 +165,7 @@ class Scrub:
 
     def _damaged_segment(self, error: DamagedLog) -> None:
         number, self._segment = self._number, None
-        if number < self._engine.log_span()[0]:
+        if number < self._engine.node.log_span()[0]:
             return  # the segment was deleted or reused meanwhile
         self.damage += 1
         self._alarms.sound(
@@ -176,7 +176,7 @@ class Scrub:
             error,
         )  # fmt: skip
         dropping, self._dropping = self._dropping, number
-        self._engine.drop(number)
+        self._engine.node.report_damaged_segment(number)
         if not dropping:
             self._heal()
 
@@ -184,7 +184,7 @@ class Scrub:
         """Makes a checkpoint, and deletes the log that it covers. Repeats this until the damaged segment is deleted."""
         if self._closed or self._keeper.stopped:
             return
-        if self._dropping < self._engine.log_span()[0]:
+        if self._dropping < self._engine.node.log_span()[0]:
             logger.warning("the damaged segment %d was deleted, so the log is whole again", self._dropping)
             self._dropping = 0
             return

@@ -19,7 +19,7 @@ from collections.abc import Iterator, Mapping
 from typing import Final
 
 from paxos.alarm import Alarms
-from paxos.engine._node_base import NodeBase
+from paxos.engine._node_engine import GroupEngine
 from paxos.errors import DamagedCheckpoint
 from paxos.log._files import File, Files
 from paxos.protocol._codec import checksum
@@ -117,7 +117,7 @@ class Unapplied:
         "_alarms", "_background", "_end", "_engine", "_file", "_files", "_first", "_moves", "_next", "_parts", "_there",
     )  # fmt: skip
 
-    def __init__(self, engine: NodeBase, files: Files, background: Background, alarms: Alarms) -> None:
+    def __init__(self, engine: GroupEngine, files: Files, background: Background, alarms: Alarms) -> None:
         self._engine = engine
         self._files = files
         self._background = background
@@ -137,7 +137,7 @@ class Unapplied:
         """Finds the files. Returns the first instance that the files or the log have. The log begins with
         ``first_kept``."""
         if any([name.startswith(FILE) for name in self._files.names()]):
-            self._there, damaged = unapplied_in(self._files, self._engine.status()["incarnation"])
+            self._there, damaged = unapplied_in(self._files, self._engine.node.incarnation)
             for name, error in damaged.items():
                 self._damaged(name, error)
         return reach(self._there, first_kept)
@@ -177,12 +177,12 @@ class Unapplied:
             return
         while ends := [end for first, end in self._there.items() if first <= newest < end]:
             newest = max(ends)
-        status = self._engine.status()
-        if not status["first_kept"] <= newest < status["chosen"]:
+        chosen = self._engine.chosen()
+        if not self._engine.first_kept() <= newest < chosen:
             return
         self._first = self._next = newest
-        self._end = status["chosen"]
-        incarnation = bytes.fromhex(status["incarnation"])
+        self._end = chosen
+        incarnation = bytes.fromhex(self._engine.node.incarnation)
         self._parts = [_block(_HEAD.pack(self._first, self._end, incarnation))]
         try:
             if self._name(newest) + ".new" in self._files.names():
@@ -191,8 +191,7 @@ class Unapplied:
         except OSError as error:
             self._failed(error)
             return
-        # The engine delivers these values again. The engine of the first group has another method with this name.
-        NodeBase.start(self._engine, newest - 1)
+        self._engine.deliver_after(newest - 1)  # the engine delivers these values again
 
     def take(self, instance: int, chain: int, runs: Runs) -> None:
         """Takes an instance that the state machine cannot apply."""
@@ -231,7 +230,7 @@ class Unapplied:
             self._there[first] = end
             where = self._files.path + ("" if self._files.path.endswith("-") else "/") + name
             self._alarms.sound("checkpoint-failed", KEPT, first, end - 1, where, level=logging.ERROR)
-            self._engine.base(end)  # rule 26: only now
+            self._engine.trim_log_below(end)  # rule 26: only now
 
         self._background.run(work, done)
 

@@ -128,7 +128,7 @@ cdef void members_change(Host *h, Group *g, const Value *value) noexcept nogil:
     if g.replica == NULL:
         return
     next = g.replica.members
-    memcpy(&head, value.data, sizeof(Change))           # NodeBase.change() has checked the bytes
+    memcpy(&head, value.data, sizeof(Change))           # GroupEngine.change_members() has checked the bytes
     if (membership_rows(&next, value.data, value.size) == 0 and head.version == next.version
             and _keeps_majority(h, &next)):
         replica_change(g.replica, h.now, &next)

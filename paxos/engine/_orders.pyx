@@ -124,13 +124,13 @@ cdef void _for_group(Host *h, Group *g, const Order *o) noexcept nogil:
         members_change(h, g, o.value)
     elif o.type == ORDER_MEMBERS:
         members = g.replica.members
-        if membership_read(&members, o.value.data, o.value.size) == 0:      # NodeBase.learn_members() checked the bytes
+        if membership_read(&members, o.value.data, o.value.size) == 0:      # GroupEngine.learn_members() checked the bytes
             members.mastered = 0    # this node learns the mastership from the log
             replica_members(g.replica, h.now, &members)
             execute_effects(h, &g.replica.out, g)
     elif o.type == ORDER_INSTALL:
         members = g.replica.members
-        if membership_read(&members, o.value.data, o.value.size) == 0:      # NodeBase.install() checked the bytes
+        if membership_read(&members, o.value.data, o.value.size) == 0:      # GroupEngine.install() checked the bytes
             prune_install(h, g, o.instance, o.chain, &members)
     busy_wake(h, g)
     g.status_changed = True

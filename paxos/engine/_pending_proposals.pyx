@@ -16,9 +16,9 @@ from paxos.engine._admission cimport (
     admission_begin, admission_done, admission_refuses, admission_settled, admission_take,
 )
 from paxos.engine._queues cimport (
-    EVENT_AHEAD, EVENT_BEHIND, EVENT_CHAIN, EVENT_CHOSEN, EVENT_DIVERGED, EVENT_FORMED, EVENT_LOG, EVENT_MASTER,
-    EVENT_MASTERSHIP, EVENT_MEMBERSHIP, EVENT_PEER_MESSAGE, EVENT_READ_INDEX, EVENT_SETTLED, EVENT_STEP, Event,
-    GroupQueue, PendingProposal, Queues, Step, clock_now, queues_group, queues_pop, queues_put,
+    EVENT_AHEAD, EVENT_BEHIND, EVENT_CHAIN, EVENT_CHOSEN, EVENT_FORMED, EVENT_LOG, EVENT_MASTER, EVENT_MASTERSHIP,
+    EVENT_MEMBERSHIP, EVENT_PEER_MESSAGE, EVENT_READ_INDEX, EVENT_SETTLED, EVENT_STEP, Event, GroupQueue,
+    PendingProposal, Queues, Step, clock_now, queues_group, queues_pop, queues_put,
 )
 from paxos.engine._step_log cimport step_text
 from paxos.protocol._types cimport (
@@ -27,6 +27,10 @@ from paxos.protocol._types cimport (
 from paxos.log._values cimport chunk_head, chunk_values
 
 from paxos.alarm import text_of_peer
+from paxos.engine.events import (
+    AppliedAhead, ChainAnswer, ChainsDiffer, Chosen, ChunkFailed, ClusterFormed, FellBehind, LogLine, MasterChanged,
+    MastershipChosen, MembershipChanged, PeerMessage, ReadAnswer,
+)
 from paxos.errors import NodeClosed, Overloaded, ValueTooLarge
 
 cdef enum:
@@ -189,8 +193,8 @@ cdef bint own_chunk(const Queues *d, const ChunkHead *head) noexcept nogil:
             and head.incarnation_tag == incarnation_tag_of(d.inc_lo))
 
 
-cdef tuple decode(Queues *d, const Event *e):
-    """Converts a chosen instance into the tuple that _node_base.pyi describes as _Chosen."""
+cdef object decode(Queues *d, const Event *e):
+    """Converts a chosen instance into a Chosen event."""
     cdef list runs = []
     cdef object settled = ()
     cdef list values = None
@@ -202,7 +206,7 @@ cdef tuple decode(Queues *d, const Event *e):
     cdef GroupQueue *q
     cdef PendingProposal *pending
     if e.value == NULL or e.value.kind != VALUE_BATCH:
-        return (EVENT_CHOSEN, e.group, e.instance, e.a, runs, settled)
+        return Chosen(e.group, e.instance, e.a, runs, settled)
     p = e.value.data
     end = p + e.value.size
     while p < end:
@@ -222,7 +226,7 @@ cdef tuple decode(Queues *d, const Event *e):
                 if not settled:
                     settled = []    # most instances settle nothing at a follower
                 settled.append((head.seq, len(runs) - 1, start, head.count))
-    return (EVENT_CHOSEN, e.group, e.instance, e.a, runs, settled)
+    return Chosen(e.group, e.instance, e.a, runs, settled)
 
 
 cdef object to_python(Queues *d, const Event *e):
@@ -230,30 +234,30 @@ cdef object to_python(Queues *d, const Event *e):
         return decode(d, e)
     if e.type == EVENT_SETTLED:
         # Python gets one outcome for each chunk. The result None means: Python already knows that the chunk was chosen.
-        return (EVENT_SETTLED, e.group, e.instance, e.a) if settle(d, queues_group(d, e.group), e.instance) else None
+        return ChunkFailed(e.group, e.instance, e.a) if settle(d, queues_group(d, e.group), e.instance) else None
     if e.type == EVENT_MASTER:
-        return (EVENT_MASTER, e.group, e.a, e.instance, e.b != 0)
+        return MasterChanged(e.group, e.a, e.instance, e.b != 0)
     if e.type == EVENT_LOG:
-        return (EVENT_LOG, <int>e.a, text_of_peer(<bytes>e.text), ALARMS[<int>e.b])
+        return LogLine(<int>e.a, text_of_peer(<bytes>e.text), ALARMS[<int>e.b])
     if e.type == EVENT_FORMED:
-        return (EVENT_FORMED,)
+        return ClusterFormed()
     if e.type == EVENT_AHEAD:
-        return (EVENT_AHEAD, e.group, e.instance)
+        return AppliedAhead(e.group, e.instance)
     if e.type == EVENT_BEHIND:
-        return (EVENT_BEHIND, e.group, e.instance, e.a)
+        return FellBehind(e.group, e.instance, e.a)
     if e.type == EVENT_PEER_MESSAGE:
-        return (EVENT_PEER_MESSAGE, e.group, e.a, PyBytes_FromStringAndSize(<const char *>e.value.data, e.value.size))
+        return PeerMessage(e.group, e.a, PyBytes_FromStringAndSize(<const char *>e.value.data, e.value.size))
     if e.type == EVENT_MEMBERSHIP:
-        return (EVENT_MEMBERSHIP, e.group, e.a)
+        return MembershipChanged(e.group, e.a)
     if e.type == EVENT_CHAIN:
-        return (EVENT_CHAIN, e.group, e.instance, e.a)
+        return ChainAnswer(e.group, e.instance, e.a)
     if e.type == EVENT_MASTERSHIP:
-        return (EVENT_MASTERSHIP, e.group, e.a, e.b, e.instance)
+        return MastershipChosen(e.group, e.a, e.b, e.instance)
     if e.type == EVENT_READ_INDEX:
-        return (EVENT_READ_INDEX, e.group, e.instance, e.a)
+        return ReadAnswer(e.group, e.instance, e.a)
     if e.type == EVENT_STEP:
-        return (EVENT_LOG, DEBUG, step_text(d, <const Step *>e.value.data, e.a), None)
-    return (EVENT_DIVERGED, e.group, e.instance, e.a)
+        return LogLine(DEBUG, step_text(d, <const Step *>e.value.data, e.a), None)
+    return ChainsDiffer(e.group, e.instance, e.a)
 
 
 cdef list proposals_drain(Queues *d, Py_ssize_t max_values):

@@ -50,7 +50,7 @@ class Callers:
     def submit_plain(self, completion: Any, value: object, timeout: float, machine: int) -> bool:
         """Proposes bytes that need no check. Returns False if the value needs checks. Raises Overloaded."""
     def answer_all(self, results: Sequence[Sequence[object]], settled: Sequence[tuple[int, int, int, int]]) -> None:
-        """Answers the callers whose proposals an instance contains. See ``_Chosen`` in _node_base.pyi."""
+        """Answers the callers whose proposals an instance contains. See ``Chosen`` in events.py."""
 
 @disjoint_base
 class Receiver:

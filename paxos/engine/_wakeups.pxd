@@ -2,7 +2,7 @@
 
 cdef class Wakeups:
     cdef object loop
-    cdef object gather              # NodeBase.gather, or None
+    cdef object gather              # NodeEngine.gather, or None
     cdef list calls                 # three items for each future: its callback, the context of the callback, the future
     cdef Py_ssize_t next            # index of the first call that has not begun
 

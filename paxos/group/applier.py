@@ -5,12 +5,13 @@ from __future__ import annotations
 import logging
 import threading
 from collections.abc import Callable, MutableMapping, Sequence
-from typing import TYPE_CHECKING, TypeVar
+from typing import TypeVar
 
 from paxos.alarm import Alarms, ends_process
 from paxos.checkpoints.manifest import Manifest
-from paxos.engine._node_base import NodeBase
+from paxos.engine._node_engine import GroupEngine
 from paxos.engine._receiver import Receiver
+from paxos.engine.events import Event
 from paxos.errors import ConfigError, UnknownVersion
 from paxos.group.events import UNKNOWN, Settled
 from paxos.group.proposals import Proposals
@@ -19,9 +20,6 @@ from paxos.machine.statemachine import StateMachine
 from paxos.system.answers import Runs
 from paxos.system.machines import Machines
 from paxos.system.skip_list import ValueId, advice
-
-if TYPE_CHECKING:
-    from paxos.engine._node_base import _Event
 
 __all__ = ["Applier"]
 
@@ -42,7 +40,7 @@ class Applier(Receiver):
 
     def __init__(
         self,
-        engine: NodeBase,
+        engine: GroupEngine,
         state: GroupState,
         machines: Machines,
         last: MutableMapping[int, int],
@@ -80,7 +78,7 @@ class Applier(Receiver):
         """Like ``when_idle``, but ``call`` comes after all calls of that method."""
         call()
 
-    def admit(self, events: Sequence[_Event]) -> Sequence[_Event]:
+    def admit(self, events: Sequence[Event]) -> Sequence[Event]:
         """Takes new events. Returns the events that the group must handle now."""
         return events
 
@@ -168,7 +166,9 @@ class Applier(Receiver):
         text = f"the state machine of this node raised at instance {instance}: {error!r}"
         self.state.fail(error, text, differs=differs)
         if value is not None and self.machines.skips.undecided(value.instance) is not None:
-            self._engine.resign(True)  # if all nodes have failed, one of them must lead to decide about this value
+            self._engine.allow_leading(
+                True
+            )  # if all nodes have failed, one of them must lead to decide about this value
 
     def check_claim(self, instance: int) -> None:
         """Stops applying if a state machine claims this instance, which was not chosen when this process started."""

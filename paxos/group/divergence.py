@@ -25,7 +25,7 @@ from functools import partial
 from typing import Final
 
 from paxos.alarm import Alarms
-from paxos.engine._node_base import NodeBase
+from paxos.engine._node_engine import GroupEngine
 from paxos.errors import Diverged
 from paxos.members.membership import voters as voters_of
 from paxos.system.results import UNDECIDED, Results, Verdict, decide
@@ -52,7 +52,7 @@ class Divergence:
 
     def __init__(
         self,
-        engine: NodeBase,
+        engine: GroupEngine,
         peers: Peers,
         tasks: Tasks,
         alarms: Alarms,
@@ -125,21 +125,21 @@ class Divergence:
 
     def compare(self) -> None:
         """Starts a comparison now. Asks all other nodes for their chain checksum at one instance."""
-        status = self._engine.status()
-        if not status["formed"] or self._ended:
+        if not self._engine.node.formed() or self._ended:
             return
+        own = self._engine.chosen()
         voters, votes = self._electorate()
         known = [chosen for node, chosen in self._chosen.items() if node in voters]
         if votes or not known:
-            known.append(status["chosen"])
+            known.append(own)
         known.sort(reverse=True)
         common = known[min((len(voters) + votes) // 2, len(known) - 1)]
-        instance = min(status["chosen"], common) - 1
+        instance = min(own, common) - 1
         self._number = (self._number + 1) & 0xFFFFFFFF
         self._instance = max(instance, 0)
         self._own = 0
         self._answers, self._heard = {}, {}
-        for node in status["peers"]:
+        for node in self._engine.node.peers():
             self._peers.send(node, AskChain(self._number, self._instance))
         self._ask_engine(self._instance)
 
@@ -147,7 +147,7 @@ class Divergence:
         if self.results is None or self.diverged is not None:
             return
         if windows := self.results.newest():
-            for node in self._engine.status()["peers"]:
+            for node in self._engine.node.peers():
                 self._peers.send(node, ResultChecksums(windows))
         if (found := self.results.compare(*self._electorate())) is not None:
             instance, self.diverged = found
@@ -155,7 +155,7 @@ class Divergence:
 
     def _electorate(self) -> tuple[frozenset[int], bool]:
         """Returns the other voters, and whether this node votes."""
-        own, all_ = self._engine.status()["node_id"], voters_of(self._engine.membership())
+        own, all_ = self._engine.node.node_id, voters_of(self._engine.membership())
         return all_ - {own}, own in all_
 
     def _conclude(self) -> None:
@@ -189,7 +189,7 @@ class Divergence:
             f"{self.compared} and {instance}. This node stops applying and voting; {todo}"
         )
         self._stop(instance, error)
-        self._engine.part()
+        self._engine.node.stop_voting()
         if self._heal:
             self._distrust(self.compared, str(error))
 
@@ -249,4 +249,4 @@ class Divergence:
         if instance == self._instance:
             self._own = chain
         for node, question in self._questions.pop(instance, ()):
-            self._peers.send(node, Chain(question.number, question.instance, chain, self._engine.status()["chosen"]))
+            self._peers.send(node, Chain(question.number, question.instance, chain, self._engine.chosen()))

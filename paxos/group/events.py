@@ -1,4 +1,4 @@
-"""The events that the engine reports to the Python side of a group, and the errors of proposals without results."""
+"""The outcomes of this node's proposals, as the events of the engine report them."""
 
 from __future__ import annotations
 
@@ -7,28 +7,10 @@ from typing import Final
 
 from paxos.errors import DiskFull, NotAvailable, OutcomeUnknown, Overloaded, PaxosError
 
-__all__ = ["SETTLED", "UNKNOWN", "Event", "Settled"]
+__all__ = ["SETTLED", "UNKNOWN", "Settled"]
 
 #: The proposals of this process in an instance, as (number, run, first value, number of values).
 Settled = Sequence[tuple[int, int, int, int]]
-
-
-class Event:
-    """The first item of each event of the engine; see ``_Event`` in engine/_node_base.pyi."""
-
-    CHOSEN: Final = 0
-    SETTLED: Final = 1
-    MASTER: Final = 2
-    LOG: Final = 3
-    FORMED: Final = 4
-    DIVERGED: Final = 5
-    AHEAD: Final = 6
-    BEHIND: Final = 7
-    CARRY: Final = 8
-    MEMBERSHIP: Final = 9
-    CHAIN: Final = 10
-    READ_INDEX: Final = 11
-    MASTERSHIP: Final = 12
 
 
 UNKNOWN = 3

@@ -10,16 +10,30 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from functools import partial
-from typing import TYPE_CHECKING, Final
 
 from paxos.alarm import Alarms
 from paxos.checkpoints.manager import CheckpointManager
 from paxos.checkpoints.manifest import Manifest
-from paxos.engine._node_base import NodeBase
+from paxos.engine._node_engine import GroupEngine
+from paxos.engine.events import (
+    AppliedAhead,
+    ChainAnswer,
+    ChainsDiffer,
+    Chosen,
+    ChunkFailed,
+    ClusterFormed,
+    Event,
+    FellBehind,
+    LogLine,
+    MasterChanged,
+    MastershipChosen,
+    MembershipChanged,
+    PeerMessage,
+    ReadAnswer,
+)
 from paxos.errors import PaxosError
 from paxos.group.applier import Applier
 from paxos.group.divergence import Divergence
-from paxos.group.events import Event
 from paxos.group.proposals import LATE, Proposals
 from paxos.group.reads import Reads
 from paxos.group.skip_vote import Skipping
@@ -33,14 +47,10 @@ from paxos.tasks.completion import Completion, complete, complete_with
 from paxos.tasks.peers import Peers
 from paxos.tasks.runner import Future, Signal, Tasks
 
-if TYPE_CHECKING:
-    from paxos.engine._node_base import _Event
-
 __all__ = ["Group", "Notify"]
 
 logger = logging.getLogger("paxos")
 
-CHOSEN: Final = Event.CHOSEN  # a name of this module is found faster
 
 #: Tells the owner of a group that the group has handled events. The owner may then read the state machines.
 Notify = Callable[["Group"], object]
@@ -56,7 +66,7 @@ class Group:
 
     id: int
     kind: str
-    engine: NodeBase
+    engine: GroupEngine
     state: GroupState
     alarms: Alarms
     guard: Guard
@@ -71,7 +81,7 @@ class Group:
     divergence: Divergence
     skip_vote: Skipping
     #: The events that the engine has delivered, but that are not handled yet.
-    _events: deque[_Event] = field(default_factory=deque, init=False)
+    _events: deque[Event] = field(default_factory=deque, init=False)
     #: Notified when a master has taken over, or the group has failed.
     _readiness: Signal = field(default_factory=Signal, init=False)
     #: The time of the next search for proposals that are late.
@@ -122,25 +132,25 @@ class Group:
         """Restores a checkpoint if the log lacks needed instances. Then calls ``recovered``, and starts the engine."""
         applier = self.applier
         applier.machines.skips.begin(applier.last())
-        formed, _, first_kept, chosen = self.engine.found()
+        log = self.engine.recovered()
         manifest = self.checkpoints.open(applier.last())
         if manifest is not None:
             applier.restored(manifest)
-        if applier.applied + 1 < first_kept:
+        if applier.applied + 1 < log.first_kept:
             for instance, chain, runs in self.checkpoints.unapplied.values(applier.applied + 1):
                 if self.state.error is None:
                     applier.replay(instance, chain, runs)
-        self.state.need_checkpoint(applier.applied + 1 < first_kept)
+        self.state.need_checkpoint(applier.applied + 1 < log.first_kept)
         recovered(self)
         applier.started(self.engine.start(applier.applied))
-        if manifest is not None and formed and manifest.instance > chosen:
+        if manifest is not None and log.formed and manifest.instance > log.chosen:
             # An earlier process of this node has installed this checkpoint, but ended before the log recorded the
             # installation.
             self.engine.install(manifest.instance, manifest.chain, manifest.membership)
 
     # -- events of the engine
 
-    def handle(self, new: Sequence[_Event], notify: Notify) -> None:
+    def handle(self, new: Sequence[Event], notify: Notify) -> None:
         """Applies values, and completes proposals and reads. Without events, does only the work that is due.
 
         Calls ``notify`` between two instances, after the events were handled.
@@ -150,8 +160,8 @@ class Group:
         try:
             new = applier.admit(new)
             for event in new:
-                if event[0] == CHOSEN and (runs := event[4]) and (len(runs) > 1 or runs[0][0] == SKIPS):
-                    self.guard(self.skip_vote.learn, event[2], runs)
+                if type(event) is Chosen and (runs := event.runs) and (len(runs) > 1 or runs[0][0] == SKIPS):
+                    self.guard(self.skip_vote.learn, event.instance, runs)
             self._events += new
             only_values = self._handle_events() and bool(new)
             if applier.applying:
@@ -188,56 +198,56 @@ class Group:
         while events and not applier.applying:  # `apply` may still run on its own thread
             # Take one event at a time. If an exception such as Ctrl-C ends this method, later events must not be lost.
             event = events.popleft()
-            if event[0] == CHOSEN:
+            if type(event) is Chosen:
                 if self.state.error is None:
-                    applier.apply(*event[2:])
+                    applier.apply(event.instance, event.chain, event.runs, event.settled)
                 else:
-                    self.checkpoints.unapplied.take(*event[2:5])
-            elif event[0] == Event.SETTLED:
-                self.proposals.settle(event[2], event[3])
+                    self.checkpoints.unapplied.take(event.instance, event.chain, event.runs)
+            elif type(event) is ChunkFailed:
+                self.proposals.settle(event.number, event.code)
             else:
                 only_values = False
                 self._handle_event(event)
         return only_values
 
-    def _handle_event(self, event: _Event) -> None:
-        if event[0] == Event.READ_INDEX:
-            self.applier.check_claim(event[2])  # a new read index proves that no later instance was chosen
-            self.reads.readable(event[2], event[3])
-        elif event[0] == Event.CARRY:
-            self.guard(self.peers.receive, event[2], event[3])
-        elif event[0] == Event.MASTER:
-            self._on_master(event[2], event[4])
-        elif event[0] == Event.MASTERSHIP:
-            self.mastership.chosen(Master(event[2], event[3]), event[4])
-        elif event[0] == Event.MEMBERSHIP:
+    def _handle_event(self, event: Event) -> None:
+        if type(event) is ReadAnswer:
+            self.applier.check_claim(event.index)  # a new read index proves that no later instance was chosen
+            self.reads.readable(event.index, event.token)
+        elif type(event) is PeerMessage:
+            self.guard(self.peers.receive, event.node, event.data)
+        elif type(event) is MasterChanged:
+            self._on_master(event.master, event.established)
+        elif type(event) is MastershipChosen:
+            self.mastership.chosen(Master(event.master, event.version), event.lease_ns)
+        elif type(event) is MembershipChanged:
             self.members.mark_changed()
-        elif event[0] == Event.LOG:
-            if event[3] is None:
-                logger.log(event[1], "%s", event[2])
+        elif type(event) is LogLine:
+            if event.alarm is None:
+                logger.log(event.level, "%s", event.text)
             else:
-                self.alarms.sound(event[3], "%s", event[2], level=event[1])
-            if event[3] == "old-copy":
-                self.divergence.old_copy(event[2])
-        elif event[0] == Event.FORMED:
+                self.alarms.sound(event.alarm, "%s", event.text, level=event.level)
+            if event.alarm == "old-copy":
+                self.divergence.old_copy(event.text)
+        elif type(event) is ClusterFormed:
             logger.info("the cluster is formed")
             self.members.mark_changed()
             self.reads.again()
             self.guard(self.checkpoints.formed)
-        elif event[0] == Event.AHEAD:
-            self.applier.fail_ahead(event[2])
-        elif event[0] == Event.BEHIND:
+        elif type(event) is AppliedAhead:
+            self.applier.fail_ahead(event.instance)
+        elif type(event) is FellBehind:
             if self.state.error is None:
                 self.guard(self.checkpoints.behind)
-        elif event[0] == Event.DIVERGED:
+        elif type(event) is ChainsDiffer:
             self.alarms.sound(
                 "values-differ",
                 "values differ between nodes: the chain checksum at instance %d is not that of node %d",
-                event[2], event[3], instance=event[2],
+                event.instance, event.node, instance=event.instance,
             )  # fmt: skip
             self.divergence.compare()
-        elif event[0] == Event.CHAIN:
-            self.divergence.known(event[2], event[3])
+        elif type(event) is ChainAnswer:
+            self.divergence.known(event.instance, event.chain)
 
     def _on_master(self, master_id: int, settled: bool) -> None:
         if master_id != self.mastership.master_id:
@@ -250,7 +260,8 @@ class Group:
         # is the master, its watermark can prove the claims of the state machine wrong. The watermark of another master
         # proves nothing, because that master may have been replaced in the meantime.
         if master_id == self.node_id:
-            self.applier.check_watermark(self.engine.status()["heard_chosen"])
+            heard_chosen, _, _ = self.engine.backlog()
+            self.applier.check_watermark(heard_chosen)
         self._readiness.notify()
 
     def _do_due_work(self) -> None:

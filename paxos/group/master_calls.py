@@ -20,7 +20,7 @@ def hand_over(group: Group, node_id: int, completion: Completion) -> None:
     others = [voter for voter in group.members.present().voters if voter != group.node_id]
     if node_id and node_id not in others:
         raise ConfigError(f"node_id={node_id}: the mastership can be handed over to the nodes {others}")
-    up = group.engine.status()["peers"]
+    up = group.engine.node.peers()
     if not any(up.get(node) for node in ([node_id] if node_id else others)):
         silent = f"node {node_id} does not answer" if node_id else "no other voter answers"
         raise group.state.explain(NotAvailable(f"{silent}, so this node stays the master"))

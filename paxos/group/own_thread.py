@@ -18,20 +18,18 @@ from collections.abc import Callable, MutableMapping, Sequence
 from contextvars import copy_context
 from functools import partial
 from queue import SimpleQueue
-from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
+from typing import Any, Final, Protocol, TypeVar
 
 from paxos.alarm import Alarms
-from paxos.engine._node_base import NodeBase
+from paxos.engine._node_engine import GroupEngine
+from paxos.engine.events import Chosen, ChunkFailed, Event
 from paxos.group.applier import Applier
-from paxos.group.events import Event, Settled
+from paxos.group.events import Settled
 from paxos.group.proposals import Proposals
 from paxos.group.state import GroupState
 from paxos.system.answers import Runs
 from paxos.system.machines import Machines
 from paxos.tasks.background import Guard
-
-if TYPE_CHECKING:
-    from paxos.engine._node_base import _Event
 
 __all__ = ["ThreadApplier", "WorkerThreads", "Workers"]
 
@@ -124,7 +122,7 @@ class ThreadApplier(Applier):
 
     def __init__(
         self,
-        engine: NodeBase,
+        engine: GroupEngine,
         state: GroupState,
         machines: Machines,
         last: MutableMapping[int, int],
@@ -141,7 +139,7 @@ class ThreadApplier(Applier):
         self._stuck_ns = int(stuck_limit * 1e9)
         self._begun = 0  # time when the present method began
         self._stuck = False
-        self._kept: list[_Event] = []  # events that have arrived during the present method
+        self._kept: list[Event] = []  # events that have arrived during the present method
         self._kept_bytes = 0
         self._paused = False  # whether the engine keeps the chosen values back
         self._calls: deque[Callable[[], object]] = deque()  # callbacks that wait for the end of the present method
@@ -187,7 +185,7 @@ class ThreadApplier(Applier):
         if self._stuck:
             self._stuck = False
             if self.state.error is None and not self.state.needs_checkpoint:
-                self._engine.resign(True)
+                self._engine.allow_leading(True)
         # The next values come last. Otherwise reads and checkpoints would wait as long as there are new values.
         while self._calls and not self.applying:
             self._guard(self._calls.popleft())
@@ -196,23 +194,23 @@ class ThreadApplier(Applier):
             call()
         if self._paused and not self.applying and not self.state.closed:
             self._paused = False
-            self._engine.resume(self.applied)
+            self._engine.deliver_after(self.applied)
 
-    def admit(self, events: Sequence[_Event]) -> Sequence[_Event]:
+    def admit(self, events: Sequence[Event]) -> Sequence[Event]:
         if not self.applying:
             kept, self._kept, self._kept_bytes = self._kept, [], 0
             return [*kept, *events] if kept else events
         for event in events:
-            if event[0] == Event.SETTLED:
-                self._proposals.settle(event[2], event[3])  # a time limit has passed
+            if type(event) is ChunkFailed:
+                self._proposals.settle(event.number, event.code)  # a time limit has passed
                 continue
             self._kept.append(event)
             self._kept_bytes += EVENT_BYTES
-            if event[0] == Event.CHOSEN:
-                self._kept_bytes += sum([len(value) for _, values in event[4] for value in values])
+            if type(event) is Chosen:
+                self._kept_bytes += sum([len(value) for _, values in event.runs for value in values])
         if self._kept_bytes > KEPT_BYTES and not self._paused:
             self._paused = True
-            self._engine.pause()
+            self._engine.pause_delivery()
         self._resign_if_stuck()
         return ()
 
@@ -224,7 +222,7 @@ class ThreadApplier(Applier):
                 "%s: a method of the state machine has not returned for %.1f s (stuck_limit): this node gives up the "
                 "mastership of the group until it returns", self._group(), waited / 1e9,
             )  # fmt: skip
-            self._engine.resign(False)
+            self._engine.allow_leading(False)
 
     def apply(self, instance: int, chain: int, runs: Runs, settled: Settled) -> None:
         if instance != self.applied + 1:  # there is nothing to apply

@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from paxos.config import Options
 from paxos.engine._meter import Meter
-from paxos.engine._node_base import NodeBase
+from paxos.engine._node_engine import GroupEngine
 from paxos.engine._receiver import Callers, plain_size
 from paxos.errors import OutcomeUnknown, PaxosError, ValueTooLarge
 from paxos.group.events import SETTLED, UNKNOWN
@@ -39,7 +39,7 @@ class Proposals(Callers):
 
     def __init__(
         self,
-        engine: NodeBase,
+        engine: GroupEngine,
         state: GroupState,
         machines: Mapping[int, StateMachine],
         options: Options,
@@ -58,7 +58,7 @@ class Proposals(Callers):
         self.machine = next(iter(machines))
         if machines[self.machine].commands_of is None:
             self.submit_one = engine.submit_one
-        self.gather = engine.gather
+        self.gather = engine.node.gather
         # A thread holds the lock from the submission of a proposal until the proposal is in `waiting`. So the applying
         # thread always finds the proposal there.
         self.lock = threading.Lock()
@@ -188,7 +188,7 @@ class Proposals(Callers):
         """Returns the part of the cluster's signature that each session id contains; 0: the cluster is not formed."""
         if self._state.closed:
             raise self._state.gone()
-        return int(self._engine.status()["signature"][:8] or "0", 16)
+        return int(self._engine.node.signature()[:8] or "0", 16)
 
     def _too_large(self, value: bytes) -> ValueTooLarge:
         return ValueTooLarge(f"value of {len(value)} bytes is above the limit of {self.max_value} (option max_value)")

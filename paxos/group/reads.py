@@ -29,7 +29,7 @@ from paxos.tasks.background import Background
 from paxos.tasks.completion import Completion, complete, complete_with, nanoseconds
 
 if TYPE_CHECKING:  # clients use this module, too, and must not load the engine
-    from paxos.engine._node_base import NodeBase
+    from paxos.engine._node_engine import GroupEngine
     from paxos.group.state import GroupState
 
 __all__ = ["CONSISTENCIES", "Consistency", "Reads"]
@@ -66,7 +66,7 @@ class Reads:
 
     def __init__(
         self,
-        engine: NodeBase,
+        engine: GroupEngine,
         state: GroupState,
         machines: Mapping[int, StateMachine],
         known: Callable[[], int],

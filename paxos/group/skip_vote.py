@@ -28,7 +28,7 @@ from typing import Final
 
 from paxos.alarm import Alarms
 from paxos.checkpoints.manager import CheckpointManager
-from paxos.engine._node_base import NodeBase
+from paxos.engine._node_engine import GroupEngine
 from paxos.errors import ConfigError, Diverged, NodeClosed, NotAvailable, PaxosError, Refused, UnknownVersion
 from paxos.group.applier import Applier
 from paxos.group.proposals import Proposals
@@ -96,7 +96,7 @@ class Skipping:
 
     def __init__(
         self,
-        engine: NodeBase,
+        engine: GroupEngine,
         peers: Peers,
         tasks: Tasks,
         alarms: Alarms,
@@ -125,7 +125,7 @@ class Skipping:
     def begin(self, completion: Completion, value: ValueId, timeout: float) -> None:
         """Begins to skip a value. ``completion`` gets its result after the cluster has decided. May be called on any
         thread."""
-        self._engine.status()  # raises an error in a forked child process, because the node does not run there
+        self._engine.node.ensure_process()
         self._new.append((completion, value, self._engine.now() + nanoseconds(timeout)))
         self._engine.poke()
         if self._closed:  # `close` may have ended all calls before this one was added
@@ -211,7 +211,7 @@ class Skipping:
             except OSError as error:
                 logger.error("this node cannot agree to skip a value, because it cannot store this: %s", error)
                 return Reply.ELSEWHERE
-            self._engine.resign(True)
+            self._engine.allow_leading(True)
         return Reply.FAILED
 
     def _on_question(self, node: int, question: AskSkip) -> None:

@@ -6,7 +6,7 @@ import enum
 from collections.abc import Callable, Collection
 from typing import TypeVar
 
-from paxos.engine._node_base import NodeBase
+from paxos.engine._node_engine import GroupEngine
 from paxos.errors import ConfigError, Diverged, NodeClosed, NotAvailable, PaxosError, StateMachineFailed
 from paxos.members.membership import voters as voters_of
 
@@ -44,7 +44,7 @@ class GroupState:
         "node_id", "outside", "serves", "value",
     )  # fmt: skip
 
-    def __init__(self, engine: NodeBase, node_id: int, name: str, machines: Collection[int]) -> None:
+    def __init__(self, engine: GroupEngine, node_id: int, name: str, machines: Collection[int]) -> None:
         self._engine = engine
         self.node_id = node_id
         self.name = name
@@ -88,14 +88,14 @@ class GroupState:
         """Notes whether the log lacks the next instance. This node must not lead until it has fetched a checkpoint."""
         if needed != self.needs_checkpoint:
             self.needs_checkpoint = needed
-            self._engine.resign(not needed)
+            self._engine.allow_leading(not needed)
             self._change(State.NEEDS_CHECKPOINT if needed else State.RUNNING)
 
     def fail(self, error: BaseException, text: str, *, differs: bool = False) -> None:
         """Stops applying values, and gives up the mastership. Waiting proposals end with an error that says ``text``."""
         self._failure, self.error = text, error
         self.differs |= differs
-        self._engine.resign(False)
+        self._engine.allow_leading(False)
         self._change(State.FAILED)
 
     def set_outside(self, why: str | None) -> None:
@@ -144,7 +144,7 @@ class GroupState:
         return error
 
     def _silent(self) -> str:
-        voters, up = sorted(voters_of(self._engine.membership())), self._engine.status()["peers"]
+        voters, up = sorted(voters_of(self._engine.membership())), self._engine.node.peers()
         silent = [node for node in voters if node != self.node_id and not up.get(node)]
         if 2 * len(silent) < len(voters):
             return ""

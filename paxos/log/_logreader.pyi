@@ -11,7 +11,7 @@ class LogReader:
 
     :param directory: the data directory of the node.
     :param node: the node id.
-    :param incarnation: the incarnation of the log: 32 hexadecimal digits, as in ``Engine.status()``.
+    :param incarnation: the incarnation of the log: 32 hexadecimal digits, as in ``NodeEngine.incarnation``.
     :param first: the first instance to read.
     :param chain: the chain checksum of all values before ``first``. It is 0 if ``first`` is 0.
     :param end: one past the last instance to read.

@@ -6,7 +6,7 @@ import logging
 from collections.abc import Callable
 
 from paxos.alarm import Alarms
-from paxos.engine._node_base import NodeBase
+from paxos.engine._node_engine import GroupEngine
 from paxos.errors import ConfigError
 from paxos.members.membership import Member, Members, Table, called
 from paxos.tasks.messages import AskMembers, MemberTable
@@ -29,7 +29,7 @@ class KnownMembers:
 
     __slots__ = ("_changed", "_checks", "_engine", "_in_force", "_own", "_peers", "_subscriptions", "now")
 
-    def __init__(self, engine: NodeBase, peers: Peers, alarms: Alarms, own: tuple[int, str]) -> None:
+    def __init__(self, engine: GroupEngine, peers: Peers, alarms: Alarms, own: tuple[int, str]) -> None:
         self._engine = engine
         self._peers = peers
         self._own = own
@@ -38,13 +38,13 @@ class KnownMembers:
         self._changed = False  # whether the engine has reported a new table that `refresh` has not read yet
         self._in_force = 0  # the instance that ends `now.pending`
         #: The members that were last reported to the subscribers. At first, these are the members in the log.
-        self.now = self.present() if engine.found()[0] else NO_MEMBERS
+        self.now = self.present() if engine.recovered().formed else NO_MEMBERS
         peers.on(AskMembers, self._send_table)
         peers.on(MemberTable, self._learn_table)
 
     def read(self) -> tuple[Table, int]:
         """Returns the table of members and the chosen watermark."""
-        chosen = self._engine.status()["chosen"]  # read this first, so that the table is never older
+        chosen = self._engine.chosen()  # read this first, so that the table is never older
         data = self._engine.membership()
         return Table.decode(data) if data else Table(), chosen  # a group that was just made has no table yet
 
@@ -70,7 +70,7 @@ class KnownMembers:
 
     def refresh(self) -> None:
         """Reads the table if it is new, or if a pending change has taken effect."""
-        if not (self._changed or (self.now.pending and self._engine.status()["chosen"] > self._in_force)):
+        if not (self._changed or (self.now.pending and self._engine.chosen() > self._in_force)):
             return
         self._changed = False
         before, (table, chosen) = self.now, self.read()

@@ -6,7 +6,7 @@ import logging
 from functools import partial
 from typing import Final
 
-from paxos.engine._node_base import NodeBase
+from paxos.engine._node_engine import GroupEngine
 from paxos.engine.known_members import keep
 from paxos.members.known import KnownMembers
 from paxos.tasks.completion import nanoseconds
@@ -19,14 +19,14 @@ logger = logging.getLogger("paxos")
 AGAIN: Final = 10.0  # seconds until the node tries again after a failure
 
 
-async def keep_copy(engine: NodeBase, known: KnownMembers, tasks: Tasks) -> None:
+async def keep_copy(engine: GroupEngine, known: KnownMembers, tasks: Tasks) -> None:
     """Copies the members now and after each change, until the node closes."""
     files, changed = engine.files(), Signal()
     known.watch(lambda members: changed.notify())
     while True:
         members, status, again = known.now, engine.status(), None
         # If this log was never that of a member, nobody relies on it.
-        if members.members and (status["replaced"] or not status["outsider"]):
+        if members.members and (status.replaced or not status.outsider):
             error = await tasks.submit(partial(keep, files, engine.membership())).error()
             if error is not None:
                 logger.warning("the copy of the members in %s was not written: %s", files.path, error)

@@ -21,7 +21,7 @@ from dataclasses import dataclass
 from typing import Final, Protocol
 
 from paxos.alarm import text_of_peer
-from paxos.engine._node_base import NodeBase
+from paxos.engine._node_engine import GroupEngine
 from paxos.errors import (
     ConfigError,
     MembershipRefused,
@@ -121,7 +121,7 @@ class MembershipChanges:
 
     def __init__(
         self,
-        engine: NodeBase,
+        engine: GroupEngine,
         peers: Peers,
         tasks: Tasks,
         mastership: Mastership,
@@ -138,9 +138,8 @@ class MembershipChanges:
         self._place = place
         self._groups = groups
         self._addresses = addresses
-        status = engine.status()
-        self.node_id = status["node_id"]
-        self._number = status["restart_count"] << 32
+        self.node_id = engine.node.node_id
+        self._number = engine.node.restart_count << 32
         self._lock = threading.Lock()  # protects `_new` and `_closed`, which other threads use as well
         self._new: list[_Wish] = []
         self._closed = False
@@ -285,10 +284,10 @@ class MembershipChanges:
         if self._master is None or self._master.node_id != self.node_id or self._place.outside is not None:
             self._kept.clear()  # the nodes send their requests again, to the next master
             return
-        status = self._engine.status()
+        chosen = self._engine.chosen()  # read this first, so that the table is never older
         data = self._engine.membership()
-        table, chosen = Table.decode(data), status["chosen"]
-        reached = {self.node_id, *(node for node, up in status["peers"].items() if up)}
+        table = Table.decode(data)
+        reached = {self.node_id, *(node for node, up in self._engine.node.peers().items() if up)}
         busy = table.pending(chosen)
         for (node, number), kept in list(self._kept.items()):
             if now >= kept.deadline:
@@ -334,7 +333,7 @@ class MembershipChanges:
         table = wanted.change()
         if self._ordered is None or self._ordered[0] != table or now - self._ordered[1] >= AGAIN * SECOND:
             self._ordered = (table, now)
-            self._engine.change(table)
+            self._engine.change_members(table)
 
     def _answer(self, node: int, answer: ChangeDone | ChangeRefused) -> None:
         del self._kept[node, answer.number]

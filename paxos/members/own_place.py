@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import Final
 
 from paxos.alarm import Alarms
-from paxos.engine._node_base import NodeBase
+from paxos.engine._node_engine import GroupEngine
 from paxos.log.quarantine_mark import NONE_WRONG
 from paxos.members.known import KnownMembers
 from paxos.members.mastership import Master, Mastership
@@ -25,7 +25,7 @@ class OwnPlace:
 
     def __init__(
         self,
-        engine: NodeBase,
+        engine: GroupEngine,
         alarms: Alarms,
         members: KnownMembers,
         mastership: Mastership,
@@ -35,8 +35,7 @@ class OwnPlace:
         self._alarms = alarms
         self._members = members
         self._leave = leave
-        status = engine.status()
-        self._node_id, self._incarnation = status["node_id"], status["incarnation"]
+        self._node_id, self._incarnation = engine.node.node_id, engine.node.incarnation
         self._led_since: int | None = None  # time since when this process has followed a master without a break
         self._served = False  # whether this process was a member for some time, so another one has replaced it now
         #: Why this node no longer belongs to the cluster. None: the node still belongs to the cluster.
@@ -58,7 +57,7 @@ class OwnPlace:
     def _check(self) -> None:
         # Only a newer table of members says so, from the log or from a member. A refused connection proves nothing: the
         # process that refuses may belong to another cluster, and this node may have the last copy of the data (rule 30).
-        if self.removed or not self._engine.status()["replaced"]:
+        if self.removed or not self._engine.replaced():
             return
         self._note_service()
         own = self._members.now.get(self._node_id)

@@ -10,7 +10,6 @@ from prometheus_client import Metric
 from prometheus_client.utils import floatToGoString
 
 from paxos.alarm import Kind
-from paxos.engine import _readings
 from paxos.errors import ConfigError, DiskFull, NodeClosed, NotAvailable, OutcomeUnknown, Overloaded, StateMachineFailed
 from paxos.group.group import Group
 from paxos.metrics.catalog import OF_GROUP, OF_NODE, type_of
@@ -127,18 +126,17 @@ def _add_node(samples: _Samples, runtime: NodeRuntime) -> None:
         samples.where(reason=reason).add(refused_frames_total=count)
     for peer, up in status.peers.items():
         samples.where(peer=str(peer)).add(peer_connected=up)
-    histograms = (*_readings.histograms(runtime.engine), *meter.histograms())
+    histograms = (*runtime.engine.histograms(), *meter.histograms())
     for name, histogram in zip(("log_write", "round_trip", "apply", "proposal"), histograms, strict=True):
         samples.histogram(f"{name}_duration_seconds", histogram)
 
 
 def _add_groups(samples: _Samples, groups: dict[int, Group], most: int) -> None:
     """Adds figures over all groups, and the series of a few. Series for thousands of groups would overload Prometheus."""
-    engine = groups[0].engine
     states: dict[str, list[int]] = {state: [] for state in _STATES}
     pending = pending_bytes = led = max_lag = 0
     for id_, group in groups.items():
-        chosen, count, size = _readings.backlog(engine, id_)
+        chosen, count, size = group.engine.backlog()
         lag = chosen - (group.applied + 1)
         max_lag = max(max_lag, lag)
         pending += count
@@ -178,15 +176,15 @@ def _add_group(samples: _Samples, group: Group) -> None:
     except NodeClosed:
         return  # another thread has just dropped the group
     for role in _ROLES:
-        samples.where(role=role).add(role=status["role"] == role)
+        samples.where(role=role).add(role=status.role == role)
     samples.add(
-        master_id=status["master_id"],
-        ballot_round=status["master_round"],
-        mastership=status["mastership"][1],
-        votes=status["votes"],
-        chosen_instances=status["chosen"],
+        master_id=status.master_id,
+        ballot_round=status.master_round,
+        mastership=status.mastership[1],
+        votes=status.votes,
+        chosen_instances=status.chosen,
         applied_instances=applied,
-        lag_instances=max(status["heard_chosen"] - applied, 0),
+        lag_instances=max(status.heard_chosen - applied, 0),
         failed=group.error is not None,
         reads_total=group.reads.answered,
         checkpoint_instances=group.checkpoints.newest,

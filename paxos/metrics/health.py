@@ -7,7 +7,6 @@ from dataclasses import dataclass
 from typing import Final
 from weakref import WeakKeyDictionary
 
-from paxos.engine import _readings
 from paxos.errors import NodeClosed
 from paxos.group.group import Group
 from paxos.node.groups import Groups
@@ -41,7 +40,7 @@ class Health:
         group = runtime.first
         if group.closed:
             return cls(False, False, "the node was closed")
-        native, python = _readings.stuck(group.engine)
+        native, python = group.engine.node.stuck()
         if native:
             return cls(False, False, "the native thread has stood still for longer than stuck_limit: check the disk")
         if python:
@@ -56,7 +55,7 @@ class _Start:
     """Waits once for the groups of a node. They get their masters and votes seconds after the first group."""
 
     def __init__(self, first: Group) -> None:
-        self._chosen, _, _ = _readings.backlog(first.engine, 0)  # these instances may make groups
+        self._chosen, _, _ = first.engine.backlog()  # these instances may make groups
         self._done: set[int] = set()
         self._progress_at = time.monotonic()
         self._over = False
@@ -97,20 +96,20 @@ def _why_not_ready(group: Group) -> str:
     status = group.engine.status()
     if group.error is not None:
         return "this node has stopped applying values: see the alarm in its log"
-    if status["disk_full"]:
+    if status.disk_full:
         return "the disk is full"
-    if not status["formed"]:
+    if not status.formed:
         return "this node has not formed or joined a cluster yet"
     if group.state.outside is not None:
         return "this node is not a member of the cluster"
-    if not status["master_id"] or not status["established"]:
-        down = sorted(peer for peer, up in status["peers"].items() if not up)
+    if not status.master_id or not status.established:
+        down = sorted(peer for peer, up in status.peers.items() if not up)
         return "this node knows no master" + (f", and has no connection to the nodes {down}" if down else "")
-    lag = status["heard_chosen"] - (group.applied + 1)
+    lag = status.heard_chosen - (group.applied + 1)
     if lag > MAX_LAG or group.state.needs_checkpoint:
         return f"this node is catching up: it is {lag} instances behind"
     # A rolling restart stops the next node as soon as this one is ready. The majority then needs the vote of this node.
     own = group.members.now.get(group.node_id)
-    if not status["votes"] and (own is None or own.role != "follower"):
+    if not status.votes and (own is None or own.role != "follower"):
         return "this node has no vote yet"
     return ""

@@ -3,19 +3,19 @@
 from collections.abc import Mapping
 from typing import final
 
-from paxos.engine._node_base import NodeBase
+from paxos.engine._node_engine import NodeEngine
 from paxos.network.credentials import Credentials
 
 __test__: dict[str, str]
 
 @final
-class Engine(NodeBase):
+class Engine(NodeEngine):
     """The engine of one node. The constructor opens and recovers the log in ``directory`` and listens for other nodes.
 
     The engine listens on ``bind``. Without ``bind``, it listens on its own address in ``addresses``. Hosts may be
     names. The name to listen on is resolved once, in the constructor. The name of another node is resolved again for
     each attempt to connect. If the membership contains an address for a node, the engine ignores the address in
-    ``addresses``. ``options`` are those of ``_configure`` in ``engine/_node_base.pyx``.
+    ``addresses``. ``options`` are those of ``_configure`` in ``engine/_node_engine.pyx``.
 
     With ``credentials``, the engine talks only TLS, unless it is ``insecure``. If ``refuse_new`` is given and the directory
     has never belonged to a cluster, the constructor raises ConfigError with this text.
@@ -45,9 +45,6 @@ class Engine(NodeBase):
         gather_ns: int = ...,
         **options: int | tuple[int, ...],
     ) -> None: ...
-    @property
-    def validity(self) -> tuple[int, int]:
-        """From when and until when the certificate is valid, in seconds since the epoch. Zeros: there is none."""
     def renew(self, credentials: Credentials) -> None:
         """Replaces the credentials within a second. Raises ConfigError if the new ones cannot be used."""
     def start(self, applied: int) -> int:

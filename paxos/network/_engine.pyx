@@ -13,7 +13,7 @@ from libc.stdio cimport snprintf
 from libc.stdlib cimport free
 from paxos.network._conn cimport Net
 from paxos.engine._queues cimport ORDER_STEP_LOG, queues_free, queues_init, queues_log, queues_order, queues_stop
-from paxos.engine._node_base cimport NodeBase
+from paxos.engine._node_engine cimport NodeEngine
 from paxos.network._host cimport Native, native_ask, native_init, native_run
 from paxos.network._net cimport net_abandon, net_free, net_init, net_members
 from paxos.network._stream cimport stream_renew
@@ -81,7 +81,7 @@ def _after_fork():
 os.register_at_fork(after_in_child=_after_fork)
 
 
-cdef class Engine(NodeBase):
+cdef class Engine(NodeEngine):
     """One node: its log, its connections and its replica, run by one native thread. See _engine.pyi."""
     cdef Native *native             # `host` points to native.host
     cdef object thread
@@ -89,13 +89,11 @@ cdef class Engine(NodeBase):
     cdef object __weakref__
     cdef bint step_log              # true after the engine was told to write the debug log
     cdef bint foreign               # true if this process is a forked child of the process that runs the engine
-    cdef readonly tuple validity
 
     def __cinit__(self):
         self.native = <Native *>xzalloc(sizeof(Native))
         self.host = &self.native.host
         native_init(self.native)
-        self.validity = (0, 0)
         self.guard = threading.Lock()
         _engines.add(self)
         if queues_init(&self.host.queues, True) != 0:
@@ -153,11 +151,6 @@ cdef class Engine(NodeBase):
             context_free(context)
         else:
             stream_renew(&self.native.net, context)
-
-    def status(self):
-        status = NodeBase.status(self)
-        status["certificate_expires"] = self.validity[1]
-        return status
 
     cdef int open_net(self, dict book, object sock, str own, object credentials, bint insecure) except -1:
         """Prepares the connections. ``own`` is the address that this node tells the other nodes, or ""."""
@@ -220,7 +213,7 @@ cdef class Engine(NodeBase):
 
     cdef void release(self) noexcept:
         net_free(&self.native.net)
-        NodeBase.release(self)
+        NodeEngine.release(self)
 
     cdef abandon(self):
         """Closes the port, the connections and the log that a forked child process has inherited.
@@ -282,10 +275,9 @@ cdef class Engine(NodeBase):
     def fileno(self):
         return self.host.queues.wake_python
 
-    def poke(self):
+    cdef int poke_group(self, uint32_t id) except -1:
         # Another thread may still call this after stop(). The descriptor is valid as long as this object exists.
-        if not self.foreign:
-            NodeBase.poke(self)
+        return 0 if self.foreign else NodeEngine.poke_group(self, id)
 
     cdef bint drains(self) except -1:
         if self.foreign:                # this is a forked child, and the queued events belong to the parent
@@ -293,7 +285,6 @@ cdef class Engine(NodeBase):
         self.follow_log_level()
         return True
 
-    cdef int ensure_process(self) except -1:
+    cpdef ensure_process(self):
         if self.foreign:
             raise NodeClosed("this process is a forked child. The node runs in the parent process, which opened it")
-        return 0

@@ -62,7 +62,7 @@ def assemble(platform: Platform, options: Options, kinds: Kinds, alarms: Alarms)
     groups = Groups(engine, running, table, changes, builder, versions, files)
     cluster = Cluster(groups, versions, tasks, tuple(sorted(kinds.versions)), platform.addresses)
     scrub = Scrub(
-        engine, first.checkpoints.store, first.tasks.background, first.checkpoints, options.scrub_rate, alarms,
+        first.engine, first.checkpoints.store, first.tasks.background, first.checkpoints, options.scrub_rate, alarms,
         pause=platform.scrub_pause, oldest_log_user=turns.oldest_log_user,
     )  # fmt: skip
     return NodeRuntime(platform, tasks, groups, cluster, turns, Balancer(first, table, running, tasks), scrub)
@@ -86,9 +86,9 @@ class _GroupBuilder:
         self._alarms = alarms
         self._turns = turns
         self._budget = Budget(options.max_pending_bytes, running, platform.parts)
-        status = platform.engine.status()
-        self._own = status["node_id"], status["incarnation"]
-        self._start = f"{status['incarnation']} {status['restart_count']}"
+        engine = platform.engine
+        self._own = engine.node_id, engine.incarnation
+        self._start = f"{engine.incarnation} {engine.restart_count}"
 
     def first(self, table: GroupTable) -> Group:
         """Returns the first group. The table of groups is one of its state machines."""

@@ -99,7 +99,7 @@ class Balancer:
 
     def _willing(self) -> list[int]:
         """Returns the connected nodes that may get groups."""
-        now, peers = self._engine.now(), self._engine.status()["peers"]
+        now, peers = self._engine.now(), self._engine.node.peers()
         return [node for node, connected in peers.items() if connected and now >= self._spared.get(node, 0)]
 
     def transfer_all(self, completion: Completion, node_id: int, timeout: float) -> None:

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from typing import Final
 
 from paxos.checkpoints.manager import CheckpointManager
-from paxos.engine._node_base import NodeBase
+from paxos.engine._node_engine import NodeEngine
 from paxos.group.group import Group
 
 __all__ = ["CheckpointTurns"]
@@ -21,7 +21,7 @@ AT_ONCE: Final = 4
 class CheckpointTurns:
     """Gives the ``running`` groups their turns to make checkpoints. Use it on the applying thread only."""
 
-    def __init__(self, engine: NodeBase, running: Mapping[int, Group]) -> None:
+    def __init__(self, engine: NodeEngine, running: Mapping[int, Group]) -> None:
         self._engine = engine
         self._running = running
         self._untimed: list[int] = []  # groups that have their turn for a timed checkpoint before all others
@@ -31,7 +31,7 @@ class CheckpointTurns:
 
     def oldest_log_user(self) -> CheckpointManager:
         """Returns the checkpoints of the group that needs the oldest part of the log."""
-        return self._running.get(self._engine.status()["holder"] or 0, self._running[0]).checkpoints
+        return self._running.get(self._engine.oldest_log_user() or 0, self._running[0]).checkpoints
 
     def start_if_due(self) -> None:
         """Begins the checkpoints that cannot wait for ``start_timed``. Call this often while values arrive."""
@@ -75,4 +75,4 @@ class CheckpointTurns:
             if (group := self._running.get(id_)) is not None:
                 group.checkpoints.go_on()
         if self.waiting and not self._crowded():
-            self._engine.poke()
+            self._engine.group(0).poke()

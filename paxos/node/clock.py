@@ -93,7 +93,7 @@ class Clock:
         before = self._epoch
         self._epoch = max(epoch, self._least) if before is None and self._least is not None else epoch
         if self._epoch != before:
-            self._engine.set_epoch(self._epoch)
+            self._engine.node.set_epoch(self._epoch)
         if before is None:
             self._started()
 

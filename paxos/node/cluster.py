@@ -9,7 +9,6 @@ from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from typing import Final
 
-from paxos.engine._readings import dropped_up_to
 from paxos.errors import ConfigError, GroupRefused, NotAvailable, OutcomeUnknown, PaxosError
 from paxos.group.group import Group
 from paxos.group.state import State
@@ -64,7 +63,7 @@ class Cluster:
     def start(self) -> None:
         """Starts the first group, and with it the engine."""
         first = self._first
-        dropped, chosen = dropped_up_to(first.engine), first.engine.found()[3]
+        dropped, chosen = first.engine.node.dropped_up_to(), first.engine.recovered().chosen
         first.tasks.start(keep_copy(first.engine, first.members, first.tasks))
         first.start(self.versions.begin)
         if self._table.outdated(dropped):
@@ -178,7 +177,7 @@ class Cluster:
         return answer
 
     def _not_formed(self) -> NotAvailable:
-        down = [node for node, connected in self._first.engine.status()["peers"].items() if not connected]
+        down = [node for node, connected in self._first.engine.node.peers().items() if not connected]
         return NotAvailable(
             "this node has not formed or joined a cluster in time. To form one, all nodes must run, but there "
             f"is no connection to the nodes {down}"

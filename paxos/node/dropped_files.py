@@ -9,7 +9,7 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from paxos.engine._node_base import NodeBase
+from paxos.engine._node_engine import NodeEngine
 from paxos.system.group_table import GroupTable, group_of_file
 from paxos.tasks.runner import Task, Tasks
 
@@ -28,7 +28,7 @@ class DroppedFiles:
     The state machines of groups may have files in ``directory``; None: the disk is simulated.
     """
 
-    def __init__(self, engine: NodeBase, table: GroupTable, tasks: Tasks, directory: Path | None) -> None:
+    def __init__(self, engine: NodeEngine, table: GroupTable, tasks: Tasks, directory: Path | None) -> None:
         self._engine = engine
         self._table = table
         self._tasks = tasks
@@ -61,7 +61,7 @@ class DroppedFiles:
         def gone(group: int) -> bool:
             return 0 < group <= newest and group not in alive
 
-        files = self._engine.files()
+        files = self._engine.group(0).files()
         names = [name for name in files.names() if gone(group_of_file(name))]
         for name in names:
             with contextlib.suppress(FileNotFoundError):  # a checkpoint that was under way removes its own files

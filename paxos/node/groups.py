@@ -14,7 +14,7 @@ from typing import Any, Final, Protocol
 
 from paxos.alarm import ends_process
 from paxos.engine._meter import Meter
-from paxos.engine._node_base import NodeBase
+from paxos.engine._node_engine import NodeEngine
 from paxos.errors import NotAvailable, PaxosError, UnknownGroup
 from paxos.group.applier import Applier
 from paxos.group.group import Group
@@ -60,7 +60,7 @@ class Groups:
 
     def __init__(
         self,
-        engine: NodeBase,
+        engine: NodeEngine,
         running: dict[int, Group],
         table: GroupTable,
         changes: TableChanges,
@@ -103,14 +103,14 @@ class Groups:
         A checkpoint may bring thousands of groups. After ``limit`` ns, leaves the rest of them to the next call.
         """
         self._follow_changes()
-        if self._early and self._engine.status()["formed"]:
+        if self._early and self._engine.formed():
             self._early = False
             self._unstarted = self.table.rows.copy()
         until = self._engine.now() + limit
         while self._unstarted:
             self._start(next(iter(self._unstarted.values())))
             if self._unstarted and self._engine.now() >= until:
-                self._engine.poke()
+                self._engine.group(0).poke()
                 return
 
     def _follow_changes(self) -> None:
@@ -155,7 +155,7 @@ class Groups:
                 return
         if row.id in self.running:
             return
-        self._engine.alive()  # one record, or a checkpoint, may bring thousands of groups
+        self._engine.report_alive()  # one record, or a checkpoint, may bring thousands of groups
         try:
             self._engine.make_group(row.id, row.first_members())
         except NotAvailable:  # this node knows the table from a checkpoint, but has not joined the cluster again yet
@@ -236,7 +236,7 @@ class Groups:
                 del self._moved[id_]
                 text = f"group {row.name!r} has moved away from this node: propose at another node of the group"
                 self._close(group, NotAvailable, text)
-                group.engine.pause()
+                group.engine.pause_delivery()
 
     # -- any thread
 
@@ -310,7 +310,7 @@ class Groups:
 
 def _check_place(group: Group) -> None:
     """Notes whether a named group has left this node. The group may come back, so this is no reason for an alarm."""
-    gone = group.members.now.get(group.node_id) is None and group.engine.status()["replaced"]
+    gone = group.members.now.get(group.node_id) is None and group.engine.replaced()
     group.state.set_outside(f"the group has moved away from node {group.node_id}" if gone else None)
 
 

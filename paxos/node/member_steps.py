@@ -98,7 +98,7 @@ class MemberSteps:
                     continue
                 changes += 1
                 with contextlib.suppress(PaxosError):  # the next call tries again
-                    group.engine.change(after.change())
+                    group.engine.change_members(after.change())
             elif frozenset(row.voters) != members.voters or joining.keys() - members.learners:
                 self.propose_once(
                     ReportVoters(id_, members.version, sorted(members.voters), sorted(members.learners)).encode()
@@ -110,7 +110,7 @@ class MemberSteps:
 
     def _down(self) -> set[int]:
         """Returns the members to which this node has no connection."""
-        return {node for node, up in self._first.engine.status()["peers"].items() if not up}
+        return {node for node, up in self._first.engine.node.peers().items() if not up}
 
     def _announced(self, group: int, members: Table, after: Table) -> bool:
         """Whether the table of groups knows the learner that a change adds. If not, tells the table."""

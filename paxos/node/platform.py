@@ -12,7 +12,7 @@ from paxos.checkpoints.maker import AppliedState, Maker
 from paxos.checkpoints.manager import CheckpointManager
 from paxos.checkpoints.policy import CheckpointPolicy
 from paxos.checkpoints.scrub import PAUSE
-from paxos.engine._node_base import NodeBase
+from paxos.engine._node_engine import GroupEngine, NodeEngine
 from paxos.group.own_thread import Workers
 from paxos.machine.statemachine import StateMachineFactory
 from paxos.tasks.background import Background, NodeBackground
@@ -26,7 +26,7 @@ class NewMaker(Protocol):
     def __call__(
         self,
         group: int,
-        engine: NodeBase,
+        engine: GroupEngine,
         store: CheckpointStore,
         background: Background,
         applied: AppliedState,
@@ -40,7 +40,7 @@ class NewMaker(Protocol):
 class Platform:
     """The engine, the threads, the wall clock and the mirrors of one node."""
 
-    engine: NodeBase
+    engine: NodeEngine
     """The engine has recovered its log, but is not started. It also has the steady clock."""
     background: NodeBackground
     workers: Workers

@@ -19,7 +19,7 @@ from paxos.checkpoints.policy import CheckpointPolicy
 from paxos.checkpoints.same_code import loaded_code
 from paxos.children import open_standard_streams
 from paxos.config import BOUNDS, Options, address_text, engine_options, parse_address, parse_cluster, unprotected
-from paxos.engine._node_base import NodeBase
+from paxos.engine._node_engine import GroupEngine
 from paxos.errors import ConfigError
 from paxos.group.own_thread import WorkerThreads
 from paxos.machine.statemachine import StateMachineFactory
@@ -63,13 +63,13 @@ def open_node(
         credentials=credentials, insecure=options.insecure, refuse_new=danger, spin_ns=int(options.spin * 1e9),
         **engine_options(options),
     )  # fmt: skip
-    threads = Threads(engine.poke)
+    threads = Threads(engine.group(0).poke)
     directory = Path(path).absolute()
     mirrored: set[int] = set()
 
     def new_maker(
         group: int,
-        view: NodeBase,
+        view: GroupEngine,
         store: CheckpointStore,
         background: Background,
         applied: AppliedState,

@@ -7,10 +7,11 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Hashable
-from typing import TYPE_CHECKING, Final
+from typing import Final
 from weakref import WeakKeyDictionary, ref
 
 from paxos.checkpoints.scrub import Scrub
+from paxos.engine.events import Event
 from paxos.errors import NodeClosed
 from paxos.group.group import Group
 from paxos.group.state import node_closed
@@ -22,9 +23,6 @@ from paxos.node.groups import SLICE, Groups
 from paxos.node.platform import Platform
 from paxos.status import NodeStatus
 from paxos.tasks.runner import Tasks
-
-if TYPE_CHECKING:
-    from paxos.engine._node_base import _Event
 
 __all__ = ["RUNTIMES", "NodeRuntime"]
 
@@ -97,7 +95,7 @@ class NodeRuntime:
         self._comparisons = Comparisons(groups.running)
         self._appliers = groups.appliers
         # The events that their groups have not handled yet. None: the group has no event, but must watch its time limits.
-        self._unhandled: deque[tuple[int, list[_Event] | None]] = deque()
+        self._unhandled: deque[tuple[int, list[Event] | None]] = deque()
         # These have the ids of groups as keys. An idle group is in neither of them, so a tick costs nothing for it.
         self._active: dict[int, None] = {}  # groups with events since the last tick, except on the fast path
         self._written: dict[int, None] = {}  # groups that have applied values on the fast path since the last tick
@@ -106,13 +104,13 @@ class NodeRuntime:
 
     def start(self) -> None:
         """Restores the state of the first group, and starts the engine. May be called on any thread."""
-        status = self.engine.status()
-        if status["quarantined"] is not None:
+        status = self.engine.group(0).status()
+        if status.quarantined is not None:
             self.first.alarms.sound(
                 "log-set-aside",
                 "%s. The log was moved to %s; nothing was deleted. This node fetches its data from the other nodes. "
                 "It votes again after the other nodes have accepted it as a new incarnation and it has caught up",
-                status["damage"], status["quarantined"], path=status["quarantined"],
+                status.damage, status.quarantined, path=status.quarantined,
             )  # fmt: skip
         self.cluster.start()
 
@@ -126,7 +124,7 @@ class NodeRuntime:
         engine = self.engine
         applied: dict[int, None] = {}
         if not self._unhandled:
-            events: dict[int, list[_Event]] = {}
+            events: dict[int, list[Event]] = {}
             limit = VALUES_OF_ONE if len(self._appliers) == 1 else VALUES_OF_MANY
             try:
                 engine.drain_groups(limit, events, self._appliers, applied)
@@ -134,7 +132,7 @@ class NodeRuntime:
                 for group in self.groups.running.values():
                     group.out_of_memory(error)
             except BaseException:
-                engine.poke()  # so that a later call handles the remaining events
+                engine.group(0).poke()  # so that a later call handles the remaining events
                 raise
             finally:
                 self._written |= applied
@@ -147,7 +145,7 @@ class NodeRuntime:
             self.first.guard(self._turns.start_if_due)
         return len(applied)
 
-    def _queue(self, events: dict[int, list[_Event]]) -> None:
+    def _queue(self, events: dict[int, list[Event]]) -> None:
         poked = self.engine.poked
         while poked:
             events.setdefault(poked.pop(), [])
@@ -174,9 +172,9 @@ class NodeRuntime:
                 if events is None and group.checkpoints.under_way:
                     group.guard(group.checkpoints.look)
             if self._unhandled:
-                engine.alive()
+                engine.report_alive()
                 if engine.now() >= until:
-                    engine.poke()  # the next call handles the rest
+                    engine.group(0).poke()  # the next call handles the rest
                     break
         first.guard(self._background.deliver)
         first.guard(self._turns.start_waiting)
@@ -218,27 +216,27 @@ class NodeRuntime:
         members, checkpoints, agreed = group.members.now, group.checkpoints, group.agreed
         own = members.get(group.node_id)
         return NodeStatus(
-            node_id=s["node_id"], role=s["role"], master_id=s["master_id"], mastership=s["mastership"][1],
-            lease=s["lease_ns"] / 1e9, formed=s["formed"], chosen=s["chosen"], members_version=members.version,
+            node_id=s.node_id, role=s.role, master_id=s.master_id, mastership=s.mastership[1],
+            lease=s.lease_ns / 1e9, formed=s.formed, chosen=s.chosen, members_version=members.version,
             member_role=own.role if own is not None and group.state.outside is None else "none",
-            applied=group.applied + 1, commits=s["commits"], checksum=group.applier.checksum,
-            log_writes=s["log_writes"], log_bytes=s["log_bytes"],
-            log_records=s["log_records"], log_seconds=s["log_ns"] / 1e9,
-            log_mode=s["log_mode"], first_kept=s["first_kept"], log_segments=s["log_segments"],
-            disk_full=s["disk_full"], groups=len(self.groups.table.rows),
+            applied=group.applied + 1, commits=s.commits, checksum=group.applier.checksum,
+            log_writes=s.log_writes, log_bytes=s.log_bytes,
+            log_records=s.log_records, log_seconds=s.log_ns / 1e9,
+            log_mode=s.log_mode, first_kept=s.first_kept, log_segments=s.log_segments,
+            disk_full=s.disk_full, groups=len(self.groups.table.rows),
             checkpoint=checkpoints.newest, checkpoint_error=checkpoints.failures.last,
-            installed=checkpoints.installed, votes=s["votes"], compared=group.divergence.compared,
+            installed=checkpoints.installed, votes=s.votes, compared=group.divergence.compared,
             scrubbed_bytes=self._scrub.scrubbed_bytes, scrub_damage=self._scrub.damage,
-            elections=s["elections"], rounds=s["rounds"], proposed_values=s["proposed_values"],
-            frames_sent=s["frames_sent"], frames_received=s["frames_received"], bytes_sent=s["bytes_sent"],
-            bytes_received=s["bytes_received"], frames_refused=s["frames_refused"], pending=s["pending_chunks"],
-            reads=group.reads.answered, read_rounds=s["read_rounds"],
-            peers=s["peers"], state_machine_error=repr(group.error) if group.error is not None else None,
+            elections=s.elections, rounds=s.rounds, proposed_values=s.proposed_values,
+            frames_sent=s.frames_sent, frames_received=s.frames_received, bytes_sent=s.bytes_sent,
+            bytes_received=s.bytes_received, frames_refused=s.frames_refused, pending=s.pending_chunks,
+            reads=group.reads.answered, read_rounds=s.read_rounds,
+            peers=s.peers, state_machine_error=repr(group.error) if group.error is not None else None,
             alarms=group.alarms.counts, version=agreed.in_force, format=self.first.agreed.format,
             kind_versions={} if group.kind else self._versions.of_kinds(),
             held_back_by=tuple(self._versions.held_back([group.kind] if group.kind else self._versions.known)),
             time=agreed.time / 1e9, keys=len(agreed.keys), key_lifetime=agreed.keys.lifetime / 1e9,
-            certificate_expires=s.get("certificate_expires", 0),
+            certificate_expires=s.certificate_expires,
         )  # fmt: skip
 
     # -- the end: `refuse_calls`, then `stop`, then the owner stops the engine, then `close`

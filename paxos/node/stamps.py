@@ -78,7 +78,7 @@ class Stamps:
         stamps = timed and now is not None, version if version > agreed.in_force else 0, waits
         if stamps != self._told.get(group.id, NO_STAMPS):
             self._told[group.id] = stamps
-            group.engine.stamps(*stamps)
+            group.engine.set_stamps(*stamps)
         if (left := self._left(group)) is not None:
             self._set_timer(group, max(left if left < 1 else left / 2, least))  # the clock may be corrected meanwhile
 

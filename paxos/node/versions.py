@@ -61,13 +61,13 @@ class Versions:
         self._tasks = tasks
         self.known = {FIRST: first.agreed.known, **known}
         #: Whether this node has formed or joined a cluster.
-        self.formed = self._engine.found()[0]
+        self.formed = self._engine.recovered().formed
         #: Whether ``continue_start`` must be called after the next events.
         self.starting = True
         self._automatic = automatic
         self._compares = compares
         self._reports: dict[int, Report] = {}  # the newest answer of each node
-        self._incarnation: str = self._engine.status()["incarnation"]
+        self._incarnation: str = self._engine.node.incarnation
         self._founds = not self.formed  # whether this process forms the cluster, and no value was chosen since
         self._goal: int | None = None  # after this many instances, the node has caught up
         self._code: dict[str, tuple[Span, str]] = {}
@@ -115,12 +115,12 @@ class Versions:
     def continue_start(self) -> None:
         """Finds out whether the cluster is formed. After this node has caught up, reports its row and compares its code."""
         first = self._first
-        if not self.formed and first.members.now.members and self._engine.status()["formed"]:
+        if not self.formed and first.members.now.members and self._engine.node.formed():
             self.formed = True
             self._update(first)
         if self._goal is None and first.mastership.settled:
-            status = self._engine.status()
-            self._goal = max(status["chosen"], status["heard_chosen"])
+            heard_chosen, _, _ = self._engine.backlog()
+            self._goal = max(self._engine.chosen(), heard_chosen)
         if self.formed and self._goal is not None and (first.applied + 1 >= self._goal or first.error is not None):
             self.starting = False
             self._update(first)
@@ -155,7 +155,7 @@ class Versions:
             # A new cluster has no old state, so it begins with the newest rules.
             status = self._engine.status()
             self._founds = (
-                status["commits"] == status["first_kept"] == self._first.members.present().version == 0
+                status.commits == status.first_kept == self._first.members.present().version == 0
                 and (self._first.node_id, self._incarnation) in self.members()
             )
             if self._founds:
@@ -295,7 +295,7 @@ class Versions:
 
         def all_informed() -> bool:
             informed = {node for node, report in self._reports.items() if report.applied >= applied}
-            return all(node in informed for node, up in self._engine.status()["peers"].items() if up)
+            return all(node in informed for node, up in self._engine.node.peers().items() if up)
 
         await self._poll(all_informed, self._patience(deadline), asking=True)
 

@@ -71,7 +71,7 @@ cdef struct Judge:
     size_t other_count
     uint32_t nodes
     uint32_t first                  # mask of the first members, as a durable formation record names them
-    uint32_t holders                # mask of the nodes that have, or once had, a durable formation record
+    uint32_t recorded               # mask of the nodes that have, or once had, a durable formation record
     uint64_t sig_hi                 # signature in these records
     uint64_t sig_lo
     uint32_t changes                # version of the membership: the number of chosen changes that took effect

@@ -128,7 +128,7 @@ cdef uint32_t fingerprint(uint32_t kind, const uint8_t *data, size_t size) noexc
 
 cdef bint nodes_formed(const Judge *j) noexcept nogil:
     """Whether all first members durably hold the formation record."""
-    return j.first != 0 and j.first & ~j.holders == 0
+    return j.first != 0 and j.first & ~j.recorded == 0
 
 
 cdef void nodes_identified(Judge *j, uint32_t index, const RecordIdentity *identity) noexcept nogil:
@@ -142,7 +142,7 @@ cdef void nodes_identified(Judge *j, uint32_t index, const RecordIdentity *ident
     l.restart_count = identity.restart_count
     l.durable = l.sig_hi = l.sig_lo = 0
     if not nodes_formed(j):
-        j.holders &= ~bit(index)    # the others wait for this node, and may form another cluster with it
+        j.recorded &= ~bit(index)   # the others wait for this node, and may form another cluster with it
 
 
 cdef void nodes_formation(Judge *j, uint32_t index, const Form *form, const uint8_t *members) noexcept nogil:
@@ -150,7 +150,7 @@ cdef void nodes_formation(Judge *j, uint32_t index, const Form *form, const uint
     cdef Ledger *l = &j.ledgers[index]
     cdef Member member
     cdef uint32_t i
-    cdef bint begins = j.holders == 0       # or begins anew, because no node has the earlier record any more
+    cdef bint begins = j.recorded == 0      # or begins anew, because no node has the earlier record any more
     if begins:
         j.sig_hi = form.sig_hi
         j.sig_lo = form.sig_lo
@@ -159,7 +159,7 @@ cdef void nodes_formation(Judge *j, uint32_t index, const Form *form, const uint
         judge_found(j, "a second cluster was formed (rule 9)", index, 0)
     l.sig_hi = form.sig_hi
     l.sig_lo = form.sig_lo
-    j.holders |= bit(index)
+    j.recorded |= bit(index)
     for i in range(form.count):
         memcpy(&member, members + i * sizeof(member), sizeof(member))
         j.first |= bit(member.node - 1)
@@ -525,7 +525,7 @@ cdef void judge_sent(Judge *main, uint32_t index, uint32_t life, const uint8_t *
 
 # ---- chosen values ----
 
-cdef uint32_t holders(const Judge *j, uint64_t instance) noexcept nogil:
+cdef uint32_t nodes_with_value(const Judge *j, uint64_t instance) noexcept nogil:
     """Returns a mask of the nodes that durably hold the chosen value of an instance."""
     cdef Value *value = j.chosen[instance].value
     cdef uint32_t crc = fingerprint(value.kind, value.data, value.size)
@@ -698,5 +698,5 @@ cdef void judge_installed(Judge *j, uint32_t index, uint64_t instance, uint32_t 
 cdef void judge_acknowledged(Judge *j, uint64_t instance) noexcept nogil:
     if instance >= j.chosen_count:
         judge_found(j, "a proposal was acknowledged at an instance that no node knows to be chosen", 0, instance)
-    elif not majority(judge_voters(j, instance), holders(j, instance)):
+    elif not majority(judge_voters(j, instance), nodes_with_value(j, instance)):
         judge_found(j, "a proposal was acknowledged before a majority held it durably", 0, instance)

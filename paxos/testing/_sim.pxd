@@ -1,12 +1,12 @@
 # cython: language_level=3
 """The simulated world and its nodes as Python objects."""
 from libc.stdint cimport uint64_t
-from paxos.engine._node_base cimport NodeBase
+from paxos.engine._node_engine cimport NodeEngine
 from paxos.testing._world cimport SimNode, World as CWorld
 
 cdef class World:
     cdef CWorld *w
-    cdef list handles               # for each node index: the running SimNodeBase, or None
+    cdef list handles               # for each node index: the running SimEngine, or None
     cdef dict calls                 # scheduled callbacks by number
     cdef uint64_t next_call
     cdef public object on_python    # called with the index of a node when its Python side has work
@@ -17,7 +17,7 @@ cdef class World:
     cdef SimNode *node(self, index) except NULL
     cdef ended(self, index)
 
-cdef class SimNodeBase(NodeBase):
+cdef class SimEngine(NodeEngine):
     cdef World world
     cdef SimNode *sim               # this node in the simulated world; NULL after the process has ended
 

@@ -6,7 +6,7 @@ All calls must come from one thread. ``close()`` frees the world.
 from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import final
 
-from paxos.engine._node_base import NodeBase
+from paxos.engine._node_engine import NodeEngine
 from paxos.testing._simdisk import SimDataDir
 
 __test__: dict[str, str]
@@ -189,7 +189,7 @@ class World:
         """The recorded entries: (begin, end, kind, node, other node, a, b). _world.pxd explains them."""
 
 @final
-class SimNodeBase(NodeBase):
+class SimEngine(NodeEngine):
     """The process of a simulated node. It has the same methods as the engine of a real node.
 
     The constructor recovers the log. It raises the same errors as the engine. It also raises OSError or StorageError if

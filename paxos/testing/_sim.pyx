@@ -9,7 +9,7 @@ from paxos.protocol._codec cimport crc32c
 from paxos.engine._queues cimport queues_free, queues_init, queues_stop
 from paxos.engine._old_copies cimport copies_answer, copies_hello
 from paxos.protocol._formation cimport Formation, HELLO_FRAME, REFUSE_NONE, STATE_FORMED, formation_answered
-from paxos.engine._node_base cimport NodeBase
+from paxos.engine._node_engine cimport NodeEngine
 from paxos.protocol._membership cimport membership_alone, membership_place, votes
 from paxos.protocol._replica cimport Replica
 from paxos.log._store cimport store_length
@@ -53,7 +53,7 @@ cdef bint linked(CWorld *w, uint32_t index, uint32_t other) noexcept nogil:
 
 
 cdef bint warned(CWorld *w, uint32_t index, uint32_t other) noexcept nogil:
-    """Whether a member that starts now learns what another member knows about its log (see SimNodeBase.ask)."""
+    """Whether a member that starts now learns what another member knows about its log (see SimEngine.ask)."""
     cdef SimNode *a = &w.nodes[index]
     cdef SimNode *b = &w.nodes[other]
     return (linked(w, index, other) and not b.only_newer and (a.book[0][other] == other or a.book[1][other] == other)
@@ -82,7 +82,7 @@ cdef class World:
     def close(self):
         for handle in self.handles:
             if handle is not None:
-                (<SimNodeBase>handle).leave()
+                (<SimEngine>handle).leave()
         for index in range(self.w.process_count):
             self.handles[index] = None
             simdisk_wipe(&self.w.nodes[index].disk)
@@ -136,7 +136,7 @@ cdef class World:
         cdef SimNode *n = self.node(index)
         handle = self.handles[index]
         self.handles[index] = None
-        (<SimNodeBase>handle).leave()
+        (<SimEngine>handle).leave()
         world_ended(n, n.disk.dead and n.disk.loses_power)
         self.on_ended(index)
 
@@ -228,7 +228,7 @@ cdef class World:
         return segment, offset
 
     def spare(self, index):
-        cdef SimNodeBase handle = self.handles[index]
+        cdef SimEngine handle = self.handles[index]
         if handle is not None and not self.node(index).writing:
             handle.log.make_spare()
 
@@ -430,7 +430,7 @@ cdef class World:
 
 
 @cython.no_gc_clear                 # keeps the world alive until the log on its disk is closed
-cdef class SimNodeBase(NodeBase):
+cdef class SimEngine(NodeEngine):
     def __cinit__(self):
         self.host = <Host *>xzalloc(sizeof(Host))
         if queues_init(&self.host.queues, False) != 0:
@@ -524,7 +524,6 @@ cdef class SimNodeBase(NodeBase):
         if self.sim != NULL and not self.stopped:
             queues_stop(&self.host.queues)
 
-    cdef int ensure_process(self) except -1:
+    cpdef ensure_process(self):
         if self.stopped:
             raise NodeClosed("the process of this node has ended")
-        return 0

@@ -251,7 +251,7 @@ cdef uint32_t link_connected(void *context) noexcept nogil:
     cdef const SimNode *n = <const SimNode *>context
     cdef uint32_t i, mask = 0
     if n.host == NULL:
-        return 0                    # the node still asks the others (SimNodeBase.ask)
+        return 0                    # the node still asks the others (SimEngine.ask)
     for i in range(n.host.formation.members.count):
         if n.connected & bit(behind(n, i)):
             mask |= bit(i)

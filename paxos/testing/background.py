@@ -13,10 +13,10 @@ from paxos.checkpoints.maker import AppliedState, Made, Maker
 from paxos.checkpoints.manifest import Manifest
 from paxos.checkpoints.snapshot import Cut, Writing
 from paxos.config import Options
-from paxos.engine._node_base import NodeBase
+from paxos.engine._node_engine import GroupEngine
 from paxos.errors import CheckpointFailed
 from paxos.tasks.background import Background
-from paxos.testing._sim import SimNodeBase, World
+from paxos.testing._sim import SimEngine, World
 
 __all__ = ["SimBackground", "SimMaker", "SimWorkers"]
 
@@ -26,7 +26,7 @@ SECOND: Final = 1_000_000_000
 class SimBackground:
     """Does background work without threads: ``run`` calls each function immediately. Delays are in simulated time."""
 
-    def __init__(self, world: World, handle: SimNodeBase) -> None:
+    def __init__(self, world: World, handle: SimEngine) -> None:
         self.world = world
         self.handle = handle
         self.due: deque[Callable[[], object]] = deque()
@@ -48,7 +48,7 @@ class SimBackground:
     def soon(self, call: Callable[[], object]) -> None:
         if not self.closed:
             self.due.append(call)
-            self.handle.poke()
+            self.handle.group(0).poke()
 
     def deliver(self) -> None:
         while self.due:
@@ -93,7 +93,7 @@ class SimMaker(Maker):
         self,
         node: SimBackground,
         options: Options,
-        engine: NodeBase,
+        engine: GroupEngine,
         store: CheckpointStore,
         background: Background,
         applied: AppliedState,

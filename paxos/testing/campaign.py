@@ -547,7 +547,7 @@ class _Calls:
 def _truncated(replicas: Sequence[Replica]) -> bool:
     """Whether a node still has to learn values that another node has deleted already, because of log_hold=0."""
     statuses = [replica.status() for replica in replicas if replica.group is not None]
-    return bool(min(status["chosen"] for status in statuses) < max(status["first_kept"] for status in statuses))
+    return bool(min(status.chosen for status in statuses) < max(status.first_kept for status in statuses))
 
 
 def _serves(cluster: Cluster, workload: Workload, replicas: Sequence[Replica]) -> None:
@@ -620,7 +620,7 @@ def _states(replicas: Sequence[Replica]) -> str:
     return "; ".join(
         f"node {r.id} is down ({r.error})"
         if r.group is None
-        else f"node {r.id}: {r.status()['role']}, master {r.group.mastership.master_id}, chosen {r.status()['chosen']}, "
+        else f"node {r.id}: {r.status().role}, master {r.group.mastership.master_id}, chosen {r.status().chosen}, "
         f"applied {r.group.applied}"
         for r in replicas
     )

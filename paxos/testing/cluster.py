@@ -21,7 +21,8 @@ from paxos.checkpoints.manager import CheckpointManager
 from paxos.checkpoints.manifest import Manifest
 from paxos.checkpoints.policy import CheckpointPolicy
 from paxos.config import MAX_MEMBERS, Options
-from paxos.engine._node_base import NodeBase
+from paxos.engine._node_engine import GroupEngine
+from paxos.engine.engine_status import EngineStatus
 from paxos.errors import DamagedLog, PaxosError, StorageError
 from paxos.group.group import Group
 from paxos.group.reads import Consistency
@@ -35,7 +36,7 @@ from paxos.node.runtime import NodeRuntime
 from paxos.system.group_table import GroupRow
 from paxos.tasks.background import Background
 from paxos.tasks.completion import Completion
-from paxos.testing._sim import SimNodeBase, Violation, World
+from paxos.testing._sim import SimEngine, Violation, World
 from paxos.testing.background import SimBackground, SimMaker, SimWorkers
 
 __all__ = ["MS", "SECOND", "Callback", "Cluster", "Diverged", "Replica", "Violation", "quiet"]
@@ -222,7 +223,7 @@ class Replica:
         self.index = index
         self.copy = index >= cluster.nodes  # whether this process runs on a copy of the node's directory, elsewhere
         self.id = index - cluster.nodes + 1 if self.copy else index + 1
-        self.handle: SimNodeBase | None = None
+        self.handle: SimEngine | None = None
         self.runtime: NodeRuntime  # the node of the newest process
         self.group: Group | None = None  # its first group, while the process runs
         self.machines: dict[int, Machines] = {}  # by group: the state machines, as their factory has made them
@@ -272,7 +273,7 @@ class Replica:
         assert not self.up, f"node {self.id} runs already"
         options = cluster.options | cluster.own.get(self.id, {})
         try:
-            handle = SimNodeBase(cluster.world, self.index, **options)
+            handle = SimEngine(cluster.world, self.index, **options)
         except (StorageError, OSError) as error:
             self.error = error
             return False
@@ -296,13 +297,13 @@ class Replica:
             self.error = error
         return self.up
 
-    def _platform(self, handle: SimNodeBase, options: Options) -> Platform:
+    def _platform(self, handle: SimEngine, options: Options) -> Platform:
         cluster = self.cluster
         threads = SimBackground(cluster.world, handle)
 
         def new_maker(
             group: int,
-            engine: NodeBase,
+            engine: GroupEngine,
             store: CheckpointStore,
             background: Background,
             applied: AppliedState,
@@ -363,10 +364,10 @@ class Replica:
             timeout=timeout, at_once=consistency == "lease",
         )  # fmt: skip
 
-    def status(self, group: int = 0) -> dict[str, Any]:
+    def status(self, group: int = 0) -> EngineStatus:
         """The status of the node and one of its groups after the last round."""
         assert self.handle is not None, f"node {self.id} is down"
-        return dict(self.handle.group(group).status())
+        return self.handle.group(group).status()
 
 
 class Cluster:
@@ -589,7 +590,7 @@ class Cluster:
     def votes(self, replica: Replica) -> bool:
         """Whether a node has its vote in the first group, and in all other groups that count on it."""
         return self.world.votes(replica.index) and all(
-            replica.side(id_) is not None and replica.status(id_)["votes"]
+            replica.side(id_) is not None and replica.status(id_).votes
             for id_, row in self.rows().items()
             if replica.id in row.voters
         )
@@ -603,5 +604,5 @@ class Cluster:
             if side is None:
                 return False
             status = replica.status(group)
-            states.add((status["chosen"], status["chain"], side.applied + 1, side.applier.checksum))
+            states.add((status.chosen, status.chain, side.applied + 1, side.applier.checksum))
         return len(states) == 1 and next(iter(states))[0] == next(iter(states))[2]

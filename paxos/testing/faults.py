@@ -265,7 +265,7 @@ class Faults:
         if replica.start():
             if replica.id in self.older and self.older[replica.id][1]:
                 del self.older[replica.id]
-            damage = replica.status()["damage"]
+            damage = replica.status().damage
             # If the incarnation has changed, an earlier start has quarantined the log and then failed for another
             # reason.
             if replica.id in self.contradicted and self.world.incarnation(replica.index) == self.rotten[replica.id]:
@@ -516,13 +516,13 @@ class Faults:
         elif kind == "resign":
             assert replica.handle is not None
             handle = replica.handle
-            handle.resign(False)
+            handle.group(0).allow_leading(False)
 
             def stand_again() -> None:
                 # A node may have found its own reason not to lead. Then this fault must not take the reason away.
                 group = replica.group
                 if replica.handle is handle and group is not None and not group.state.needs_checkpoint:
-                    handle.resign(True)
+                    handle.group(0).allow_leading(True)
 
             self._until(fault, stand_again)
         elif kind == "rollback":

@@ -107,7 +107,7 @@ class Leases:
 
         def versions() -> int:
             handles = [replica.handle for replica in cluster.replicas if replica.handle is not None]
-            return sum(handle.status()["membership_version"] for handle in handles)
+            return sum(handle.group(0).status().membership_version for handle in handles)
 
         def changed(before: int, patience: int) -> None:
             if versions() > before or patience == 0:

@@ -221,7 +221,7 @@ class ManyGroups:
 
         def settled(group: int) -> bool:
             hosts = self._hosts(group, replicas)
-            return self.cluster.level(hosts, group) and all(host.status(group)["votes"] for host in hosts)
+            return self.cluster.level(hosts, group) and all(host.status(group).votes for host in hosts)
 
         if not self.cluster.run_until(lambda: not silent(), ANSWERED_WITHIN):
             group, node = silent()[0].workload.group, silent()[0].replica.id
@@ -286,7 +286,7 @@ class ManyGroups:
                 continue
             status = replica.status(group)
             texts.append(
-                f"node {replica.id}: {status['role']}, master {status['master_id']}, chosen {status['chosen']}, applied "
-                f"{side.applied}, votes {status['votes']}"
+                f"node {replica.id}: {status.role}, master {status.master_id}, chosen {status.chosen}, applied "
+                f"{side.applied}, votes {status.votes}"
             )
         return "; ".join(texts)

@@ -65,10 +65,10 @@ class Moves:
     def _change_if_settled(self) -> None:
         master = self.cluster.master()
         if master is not None and master.handle is not None and not self.faults.over:
-            table = Table.decode(master.handle.membership())
+            table = Table.decode(master.handle.group(0).membership())
             self.been |= {row.node for row in table.rows if row.node and (row.inc_hi or row.inc_lo)}
             # Ignore a master with an outdated table. A node that is missing in this table may be a member again.
-            if master.status()["chosen"] > table.in_force and table.version == self._newest().version:
+            if master.status().chosen > table.in_force and table.version == self._newest().version:
                 self._settled(table)
                 self._change(master, table)
         if self.cluster.now < self.end:
@@ -80,7 +80,7 @@ class Moves:
         rows = self._draw(table)
         if rows is not None and master.handle is not None:
             self.asked = [*self.asked[-4:], replace(table, rows=tuple(rows))]
-            master.handle.change(self.asked[-1].change())
+            master.handle.group(0).change_members(self.asked[-1].change())
 
     # -- after a change is in force
 
@@ -115,7 +115,7 @@ class Moves:
         """Whether a node has not become a member since its disk was last wiped. Only such a node may be added."""
         if replica.id in self.been:
             return False
-        if replica.handle is not None and replica.handle.status()["replaced"]:
+        if replica.handle is not None and replica.handle.group(0).status().replaced:
             self.been.add(replica.id)  # the node was added and removed since the last check
             return False
         return True
@@ -209,8 +209,10 @@ class Moves:
     def _membership(self) -> bytes:
         """The newest membership that any running node knows, as the node encodes it."""
         handles = [replica.handle for replica in self.cluster.replicas if replica.handle is not None]
-        newest = max(handles, key=lambda handle: (handle.status()["membership_version"], handle.status()["chosen"]))
-        return newest.membership()
+        newest = max(
+            handles, key=lambda handle: (handle.group(0).status().membership_version, handle.group(0).status().chosen)
+        )
+        return newest.group(0).membership()
 
     def _newest(self) -> Table:
         return Table.decode(self._membership())

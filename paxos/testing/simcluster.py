@@ -43,7 +43,7 @@ from paxos.testing.faults import GROUPS, KINDS, Fault, Faults, draw
 from paxos.testing.loop import Blocking, SimLoop
 
 if TYPE_CHECKING:
-    from paxos.testing._sim import SimNodeBase
+    from paxos.testing._sim import SimEngine
     from paxos.testing.cluster import Watched
 
 __all__ = ["Invariant", "SimCluster", "fault_kinds", "schedule_for"]
@@ -123,7 +123,7 @@ def _options(options: NodeOptions) -> Options:
 class _Process:
     """Takes the place of the engine in a simulated :class:`paxos.Node`."""
 
-    def __init__(self, owner: SimCluster, replica: Replica, handle: SimNodeBase) -> None:
+    def __init__(self, owner: SimCluster, replica: Replica, handle: SimEngine) -> None:
         self.owner = owner
         self.replica = replica
         self.handle = handle
@@ -657,6 +657,6 @@ class SimCluster:
     def _states(self) -> str:
         return "; ".join(
             f"node {r.id}: "
-            + (f"chosen {r.status()['chosen']}, applied {r.group.applied + 1}" if r.group else f"down ({r.error})")
+            + (f"chosen {r.status().chosen}, applied {r.group.applied + 1}" if r.group else f"down ({r.error})")
             for r in self.cluster.replicas
         )

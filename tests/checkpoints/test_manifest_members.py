@@ -31,12 +31,12 @@ def test_a_checkpoint_waits_until_its_membership_is_correct() -> None:
         # Node `other` knows the change, but its state machine lags behind.
         cluster.world.pause_python(other.index, True)
         assert master.handle is not None
-        table = Table.decode(master.handle.membership())
+        table = Table.decode(master.handle.group(0).membership())
         rows = tuple(replace(row, address=f"elsewhere:{row.node}") for row in table.rows)
-        master.handle.change(replace(table, rows=rows).change())
+        master.handle.group(0).change_members(replace(table, rows=rows).change())
         assert other.handle is not None
         assert cluster.run_until(
-            lambda: other.handle is not None and Table.decode(other.handle.membership()).version == 1, 5
+            lambda: other.handle is not None and Table.decode(other.handle.group(0).membership()).version == 1, 5
         )
         made: list[Manifest | None] = []
         assert other.group is not None
@@ -50,7 +50,7 @@ def test_a_checkpoint_waits_until_its_membership_is_correct() -> None:
         assert len(manager._waiting) == 1
         manager.make(lambda manifest, error: None)
         assert manager._put_off is True, "the first request said how to make the checkpoint, and that still counts"
-        assert true_from(other.handle.membership()) > other.group.applied + 1
+        assert true_from(other.handle.group(0).membership()) > other.group.applied + 1
         cluster.world.pause_python(other.index, False)
         assert cluster.run_until(lambda: bool(made), 10)
         assert made[0] is not None

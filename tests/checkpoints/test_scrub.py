@@ -146,7 +146,7 @@ class Life:
 
     def write(self, segments: int) -> None:
         assert self.cluster.run_until(
-            lambda: all(r.status()["log_segments"] >= segments for r in self.cluster.replicas), 120
+            lambda: all(r.status().log_segments >= segments for r in self.cluster.replicas), 120
         )
 
     def idle(self) -> None:
@@ -195,7 +195,7 @@ def test_a_running_node_finds_a_flipped_bit_and_repairs_its_log(which: str, busy
         # The remaining log is enough for its own next start, and for nodes that learn from it.
         life.cluster.crash(hurt)
         assert hurt.start()
-        assert hurt.status()["damage"] is None
+        assert hurt.status().damage is None
         assert life.cluster.world.incarnation(1) == incarnation
         life.idle()
     finally:
@@ -213,7 +213,7 @@ def test_without_a_scrub_damage_is_found_at_the_next_start() -> None:
         assert life.outcome(hurt) == "damaged"
         life.cluster.crash(hurt)
         assert hurt.start()
-        assert hurt.status()["damage"] is not None
+        assert hurt.status().damage is not None
     finally:
         life.cluster.close()
 
@@ -251,7 +251,7 @@ def test_a_checkpoint_is_kept_after_one_failed_read(calls: int | None) -> None:
         assert group is not None
         made = group.applied + 1
         group.checkpoints.make(lambda manifest, error: None)
-        assert cluster.run_until(lambda: keeps.status()["first_kept"] == made, 10)
+        assert cluster.run_until(lambda: keeps.status().first_kept == made, 10)
         cluster.crash(lost)
         cluster.world.wipe(lost.index)
         store = group.checkpoints.store
@@ -339,7 +339,7 @@ def test_a_damaged_log_on_a_real_disk_is_repaired_in_place(tmp_path: Path, caplo
         await c.level()
         await c.stop(hurt)
         await c.start(hurt)
-        assert c.nodes[hurt]._engine.status()["damage"] is None  # type: ignore[attr-defined]
+        assert c.nodes[hurt]._engine.group(0).status().damage is None  # type: ignore[attr-defined]
         await c.level()
 
     run(tmp_path, story)
@@ -391,7 +391,7 @@ def test_a_log_that_begins_between_formation_and_formed_is_intact() -> None:
             log.flush()
             log.recycle(1)
         assert replica.start()
-        assert replica.status()["damage"] is None
+        assert replica.status().damage is None
         assert life.cluster.world.incarnation(1) == incarnation
     finally:
         life.cluster.close()

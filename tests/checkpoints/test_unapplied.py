@@ -15,23 +15,32 @@ from paxos.alarm import Alarms
 from paxos.checkpoints.unapplied import Unapplied
 from paxos.log._data_dir import DataDir
 from paxos.log._files import Files
+from stub_engine import StubEngine
 
-STATUS = {"incarnation": "07" * 16, "first_kept": 2, "chosen": 9}
 VALUES = [(instance, instance * 7, [(0, [b"a" * instance, b""]), (3, [b"b"])]) for instance in range(4, 9)]
 
 
-class Engine:
+class Engine(StubEngine):
     """Notes which log may be deleted."""
 
+    incarnation = "07" * 16
+
     def __init__(self) -> None:
-        self.status = lambda: STATUS
         self.covered: list[int] = []
-        self.base = self.covered.append
+        self.trim_log_below = self.covered.append
+
+    def first_kept(self) -> int:
+        return 2
+
+    def chosen(self) -> int:
+        return 9
+
+    def deliver_after(self, applied: int) -> None:
+        """The test hands over the values itself."""
 
 
 @pytest.fixture
-def files(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Files]:
-    monkeypatch.setattr("paxos.checkpoints.unapplied.NodeBase", Mock())
+def files(tmp_path: Path) -> Iterator[Files]:
     with closing(DataDir(str(tmp_path))) as folder:
         yield folder.files()
 
@@ -75,5 +84,5 @@ def test_a_damaged_copy_of_values_does_not_replace_the_log(files: Files) -> None
 def test_values_of_a_log_that_was_set_aside_are_ignored(files: Files, monkeypatch: pytest.MonkeyPatch) -> None:
     engine: Any = Engine()
     kept(engine, files)
-    monkeypatch.setitem(STATUS, "incarnation", "08" * 16)
+    monkeypatch.setattr(Engine, "incarnation", "08" * 16)
     assert Unapplied(engine, files, Mock(), Alarms(1)).open(9) == 9

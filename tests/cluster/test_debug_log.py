@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from engines import Engines
+from paxos.engine.events import LogLine
 from process_cluster import MakeCluster, Node, wait_until
 from raw_peer import connect, frame, hello, incarnation, signature
 
@@ -60,7 +61,7 @@ def test_the_survivors_tell_of_the_election_in_order(make_cluster: MakeCluster) 
 
 
 def told(c: Engines, node: int) -> list[str]:
-    return [event[2] for event in c.events[node] if event[0] == 3 and event[1] == logging.DEBUG]
+    return [event.text for event in c.events[node] if isinstance(event, LogLine) and event.level == logging.DEBUG]
 
 
 def test_the_level_may_change_while_the_node_runs(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
@@ -74,14 +75,14 @@ def test_the_level_may_change_while_the_node_runs(tmp_path: Path, caplog: pytest
         c.until(lambda: bool(told(c, first)))
         assert "this log begins" in told(c, first)[0]
         second = next(node for node in c.running if node != first)
-        c.running[first].transfer(second)
+        c.running[first].group(0).transfer(second)
         c.until(lambda: c.master() == second)
         assert any(f"hands the mastership over to node {second}" in line for line in told(c, first))
         caplog.set_level(logging.INFO, "paxos")
         c.propose(first, b"switches it off, as it drains the queue")
         c.propose(first, b"comes after the last line")
         count = len(told(c, first))
-        c.running[second].transfer(first)
+        c.running[second].group(0).transfer(first)
         c.until(lambda: c.master() == first)
         c.propose(first, b"would come after more lines")
         assert len(told(c, first)) == count
@@ -104,10 +105,10 @@ def test_lines_that_python_does_not_take_are_lost_and_counted(tmp_path: Path, ca
         )
         c.stop(2)
         sent = 70_000  # more than the queue takes
-        received = c.running[1].status()["frames_received"]
+        received = c.running[1].group(0).status().frames_received
         with connect(c) as s:
             s.sendall(greeting + question * sent)
-            c.until(lambda: c.running[1].status()["frames_received"] >= received + sent, silent=[1])
+            c.until(lambda: c.running[1].group(0).status().frames_received >= received + sent, silent=[1])
             c.pump()
             s.sendall(question)
             c.until(lambda: any("were lost" in line for line in told(c, 1)))

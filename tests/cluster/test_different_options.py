@@ -40,7 +40,7 @@ def lead(cluster: Cluster, replica: Replica) -> None:
     """Makes a node the master."""
     for other in cluster.replicas:
         if other is not replica and other.handle is not None:
-            other.handle.resign(False)
+            other.handle.group(0).allow_leading(False)
     assert cluster.run_until(lambda: cluster.master() is replica, 10)
 
 

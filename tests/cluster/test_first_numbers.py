@@ -12,6 +12,7 @@ from frames import membership, row
 from leftovers import BASE, Leftovers, add_system_state
 from nodes import DEADLINE, Cluster, run
 from paxos.checkpoints.checkpoint import CheckpointStore
+from paxos.engine.events import Chosen
 
 
 def begin(path: Path, instance: int) -> None:
@@ -64,14 +65,16 @@ def test_a_node_takes_more_than_65536_proposals(tmp_path: Path) -> None:
         answered: list[int] = []
 
         def all_answered() -> bool:
-            answered.extend(settled[0] for event in c.events[1] if event[0] == 0 for settled in event[5])
+            answered.extend(
+                settled[0] for event in c.events[1] if isinstance(event, Chosen) for settled in event.settled
+            )
             c.events[1].clear()
             return len(answered) == tokens[-1]
 
         for _ in range(14):
-            tokens = [engine.submit(0, [b"v"], engine.now() + HOUR) for _ in range(5000)]
+            tokens = [engine.group(0).submit(0, [b"v"], engine.now() + HOUR) for _ in range(5000)]
             c.until(all_answered)
         assert answered == list(range(1, 70_001))
-        assert engine.status()["commits"] == len(answered)
+        assert engine.group(0).status().commits == len(answered)
     finally:
         c.stop()

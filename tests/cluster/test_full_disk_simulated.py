@@ -232,7 +232,7 @@ def make() -> Iterator[MakeCluster]:
 def is_silent(cluster: Cluster, replica: Replica) -> bool:
     """Whether the node logs nothing any more, although the others do."""
     others = [each for each in cluster.replicas if each is not replica and each.up]
-    return replica.status()["chosen"] + 5 < max(each.status()["chosen"] for each in others)
+    return replica.status().chosen + 5 < max(each.status().chosen for each in others)
 
 
 def test_a_full_disk_costs_its_node_only_mastership_and_proposals(
@@ -242,7 +242,7 @@ def test_a_full_disk_costs_its_node_only_mastership_and_proposals(
     cluster = make(1)
     full = master_of(cluster)
     fill(cluster, full)
-    assert full.status()["role"] != "master"
+    assert full.status().role != "master"
     assert cluster.run_until(lambda: cluster.master() not in (None, full), 5)
     master = cluster.master()
     assert master is not None
@@ -255,22 +255,22 @@ def test_a_full_disk_costs_its_node_only_mastership_and_proposals(
     assert cluster.run_until(call.done, 5)
     assert call.error is None
     assert cluster.run_until(lambda: cluster.level([full, master]), 5)
-    assert full.status()["disk_full"]
+    assert full.status().disk_full
     assert third.start()
     # When its reserve is used up, the node is silent, as if its disk hung. The others continue.
     assert work(cluster, master, lambda: is_silent(cluster, full)) > 0
     cluster.run(1)  # the last frames arrive
-    stuck = full.status()["chosen"]
+    stuck = full.status().chosen
     cluster.run(30)
     assert full.up
-    assert full.status()["chosen"] == stuck
+    assert full.status().chosen == stuck
     call = Call(master, b"set:k:go on:")
     assert cluster.run_until(call.done, 5)
     assert call.error is None
     # With room again it returns by itself.
     cluster.world.disk(full.index, full=False)
     assert cluster.run_until(cluster.level, 5)
-    assert not full.status()["disk_full"]
+    assert not full.status().disk_full
     call = Call(full, b"set:k:again:")
     assert cluster.run_until(call.done, 5)
     assert call.error is None
@@ -297,16 +297,16 @@ def test_a_node_that_cannot_log_still_serves_chosen_values(make: MakeCluster) ->
     cluster.crash(third)
     with pytest.raises(AssertionError, match="not after"):
         work(cluster, master, lambda: False, most=60)
-    assert full.status()["disk_full"]
+    assert full.status().disk_full
     # The third node learns from the master that it missed values, but can fetch them only from the silent node.
-    have = full.status()["chosen"]
+    have = full.status().chosen
     cluster.world.picky({27: 1.0})  # LEARNED
     assert third.start()
-    assert cluster.run_until(lambda: third.status()["heard_chosen"] >= have, 5)
-    assert third.status()["chosen"] < have
+    assert cluster.run_until(lambda: third.status().heard_chosen >= have, 5)
+    assert third.status().chosen < have
     cluster.cut([third], [master])
     cluster.world.picky({})
-    assert cluster.run_until(lambda: third.status()["chosen"] >= have, 10)
+    assert cluster.run_until(lambda: third.status().chosen >= have, 10)
 
 
 def test_the_first_node_with_room_again_becomes_master(make: MakeCluster) -> None:
@@ -314,9 +314,9 @@ def test_the_first_node_with_room_again_becomes_master(make: MakeCluster) -> Non
     master_of(cluster)
     for replica in cluster.replicas:
         cluster.world.disk(replica.index, full=True)
-    while not all(each.status()["disk_full"] for each in cluster.replicas):
+    while not all(each.status().disk_full for each in cluster.replicas):
         for replica in cluster.replicas:
-            if not replica.status()["disk_full"]:
+            if not replica.status().disk_full:
                 cluster.run_until(Call(replica, b"set:k:v:%b" % (b"." * 4000), 1).done, 2)
                 cluster.run(0.05)  # each node finds out in time, before the others use up its last spares
     assert cluster.run_until(lambda: cluster.master() is None, 5)
@@ -328,7 +328,7 @@ def test_the_first_node_with_room_again_becomes_master(make: MakeCluster) -> Non
     assert cluster.run_until(lambda: cluster.master() is cluster.replicas[1], 10)
     cluster.world.disk(0, full=False)
     cluster.world.disk(2, full=False)
-    assert cluster.run_until(lambda: not any(each.status()["disk_full"] for each in cluster.replicas), 5)
+    assert cluster.run_until(lambda: not any(each.status().disk_full for each in cluster.replicas), 5)
     cluster.run(0.2)  # the master hears of this with the next answers to its heartbeats
     call = Call(cluster.replicas[0], b"set:k:v:")
     assert cluster.run_until(call.done, 5)
@@ -340,23 +340,23 @@ def test_a_full_disk_and_a_resignation_each_keep_a_node_from_leading(make: MakeC
     full = master_of(cluster)
     fill(cluster, full)
     assert full.handle is not None
-    full.handle.resign(False)
+    full.handle.group(0).allow_leading(False)
     for other in cluster.replicas:
         if other is not full:
             assert other.handle is not None
-            other.handle.resign(False)
+            other.handle.group(0).allow_leading(False)
     cluster.world.disk(full.index, full=False)
-    assert cluster.run_until(lambda: not full.status()["disk_full"], 5)
+    assert cluster.run_until(lambda: not full.status().disk_full, 5)
     ballots = cluster.world.ballots
     cluster.run(5)
     assert cluster.world.ballots == ballots, "Python has not yet allowed the node to lead"
     # Now in the opposite order.
     cluster.world.disk(full.index, full=True)
-    full.handle.resign(True)
+    full.handle.group(0).allow_leading(True)
     assert cluster.run_until(lambda: cluster.master() is full, 5)
-    work(cluster, full, lambda: full.status()["disk_full"])
-    full.handle.resign(False)
-    full.handle.resign(True)
+    work(cluster, full, lambda: full.status().disk_full)
+    full.handle.group(0).allow_leading(False)
+    full.handle.group(0).allow_leading(True)
     ballots = cluster.world.ballots
     cluster.run(5)
     assert cluster.world.ballots == ballots, "its disk is still full"
@@ -371,7 +371,7 @@ def test_a_node_starts_on_a_full_disk_while_its_reserve_lasts(make: MakeCluster)
     for power in (False, True):
         cluster.crash(full, power=power)
         assert full.start()
-        assert cluster.run_until(lambda: full.status()["disk_full"], 5)
+        assert cluster.run_until(lambda: full.status().disk_full, 5)
     others = [each for each in cluster.replicas if each is not full]
     work(cluster, others[0], lambda: is_silent(cluster, full))
     # A start needs to write, too. The last reserve is enough for a few starts.
@@ -441,7 +441,7 @@ def test_a_master_whose_disk_hung_steps_down_before_it_serves(make: MakeCluster,
     under_way = Call(old, b"set:k:under way:", 60)
     cluster.run(0.2)
     roles: list[str] = []
-    late = Call(old, b"set:k:late:", 60, lambda: roles.append(old.status()["role"]))
+    late = Call(old, b"set:k:late:", 60, lambda: roles.append(old.status().role))
     assert cluster.run_until(
         lambda: all(
             each.group and each.group.mastership.settled and each.group.mastership.master_id in ids for each in others

@@ -128,8 +128,8 @@ def test_a_node_can_make_a_group_that_only_others_hold(tmp_path: Path) -> None:
         # A node gets the group before it gets a vote there. Its status must not say that it votes already.
         (row,), engine = c.nodes[3]._runtime.groups.table.rows.values(), c.nodes[3]._engine
         engine.make_group(row.id, row.first_members())
-        await until(lambda: engine.group(row.id).status()["outsider"], "the group is made")
-        assert not engine.group(row.id).status()["votes"]
+        await until(lambda: engine.group(row.id).status().outsider, "the group is made")
+        assert not engine.group(row.id).status().votes
         assert c.nodes[3].status().votes
         await c.nodes[1].drop_group("a", timeout=DEADLINE)
         await until(lambda: not c.nodes[3].groups(), "node 3 knows that the group was dropped")

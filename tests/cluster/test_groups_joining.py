@@ -72,7 +72,7 @@ def test_a_former_master_does_not_remove_a_node_that_was_added_again(cluster: Cl
     assert cluster.run_until(lambda: old.id not in members.now.ids, 10)
     cluster.crash(old)
     assert former.handle is not None
-    former.handle.transfer(4)
+    former.handle.group(0).transfer(4)
     assert cluster.run_until(cluster.replicas[3].groups.first.leads, 10)
     changes.wish(Callback(), MembershipChange.checked(ChangeKind.ADD, old.id, 0, f"node{old.id}:7101"), 10)
     assert cluster.run_until(lambda: old.id in members.now.ids, 10)

@@ -169,8 +169,8 @@ def test_a_node_with_an_old_copy_votes_again_in_its_groups(cluster: Cluster) -> 
     cluster.crash(old)
     cluster.world.restore(old.index, snapshot)
     assert old.start()
-    assert not old.status()["formed"]
-    assert cluster.run_until(lambda: cluster.level(group=group) and old.status(group)["votes"], 20)
+    assert not old.status().formed
+    assert cluster.run_until(lambda: cluster.level(group=group) and old.status(group).votes, 20)
 
 
 def test_a_new_member_votes_in_all_groups_with_any_timeouts() -> None:
@@ -227,7 +227,7 @@ def test_a_node_returns_to_a_group_whose_other_members_are_new(roomy: Cluster) -
     write(roomy, group, b"new")
     assert away.start()
     members = [roomy.replicas[i] for i in (0, 3, 4)]
-    assert roomy.run_until(lambda: roomy.level(members, group) and away.status(group)["votes"], 20)
+    assert roomy.run_until(lambda: roomy.level(members, group) and away.status(group).votes, 20)
 
 
 def test_a_new_node_finds_a_group_whose_first_members_are_gone(roomy: Cluster) -> None:
@@ -287,7 +287,7 @@ def test_a_group_that_has_moved_away_leaves_nothing_behind() -> None:
         assert cluster.run_until(lambda: side.closed, 10)
         assert group not in gone.groups.running
         fill(cluster, 3)
-        assert gone.status()["log_size"] < 2 * BUDGET
+        assert gone.status().log_size < 2 * BUDGET
         with pytest.raises(NotAvailable, match="moved away"):
             side.proposals.submit(Callback(), b"set:k:late:", 5.0, 0)
     finally:
@@ -352,7 +352,7 @@ def fill(cluster: Cluster, times: int, group: int = 0) -> None:
 
 
 def longest(cluster: Cluster) -> int:
-    return max(replica.status()["log_size"] for replica in cluster.replicas)
+    return max(replica.status().log_size for replica in cluster.replicas)
 
 
 def test_a_group_that_failed_on_one_node_does_not_hold_its_log_back(small: Cluster) -> None:
@@ -473,11 +473,11 @@ def test_idle_groups_send_nothing_and_write_nothing(cluster: Cluster) -> None:
     def used() -> tuple[int, int]:
         """Runs for some time. Returns the number of events, such as frames, and of log writes in this time."""
         events = cluster.world.counts()["events"]
-        writes = sum(replica.status()["log_writes"] for replica in cluster.replicas)
+        writes = sum(replica.status().log_writes for replica in cluster.replicas)
         cluster.run(5)
         return (
             cluster.world.counts()["events"] - events,
-            sum(replica.status()["log_writes"] for replica in cluster.replicas) - writes,
+            sum(replica.status().log_writes for replica in cluster.replicas) - writes,
         )
 
     make(cluster)
@@ -506,7 +506,7 @@ def test_the_elections_of_many_groups_begin_one_after_another() -> None:
         begun = []
         for _ in range(20):
             cluster.run(0.001)
-            begun.append(sum(node.status(group)["elections"] for group in groups))
+            begun.append(sum(node.status(group).elections for group in groups))
         assert begun[-1] == 40
         assert max(after - before for before, after in itertools.pairwise([0, *begun])) <= 6  # in a millisecond
     finally:
@@ -520,13 +520,13 @@ def test_a_group_keeps_its_majority_if_a_voter_loses_its_log_while_another_leave
     lost, leaving = (replica for replica in cluster.replicas if replica is not master)
     cluster.crash(lost)
     cluster.world.wipe(lost.index)
-    assert cluster.run_until(lambda: not master.status()["peers"][lost.id], 5)
+    assert cluster.run_until(lambda: not master.status().peers[lost.id], 5)
     assert lost.start()
-    assert cluster.run_until(lambda: bool(master.status()["peers"][lost.id]), 5)
+    assert cluster.run_until(lambda: bool(master.status().peers[lost.id]), 5)
     until = cluster.now + 20 * MS
     side = master.sides[group]
     while cluster.now < until:  # node `lost` answers, but the group has not taken its new incarnation in
-        side.engine.change(side.members.read()[0].without(leaving.id).change())
+        side.engine.change_members(side.members.read()[0].without(leaving.id).change())
         cluster.run(0.001)
     assert cluster.run_until(lambda: cluster.votes(lost), 20)
     write(cluster, group, b"after")
@@ -546,7 +546,7 @@ def test_the_first_values_of_a_new_group_meet_no_second_election(cluster: Cluste
         master.submit(Callback(outcomes.append, outcomes.append), b"set:k:v:", group=row.id)
         assert cluster.run_until(outcomes.__len__, 10)  # type: ignore[arg-type]
         assert not isinstance(outcomes[0], PaxosError)
-        assert sum(r.status(row.id)["elections"] for r in cluster.replicas if r.side(row.id)) == 1
+        assert sum(r.status(row.id).elections for r in cluster.replicas if r.side(row.id)) == 1
 
 
 @pytest.mark.parametrize("kind", [ChangeKind.REMOVE, ChangeKind.REMOVE_FORCED])
@@ -630,7 +630,7 @@ def test_a_master_that_has_not_started_a_group_proposes_nothing_and_hands_over(c
     cluster.world.stand(late.index, group)
     assert cluster.run_until(lambda: other.sides[group].mastership.master_id == late.id, 5)
     wait(cluster, lambda done: other.submit(done, b"set:k:v:", group=group))
-    assert late.status(group)["proposed_values"] == 0
+    assert late.status(group).proposed_values == 0
 
 
 @pytest.mark.parametrize("step", ["announced", "learner"])

@@ -108,7 +108,7 @@ def two(path: Path) -> Engines:
     )
     c.start()
     if c.wait_master() == 2:
-        c.running[2].resign(False)
+        c.running[2].group(0).allow_leading(False)
         c.until(lambda: c.master() == 1)
     return c
 
@@ -119,12 +119,12 @@ def test_heartbeats_pass_between_the_pieces_and_a_value_is_sent_once(tmp_path: P
     try:
         with Slow(c) as peer:
             value = os.urandom(SIZE)
-            seq = c.running[1].submit(0, [value], c.running[1].now() + HOUR)
+            seq = c.running[1].group(0).submit(0, [value], c.running[1].now() + HOUR)
             while not peer.of(ACCEPT):
                 # Before each read the master has sent two more heartbeats, one every 10 ms. So the transfer takes more
                 # than a second, although an Accept of this size may be sent again after 230 ms.
-                sent = c.running[1].status()["frames_sent"]
-                c.until(lambda sent=sent: c.running[1].status()["frames_sent"] > sent + 1)  # type: ignore[misc]
+                sent = c.running[1].group(0).status().frames_sent
+                c.until(lambda sent=sent: c.running[1].group(0).status().frames_sent > sent + 1)  # type: ignore[misc]
                 peer.read()
             (accept,) = peer.of(ACCEPT)
             assert accept.endswith(value)
@@ -158,7 +158,7 @@ def test_a_value_still_in_transfer_is_not_requested_again(tmp_path: Path) -> Non
     try:
         with Slow(c) as peer:
             value = os.urandom(SIZE)
-            seq = c.running[1].submit(0, [value], c.running[1].now() + HOUR)
+            seq = c.running[1].group(0).submit(0, [value], c.running[1].now() + HOUR)
             while not peer.of(ACCEPT):
                 peer.read()
             (accept,) = peer.of(ACCEPT)
@@ -170,11 +170,11 @@ def test_a_value_still_in_transfer_is_not_requested_again(tmp_path: Path) -> Non
                 ACCEPT, 2, data=accept[128:], value=(1, 1), ballot=mine, instance=where, own_from=where, chosen=where,
                 signature=signature(c) & (2**64 - 1), inc=peer.told["inc"],
             )  # fmt: skip
-            later = resealed(later, chain=c.running[1].status()["chain"])
+            later = resealed(later, chain=c.running[1].group(0).status().chain)
             parts = [later[at : at + 65_536] for at in range(0, len(later), 65_536)]
             tell = dict(ballot=mine, own_from=where, settled=where + 1, chosen=where + 1)
-            chain = frames.chain([(1, accept[128:])], where, c.running[1].status()["chain"])
-            peer.send(HEARTBEAT, **(tell | {"chosen": where}), chain=c.running[1].status()["chain"])
+            chain = frames.chain([(1, accept[128:])], where, c.running[1].group(0).status().chain)
+            peer.send(HEARTBEAT, **(tell | {"chosen": where}), chain=c.running[1].group(0).status().chain)
             for number, part in enumerate(parts):
                 peer.send(PIECE, data=part, transfer=1, total=len(later), offset=number * 65_536)
                 peer.send(HEARTBEAT, **tell, chain=chain)
@@ -212,15 +212,15 @@ def test_a_new_master_takes_over_a_large_value(tmp_path: Path) -> None:
     try:
         value = os.urandom(SIZE)
         with Slow(c):
-            records = c.running[1].status()["log_records"]
-            c.running[1].submit(0, [value], c.running[1].now() + HOUR)
-            c.until(lambda: c.running[1].status()["log_records"] > records)
-            c.running[1].resign(False)
-        sent = c.running[1].status()["bytes_sent"]
+            records = c.running[1].group(0).status().log_records
+            c.running[1].group(0).submit(0, [value], c.running[1].now() + HOUR)
+            c.until(lambda: c.running[1].group(0).status().log_records > records)
+            c.running[1].group(0).allow_leading(False)
+        sent = c.running[1].group(0).status().bytes_sent
         c.start(2)
         c.until(lambda: c.master() == 2)
         c.until(lambda: c.values(1) == c.values(2) == [value])
-        assert c.running[1].status()["bytes_sent"] - sent > SIZE
+        assert c.running[1].group(0).status().bytes_sent - sent > SIZE
     finally:
         c.stop()
 
@@ -290,7 +290,7 @@ def test_a_transfer_that_ends_halfway_does_no_harm(engines: Engines) -> None:
     with connect(engines) as s:
         s.sendall(hello(engines) + part(engines, whole(engines), 0))
     still_works(engines)
-    assert engines.running[1].status()["core_refused"] == 0
+    assert engines.running[1].group(0).status().core_refused == 0
 
 
 # ---- nodes ----

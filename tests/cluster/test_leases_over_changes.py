@@ -58,10 +58,10 @@ class Reign:
         master = master_of(self.cluster)
         assert master.group is not None
         set_lease(master.group, seconds, Callback())
-        self.until(lambda: master.up and master.status()["lease_ns"] == int(seconds * SECOND))
+        self.until(lambda: master.up and master.status().lease_ns == int(seconds * SECOND))
 
     def held(self) -> bool:
-        return any(r.handle is not None and r.handle.lease() >= 0 for r in self.cluster.replicas)
+        return any(r.handle is not None and r.handle.group(0).lease() >= 0 for r in self.cluster.replicas)
 
     def grants(self, on: bool) -> None:
         """Lets the nodes grant leases, or loses the questions for them."""
@@ -88,20 +88,20 @@ class Reign:
         """Asks for another table of members, and waits until the change is complete."""
         handle = master_of(self.cluster).handle
         assert handle is not None
-        table = Table.decode(handle.membership())
+        table = Table.decode(handle.group(0).membership())
         rows = list(table.rows)
         alter(rows)
         wanted = replace(table, rows=tuple(rows)).change()
-        while Table.decode(handle.membership()).version == table.version:
-            handle.change(wanted)  # a master that has just been elected ignores this
+        while Table.decode(handle.group(0).membership()).version == table.version:
+            handle.group(0).change_members(wanted)  # a master that has just been elected ignores this
             self.cluster.run(0.02)
         self.until(self.complete)
 
     def complete(self) -> bool:
         """Whether the master and another node know that the last change is in force."""
         handles = [replica.handle for replica in self.cluster.replicas if replica.handle is not None]
-        in_force = max(Table.decode(handle.membership()).in_force for handle in handles)
-        return sum(handle.status()["chosen"] > in_force for handle in handles) > 1
+        in_force = max(Table.decode(handle.group(0).membership()).in_force for handle in handles)
+        return sum(handle.group(0).status().chosen > in_force for handle in handles) > 1
 
     def role(self, replica: Replica, role: int) -> None:
         def alter(rows: list[Row]) -> None:

@@ -111,7 +111,7 @@ def test_a_node_that_began_alone_joins_the_others_again(tmp_path: Path, loss: st
             flip(min(c.log(1).glob("*.seg")), 9000)
         await c.open(1, [1])
         await c.votes(1)
-        signatures = {n._engine.status()["signature"] for n in c.nodes.values()}  # type: ignore[attr-defined]
+        signatures = {n._engine.group(0).status().signature for n in c.nodes.values()}  # type: ignore[attr-defined]
         assert len(signatures) == 1, "it has not formed a cluster of its own"
 
     run(tmp_path, story)
@@ -338,7 +338,7 @@ def test_a_disk_lost_before_the_formation_only_delays_it() -> None:
             cluster.world.picky({FORM: 1.0})
             cluster.run(1)
             first, second, _ = cluster.replicas
-            assert not first.status()["formed"]
+            assert not first.status().formed
             cluster.crash(first)
             cluster.world.wipe(first.index)
             cluster.world.picky({})

@@ -68,7 +68,7 @@ def test_mastership_version_and_lease_survive_a_restart_of_all_nodes(tmp_path: P
         async with cluster(tmp_path, addresses=addresses) as nodes:
             after = await known(nodes, before.version + 1)
             assert after.version > before.version
-            await until(lambda: nodes[after.node_id]._engine.lease() >= 0, "the lease is held again")  # type: ignore[attr-defined]
+            await until(lambda: nodes[after.node_id]._engine.group(0).lease() >= 0, "the lease is held again")  # type: ignore[attr-defined]
 
     asyncio.run(main())
 
@@ -272,7 +272,7 @@ def test_a_node_of_priority_0_never_leads(tmp_path: Path) -> None:
             )
         try:
             assert (await known(nodes, 1)).node_id == 2
-            nodes[1]._engine.making(False, True)  # type: ignore[attr-defined]  # a node without checkpoints leads last
+            nodes[1]._engine.group(0).report_checkpoint(False, True)  # type: ignore[attr-defined]  # a node without checkpoints leads last
             with pytest.raises(paxos.NotAvailable, match="node 1 has not taken over within"):
                 await nodes[2].transfer(1, timeout=0.5)
             with pytest.raises(paxos.NotAvailable, match="no other node has taken over"):
@@ -327,7 +327,7 @@ def test_reads_under_a_lease_send_no_messages(tmp_path: Path) -> None:
             )
             assert node.status().read_rounds == 1
             await node.set_lease(10, timeout=DEADLINE)
-            await until(lambda: node._engine.lease() >= 0, "the lease is held")  # type: ignore[attr-defined]
+            await until(lambda: node._engine.group(0).lease() >= 0, "the lease is held")  # type: ignore[attr-defined]
             for count in range(2, 50):
                 await node.propose(b"a", timeout=DEADLINE)
                 read = node.read(None, consistency="lease")
@@ -354,9 +354,9 @@ def test_a_hand_over_ends_the_lease_at_once(tmp_path: Path) -> None:
             await nodes[master.node_id].set_lease(60, timeout=DEADLINE)  # longer than this test may take
             for _ in range(6):
                 node = nodes[master.node_id]
-                await until(lambda: node._engine.lease() >= 0, "the lease is held")  # type: ignore[attr-defined]  # noqa: B023
+                await until(lambda: node._engine.group(0).lease() >= 0, "the lease is held")  # type: ignore[attr-defined]  # noqa: B023
                 master = await node.transfer(other(nodes, master.node_id), timeout=DEADLINE)
-                assert node._engine.lease() == -1  # type: ignore[attr-defined]
+                assert node._engine.group(0).lease() == -1  # type: ignore[attr-defined]
                 await known(nodes, master.version)
             await nodes[master.node_id].set_lease(0, timeout=DEADLINE)
 

@@ -171,10 +171,10 @@ def test_a_copied_directory_is_found_among_real_nodes(tmp_path: Path) -> None:
         (tmp_path / str(old)).rename(tmp_path / "gone")
         (tmp_path / "copy").rename(tmp_path / str(old))
         c.start(old)
-        status = c.running[old].status()
-        assert status["quarantined"] is not None
-        assert "is an old copy" in status["damage"]
-        c.until(lambda: bool(c.running[old].status()["votes"]))
+        status = c.running[old].group(0).status()
+        assert status.quarantined is not None
+        assert "is an old copy" in status.damage
+        c.until(lambda: bool(c.running[old].group(0).status().votes))
         assert c.values(old) == [b"v", b"w"]
     finally:
         c.stop()
@@ -188,7 +188,7 @@ def test_a_copy_that_runs_beside_its_node_changes_nothing(tmp_path: Path) -> Non
         c.wait_level()
         master = c.wait_master()
         shutil.copytree(tmp_path / str(master), tmp_path / "copy" / str(master))
-        before = {node: engine.status()["elections"] for node, engine in c.running.items()}
+        before = {node: engine.group(0).status().elections for node, engine in c.running.items()}
         copy = Engines(tmp_path / "copy")
         copy.addresses = c.addresses | {master: copy.addresses[master]}
         try:
@@ -197,7 +197,7 @@ def test_a_copy_that_runs_beside_its_node_changes_nothing(tmp_path: Path) -> Non
             for number in range(20):
                 c.propose(master, b"%d" % number)
             assert c.master() == master
-            assert {node: engine.status()["elections"] for node, engine in c.running.items()} == before
+            assert {node: engine.group(0).status().elections for node, engine in c.running.items()} == before
             copy.pump()
             assert copy.values(master) in ([], [b"v"]), "the copy learns nothing and decides nothing"
         finally:
@@ -217,8 +217,8 @@ def test_values_that_copies_choose_do_not_reach_their_cluster(seed: int) -> None
         for node in (1, 3):
             cluster.crash(cluster.replicas[node - 1])
         copies = list(cluster.copies.values())
-        assert cluster.run_until(lambda: any(copy.status()["role"] == "master" for copy in copies), 20)
-        master = next(copy for copy in copies if copy.status()["role"] == "master")
+        assert cluster.run_until(lambda: any(copy.status().role == "master" for copy in copies), 20)
+        master = next(copy for copy in copies if copy.status().role == "master")
         done = Done()
         master.submit(done, b"set:k:theirs:")
         assert cluster.run_until(done.done, 10)
@@ -312,7 +312,7 @@ def test_a_copy_of_an_earlier_incarnation_takes_no_connections_of_its_node(clust
     connected = [other for other in cluster.replicas if other is not node]
     for _ in range(100):
         cluster.run(0.05)
-        assert all(node.status()["peers"][other.id] for other in connected)
+        assert all(node.status().peers[other.id] for other in connected)
 
 
 def test_a_copy_from_before_the_node_was_a_member_is_set_aside(cluster: Cluster) -> None:
@@ -321,7 +321,7 @@ def test_a_copy_from_before_the_node_was_a_member_is_set_aside(cluster: Cluster)
     cluster.crash(node)
     cluster.world.wipe(node.index)
     assert node.start()
-    assert cluster.run_until(lambda: bool(node.status()["formed"]), 20)
+    assert cluster.run_until(lambda: bool(node.status().formed), 20)
     assert not cluster.world.votes(node.index)
     before = cluster.world.snapshot(node.index)
     assert cluster.run_until(lambda: cluster.world.votes(node.index) and cluster.level(), 20)
@@ -345,8 +345,8 @@ def test_members_that_copies_have_chosen_are_not_believed(cut_off: bool) -> None
 
     def change(replicas: Iterable[Replica], kind: ChangeKind, node: int) -> None:
         done = Done()
-        assert cluster.run_until(lambda: any(r.up and r.status()["role"] == "master" for r in replicas), 20)
-        master = next(r for r in replicas if r.up and r.status()["role"] == "master")
+        assert cluster.run_until(lambda: any(r.up and r.status().role == "master" for r in replicas), 20)
+        master = next(r for r in replicas if r.up and r.status().role == "master")
         assert master.group is not None
         master.runtime.cluster.changes.wish(done, MembershipChange.checked(kind, node, 0, f"node{node}:7101"), 20)
         assert cluster.run_until(done.done, 20)
@@ -373,7 +373,7 @@ def test_members_that_copies_have_chosen_are_not_believed(cut_off: bool) -> None
         isolate()
         for replica in [two] if cut_off else [one, two]:
             assert replica.start()
-        assert cluster.run_until(lambda: one.status()["peers"].get(2), 5)
+        assert cluster.run_until(lambda: one.status().peers.get(2), 5)
         cluster.world.heal()
         cluster.run(5)
         for replica in others:
@@ -392,8 +392,8 @@ def test_a_node_that_was_cut_off_finds_members_that_it_does_not_know(priority: i
 
     def change(kind: ChangeKind, node: int) -> None:
         done = Done()
-        assert cluster.run_until(lambda: any(r.up and r.status()["role"] == "master" for r in others), 20)
-        master = next(r for r in others if r.up and r.status()["role"] == "master")
+        assert cluster.run_until(lambda: any(r.up and r.status().role == "master" for r in others), 20)
+        master = next(r for r in others if r.up and r.status().role == "master")
         assert master.group is not None
         address = f"node{node}:7101" if kind is ChangeKind.ADD else ""
         master.runtime.cluster.changes.wish(done, MembershipChange.checked(kind, node, 0, address), 20)
@@ -447,7 +447,7 @@ def test_a_former_only_voter_does_not_lead_from_an_old_copy(alarms: list[Alarm])
         cluster.world.configured = [1, 2]
         assert one.start()
         assert cluster.run_until(lambda: alarms[-1].kind == "place-taken", 20)
-        assert not one.status()["votes"]
+        assert not one.status().votes
     finally:
         cluster.close()
 
@@ -458,7 +458,7 @@ def test_an_only_voter_starts_although_a_removed_node_knows_its_newest_change() 
     one, two, _ = cluster.replicas
 
     def version(replica: Replica) -> int:
-        return int(replica.status()["membership_version"])
+        return int(replica.status().membership_version)
 
     def change(kind: ChangeKind, node: int) -> Done:
         done = Done()
@@ -505,7 +505,7 @@ def test_a_node_without_a_vote_does_not_call_itself_the_only_voter() -> None:
         cluster.world.configured = [1, 2, 3]
         assert two.start()
         assert one.start()
-        assert cluster.run_until(lambda: one.status()["formed"], 20), "node 2 passes on its old table"
+        assert cluster.run_until(lambda: one.status().formed, 20), "node 2 passes on its old table"
         cluster.run(1)
         cluster.crash(one)
         cluster.crash(two)
@@ -530,7 +530,7 @@ def test_a_node_that_is_added_again_does_not_wait_for_a_removed_one(restarted: b
         cluster.world.wipe(late.index)
         change(cluster, ChangeKind.ADD, 6)
         assert late.start()
-        assert cluster.run_until(lambda: late.status()["master_id"] != 0, 20)
+        assert cluster.run_until(lambda: late.status().master_id != 0, 20)
         if restarted:
             cluster.crash(late)
         cluster.cut([late], cluster.replicas[:5])
@@ -561,13 +561,13 @@ def test_a_copy_of_an_earlier_incarnation_cannot_join_in_place_of_its_node(clust
         cluster.crash(node)
         cluster.world.wipe(node.index)
         assert node.start()
-        assert cluster.run_until(lambda: bool(node.status()["formed"]), 20)
+        assert cluster.run_until(lambda: bool(node.status().formed), 20)
         if copied:
             cluster.run(0.02)  # until its log knows the cluster, too
             assert not cluster.world.votes(node.index)
             assert cluster.clone([node.id], together=False)
         assert cluster.run_until(lambda: cluster.world.votes(node.index) and cluster.level(), 20)
-    newest = node.status()["incarnation"]
+    newest = node.status().incarnation
     cluster.crash(node)
     cluster.run(5)
     master = cluster.master()
@@ -613,13 +613,13 @@ def test_a_copy_that_started_first_does_not_keep_its_node_out(tmp_path: Path) ->
         shutil.copytree(tmp_path / str(node), tmp_path / "copy" / str(node))
         copy.addresses = c.addresses | {node: copy.addresses[node]}
         copy.start(node)
-        copy.until(lambda: all(copy.running[node].status()["peers"].values()))
+        copy.until(lambda: all(copy.running[node].group(0).status().peers.values()))
         c.start(node)
-        assert c.running[node].status()["quarantined"] is None
+        assert c.running[node].group(0).status().quarantined is None
         copy.until(lambda: "refused this node" in copy.logs(node))
         c.propose(node, b"w")
         c.wait_level()
-        assert c.running[node].status()["votes"]
+        assert c.running[node].group(0).status().votes
     finally:
         copy.stop()
         c.stop()
@@ -645,9 +645,9 @@ def test_copies_of_all_nodes_do_not_disturb_their_cluster(tmp_path: Path) -> Non
                 copy.pump(0)
         c.wait_level()
         for node in c.running:
-            status = c.running[node].status()
-            assert status["votes"]
-            assert status["quarantined"] is None
+            status = c.running[node].group(0).status()
+            assert status.votes
+            assert status.quarantined is None
     finally:
         for copy in copies:
             copy.stop()

@@ -114,7 +114,7 @@ def cut_off(load: Load) -> tuple[float, int]:
     load.cluster.cut([load.master], [replica for replica in load.cluster.replicas if replica is not load.master])
     load.cut_off = True
     load.at_rate(rate, 3.0)
-    return rate, int(load.master.status()["pending_chunks"])
+    return rate, int(load.master.status().pending_chunks)
 
 
 @pytest.mark.parametrize("times", [2, 10])
@@ -171,7 +171,7 @@ def test_without_a_majority_proposals_for_about_one_max_wait_are_accepted(load: 
     assert 0.2 * rate * MAX_WAIT / 1e9 <= taken <= 2 * rate * MAX_WAIT / 1e9
     load.cluster.world.heal()
     load.cluster.run(5.0)
-    assert int(load.master.status()["pending_chunks"]) == 0
+    assert int(load.master.status().pending_chunks) == 0
 
 
 @pytest.mark.parametrize("many", [False, True])
@@ -193,4 +193,4 @@ def test_a_stalled_master_accepts_one_proposal_as_a_probe(load: Load, many: bool
         return True
 
     assert [comes(), comes()] == [True, False]
-    assert int(load.master.status()["pending_chunks"]) == taken + 1
+    assert int(load.master.status().pending_chunks) == taken + 1

@@ -69,7 +69,7 @@ class Run:
         self.cluster.world.call_at(self.cluster.now + 20 * MS, self.propose)
 
     def elections(self) -> int:
-        return sum(int(replica.status()["elections"]) for replica in self.cluster.replicas)
+        return sum(int(replica.status().elections) for replica in self.cluster.replicas)
 
 
 def quorum_loss(cluster: Cluster, master: Replica, others: list[Replica]) -> None:
@@ -158,7 +158,7 @@ def test_all_nodes_are_served_when_one_link_to_the_master_fails(lease: int) -> N
     cluster = run.cluster
     try:
         assert run.master.handle is not None
-        run.master.handle.set_lease(lease)
+        run.master.handle.group(0).set_lease(lease)
         cluster.run(1.0)
         one_link(cluster, run.master, run.others)
         cluster.run(8.0)

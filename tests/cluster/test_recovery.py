@@ -85,14 +85,14 @@ def test_a_node_with_an_empty_disk_recovers_while_clients_write(tmp_path: Path, 
     async def story(c: Cluster) -> None:
         await c.deleted()
         lost = await c.wait_master() if was == "master" else await c.other_than_master()
-        signature = c.nodes[lost]._engine.status()["signature"]  # type: ignore[attr-defined]
+        signature = c.nodes[lost]._engine.group(0).status().signature  # type: ignore[attr-defined]
         await c.stop(lost)
         shutil.rmtree(tmp_path / str(lost))
         writing = asyncio.create_task(c.write(1500, at=other_than(lost)))
         await c.start(lost)
         await writing
         await c.level()
-        assert c.nodes[lost]._engine.status()["signature"] == signature  # type: ignore[attr-defined]
+        assert c.nodes[lost]._engine.group(0).status().signature == signature  # type: ignore[attr-defined]
         # The new incarnation and one other node are a majority.
         gone = other_than(lost)
         await c.stop(gone)
@@ -112,7 +112,7 @@ def test_all_disks_can_be_replaced_one_by_one(tmp_path: Path) -> None:
             await c.start(lost)
             await c.write(10)
             await c.level()
-        assert {n._engine.status()["membership_version"] for n in c.nodes.values()} == {3}  # type: ignore[attr-defined]
+        assert {n._engine.group(0).status().membership_version for n in c.nodes.values()} == {3}  # type: ignore[attr-defined]
         await c.stop()
         await c.start()
         await c.write(10)
@@ -198,7 +198,7 @@ def test_a_fetched_checkpoint_replaces_a_damaged_one_of_the_same_instance(tmp_pa
         made = [await node.checkpoint() for node in c.nodes.values()]
         assert len(set(made)) == 1
         hurt = await c.other_than_master()
-        await until(lambda: c.nodes[hurt]._engine.status()["first_kept"] == made[0], "its log begins there")  # type: ignore[attr-defined]
+        await until(lambda: c.nodes[hurt]._engine.group(0).status().first_kept == made[0], "its log begins there")  # type: ignore[attr-defined]
         await c.stop(hurt)
         (file,) = (f for f in (tmp_path / str(hurt) / "checkpoints").iterdir() if f.name.endswith(suffix))
         flip(file, file.stat().st_size // 2)
@@ -375,15 +375,15 @@ def test_nodes_that_all_have_damaged_logs_form_no_new_cluster(tmp_path: Path) ->
     async def story(c: Cluster) -> None:
         await c.write(250)
         await c.level()
-        signature = c.nodes[1]._engine.status()["signature"]  # type: ignore[attr-defined]
+        signature = c.nodes[1]._engine.group(0).status().signature  # type: ignore[attr-defined]
         await c.stop()
         kept = tmp_path / "kept"
         shutil.copytree(tmp_path / "1", kept)  # a backup of a stopped node, which later replaces the original
         for id_ in (1, 2, 3):
             flip(min((tmp_path / str(id_) / "log").glob("*.seg")), 9000)
         await c.start()
-        heard = [n._engine.status() for n in c.nodes.values()]  # type: ignore[attr-defined]
-        assert all(s["damage"] for s in heard)
+        heard = [n._engine.group(0).status() for n in c.nodes.values()]  # type: ignore[attr-defined]
+        assert all(s.damage for s in heard)
         await until(lambda: all(all(n.status().peers.values()) for n in c.nodes.values()), "all nodes are connected")
         await c.stop(1)
         shutil.rmtree(tmp_path / "1")
@@ -392,7 +392,7 @@ def test_nodes_that_all_have_damaged_logs_form_no_new_cluster(tmp_path: Path) ->
         await until(
             lambda: all(n.status().formed for n in c.nodes.values()), "the node with its log takes the others in"
         )
-        assert {n._engine.status()["signature"] for n in c.nodes.values()} == {signature}  # type: ignore[attr-defined]
+        assert {n._engine.group(0).status().signature for n in c.nodes.values()} == {signature}  # type: ignore[attr-defined]
 
     run(tmp_path, story)
 
@@ -408,7 +408,7 @@ def test_a_checkpoint_is_made_for_a_node_that_needs_one(tmp_path: Path, with_fol
         master = await c.wait_master()
         lost, other = (id_ for id_ in (1, 2, 3) if id_ != master)
         made = await c.nodes[lost].checkpoint()
-        await until(lambda: c.nodes[lost]._engine.status()["first_kept"] == made, "its log begins there")  # type: ignore[attr-defined]
+        await until(lambda: c.nodes[lost]._engine.group(0).status().first_kept == made, "its log begins there")  # type: ignore[attr-defined]
         await c.stop(lost, *(() if with_follower else (other,)))
         shutil.rmtree(tmp_path / str(lost) / "checkpoints")
         await c.start(lost)
@@ -460,7 +460,7 @@ def test_proposals_inside_an_installed_checkpoint_have_an_unknown_outcome(tmp_pa
         await c.level()
         lost = await c.other_than_master()
         made = await c.nodes[lost].checkpoint()
-        await until(lambda: c.nodes[lost]._engine.status()["first_kept"] == made, "its log begins there")  # type: ignore[attr-defined]
+        await until(lambda: c.nodes[lost]._engine.group(0).status().first_kept == made, "its log begins there")  # type: ignore[attr-defined]
         await c.stop(lost)
         shutil.rmtree(tmp_path / str(lost) / "checkpoints")
         managers = [node._group.checkpoints for node in c.nodes.values()]  # type: ignore[attr-defined]
@@ -501,7 +501,7 @@ def test_proposals_above_an_installed_checkpoint_are_answered(tmp_path: Path) ->
         master = await c.wait_master()
         lost, other = (id_ for id_ in (1, 2, 3) if id_ != master)
         made = await c.nodes[lost].checkpoint()
-        await until(lambda: c.nodes[lost]._engine.status()["first_kept"] == made, "its log begins there")  # type: ignore[attr-defined]
+        await until(lambda: c.nodes[lost]._engine.group(0).status().first_kept == made, "its log begins there")  # type: ignore[attr-defined]
         await c.stop(lost)
         shutil.rmtree(tmp_path / str(lost) / "checkpoints")
         assert await c.nodes[other].checkpoint() == made

@@ -46,14 +46,14 @@ def test_a_master_refuses_values_when_most_disks_are_full(cluster: Cluster) -> N
     others = [each for each in cluster.replicas if each is not master]
     for replica in others:
         cluster.world.disk(replica.index, full=True)
-    work(cluster, master, lambda: all(replica.status()["disk_full"] for replica in others), size=100)
+    work(cluster, master, lambda: all(replica.status().disk_full for replica in others), size=100)
     assert cluster.master() is master
     cluster.run(0.2)
     with pytest.raises(DiskFull, match="too many nodes"):
         Call(master, b"set:k:v:")
     for replica in others:
         cluster.world.disk(replica.index, full=False)
-    assert cluster.run_until(lambda: not any(each.status()["disk_full"] for each in others), 5)
+    assert cluster.run_until(lambda: not any(each.status().disk_full for each in others), 5)
     cluster.run(0.2)
     call = Call(master, b"set:k:v:")
     assert cluster.run_until(call.done, 5)
@@ -65,7 +65,7 @@ def test_a_full_log_keeps_room_for_the_records_that_free_it(cluster: Cluster) ->
     master = master_of(cluster)
     full = next(each for each in cluster.replicas if each is not master)
     cluster.world.disk(full.index, full=True)
-    work(cluster, master, lambda: full.status()["chosen"] + 20 < master.status()["chosen"])
+    work(cluster, master, lambda: full.status().chosen + 20 < master.status().chosen)
     cluster.world.disk(full.index, full=True, room=40000)
-    assert cluster.run_until(lambda: not full.status()["disk_full"], 100)
+    assert cluster.run_until(lambda: not full.status().disk_full, 100)
     assert cluster.run_until(cluster.level, 10)

@@ -79,7 +79,7 @@ def test_a_new_disk_gets_its_votes_in_endangered_groups_first_and_dead_groups_de
         assert wiped.start()
 
         def voting(groups: list[int]) -> int:
-            return sum(wiped.side(group) is not None and wiped.status(group)["votes"] for group in groups)
+            return sum(wiped.side(group) is not None and wiped.status(group).votes for group in groups)
 
         assert cluster.run_until(lambda: voting(endangered) == 4, 20)
         assert voting(safe) < 12

@@ -21,6 +21,7 @@ from diverging import RIGHT, Net, wrong_from
 from nodes import DEADLINE, Cluster, Journal, book, cluster, flip, run, table, until
 from paxos.alarm import Alarms, Kind
 from paxos.checkpoints.scrub import Scrub
+from paxos.engine.events import ChainsDiffer, LogLine, MasterChanged, MastershipChosen, MembershipChanged
 from paxos.errors import DamagedLog
 from paxos.group.divergence import MARK_AGAIN
 from paxos.protocol._codec import checksum
@@ -102,13 +103,13 @@ def test_a_node_replaced_while_it_runs_keeps_its_log(quiet: pytest.LogCaptureFix
     heard: list[paxos.Alarm] = []
     engine = OutsiderEngine(table(*MEMBERS), False)
     g = group(engine, alarms=Alarms(1, heard.append))
-    engine.events = [[(9, 0, 1), (12, 0, 2, 5, 0), (2, 0, 2, 5, True)]]
+    engine.events = [[MembershipChanged(0, 1), MastershipChosen(0, 2, 5, 0), MasterChanged(0, 2, 5, True)]]
     for _ in range(3):
         drain(g)
         engine.at += 1_000_000_000
-    engine.replaced = True
+    engine.is_replaced = True
     engine.members = table(*MEMBERS)[:64] + b"\x09" * 16 + table(*MEMBERS)[80:]
-    engine.events = [[(9, 0, 1)]]
+    engine.events = [[MembershipChanged(0, 1)]]
     drain(g)
     assert [alarm.kind for alarm in heard] == ["replaced"]
     assert not engine.distrusted
@@ -148,9 +149,9 @@ class Poisoned(Journal):
 @pytest.mark.parametrize(
     ("event", "alarm"),
     [
-        ((3, logging.ERROR, "no room", "disk-full"), paxos.Alarm("disk-full", "no room", 1)),
-        ((3, logging.CRITICAL, "it is empty", "log-lost"), paxos.Alarm("log-lost", "it is empty", 1)),
-        ((5, 0, 40, 2), paxos.Alarm("values-differ", "values differ between nodes", 1, instance=40)),
+        (LogLine(logging.ERROR, "no room", "disk-full"), paxos.Alarm("disk-full", "no room", 1)),
+        (LogLine(logging.CRITICAL, "it is empty", "log-lost"), paxos.Alarm("log-lost", "it is empty", 1)),
+        (ChainsDiffer(0, 40, 2), paxos.Alarm("values-differ", "values differ between nodes", 1, instance=40)),
         (
             chosen(0, b"poison"),
             paxos.Alarm(
@@ -162,7 +163,7 @@ class Poisoned(Journal):
                 checksum=f"{checksum(b'poison'):08x}",
             ),
         ),
-        ((3, logging.ERROR, "only a line of the log", None), None),
+        (LogLine(logging.ERROR, "only a line of the log", None), None),
     ],
 )
 def test_each_engine_event_raises_the_right_alarm(
@@ -203,7 +204,7 @@ def test_a_removed_or_replaced_node_raises_one_alarm(
     heard: list[paxos.Alarm] = []
     g = group(engine, alarms=Alarms(1, heard.append))
     for _ in range(3):
-        engine.events = [[(9, 0, 1)]]
+        engine.events = [[MembershipChanged(0, 1)]]
         drain(g)
         engine.at += 2_000_000_000
     assert [alarm.kind for alarm in heard] == ([] if kind is None else [kind])
@@ -307,7 +308,7 @@ def test_a_full_disk_raises_an_alarm(simulated: SimulatedNodes, quiet: pytest.Lo
     work(simulated, other, lambda: full.group is not None and full.runtime.status(full.group).alarms["disk-full"] == 2)
     assert "does not even vote" in [alarm.text for alarm in heard if alarm.kind == "disk-full"][1]
     simulated.world.disk(full.index, full=False)
-    assert simulated.run_until(lambda: not full.status()["disk_full"], 5)
+    assert simulated.run_until(lambda: not full.status().disk_full, 5)
     simulated.run(1)
     assert full.runtime.status(full.group).alarms["disk-full"] == 2, "free room raises no alarm"
 

@@ -111,7 +111,7 @@ def test_checkpoints_stay_trusted_up_to_the_last_agreement_with_a_majority() -> 
     net = Net({1: RIGHT[:40], 2: RIGHT[:40], 3: RIGHT[:40]})
     net.tick(2)
     for node in net.nodes.values():
-        node.chains = wrong_from(60) if node.id == 2 else RIGHT
+        node.chains = wrong_from(60) if node.node_id == 2 else RIGHT
     net.tick(3)
     assert net.stopped == {2: 99}
     assert net.nodes[2].marks == [40]
@@ -156,7 +156,7 @@ def test_an_undecided_difference_stops_both_nodes() -> None:
 def test_malformed_messages_change_nothing() -> None:
     net = Net({1: RIGHT, 2: RIGHT, 3: RIGHT})
     for data in (b"\x10", b"\x11", b"\x11" + bytes(40), b"\x12" + bytes(5), b"\x12", b"\x63abc"):
-        net.nodes[1].peers.receive(2, data)
+        net.nodes[1].messages.receive(2, data)
     net.tick(3)
     assert net.nodes[1].divergence.compared == 100
 
@@ -243,15 +243,15 @@ def test_a_log_with_a_wrong_value_is_found_and_set_aside(
         assert bad.status().applied == applied
         await c.stop(wrong)
         await c.start(wrong)
-        status = c.nodes[wrong]._engine.status()  # type: ignore[attr-defined]
+        status = c.nodes[wrong]._engine.group(0).status()  # type: ignore[attr-defined]
         if not heal:
-            assert status["quarantined"] is None
+            assert status.quarantined is None
             await until(
                 lambda: c.nodes[wrong].status().state_machine_error is not None, "the difference is found again"
             )
             return
-        assert status["quarantined"] is not None
-        assert "not those of the majority" in (Path(status["quarantined"]) / "why.txt").read_text()
+        assert status.quarantined is not None
+        assert "not those of the majority" in (Path(status.quarantined) / "why.txt").read_text()
         await right.propose(b"at last", timeout=10)
         await c.level()
         assert c.of(wrong).values[11] == b"value 11"
@@ -452,7 +452,7 @@ def test_a_simulated_node_with_a_wrong_log_stops_and_recovers(
         cluster.run(1.0)
         master = cluster.master()
         wrong = next(replica for replica in cluster.replicas if replica is not master)
-        instance = wrong.status()["chosen"] - 5
+        instance = wrong.status().chosen - 5
         cluster.crash(wrong)
         folder = cluster.world.folder(wrong.index)
         (name,) = [name for name in folder.names() if name.endswith(".seg")]
@@ -478,11 +478,11 @@ def test_a_simulated_node_with_a_wrong_log_stops_and_recovers(
         write(b"more")
         assert cluster.run_until(lambda: cluster.level(others), 10)
         cluster.run(2.0)
-        assert wrong.status()["chosen"] < others[0].status()["chosen"], "the node no longer takes part"
+        assert wrong.status().chosen < others[0].status().chosen, "the node no longer takes part"
         incarnation = cluster.world.incarnation(wrong.index)
         cluster.crash(wrong)
         assert wrong.start()
-        assert "not those of the majority" in str(wrong.status()["damage"])
+        assert "not those of the majority" in str(wrong.status().damage)
         assert cluster.world.incarnation(wrong.index) != incarnation
         assert cluster.run_until(lambda: cluster.world.votes(wrong.index) and cluster.level(), 30)
     finally:

@@ -7,7 +7,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from paxos.group.events import Event
+from paxos.engine.events import MasterChanged
 from paxos.node.runtime import CHECK_EVERY
 from scripted_engine import Script, chosen, node
 
@@ -21,12 +21,12 @@ class First(Script):
         self.pokes = 0
         self.instances = 1
         self.meanwhile = Mock()
-        self.node = node(self)
-        self.first = self.node.first
-        self.node.cluster.versions.starting = False
+        self.runtime = node(self)
+        self.first = self.runtime.first
+        self.runtime.cluster.versions.starting = False
         self.first.handle((), Mock())
         assert self.first.applier.fast_path
-        self.deliver = self.node._background.deliver = Mock()  # type: ignore[method-assign]
+        self.deliver = self.runtime._background.deliver = Mock()  # type: ignore[method-assign]
 
     def now(self) -> int:
         return self.at
@@ -43,7 +43,7 @@ class First(Script):
     def goes_on(self) -> bool:
         """Drains. Returns whether the node has done the work that belongs to no event."""
         self.deliver.reset_mock()
-        self.node.drain()
+        self.runtime.drain()
         return bool(self.deliver.called)
 
 
@@ -79,7 +79,7 @@ def test_a_drain_without_values_does_the_other_work() -> None:
     f.poke()
     assert f.goes_on()
     f.deliver.reset_mock()
-    f.node.tick()
+    f.runtime.tick()
     f.deliver.assert_called_once()
 
 
@@ -94,19 +94,19 @@ def test_a_stream_of_values_does_not_prevent_checkpoints() -> None:
     look: Any = f.first.checkpoints.look
     for step, looks in ((0, 1), (CHECK_EVERY - 1, 1), (1, 2)):
         f.at += step
-        f.node.drain()
+        f.runtime.drain()
         assert look.call_count == looks
 
 
 def test_after_ctrl_c_the_remaining_events_come_first() -> None:
     f = First()
-    f.events.append([(Event.MASTER, 0, 3, 7, False)])
+    f.events.append([MasterChanged(0, 3, 7, False)])
     f.meanwhile.side_effect = KeyboardInterrupt
     f.pokes = 0
     with pytest.raises(KeyboardInterrupt):
-        f.node.drain()
+        f.runtime.drain()
     assert f.pokes == 1
-    f.node.drain()
+    f.runtime.drain()
     f.meanwhile.assert_called_once()  # the engine could apply no later values
     assert f.first.mastership.master_id == 3
 
@@ -114,14 +114,14 @@ def test_after_ctrl_c_the_remaining_events_come_first() -> None:
 def test_a_memory_error_stops_the_group_because_events_may_be_lost() -> None:
     f = First()
     f.meanwhile.side_effect = MemoryError
-    f.node.drain()
+    f.runtime.drain()
     assert isinstance(f.first.error, MemoryError)
 
 
 @pytest.mark.parametrize(("starting", "pending"), [(True, False), (False, True)])
-def test_the_short_way_is_closed_while_the_node_waits_for_an_instance(starting: bool, pending: bool) -> None:
+def test_the_fast_path_is_closed_while_the_node_waits_for_an_instance(starting: bool, pending: bool) -> None:
     f = First()
-    versions = f.node.cluster.versions
+    versions = f.runtime.cluster.versions
     versions.starting = starting
     continued = versions.continue_start = Mock()  # type: ignore[method-assign]
     f.first.members = Mock(now=Mock(pending=pending))
@@ -136,8 +136,8 @@ def test_the_short_way_is_closed_while_the_node_waits_for_an_instance(starting: 
 def test_a_closing_node_applies_the_taken_events_only_while_close_waits(left_behind: bool) -> None:
     f = First()
     f.events.append([chosen(1, b"a")])
-    f.node.refuse_calls()
+    f.runtime.refuse_calls()
     if left_behind:
-        f.meanwhile.side_effect = lambda: f.node.leave_behind(1)
-    f.node.drain()
+        f.meanwhile.side_effect = lambda: f.runtime.leave_behind(1)
+    f.runtime.drain()
     assert f.first.applied == (0 if left_behind else 1)

@@ -14,6 +14,7 @@ import paxos
 from engines import HOUR, Engines, MakeEngines
 from nodes import DEADLINE, Journal, book
 from paxos.alarm import Alarms
+from paxos.engine.events import Chosen, MasterChanged
 from paxos.group.group import Group
 from paxos.protocol._codec import checksum
 from paxos.system.group_table import GroupRow
@@ -49,7 +50,7 @@ class Sides:
         self.engines: Engines = make(1)
         self.engines.start()
         self.engine = self.engines.running[1]
-        self.engines.until(lambda: self.engine.status()["formed"])
+        self.engines.until(lambda: self.engine.group(0).status().formed)
         self.engines.make_groups(1, 2)
         self.alarms = Alarms(1)
         self.groups = {id_: group_of(self.engine, id_, self.alarms) for id_ in (1, 2)}
@@ -70,7 +71,7 @@ class Sides:
         """Waits until the engine has events with new values of these groups."""
         views = {id_: self.engine.group(id_) for id_ in ids}
         self.engines.until(
-            lambda: all(view.status()["delivered"] > self.groups[id_].applied + 1 for id_, view in views.items()), [1]
+            lambda: all(view.status().delivered > self.groups[id_].applied + 1 for id_, view in views.items()), [1]
         )
 
     def take(self, **left: list[Any]) -> dict[int, list[Any]]:
@@ -86,17 +87,15 @@ def test_usual_values_are_applied_without_events(make_engines: MakeEngines) -> N
     s.wait(1, 2)
     assert s.take().keys() == {0}, "the first group has events of its own"
     assert (one.result(0), many.result(0)) == ([1], [1, 2])
-    assert [side.applied + 1 for side in s.groups.values()] == [
-        s.engine.group(id_).status()["chosen"] for id_ in (1, 2)
-    ]
+    assert [side.applied + 1 for side in s.groups.values()] == [s.engine.group(id_).status().chosen for id_ in (1, 2)]
 
 
 def test_values_wait_behind_other_events_of_their_group(make_engines: MakeEngines) -> None:
     s = Sides(make_engines)
     s.propose(1, b"a")
     s.wait(1)
-    earlier = (2, 1, 3, 7, True)
-    assert [event[0] for event in s.take(g1=[earlier])[1]] == [2, 0]
+    earlier = MasterChanged(1, 3, 7, True)
+    assert [type(event) for event in s.take(g1=[earlier])[1]] == [MasterChanged, Chosen]
 
 
 def test_values_that_a_state_machine_has_applied_take_the_long_way(make_engines: MakeEngines) -> None:
@@ -105,7 +104,7 @@ def test_values_that_a_state_machine_has_applied_take_the_long_way(make_engines:
     s.groups[1].handle((), Mock())
     s.propose(1, b"a")
     s.wait(1)
-    assert [event[0] for event in s.take()[1]] == [0]
+    assert [type(event) for event in s.take()[1]] == [Chosen]
 
 
 def test_the_value_that_a_state_machine_could_not_apply_is_named(make_engines: MakeEngines) -> None:
@@ -165,9 +164,9 @@ def test_the_first_group_applies_nothing_ahead_of_a_skip(
         side.applier.applied, side.applier.fast_path = c.last(1), True
     engine, before = side.engine, side.applied
     engine.submit(0, [b"a"], engine.now() + HOUR)
-    c.until(lambda: engine.status()["delivered"] == before + 2, [1])
+    c.until(lambda: engine.status().delivered == before + 2, [1])
     engine.submit(machine, [b"b"], engine.now() + HOUR)
-    c.until(lambda: engine.status()["delivered"] == before + 3, [1])
+    c.until(lambda: engine.status().delivered == before + 3, [1])
     parts: dict[int, list[Any]] = {}
     c.running[1].drain_groups(1000, parts, {id_: side.applier}, {})
     assert len(parts.get(id_, ())) == left

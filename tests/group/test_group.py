@@ -21,6 +21,8 @@ import paxos
 from engines import HOUR, Engines, MakeEngines
 from nodes import DEADLINE, Journal, book
 from paxos.alarm import Alarms
+from paxos.engine.engine_status import Recovered
+from paxos.engine.events import AppliedAhead, Chosen, ChunkFailed, LogLine, MasterChanged
 from paxos.group.group import Group
 from paxos.group.master_calls import hand_over, set_lease
 from paxos.group.tokens import propose
@@ -110,7 +112,7 @@ class HandledAtOnce:
 def test_a_result_that_arrives_during_the_call_is_not_lost(call: Callable[[Group, Any], None]) -> None:
     class Fast(Script):
         def submit(self, machine: int, values: Sequence[bytes], deadline_ns: int) -> int:
-            self.events = [[(0, 0, 0, 7, [(machine, list(values))], [(1, 0, 0, len(values))])]]
+            self.events = [[Chosen(0, 0, 7, [(machine, list(values))], [(1, 0, 0, len(values))])]]
             return super().submit(machine, values, deadline_ns)
 
     g = group(Fast())
@@ -149,14 +151,14 @@ def test_an_interrupt_in_apply_stops_applying_but_loses_no_event() -> None:
     g = group(script, Machine)
     hit, behind = future(), future()
     g.proposals.submit(hit, b"v", 1.0, 0)
-    script.events = [[chosen(0, b"u"), chosen(1, b"v", seq=1), chosen(2, b"w"), (2, 0, 3, 7, True)]]
+    script.events = [[chosen(0, b"u"), chosen(1, b"v", seq=1), chosen(2, b"w"), MasterChanged(0, 3, 7, True)]]
     with pytest.raises(KeyboardInterrupt):
         drain(g)
     assert isinstance(hit.exception(timeout=0), paxos.StateMachineFailed)
     drain(g)
     assert g.mastership.master_id == 3, "the event after the interrupt"
     assert g.applied == 0, "an instance that may be half applied is not counted, and no instance is applied after it"
-    assert script.resigned == [False]
+    assert script.may_lead == [False]
     with pytest.raises(paxos.NotAvailable):
         g.proposals.submit(behind, b"v", 1.0, 0)
 
@@ -213,7 +215,7 @@ def test_a_node_without_memory_for_its_events_stops_applying() -> None:
     drain(g)
     assert g.applied == 0, "instance 1 was lost, so no later instance is applied"
     assert alarms.counts == {"apply-failed": 1}
-    assert script.resigned == [False]
+    assert script.may_lead == [False]
 
 
 class Fickle:
@@ -238,7 +240,13 @@ def test_a_cancelled_future_does_not_affect_others() -> None:
     g.proposals.submit_many(Fickle(), [b"v"], 1.0, 0)
     g.proposals.submit_many(Fickle(), [b"v"], 1.0, 0)
     script.events = [
-        [(1, 0, 1, 3), chosen(0, b"v", seq=2), chosen(1, b"v", seq=4), (1, 0, 5, 1), chosen(2, b"v", seq=3)]
+        [
+            ChunkFailed(0, 1, 3),
+            chosen(0, b"v", seq=2),
+            chosen(1, b"v", seq=4),
+            ChunkFailed(0, 5, 1),
+            chosen(2, b"v", seq=3),
+        ]
     ]
     drain(g)
     assert last.result(timeout=0) == 2
@@ -297,18 +305,18 @@ def test_the_status_is_never_older_than_the_events(make_engines: MakeEngines) ->
 
     def propose() -> None:
         # A record that is logged in the round of a delivery makes that round deliver early.
-        engine.submit(0, [b"v"], engine.now() + HOUR)
+        engine.group(0).submit(0, [b"v"], engine.now() + HOUR)
 
     def watch() -> None:
         nonlocal seen
         while seen < 300:
             for event in engine.drain(1000):
-                if event[0] == 0:
-                    counted = engine.status()["heard_chosen"]
-                    if event[2] >= counted:
-                        late.append((event[2], counted))
+                if isinstance(event, Chosen):
+                    counted = engine.group(0).status().heard_chosen
+                    if event.instance >= counted:
+                        late.append((event.instance, counted))
                     seen += 1
-                    for _ in event[5]:
+                    for _ in event.settled:
                         propose()
 
     for _ in range(16):
@@ -400,14 +408,16 @@ def test_a_value_too_large_for_an_old_log_does_not_end_the_process(make_engines:
     c.start(3, max_value=64 << 10, batch_bytes=64 << 10)
     master = c.wait_master()
     if master == 3:
-        c.running[3].resign(False)
+        c.running[3].group(0).allow_leading(False)
         c.until(lambda: c.master() in (1, 2))
     c.propose(1, os.urandom(1 << 20))
-    c.until(lambda: c.running[3].status()["frames_refused"]["length"] > 0)
-    c.until(lambda: any(event[0] == 3 and event[3] for event in c.events[3]))  # the status may be newer than the events
+    c.until(lambda: c.running[3].group(0).status().frames_refused["length"] > 0)
+    c.until(
+        lambda: any(isinstance(event, LogLine) and event.alarm for event in c.events[3])
+    )  # the status may be newer than the events
     assert [len(v) for v in c.values(1)] == [1 << 20]
     assert c.values(3) == []
-    assert [event[3] for event in c.events[3] if event[0] == 3 and event[3]] == ["value-too-large"]
+    assert [event.alarm for event in c.events[3] if isinstance(event, LogLine) and event.alarm] == ["value-too-large"]
 
 
 # ---- the queue to a peer ----
@@ -549,13 +559,13 @@ def test_only_a_master_elected_later_proves_a_state_machine_ahead() -> None:
     script = Script()
     script.heard = 133
     g = group(script, Durable)
-    script.events = [[(2, 0, 2, 5, True)], [(2, 0, 1, 6, True)]]
+    script.events = [[MasterChanged(0, 2, 5, True)], [MasterChanged(0, 1, 6, True)]]
     drain(g)
     assert g.error is None
     drain(g)
     assert isinstance(g.error, paxos.ConfigError), "its own mastership began after the process did"
     g = group(script, Durable)
-    script.events = [[(6, 0, 90)]]
+    script.events = [[AppliedAhead(0, 90)]]
     drain(g)
     assert isinstance(g.error, paxos.ConfigError), (
         "a proposal of this process was chosen where the state machine says that it has applied another value"
@@ -572,11 +582,8 @@ def test_an_unknown_chain_checksum_stays_unknown_until_the_next_instance() -> No
             return 4
 
     class Formed(Script):
-        def found(self) -> tuple[bool, int, int, int]:
-            return True, 0, 0, 3
-
-        def status(self) -> dict[str, Any]:
-            return {**super().status(), "quarantined": None}
+        def recovered(self) -> Recovered:
+            return Recovered(formed=True, signature="", first_kept=0, chosen=3)
 
     def started(known: int) -> tuple[Group, Formed]:
         script = Formed()

@@ -17,6 +17,7 @@ from hypothesis import strategies as st
 
 import paxos
 from nodes import DEADLINE, Journal, cluster
+from paxos.engine.events import Chosen, ChunkFailed
 from paxos.group.events import UNKNOWN
 from paxos.group.group import Group
 from paxos.group.large_values import Budget, LargeValues
@@ -47,7 +48,7 @@ class Order(Script):
         """One of the waiting proposals is chosen."""
         seq, machine, values = self.given.pop(at)
         settled = [(seq, 0, 0, len(values))]
-        self.events.append([(0, 0, self.instance, 1, [(machine, list(values))], settled)])
+        self.events.append([Chosen(0, self.instance, 1, [(machine, list(values))], settled)])
         self.instance += 1
         drain(g)
 
@@ -83,7 +84,7 @@ def test_a_value_without_all_its_parts_is_refused() -> None:
     g.proposals.submit(second, LONG[::-1], 1.0, 0)
     script.choose(g)
     seq, _, _ = script.given.pop(0)
-    script.events.append([(1, 0, seq, UNKNOWN)])
+    script.events.append([ChunkFailed(0, seq, UNKNOWN)])
     drain(g)
     with pytest.raises(
         paxos.NotAvailable, match="not all parts of the value were chosen in time, so it was not executed"
@@ -109,7 +110,7 @@ def test_a_refused_large_value_ends_the_values_behind_it() -> None:
     done = future()
     g.proposals.submit_many(done, [b"a", LONG, b"b"], 1.0, 0)
     script.choose(g)
-    script.events.append([(1, 0, script.given[0][0], UNKNOWN)])
+    script.events.append([ChunkFailed(0, script.given[0][0], UNKNOWN)])
     drain(g)
     with pytest.raises(paxos.PartialOutcome) as caught:
         done.result(0)
@@ -187,7 +188,7 @@ def test_abandoned_parts_are_removed() -> None:
     done = future()
     g.proposals.submit(done, LONG, 1.0, 0)
     script.choose(g)
-    script.events.append([(1, 0, script.given.pop(0)[0], UNKNOWN)])
+    script.events.append([ChunkFailed(0, script.given.pop(0)[0], UNKNOWN)])
     drain(g)
     assert done.exception(0)
     table: Any = g.applier.by_id[SYSTEM]

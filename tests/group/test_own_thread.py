@@ -14,6 +14,7 @@ import pytest
 
 import paxos
 from nodes import DEADLINE, SMALL, Cluster, book, run, until
+from paxos.engine.events import Chosen
 from paxos.group import own_thread, reads
 
 
@@ -210,7 +211,7 @@ def test_a_slow_group_gets_its_values_when_it_takes_them(tmp_path: Path, monkeyp
         calls += [slow.propose(b"%05d" % i * 1000, timeout=DEADLINE) for i in range(200)]
         await until(lambda: slow.status().commits >= 201, "all values are chosen")
         assert isinstance(group.applier, own_thread.ThreadApplier)
-        assert sum(event[0] == 0 for event in group.applier._kept) < 150
+        assert sum(isinstance(event, Chosen) for event in group.applier._kept) < 150
         gate.open.set()
         assert sorted([await call for call in calls]) == list(range(1, 202))
         assert len(set(await same(c, "slow"))) == 201

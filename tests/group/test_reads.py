@@ -10,9 +10,9 @@ import pytest
 
 import paxos
 from paxos.checkpoints.manifest import Manifest
-from paxos.engine._node_base import NodeBase
+from paxos.engine._node_engine import GroupEngine
+from paxos.engine.events import ReadAnswer
 from paxos.errors import PaxosError
-from paxos.group.events import Event
 from paxos.group.group import Group
 from paxos.group.reads import MAX_WAITING, Reads
 from paxos.testing.cluster import MS
@@ -93,7 +93,7 @@ class World:
         self.timers: list[tuple[int, Callable[[], object]]] = []
         machines = cast("dict[int, paxos.StateMachine]", self.machines)
         state = Mock(refusal=lambda machine, do: self.refusal, explain=lambda error: error)
-        self.reads = Reads(cast(NodeBase, self.engine), state, machines, lambda: self.applied, cast("Any", self))
+        self.reads = Reads(cast(GroupEngine, self.engine), state, machines, lambda: self.applied, cast("Any", self))
 
     def later(self, seconds: float, call: Callable[[], object]) -> None:
         self.timers.append((self.engine.time + int(seconds * SECOND), call))
@@ -533,7 +533,7 @@ def test_a_restored_checkpoint_answers_reads_that_wait_for_its_instances() -> No
     engine = Told()
     group, call = group_of(engine)
     group.tasks.background.soon(lambda: group.applier.restored(Manifest(42, 7, bytes(16), b"", ())))
-    engine.events = [[(Event.READ_INDEX, 0, 42, 1)]]
+    engine.events = [[ReadAnswer(0, 42, 1)]]
     engine.drain_while_readable()
     assert call.result == "a", "no other event may come for a long time"
     # The instances of the checkpoint do not show that the state machine is ahead.
@@ -541,7 +541,7 @@ def test_a_restored_checkpoint_answers_reads_that_wait_for_its_instances() -> No
     group.reads.submit(
         second, ("b",), single=True, machine=0, consistency="linearizable", max_staleness=None, timeout=5
     )
-    engine.events = [[(Event.READ_INDEX, 0, 30, 2)]]
+    engine.events = [[ReadAnswer(0, 30, 2)]]
     engine.drain_while_readable()
     assert (group.error, second.result) == (None, "b")
 
@@ -550,7 +550,7 @@ def test_a_restored_checkpoint_answers_reads_that_wait_for_its_instances() -> No
 def test_a_confirmed_read_reveals_a_state_machine_that_is_ahead(index: int, ahead: bool) -> None:
     engine = Told()
     group, call = group_of(engine, last=7)
-    engine.events = [[(Event.READ_INDEX, 0, index, 1)]]
+    engine.events = [[ReadAnswer(0, index, 1)]]
     engine.drain_while_readable()
     assert (group.error is not None) is ahead
     assert isinstance(call.error, paxos.NotAvailable) is ahead

@@ -22,6 +22,7 @@ from paxos.offline import Recovery, make_cluster
 from paxos.system.skip_list import SkipList, ValueId
 from paxos.tasks.messages import AskSkip, SkipReply, encode
 from paxos.tasks.peers import Peers
+from stub_engine import StubEngine
 
 POISON = b"poison"
 
@@ -109,7 +110,7 @@ def run(path: Path, story: Any, count: int = 3) -> None:
     asyncio.run(main())
 
 
-class Fake:
+class Fake(StubEngine):
     """Stands for the group, the engine and the applier of node 1, whose state machine has failed."""
 
     applied, now, newest, node_id = 5, lambda self: 0, 0, 1
@@ -122,11 +123,8 @@ class Fake:
     def present(self) -> Fake:
         return self
 
-    def status(self) -> dict[str, int]:
-        return {"node_id": 1}
-
     def poke(self) -> None: ...
-    def resign(self, may_lead: bool) -> None: ...
+    def allow_leading(self, may_lead: bool) -> None: ...
     def send(self, node: int, data: bytes) -> None: ...
 
     def propose_skip(self, *arguments: object) -> None:

@@ -56,7 +56,7 @@ def test_a_closing_node_frees_the_rest_at_once(tmp_path: Path) -> None:
 
     async def main() -> None:
         async with cluster(tmp_path, 1) as nodes:
-            files = nodes[1]._engine.files()
+            files = nodes[1]._engine.group(0).files()
             with files.create("large") as file:
                 file.append(DATA)
             with mock.patch("os.ftruncate", side_effect=lambda *_: nodes[1]._runtime.stop()) as truncate:

@@ -11,6 +11,7 @@ import pytest
 
 import frames
 from engines import Engines
+from paxos.engine.events import Chosen
 from paxos.errors import StorageError
 from paxos.log._logreader import LogReader
 from paxos.log._segments import LogStore
@@ -117,12 +118,12 @@ def test_a_reader_finds_all_values_of_running_nodes(tmp_path: Path) -> None:
             engines.propose(master, *values, machine=i % 2)
         engines.wait_level()
         for node, engine in engines.running.items():
-            status = engine.status()
-            chains = [0] + [event[3] for event in engines.events[node] if event[0] == 0]
-            for first in (0, 1, 30, status["chosen"]):
+            status = engine.group(0).status()
+            chains = [0] + [event.chain for event in engines.events[node] if isinstance(event, Chosen)]
+            for first in (0, 1, 30, status.chosen):
                 with LogReader(
-                    tmp_path / str(node), node, status["incarnation"], first=first, chain=chains[first],
-                    end=status["chosen"], end_chain=status["chain"],
+                    tmp_path / str(node), node, status.incarnation, first=first, chain=chains[first],
+                    end=status.chosen, end_chain=status.chain,
                 ) as reader:  # fmt: skip
                     found: Instances = []
 
@@ -150,15 +151,15 @@ def test_a_reader_finds_values_that_the_node_fetched(tmp_path: Path) -> None:
         engines.start(away)
         engines.propose(master, b"last")
         engines.wait_level()
-        status = engines.running[away].status()
+        status = engines.running[away].group(0).status()
         with LogReader(
             tmp_path / str(away),
             away,
-            status["incarnation"],
+            status.incarnation,
             first=0,
             chain=0,
-            end=status["chosen"],
-            end_chain=status["chain"],
+            end=status.chosen,
+            end_chain=status.chain,
         ) as reader:
             found: Instances = []
 

@@ -11,6 +11,7 @@ import pytest
 import paxos
 from nodes import table
 from paxos.checkpoints.manifest import ZSTD, Entry, Manifest
+from paxos.engine.events import MembershipChanged, PeerMessage
 from paxos.members import membership_changes
 from paxos.members.mastership import lease_not_chosen
 from paxos.members.membership import ChangeKind, MembershipChange
@@ -24,19 +25,19 @@ ADD = MembershipChange(ChangeKind.ADD, 9, address="h:9")
 
 def wished(g: Any, change: MembershipChange = ADD) -> Future[paxos.Members]:
     future: Future[paxos.Members] = Future()
-    g.engine.node.cluster.changes.wish(future, change, 10.0)
+    g.engine.runtime.cluster.changes.wish(future, change, 10.0)
     return future
 
 
 def turn(g: Any, engine: OutsiderEngine) -> None:
-    engine.events = [[(9, 0, 1)]]
+    engine.events = [[MembershipChanged(0, 1)]]
     drain(g)
 
 
-def carried(number: int, change: MembershipChange = ADD) -> tuple[Any, ...]:
+def carried(number: int, change: MembershipChange = ADD) -> PeerMessage:
     """A request of node 2, as it arrives."""
     request = RequestChange(number, 30_000, change.kind, False, change.node_id, change.other, change.address)
-    return (8, 0, 2, encode(request))
+    return PeerMessage(0, 2, encode(request))
 
 
 # ---- the cost of requests ----
@@ -44,7 +45,7 @@ def carried(number: int, change: MembershipChange = ADD) -> tuple[Any, ...]:
 
 def test_requests_that_arrive_together_are_judged_once(monkeypatch: pytest.MonkeyPatch) -> None:
     engine = OutsiderEngine(table(*MEMBERS), False)
-    engine.change = lambda change: None  # type: ignore[attr-defined]
+    engine.change_members = lambda change: None  # type: ignore[attr-defined]
     g = group(engine)
     turn(g, engine)
     g.mastership.chosen(paxos.Master(1, 1), 0)
@@ -78,7 +79,7 @@ def test_requests_above_the_limit_are_refused() -> None:
 def answered(g: Any, engine: OutsiderEngine, kind: type[ChangeDone | ChangeRefused], *fields: Any) -> None:
     """Lets the master, node 2, answer the first request of node 1."""
     g.mastership.chosen(paxos.Master(2, 1), 0)
-    engine.events = [[(8, 0, 2, encode(kind((engine.status()["restart_count"] << 32) + 1, *fields)))]]
+    engine.events = [[PeerMessage(0, 2, encode(kind((engine.restart_count << 32) + 1, *fields)))]]
     drain(g)
 
 
@@ -112,7 +113,7 @@ def test_a_request_at_a_removed_node_has_an_unknown_outcome() -> None:
     future = wished(g)
     turn(g, engine)
     assert not future.done()
-    engine.replaced, engine.members = True, table(*MEMBERS[1:])
+    engine.is_replaced, engine.members = True, table(*MEMBERS[1:])
     g.members.mark_changed()
     turn(g, engine)
     with pytest.raises(
@@ -128,7 +129,7 @@ def test_closing_a_node_leaves_waiting_requests_with_unknown_outcome() -> None:
     future = wished(g)
     lease: Future[None] = Future()
     g.mastership.wait(lease, paxos.Master(1, 1), lambda mastership: False, lambda now: paxos.NotAvailable())
-    g.engine.node.cluster.changes.close()
+    g.engine.runtime.cluster.changes.close()
     g.mastership.end()
     for each in (future, lease):
         with pytest.raises(paxos.OutcomeUnknown, match="may still happen"):

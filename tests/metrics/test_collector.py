@@ -198,7 +198,7 @@ def test_a_node_waits_once_for_its_groups(tmp_path: Path, monkeypatch: pytest.Mo
             group = await node.create_group("g", kind="slow")
 
             async def lead(allowed: bool) -> None:
-                group._group.engine.resign(allowed)
+                group._group.engine.allow_leading(allowed)
                 await until(lambda: group.is_master() == allowed, "the master has changed")
 
             await lead(True)

@@ -18,6 +18,7 @@ from hypothesis import strategies as st
 
 from descriptors import no_free_descriptors
 from engines import PATIENCE, Engines
+from paxos.engine.events import LogLine
 from paxos.protocol._codec import checksum
 from proof._bare_core import check_frame
 from raw_peer import (
@@ -94,12 +95,12 @@ def test_a_node_takes_only_a_membership_from_an_unknown_node(cluster: Engines, k
         "piece": frame(PIECE, struct.pack("<QII", 1, 1 << 20, 0) + head + bytes(1000), sender=9),
         "heartbeat": frame(HEARTBEAT, bytes(64), sender=9),
     }[kind]
-    before = cluster.running[1].status()["frames_refused"]
+    before = cluster.running[1].group(0).status().frames_refused
     with connect(cluster) as s:
         s.sendall(first + data)
         assert (b"node 9 is no member" in until_closed(s)) == (kind == "hello")
     cluster.until(lambda: refused(cluster, "not_member") == before["not_member"] + 1)
-    assert cluster.running[1].status()["frames_refused"] == {**before, "not_member": before["not_member"] + 1}
+    assert cluster.running[1].group(0).status().frames_refused == {**before, "not_member": before["not_member"] + 1}
     still_works(cluster)
 
 
@@ -141,7 +142,7 @@ def test_a_refused_handshake_is_answered_with_the_reason(cluster: Engines, reaso
 
 def test_a_peer_of_a_later_release_learns_the_common_version(cluster: Engines) -> None:
     """The peer names its newest version in the header, and its HELLO has unknown fields. Both then use version 2."""
-    before = cluster.running[1].status()["frames_refused"]
+    before = cluster.running[1].group(0).status().frames_refused
     beat = {"signature": signature(cluster) & (2**64 - 1), "incarnation": incarnation(cluster, 2)}
     beats = [frame(HEARTBEAT, bytes(64), version=version, **beat) for version in (2, 3)]  # type: ignore[arg-type]
     greeting = hello(cluster, versions=(2, 3), named=3, more=b"a field of a later release")
@@ -155,7 +156,7 @@ def test_a_peer_of_a_later_release_learns_the_common_version(cluster: Engines) -
         assert struct.unpack("<II", answer[96:104]) == (2, 2)
         assert until_closed(s) == b""
     cluster.until(lambda: refused(cluster, "version") == before["version"] + 1)
-    assert cluster.running[1].status()["frames_refused"] == {**before, "version": before["version"] + 1}
+    assert cluster.running[1].group(0).status().frames_refused == {**before, "version": before["version"] + 1}
     cluster.start(2)
     still_works(cluster)
 
@@ -188,14 +189,14 @@ def test_frames_of_an_unknown_group_are_refused(cluster: Engines) -> None:
 
 
 def test_a_frame_may_arrive_byte_by_byte(cluster: Engines) -> None:
-    before = cluster.running[1].status()
+    before = cluster.running[1].group(0).status()
     with connect(cluster) as s:
         s.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         for byte in hello(cluster, to=3):  # a refusal shows that the frame was understood
             s.sendall(bytes([byte]))
         said = until_closed(s)
     assert said[13] == REFUSE
-    assert cluster.running[1].status()["frames_refused"]["length"] == before["frames_refused"]["length"]
+    assert cluster.running[1].group(0).status().frames_refused["length"] == before.frames_refused["length"]
 
 
 def test_a_silent_connection_is_closed(cluster: Engines) -> None:
@@ -211,8 +212,8 @@ def test_many_unknown_connections_do_not_keep_members_out(cluster: Engines) -> N
         cluster.until(lambda: refused(cluster, "too_many") > 0)
         cluster.stop(2)
         cluster.start(2)
-        cluster.until(lambda: all(cluster.running[2].status()["peers"].values()))
-        cluster.until(lambda: all(cluster.running[1].status()["peers"].values()))
+        cluster.until(lambda: all(cluster.running[2].group(0).status().peers.values()))
+        cluster.until(lambda: all(cluster.running[1].group(0).status().peers.values()))
         still_works(cluster)
     finally:
         for s in crowd:
@@ -229,7 +230,7 @@ def test_refusals_are_logged_at_a_limited_rate(cluster: Engines) -> None:
             until_closed(s)
     cluster.until(lambda: refused(cluster, "magic") == before + 50)
     seconds = time.monotonic() - started
-    lines = [e for e in cluster.events[1][seen:] if e[0] == 3 and "bad magic" in e[2]]
+    lines = [e for e in cluster.events[1][seen:] if isinstance(e, LogLine) and "bad magic" in e.text]
     assert len(lines) <= seconds + 2
 
 
@@ -249,7 +250,7 @@ def test_no_input_ends_the_node(cluster: Engines, data: st.DataObject) -> None:
             s.shutdown(socket.SHUT_WR)
         until_closed(s)
     cluster.pump(0.0)
-    assert cluster.running[1].status()["formed"]
+    assert cluster.running[1].group(0).status().formed
 
 
 def test_the_cluster_still_chooses_after_all_bad_input(cluster: Engines) -> None:
@@ -279,7 +280,7 @@ def test_a_dialled_node_answers_with_one_hello_and_perhaps_a_refusal(tmp_path: P
                 c.pump()
         c.until(lambda: "node 2 refused this node: node 2 speaks versions 2 to 3" in c.logs(1))
         assert "later release" not in c.logs(1)
-        assert sum(c.running[1].status()["frames_refused"].values()) == 1
+        assert sum(c.running[1].group(0).status().frames_refused.values()) == 1
     finally:
         c.stop()
 
@@ -297,7 +298,7 @@ def test_a_node_that_receives_its_own_hello_as_the_answer_ends_the_connection(tm
             while data := s.recv(65536):
                 s.sendall(data)
         c.until(lambda: refused(c, "direction") == 1)
-        c.until(lambda: not c.running[1].status()["peers"][2])
+        c.until(lambda: not c.running[1].group(0).status().peers[2])
     finally:
         c.stop()
 
@@ -351,8 +352,8 @@ def test_a_wiped_node_returns_once_its_old_incarnation_is_silent(tmp_path: Path)
         c.until(lambda: "empty data directory" in c.logs(3))
         c.wait_master([1, 2])  # if node 3 was the master, a proposal made meanwhile may have an unknown outcome
         c.propose(1, b"w")
-        c.until(lambda: c.values(3) == c.values(1) and c.running[3].status()["votes"])
-        assert c.running[3].status()["membership_version"] == 1
+        c.until(lambda: c.values(3) == c.values(1) and c.running[3].group(0).status().votes)
+        assert c.running[3].group(0).status().membership_version == 1
         # The new node 3 votes, so it and one other node are a majority.
         c.stop(2)
         c.wait_master([1, 3])
@@ -381,9 +382,9 @@ def test_empty_nodes_with_different_cluster_lists_form_no_cluster(tmp_path: Path
         c.start(1)
         c.addresses[3] = ("127.0.0.1", 1)
         c.start(2)
-        c.until(lambda: c.running[1].status()["frames_refused"]["other_config"] > 0)
+        c.until(lambda: c.running[1].group(0).status().frames_refused["other_config"] > 0)
         c.until(lambda: "refused this node: node 1 was given other members" in c.logs(2))
-        assert not c.running[1].status()["formed"]
+        assert not c.running[1].group(0).status().formed
     finally:
         c.stop()
 

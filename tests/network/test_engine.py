@@ -13,6 +13,7 @@ from typing import Any
 import pytest
 
 from engines import HOUR, MakeEngines
+from paxos.engine.events import Chosen, ClusterFormed
 from paxos.errors import ConfigError, DirectoryInUse, NodeClosed, Overloaded, ValueTooLarge, WrongDirectory
 from paxos.network._engine import Engine
 
@@ -30,15 +31,15 @@ def test_three_nodes_form_a_cluster_and_deliver_the_same_values(make_engines: Ma
     assert c.chosen(3) == first
     assert [instance for instance, _ in first] == list(range(len(first)))
     assert sorted(c.values(1)) == sorted(b"%d of %d" % (i, n) for i in range(20) for n in (1, 2, 3))
-    assert all(any(e == (4,) for e in c.events[n]) for n in c.running)
-    statuses = [e.status() for e in c.running.values()]
-    assert len({s["signature"] for s in statuses}) == 1
-    assert len({s["incarnation"] for s in statuses}) == 3
+    assert all(ClusterFormed() in c.events[n] for n in c.running)
+    statuses = [e.group(0).status() for e in c.running.values()]
+    assert len({s.signature for s in statuses}) == 1
+    assert len({s.incarnation for s in statuses}) == 3
     for s in statuses:
-        assert (s["formed"], s["commits"], s["pending_chunks"], s["pending_bytes"]) == (True, 60, 0, 0)
-        assert s["peers"] == {n: True for n in c.addresses if n != s["node_id"]}
-        assert s["log_writes"] > 0
-        assert sum(s["frames_refused"].values()) == 0
+        assert (s.formed, s.commits, s.pending_chunks, s.pending_bytes) == (True, 60, 0, 0)
+        assert s.peers == {n: True for n in c.addresses if n != s.node_id}
+        assert s.log_writes > 0
+        assert sum(s.frames_refused.values()) == 0
 
 
 def test_a_single_node_forms_a_cluster(make_engines: MakeEngines) -> None:
@@ -56,9 +57,9 @@ def test_adjacent_chunks_of_one_state_machine_are_merged(make_engines: MakeEngin
     c.wait_master()
     engine = c.running[1]
     blocker = b"x" * 120_000  # during this write the others wait, and are packed together
-    seqs = [engine.submit(9, [blocker], engine.now() + HOUR)]
+    seqs = [engine.group(0).submit(9, [blocker], engine.now() + HOUR)]
     seqs += [
-        engine.submit(m, [b"%d" % i, bytearray(b"b"), memoryview(b"c")], engine.now() + HOUR)
+        engine.group(0).submit(m, [b"%d" % i, bytearray(b"b"), memoryview(b"c")], engine.now() + HOUR)
         for i, m in enumerate([1, 1, 2, 2, 1])
     ]
     assert seqs == list(range(1, 7))
@@ -66,8 +67,8 @@ def test_adjacent_chunks_of_one_state_machine_are_merged(make_engines: MakeEngin
     for i, seq in enumerate(seqs[1:]):
         assert c.settled(1)[seq] == [b"%d" % i, b"b", b"c"]
     for event in c.events[1]:
-        if event[0] == 0:
-            machines = [machine for machine, _ in event[4]]
+        if isinstance(event, Chosen):
+            machines = [machine for machine, _ in event.runs]
             assert all(a != b for a, b in itertools.pairwise(machines))
 
 
@@ -77,18 +78,18 @@ def test_in_steady_state_a_value_costs_one_round_and_one_write(make_engines: Mak
     master = c.wait_master()
     c.propose(master, b"warm up")
     c.wait_level()
-    before = {n: e.status() for n, e in c.running.items()}
+    before = {n: e.group(0).status() for n, e in c.running.items()}
     for _ in range(50):
         c.propose(master, b"v")
     c.wait_level()
     # A late node may deliver a chosen value before its own log holds it.
-    c.until(lambda: all(e.status()["log_records"] >= before[n]["log_records"] + 50 for n, e in c.running.items()))
-    after = {n: e.status() for n, e in c.running.items()}
-    rounds = after[master]["rounds"] - before[master]["rounds"]
-    assert rounds == after[master]["proposed_values"] - before[master]["proposed_values"] == 50
+    c.until(lambda: all(e.group(0).status().log_records >= before[n].log_records + 50 for n, e in c.running.items()))
+    after = {n: e.group(0).status() for n, e in c.running.items()}
+    rounds = after[master].rounds - before[master].rounds
+    assert rounds == after[master].proposed_values - before[master].proposed_values == 50
     for n in c.running:
-        writes = after[n]["log_writes"] - before[n]["log_writes"]
-        records = after[n]["log_records"] - before[n]["log_records"]
+        writes = after[n].log_writes - before[n].log_writes
+        records = after[n].log_records - before[n].log_records
         # One record for each value. If the machine pauses, the log may fall idle and be sealed, once after each value.
         # A late node may write two values at once. The master cannot, because the next value comes only after the
         # previous one is applied.
@@ -130,7 +131,7 @@ def test_after_a_restart_only_unapplied_instances_are_replayed(make_engines: Mak
     for n in c.running:
         assert c.chosen(n)[: len(history) - 10] == history[10:]
         assert c.values(n)[-1] == b"again"
-        assert c.running[n].status()["restart_count"] == 2
+        assert c.running[n].group(0).status().restart_count == 2
 
 
 def test_a_state_machine_ahead_of_the_log_waits_for_it(make_engines: MakeEngines) -> None:
@@ -160,11 +161,11 @@ def test_slow_python_code_gets_all_values_from_the_log(make_engines: MakeEngines
     payload = os.urandom(1 << 20)[4:]
     engine = c.running[master]
     for _ in range(10):
-        seqs = [engine.submit(0, [payload], engine.now() + HOUR) for _ in range(10)]
+        seqs = [engine.group(0).submit(0, [payload], engine.now() + HOUR) for _ in range(10)]
         c.until(lambda seqs=seqs: set(seqs) <= set(c.settled(master)), [slow])  # type: ignore[misc]
-    c.until(lambda: c.running[slow].status()["chosen"] == c.running[master].status()["chosen"], [slow])
-    state = c.running[slow].status()
-    assert state["delivered"] < state["chosen"] - 20
+    c.until(lambda: c.running[slow].group(0).status().chosen == c.running[master].group(0).status().chosen, [slow])
+    state = c.running[slow].group(0).status()
+    assert state.delivered < state.chosen - 20
     c.wait_level()
     assert c.chosen(slow) == c.chosen(master)
     assert len(c.values(slow)) == 100
@@ -179,7 +180,7 @@ def test_a_node_that_missed_many_values_catches_up(make_engines: MakeEngines) ->
     c.wait_master()
     engine = c.running[1]
     for _ in range(50):
-        seqs = [engine.submit(0, [b"%d" % i * 100 for i in range(20)], engine.now() + HOUR) for _ in range(40)]
+        seqs = [engine.group(0).submit(0, [b"%d" % i * 100 for i in range(20)], engine.now() + HOUR) for _ in range(40)]
         c.until(lambda seqs=seqs: set(seqs) <= set(c.settled(1)))  # type: ignore[misc]
     c.wait_level()
     c.start(3)
@@ -193,41 +194,41 @@ def test_proposals_above_a_limit_are_refused_at_once(make_engines: MakeEngines) 
     engine = c.open(1)  # not started: nothing can be settled
     late = engine.now() + HOUR
     with pytest.raises(ValueTooLarge, match="1001 bytes"):
-        engine.submit(0, [b"x" * 1001], late)
+        engine.group(0).submit(0, [b"x" * 1001], late)
     with pytest.raises(ValueTooLarge, match="several"):
-        engine.submit(0, [b"x" * 600] * 2, late)
+        engine.group(0).submit(0, [b"x" * 600] * 2, late)
     with pytest.raises(ValueError, match="at least one"):
-        engine.submit(0, [], late)
+        engine.group(0).submit(0, [], late)
     with pytest.raises(TypeError):
-        engine.submit(0, ["text"], late)  # type: ignore[list-item]
-    assert engine.status()["pending_chunks"] == 0
+        engine.group(0).submit(0, ["text"], late)  # type: ignore[list-item]
+    assert engine.group(0).status().pending_chunks == 0
     for _ in range(4):
-        engine.submit(0, [b"x" * 6], late)
-    for refused in (lambda: engine.submit(0, [b""], late), engine.admit):
+        engine.group(0).submit(0, [b"x" * 6], late)
+    for refused in (lambda: engine.group(0).submit(0, [b""], late), engine.group(0).admit):
         with pytest.raises(Overloaded, match="4 proposals"):
             refused()
-    assert engine.status()["pending_chunks"] == 4
-    assert engine.status()["pending_bytes"] == 40
+    assert engine.group(0).status().pending_chunks == 4
+    assert engine.group(0).status().pending_bytes == 40
 
 
 def test_after_an_overload_proposals_are_refused_until_there_is_room(make_engines: MakeEngines) -> None:
     c = make_engines(1, max_pending_bytes=2000, max_value=1000, batch_bytes=1000)
     engine = c.open(1)  # not started: nothing can be settled
     late = engine.now() + HOUR
-    taken = [engine.submit(0, [b"x" * 996], late), engine.submit(0, [b"x" * 396], late)]
+    taken = [engine.group(0).submit(0, [b"x" * 996], late), engine.group(0).submit(0, [b"x" * 396], late)]
     with pytest.raises(Overloaded, match="1400 bytes"):
-        engine.submit(0, [b"x" * 996], late)
-    engine.admit()  # an eighth of the limit is free
-    taken += [engine.submit(0, [b"x" * 346], late), engine.submit(0, [b""], late)]
+        engine.group(0).submit(0, [b"x" * 996], late)
+    engine.group(0).admit()  # an eighth of the limit is free
+    taken += [engine.group(0).submit(0, [b"x" * 346], late), engine.group(0).submit(0, [b""], late)]
     with pytest.raises(Overloaded, match="1754 bytes"):
-        engine.submit(0, [b"x" * 996], late)
-    for refused in (engine.admit, lambda: engine.submit(0, [b""], late)):
+        engine.group(0).submit(0, [b"x" * 996], late)
+    for refused in (engine.group(0).admit, lambda: engine.group(0).submit(0, [b""], late)):
         with pytest.raises(Overloaded, match="1754 bytes"):
             refused()
     engine.start(-1)
     c.until(lambda: set(taken) <= set(c.settled(1)))
-    engine.admit()
-    engine.submit(0, [b"x" * 996], late)
+    engine.group(0).admit()
+    engine.group(0).submit(0, [b"x" * 996], late)
 
 
 def test_settled_proposals_make_room_for_new_ones(make_engines: MakeEngines) -> None:
@@ -236,15 +237,15 @@ def test_settled_proposals_make_room_for_new_ones(make_engines: MakeEngines) -> 
     c.wait_master()
     for i in range(50):
         c.propose(1, b"%d" % i)
-    assert c.running[1].status()["pending_chunks"] == 0
+    assert c.running[1].group(0).status().pending_chunks == 0
 
 
 def test_without_a_cluster_a_proposal_ends_at_its_deadline(make_engines: MakeEngines) -> None:
     c = make_engines()
     c.start(1)
     engine = c.running[1]
-    soon = engine.submit(0, [b"lost"], engine.now() + 20_000_000)
-    later = engine.submit(0, [b"kept"], engine.now() + HOUR)
+    soon = engine.group(0).submit(0, [b"lost"], engine.now() + 20_000_000)
+    later = engine.group(0).submit(0, [b"kept"], engine.now() + HOUR)
     c.until(lambda: soon in c.settled(1))
     assert c.settled(1)[soon] == 1  # certainly not executed
     c.start(2, 3)
@@ -261,10 +262,10 @@ def test_without_a_quorum_a_proposal_ends_at_its_deadline(make_engines: MakeEngi
     c.propose(1, b"first")
     c.stop(2, 3)
     engine = c.running[1]
-    seq = engine.submit(0, [b"nobody hears it"], engine.now() + 300_000_000)
+    seq = engine.group(0).submit(0, [b"nobody hears it"], engine.now() + 300_000_000)
     c.until(lambda: seq in c.settled(1))
     assert c.settled(1)[seq] in (1, 3)
-    assert c.running[1].status()["pending_chunks"] == 0
+    assert c.running[1].group(0).status().pending_chunks == 0
     c.start(2, 3)
     c.propose(1, b"second")
     c.wait_level()
@@ -284,13 +285,13 @@ def test_the_descriptor_is_readable_when_events_wait(make_engines: MakeEngines) 
     engine.start(-1)
     c.wait_master()
     for i in range(3):
-        engine.submit(0, [b"%d" % i], engine.now() + HOUR)
+        engine.group(0).submit(0, [b"%d" % i], engine.now() + HOUR)
     got: list[bytes] = []
     while len(got) < 3:
         assert readable(engine, 30.0)
         events = engine.drain(1)
         assert len(events) <= 1
-        got += [v for e in events if e[0] == 0 for _, values in e[4] for v in values]
+        got += [v for e in events if isinstance(e, Chosen) for _, values in e.runs for v in values]
     assert got == [b"0", b"1", b"2"]
     # Without an event the descriptor becomes readable all the same: the engine checks that Python still reacts.
     while engine.drain(10):
@@ -309,7 +310,7 @@ def test_proposals_of_many_threads_are_all_settled(make_engines: MakeEngines) ->
     def submit(k: int) -> None:
         engine = c.running[k % 3 + 1]
         for i in range(200):
-            seqs[k].append(engine.submit(0, [b"%d %d" % (k, i)], engine.now() + HOUR))
+            seqs[k].append(engine.group(0).submit(0, [b"%d %d" % (k, i)], engine.now() + HOUR))
 
     threads = [threading.Thread(target=submit, args=(k,)) for k in range(4)]
     for t in threads:
@@ -328,14 +329,14 @@ def test_resign_moves_the_mastership(make_engines: MakeEngines) -> None:
     c = make_engines()
     c.start()
     old = c.wait_master()
-    c.running[old].resign(False)
+    c.running[old].group(0).allow_leading(False)
     new = c.wait_master(but=old)
     c.propose(old, b"from below")
     others = [n for n in c.running if n not in (old, new)]
     # The node may lead again, and must when no other node may.
-    c.running[old].resign(True)
+    c.running[old].group(0).allow_leading(True)
     for n in (new, *others):
-        c.running[n].resign(False)
+        c.running[n].group(0).allow_leading(False)
     c.until(lambda: c.master() == old)
 
 
@@ -352,7 +353,7 @@ def test_a_node_with_stuck_python_code_loses_the_mastership(make_engines: MakeEn
     c.until(lambda: b"goes on" in c.values(old))
     for n in c.running:
         if n != old:
-            c.running[n].resign(False)
+            c.running[n].group(0).allow_leading(False)
     c.until(lambda: c.master() == old)
 
 
@@ -423,12 +424,12 @@ def test_stop_is_final_and_may_be_called_twice(make_engines: MakeEngines) -> Non
     engine.stop()
     engine.stop()
     with pytest.raises(NodeClosed):
-        engine.submit(0, [b"v"], engine.now() + HOUR)
+        engine.group(0).submit(0, [b"v"], engine.now() + HOUR)
     with pytest.raises(NodeClosed):
         engine.start(-1)
     with pytest.raises(NodeClosed):
-        engine.resign(True)
-    assert engine.status()["chosen"] == 2
+        engine.group(0).allow_leading(True)
+    assert engine.group(0).status().chosen == 2
     assert isinstance(engine.drain(100), list)
     with socket.socket() as again:  # the address is free
         again.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)

@@ -11,6 +11,7 @@ import pytest
 
 from engines import HOUR, Engines, MakeEngines
 from nodes import flip
+from paxos.engine.events import PeerMessage
 from paxos.errors import ConfigError, DamagedLog, NodeClosed, NotAvailable
 from paxos.members.membership import LEAVING, Table
 from paxos.offline.log import StoppedNode
@@ -59,7 +60,7 @@ def test_each_group_has_its_own_master(make_engines: MakeEngines) -> None:
     c = started(make_engines, 1, 2, 3)
     for group in (1, 2, 3):
         c.lead(group, group)
-    c.running[2].group(2).resign(False)
+    c.running[2].group(2).allow_leading(False)
     c.until(lambda: c.master(group=2) in (1, 3))
     assert c.wait_master(group=1) == 1
     assert c.wait_master(group=3) == 3
@@ -71,8 +72,8 @@ def test_a_node_that_makes_a_group_late_keeps_its_connections(make_engines: Make
     c.make_groups(1, nodes=(1, 2))
     for i in range(10):
         c.propose(1, b"%d" % i, group=1)
-    c.until(lambda: c.running[3].status()["frames_refused"]["group"] > 0)
-    assert all(c.running[3].status()["peers"].values())
+    c.until(lambda: c.running[3].group(0).status().frames_refused["group"] > 0)
+    assert all(c.running[3].group(0).status().peers.values())
     c.make_groups(1, nodes=(3,))
     c.wait_level(group=1)
     assert c.values(3, 1) == [b"%d" % i for i in range(10)]
@@ -98,7 +99,7 @@ def test_a_dropped_group_never_returns(make_engines: MakeEngines) -> None:
         assert all(engine.group_ids() == [2] for engine in c.running.values())
         c.make_groups(1, 2)  # as after a restart from a checkpoint that is older than the drop
         c.propose(2, b"still", group=2)
-        assert all(engine.group(1).status()["chosen"] == 0 for engine in c.running.values())
+        assert all(engine.group(1).status().chosen == 0 for engine in c.running.values())
         seq = c.running[1].group(1).submit(0, [b"nobody takes it"], c.running[1].now() + HOUR)
         c.until(lambda seq=seq: seq in c.settled(1, 1))  # type: ignore[misc]
         assert c.settled(1, 1)[seq] == 1
@@ -109,10 +110,13 @@ def test_messages_of_python_name_their_group(make_engines: MakeEngines) -> None:
     c = started(make_engines, 4)
     c.propose(1, b"made everywhere", group=4)
     c.wait_level(group=4)
-    c.running[1].send(2, b"for the first group")
+    c.running[1].group(0).send(2, b"for the first group")
     c.running[1].group(4).send(2, b"for group 4")
-    c.until(lambda: sum(e[0] == 8 for e in c.events[2]) == 2)
-    assert [e[1:] for e in c.events[2] if e[0] == 8] == [(0, 1, b"for the first group"), (4, 1, b"for group 4")]
+    c.until(lambda: sum(isinstance(e, PeerMessage) for e in c.events[2]) == 2)
+    assert [e for e in c.events[2] if isinstance(e, PeerMessage)] == [
+        PeerMessage(0, 1, b"for the first group"),
+        PeerMessage(4, 1, b"for group 4"),
+    ]
 
 
 def test_no_group_is_made_before_the_cluster_is_formed(make_engines: MakeEngines) -> None:
@@ -128,12 +132,12 @@ def test_a_group_may_be_dropped_before_the_cluster_is_formed(make_engines: MakeE
     c = make_engines()
     c.start(1)
     c.running[1].drop_group(7)
-    c.until(lambda: c.running[1].status()["log_writes"] > 2)
+    c.until(lambda: c.running[1].group(0).status().log_writes > 2)
     c.start(2, 3)
     c.wait_master()
     c.make_groups(7)
     c.until(lambda: c.master((2, 3), group=7) != 0)
-    assert not c.running[1].group(7).status()["votes"]
+    assert not c.running[1].group(7).status().votes
 
 
 @pytest.mark.parametrize("table", [b"", b"x" * 56, "version", "unknown incarnation"])
@@ -155,11 +159,11 @@ def wait_quiet(c: Engines) -> None:
     period = 0.5
 
     def quiet() -> bool:
-        sent = [engine.status()["frames_sent"] for engine in c.running.values()]
+        sent = [engine.group(0).status().frames_sent for engine in c.running.values()]
         end = time.monotonic() + period
         while time.monotonic() < end:
             c.pump()
-        after = [engine.status()["frames_sent"] for engine in c.running.values()]
+        after = [engine.group(0).status().frames_sent for engine in c.running.values()]
         return sum(after) - sum(sent) <= 11 * period * 20
 
     c.until(quiet)
@@ -205,10 +209,10 @@ def test_a_node_without_its_log_votes_again_in_all_groups(make_engines: MakeEngi
     shutil.rmtree(c.directory / "3")
     c.wait_master()
     c.start(3)
-    c.until(lambda: c.running[3].status()["formed"])
+    c.until(lambda: c.running[3].group(0).status().formed)
     c.make_groups(*groups, nodes=(3,))
-    assert not any(c.running[3].group(group).status()["votes"] for group in groups)
-    c.until(lambda: all(c.running[3].group(group).status()["votes"] for group in (0, *groups)))
+    assert not any(c.running[3].group(group).status().votes for group in groups)
+    c.until(lambda: all(c.running[3].group(group).status().votes for group in (0, *groups)))
     c.stop(1)  # from now on, the new incarnation is needed for each majority
     for group in groups:
         c.propose(2, b"after", group=group)
@@ -224,12 +228,12 @@ def test_idle_groups_do_not_hold_the_log_back(make_engines: MakeEngines) -> None
         c.propose(1, b"%d" % i + b"x" * 100_000, group=1)
         for node, engine in c.running.items():
             # As the Python side does: the group that holds the log back makes a checkpoint.
-            holder = engine.status()["holder"]
-            if holder is not None:
-                made.add(holder)
-                engine.group(holder).base(c.last(node, holder) + 1)
+            oldest = engine.oldest_log_user()
+            if oldest is not None:
+                made.add(oldest)
+                engine.group(oldest).trim_log_below(c.last(node, oldest) + 1)
     assert made >= {0, 1, 2, 8}
-    c.until(lambda: all(engine.status()["log_size"] <= 5 << 18 for engine in c.running.values()))
+    c.until(lambda: all(engine.group(0).status().log_size <= 5 << 18 for engine in c.running.values()))
     last = {(node, group): c.last(node, group) for node in c.running for group in range(9)}
     c.stop()
     for node in c.addresses:
@@ -262,8 +266,8 @@ def test_accepted_values_outlive_the_segment_that_held_them(make_engines: MakeEn
         c.propose(1, value, group=1)
     last = {group: c.last(1, group) for group in range(3)}
     for group in (1, 2, 0):
-        c.until(lambda group=group: node.status()["holder"] == group or group)  # type: ignore[misc]
-        node.group(group).base(last[group] + 1)
+        c.until(lambda group=group: node.oldest_log_user() == group or group)  # type: ignore[misc]
+        node.group(group).trim_log_below(last[group] + 1)
     c.until(lambda: node.log_span()[0] > 3)
     c.stop(1)
     c.start(1, applied=last[0])
@@ -278,11 +282,11 @@ def test_the_checkpoint_of_a_dropped_group_holds_up_no_other_group(make_engines:
     """The log is at its budget, so new values wait for the checkpoint of group 1. But this group is dropped before."""
     c = started(make_engines, 1, 2, count=1, log_budget=1)
     node = c.running[1]
-    node.group(1).making(True, False)
+    node.group(1).report_checkpoint(True, False)
     for making in (True, False):
-        node.group(2).making(making, False)  # its checkpoint says nothing about the one of group 1
+        node.group(2).report_checkpoint(making, False)  # its checkpoint says nothing about the one of group 1
     node.group(2).submit(0, [b"waits"], node.now() + HOUR)
-    c.until(lambda: node.group(2).status()["pending_chunks"] == 1)
+    c.until(lambda: node.group(2).status().pending_chunks == 1)
     assert c.values(1, 2) == []
     node.drop_group(1)
     c.until(lambda: c.values(1, 2) == [b"waits"])
@@ -293,12 +297,12 @@ def test_damage_below_idle_groups_leaves_the_log(make_engines: MakeEngines) -> N
     node = c.running[1]
     for group in (1, 2, 2, 2):
         c.propose(1, b"x" * 100_000, group=group)
-    node.drop(1)
+    node.report_damaged_segment(1)
 
     def gone() -> bool:
-        holder = node.status()["holder"]
-        if holder is not None:
-            node.group(holder).base(c.last(1, holder) + 1)
+        oldest = node.oldest_log_user()
+        if oldest is not None:
+            node.group(oldest).trim_log_below(c.last(1, oldest) + 1)
         return node.log_span()[0] > 1
 
     c.until(gone)
@@ -308,9 +312,9 @@ def test_the_end_of_a_group_is_proven_durable(make_engines: MakeEngines) -> None
     """Rules 13 and 35: after the record, there is another write."""
     c = started(make_engines, 1, count=1)
     wait_quiet(c)
-    writes = c.running[1].status()["log_writes"]
+    writes = c.running[1].group(0).status().log_writes
     c.running[1].drop_group(1)
-    c.until(lambda: c.running[1].status()["log_writes"] > writes)
+    c.until(lambda: c.running[1].group(0).status().log_writes > writes)
     c.stop()
     types = [record.type for record in StoppedNode(c.directory / "1").records()]
     assert types[types.index("dropped") :] == ["dropped", "watermark"]
@@ -321,7 +325,7 @@ def remove(c: Engines, node: int, group: int) -> None:
     master = c.running[c.wait_master(group=group)].group(group)
     table = Table.decode(master.membership())
     rows = tuple(dataclasses.replace(row, role=LEAVING) if row.node == node else row for row in table.rows)
-    master.change(dataclasses.replace(table, rows=rows).change())
+    master.change_members(dataclasses.replace(table, rows=rows).change())
     c.until(lambda: Table.decode(master.membership()).find(node) is None)
 
 
@@ -335,7 +339,7 @@ def test_a_change_of_voters_concerns_only_its_group(make_engines: MakeEngines) -
     c.running[1].group(1).submit(0, [b"needs node 2"], c.running[1].now() + HOUR)
     for group in (0, 2):
         c.propose(1, b"nodes 1 and 3 are enough", group=group)
-    c.until(lambda: not c.running[1].group(1).status()["established"])
+    c.until(lambda: not c.running[1].group(1).status().established)
     assert c.values(1, 1) == []
     c.start(2)
     c.until(lambda: c.values(1, 1) == [b"needs node 2"])
@@ -358,7 +362,7 @@ def test_a_wiped_node_and_a_late_one_choose_nothing(make_engines: MakeEngines) -
     c.stop()
     shutil.rmtree(c.directory / "2")
     c.start(2, 3)
-    c.until(lambda: c.running[2].status()["formed"])
+    c.until(lambda: c.running[2].group(0).status().formed)
     c.make_groups(1)
     late = c.running[3].group(1)
     seq = late.submit(0, [b"late"], c.running[3].now() + 10**9)
@@ -388,4 +392,4 @@ def test_a_damaged_log_stays_if_a_group_needs_it(make_engines: MakeEngines, othe
         with pytest.raises(DamagedLog, match="in at least one group"):
             c.open(3)
     else:
-        assert c.open(3).status()["quarantined"]
+        assert c.open(3).group(0).status().quarantined

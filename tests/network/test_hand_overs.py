@@ -18,7 +18,7 @@ import frames
 import paxos
 from engines import HOUR, Engines, MakeEngines
 from nodes import DEADLINE, Journal, book, cluster
-from paxos.group.events import Event
+from paxos.engine.events import ReadAnswer
 from paxos.protocol._codec import checksum
 from raw_peer import connect, hello, incarnation, signature
 
@@ -36,9 +36,9 @@ def wakes_for_a_value(c: Engines, at: int, node: int, within: float = 0.1) -> bo
     """Proposes at one node. Returns whether the event of the value wakes Python at another node, or at the same one."""
     engine = c.running[node]
     engine.drain(1000)
-    before = engine.status()["delivered"]
-    c.running[at].submit(0, [b"v"], engine.now() + HOUR)
-    c.until(lambda: engine.status()["delivered"] > before, silent=[node])
+    before = engine.group(0).status().delivered
+    c.running[at].group(0).submit(0, [b"v"], engine.now() + HOUR)
+    c.until(lambda: engine.group(0).status().delivered > before, silent=[node])
     return bool(select.select([engine], [], [], within)[0])
 
 
@@ -53,7 +53,7 @@ def test_only_awaited_values_wake_python_at_once(make_engines: MakeEngines) -> N
 
 def test_all_values_wake_python_at_once_under_a_lease(make_engines: MakeEngines) -> None:
     c, master = started(make_engines, 3, wake_every_ns=HOUR)
-    c.running[master].set_lease(10**9)
+    c.running[master].group(0).set_lease(10**9)
     c.until(lambda: all(wakes_for_a_value(c, master % 3 + 1, master) for _ in range(4)))
 
 
@@ -62,7 +62,7 @@ def test_values_below_a_read_index_wake_python_at_once(make_engines: MakeEngines
     c, _ = started(make_engines, 2, wake_every_ns=HOUR)
     engine, greeting = c.running[1], hello(c)
     frame = partial(frames.frame, sender=2, signature=signature(c) % 2**64, inc=incarnation(c, 2))
-    engine.resign(False)
+    engine.group(0).allow_leading(False)
     c.until(lambda: c.master() == 2)
     c.stop(2)
 
@@ -70,16 +70,16 @@ def test_values_below_a_read_index_wake_python_at_once(make_engines: MakeEngines
         engine.drain(1000)
         noop = frames.VALUE.pack(0, 0, frames.NOOP, 0)
         peer.sendall(frame(frames.LEARNED, chosen=1 << 20, first=instance, count=1, data=noop))
-        c.until(lambda: engine.status()["delivered"] > instance, silent=[1])
+        c.until(lambda: engine.group(0).status().delivered > instance, silent=[1])
         return bool(select.select([engine], [], [], 0.1)[0])
 
     def wakes_only_below_the_index() -> bool:
-        index, tag = engine.status()["chosen"] + 3, incarnation(c, 1)[1] % 2**32
-        engine.ask_read(index)
+        index, tag = engine.group(0).status().chosen + 3, incarnation(c, 1)[1] % 2**32
+        engine.group(0).ask_read(index)
 
         def answered() -> bool:
             peer.sendall(frame(frames.READ_INDEX_REPLY, token=index, restart_count=1, incarnation_tag=tag, index=index))
-            return (Event.READ_INDEX, 0, index, index) in c.events[1]
+            return ReadAnswer(0, index, index) in c.events[1]
 
         c.until(answered)
         return [wakes(instance) for instance in range(index - 3, index + 1)] == [True, True, True, False]
@@ -100,7 +100,7 @@ def test_the_proposals_of_a_burst_share_an_instance(make_engines: MakeEngines) -
     engine = c.running[1]
     engine.gather(True)
     for value in (b"a", b"b", b"c"):
-        engine.submit(0, [value], engine.now() + HOUR)
+        engine.group(0).submit(0, [value], engine.now() + HOUR)
         c.pump()  # the engine has time to take the value
     engine.gather(False)
     c.until(lambda: b"c" in c.values(1))
@@ -112,7 +112,7 @@ def test_a_task_that_blocks_does_not_hold_back_proposals(make_engines: MakeEngin
     c, _ = started(make_engines, 1, gather_ns=gather_ns)
     engine = c.running[1]
     engine.gather(True)
-    engine.submit(0, [bytes(size)], engine.now() + HOUR)
+    engine.group(0).submit(0, [bytes(size)], engine.now() + HOUR)
     c.propose(1, bytes(size))
 
 
@@ -123,7 +123,7 @@ def test_a_burst_waits_for_no_other_timer(make_engines: MakeEngines, gather_ns: 
 
     def late() -> bool:
         engine.gather(True)
-        seq = engine.submit(0, [b"v"], engine.now() + HOUR)
+        seq = engine.group(0).submit(0, [b"v"], engine.now() + HOUR)
         if gather_ns == HOUR:
             c.pump(0.002)  # the engine has time to fall asleep
             engine.gather(False)
@@ -138,8 +138,8 @@ def test_an_order_does_not_overtake_a_burst(make_engines: MakeEngines) -> None:
     c, _ = started(make_engines, 1, gather_ns=HOUR)
     engine = c.running[1]
     engine.gather(True)
-    engine.submit(0, [b"a"], engine.now() + HOUR)
-    engine.ask_chain(0)
+    engine.group(0).submit(0, [b"a"], engine.now() + HOUR)
+    engine.group(0).ask_chain(0)
     c.until(lambda: b"a" in c.values(1))
 
 
@@ -183,15 +183,15 @@ def test_the_kept_crc_of_a_value_gives_the_checksums_of_the_format(make_engines:
     c, master = started(make_engines, 3, max_value=1 << 20)
     engine = c.running[master]
     for seq, size in enumerate([8155, 8156, 8157, 65_500, 65_501, 131_072, 777_777], 2):
-        status, value = engine.status(), random.Random(size).randbytes(size)
-        tag = int(status["incarnation"][-8:], 16)
-        chunk = struct.pack("<IIIIQIII", size + 4, 1, master, status["restart_count"], seq, 0, tag, size) + value
+        status, value = engine.group(0).status(), random.Random(size).randbytes(size)
+        tag = int(status.incarnation[-8:], 16)
+        chunk = struct.pack("<IIIIQIII", size + 4, 1, master, status.restart_count, seq, 0, tag, size) + value
         c.propose(master, value)
         c.wait_level()
-        assert engine.status()["chain"] == checksum(
-            struct.pack("<QII", status["chosen"], len(chunk), 1) + chunk, status["chain"]
+        assert engine.group(0).status().chain == checksum(
+            struct.pack("<QII", status.chosen, len(chunk), 1) + chunk, status.chain
         )
-    assert not any(sum(each.status()["frames_refused"].values()) for each in c.running.values())
+    assert not any(sum(each.group(0).status().frames_refused.values()) for each in c.running.values())
     values = c.values(master)
     c.stop()
     c.start(quarantine=False)
@@ -206,10 +206,10 @@ def test_large_values_are_not_copied_into_a_batch_while_the_window_has_room(
     engine = c.open(1)
     engine.start(-1)
     c.wait_master()
-    engine.stamps(False, 0, True)  # the master proposes nothing until the next call
+    engine.group(0).set_stamps(False, 0, True)  # the master proposes nothing until the next call
     for _ in range(3):
-        engine.submit(0, [bytes(1 << 17)], engine.now() + HOUR)
-    engine.stamps(False, 0, False)
+        engine.group(0).submit(0, [bytes(1 << 17)], engine.now() + HOUR)
+    engine.group(0).set_stamps(False, 0, False)
     c.until(lambda: len(c.values(1)) == 3)
     assert [len(runs[0][1]) for _, runs in c.chosen(1) if runs] == instances
 
@@ -226,7 +226,7 @@ def test_a_child_that_was_forked_in_a_burst_leaves_the_queues_alone(make_engines
     c, _ = started(make_engines, 1, gather_ns=HOUR)
     engine = c.running[1]
     engine.gather(True)
-    engine.submit(0, [b"a"], engine.now() + HOUR)
+    engine.group(0).submit(0, [b"a"], engine.now() + HOUR)
     c.pump()  # the engine has time to fall asleep
     before = signals()
     if (child := os.fork()) == 0:
@@ -242,7 +242,7 @@ def test_bursts_that_overlap_are_one_burst(make_engines: MakeEngines) -> None:
     engine.gather(True)
     for value in (b"a", b"b"):
         engine.gather(True)
-        engine.submit(0, [value], engine.now() + HOUR)
+        engine.group(0).submit(0, [value], engine.now() + HOUR)
         engine.gather(False)
         c.pump()  # the engine has time to take the value
     engine.gather(False)

@@ -44,12 +44,12 @@ def lease(clock: Clock, directory: Path) -> None:
         clock.jump(SECOND // 10)  # the election timeout is long, so that the master below does not step down early
         c.pump(0.005)
     master = c.running[elected]
-    master.set_lease(20 * SECOND)
-    c.until(lambda: master.lease() >= 0)
+    master.group(0).set_lease(20 * SECOND)
+    c.until(lambda: master.group(0).lease() >= 0)
     c.stop(*(node for node, engine in list(c.running.items()) if engine is not master))
-    assert master.lease() >= 0
+    assert master.group(0).lease() >= 0
     clock.jump(20 * SECOND)
-    assert master.lease() == -1
+    assert master.group(0).lease() == -1
     c.stop()
 
 

@@ -19,6 +19,7 @@ import paxos
 from engines import PATIENCE, SMALL, Engines
 from frames import MEMBERS, membership, row
 from nodes import Journal, until
+from paxos.engine.events import LogLine
 from paxos.errors import ConfigError
 from paxos.network._engine import Engine
 from ports import free_ports
@@ -82,7 +83,7 @@ def by_name(c: Engines, node: int = 3, name: str = "db3.test") -> tuple[str, int
 
 
 def connected(c: Engines, *nodes: int) -> bool:
-    return all(all(c.running[node].status()["peers"].values()) for node in nodes or c.running)
+    return all(all(c.running[node].group(0).status().peers.values()) for node in nodes or c.running)
 
 
 # ---- the membership, as bytes ----
@@ -90,7 +91,7 @@ def connected(c: Engines, *nodes: int) -> bool:
 
 def rows(engine: Engine) -> tuple[int, list[tuple[Any, ...]]]:
     """The version, and the rows as (node, role, inc_hi, inc_lo, since, instead, address)."""
-    data = engine.membership()
+    data = engine.group(0).membership()
     version, count = struct.unpack_from("<II", data)
     at = 56
     found = []
@@ -112,7 +113,7 @@ def change(
     data = struct.pack("<II", version, len(table))
     for *fields, address in table:
         data += struct.pack("<IIQQQII", *fields, len(address)) + address.encode()
-    c.running[master].change(data)
+    c.running[master].group(0).change_members(data)
     c.until(lambda: all(rows(c.running[node])[0] > version for node in among or c.running))
 
 
@@ -147,7 +148,7 @@ def test_an_unresolved_name_is_logged_and_tried_again(c: Engines, names: Names) 
         "the name does not resolve (Name or service not known); trying again"
     )
     c.until(lambda: words in c.logs(1) and words in c.logs(2))
-    assert not c.running[1].status()["formed"]
+    assert not c.running[1].group(0).status().formed
     names.book["db3.test"] = ["127.0.0.1"]
     c.wait_master()
     c.until(lambda: connected(c))
@@ -303,7 +304,7 @@ def test_only_a_hello_is_sent_before_the_right_answer(c: Engines, stranger: str)
     """Rule 29. Another process has taken over the address of node 2."""
     c.start()
     c.wait_master()
-    signature = int(c.running[1].status()["signature"], 16)
+    signature = int(c.running[1].group(0).status().signature, 16)
     c.stop(2)
     c.wait_master([1, 3])
     with socket.create_server(c.addresses[2]) as listening:
@@ -318,7 +319,7 @@ def test_only_a_hello_is_sent_before_the_right_answer(c: Engines, stranger: str)
             elif stranger == "for another node":
                 s.sendall(answering(to=to + 1, sig=signature, state=2))
             assert (got[13], s.recv(1)) == (HELLO, b""), "the node ends the connection and sends nothing more"
-    assert not c.running[1].status()["peers"][2]
+    assert not c.running[1].group(0).status().peers[2]
 
 
 def test_a_new_node_is_reached_at_its_address_in_the_membership(c: Engines) -> None:
@@ -340,11 +341,11 @@ def test_a_removed_node_is_disconnected_and_told_why(c: Engines) -> None:
     gone = next(node for node in (1, 2, 3) if node != c.wait_master())
     stay = [node for node in (1, 2, 3) if node != gone]
     change(c, lambda row: (row[0], LEAVING, *row[2:]) if row[0] == gone else row)
-    c.until(lambda: all(gone not in c.running[node].status()["peers"] for node in stay))
+    c.until(lambda: all(gone not in c.running[node].group(0).status().peers for node in stay))
     words = f"node {gone} is no member of this cluster"
     c.until(lambda: all(f"node {node} refused this node: {words}" in c.logs(gone) for node in stay))
-    c.until(lambda: all(c.running[node].status()["frames_refused"]["not_member"] > 0 for node in stay))
-    assert [c.running[node].status()["frames_refused"]["not_admitted"] for node in stay] == [0, 0], (
+    c.until(lambda: all(c.running[node].group(0).status().frames_refused["not_member"] > 0 for node in stay))
+    assert [c.running[node].group(0).status().frames_refused["not_admitted"] for node in stay] == [0, 0], (
         "its connections were closed"
     )
     c.propose(c.wait_master(stay), b"v")
@@ -362,7 +363,7 @@ def test_differences_between_cluster_option_and_membership_are_logged(c: Engines
         c.start(1)
         words = f"the members are the nodes [1, 2, 3]. cluster= names {list(told)}, but is used for"
         c.until(lambda words=words: words in c.logs(1))  # type: ignore[misc]
-        assert [e[1] for e in c.events[1] if e[0] == 3 and words in e[2]] == [level]
+        assert [e.level for e in c.events[1] if isinstance(e, LogLine) and words in e.text] == [level]
 
 
 # ---- refused nodes ----
@@ -377,9 +378,9 @@ def test_a_node_refused_before_it_was_added_becomes_a_member(c: Engines) -> None
     c.until(lambda: all(f"node {node} refused this node" in c.logs(4) for node in (1, 2, 3)))
     c.stop(3)
     change(c, lambda row: row, 1, 2, new=(4, LEARNER, 0, 0, 0, 0, f"127.0.0.1:{own[1]}"))
-    mine = int(c.running[4].status()["incarnation"][16:], 16)
+    mine = int(c.running[4].group(0).status().incarnation[16:], 16)
     c.until(lambda: any(row[0] == 4 and row[3] == mine for row in rows(c.running[4])[1]))
-    assert not c.running[4].status()["replaced"]
+    assert not c.running[4].group(0).status().replaced
 
 
 def test_refusals_by_strangers_do_not_prove_a_removal(c: Engines) -> None:
@@ -400,8 +401,8 @@ def test_refusals_by_strangers_do_not_prove_a_removal(c: Engines) -> None:
                 assert s.recv(1) == b""
         told = f"node {node} refused this node: node 3 is no member of?[2J?this cluster"
         c.until(lambda told=told: told in c.logs(3))  # type: ignore[misc]
-    status = c.running[3].status()
-    assert (status["replaced"], status["votes"]) == (False, True)
+    status = c.running[3].group(0).status()
+    assert (status.replaced, status.votes) == (False, True)
 
 
 @pytest.mark.parametrize("newer", [0, 1])
@@ -409,7 +410,7 @@ def test_only_a_newer_table_of_members_proves_a_removal(c: Engines, newer: int) 
     """Rule 30. Node 3 is alone. A member that may be an old copy says that node 3 is no member."""
     c.start()
     change(c, address_of(1, f"127.0.0.1:{c.addresses[1][1]}"))
-    signature = int(c.running[3].status()["signature"], 16)
+    signature = int(c.running[3].group(0).status().signature, 16)
     c.stop(1, 2)
     table = membership([row(1), row(2), bytes(40)], 1 + newer)
     form = struct.pack("<QQII", signature >> 64, signature & (2**64 - 1), 64, 0)
@@ -425,8 +426,8 @@ def test_only_a_newer_table_of_members_proves_a_removal(c: Engines, newer: int) 
                 while s.recv(65536):
                     pass
     if newer:
-        c.until(lambda: c.running[3].status()["replaced"])
-    assert c.running[3].status()["replaced"] == bool(newer)
+        c.until(lambda: c.running[3].group(0).status().replaced)
+    assert c.running[3].group(0).status().replaced == bool(newer)
 
 
 def test_a_removed_node_gets_the_members_with_the_refusal(c: Engines) -> None:
@@ -435,9 +436,9 @@ def test_a_removed_node_gets_the_members_with_the_refusal(c: Engines) -> None:
     c.wait_master()
     c.stop(3)
     change(c, lambda row: (row[0], LEAVING, *row[2:]) if row[0] == 3 else row)
-    c.until(lambda: all(3 not in c.running[node].status()["peers"] for node in (1, 2)))
+    c.until(lambda: all(3 not in c.running[node].group(0).status().peers for node in (1, 2)))
     c.start(3)
-    c.until(lambda: c.running[3].status()["replaced"])
+    c.until(lambda: c.running[3].group(0).status().replaced)
     assert [row[0] for row in rows(c.running[3])[1]] == [1, 2, 0]
 
 

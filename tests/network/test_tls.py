@@ -51,7 +51,7 @@ def form(c: Engines, authority: Authority) -> None:
 
 
 def peers(c: Engines, node: int) -> dict[int, bool]:
-    return {other: c.running[node].status()["peers"].get(other, False) for other in c.addresses if other != node}
+    return {other: c.running[node].group(0).status().peers.get(other, False) for other in c.addresses if other != node}
 
 
 def all_connected(c: Engines) -> None:
@@ -127,7 +127,7 @@ def test_a_wrong_secret_keeps_a_node_out_until_it_gets_the_right_one(c: Engines,
     c.start(3, credentials=Credentials((NEW,)))
     c.until(lambda: peers(c, 1)[2] and "compare tls= and secret=" in c.logs(3))
     assert answer(c, client_context(authority.issue(3, 1)), hello(c, sender=3)) == b""
-    assert c.running[3].status()["frames_received"] == c.running[3].status()["frames_sent"] == 0
+    assert c.running[3].group(0).status().frames_received == c.running[3].group(0).status().frames_sent == 0
     c.running[3].renew(Credentials((OLD,)))
     still_works(c)
 
@@ -202,7 +202,7 @@ def test_many_large_values_pass_a_slow_link_encrypted(c: Engines) -> None:
         dice = random.Random(1)
         values = [b"private" + dice.randbytes(dice.choice([10, 16384, (1 << 21) - 7])) for _ in range(110)]
         for value in values:
-            c.running[1].submit(0, [value], c.running[1].now() + HOUR)
+            c.running[1].group(0).submit(0, [value], c.running[1].now() + HOUR)
         c.until(lambda: len(c.values(2)) == len(values))  # the relay takes no second connection
         c.stop()
         thread.join()
@@ -275,7 +275,7 @@ def test_a_lonely_node_believes_only_certificates_that_its_configuration_names(
             members = frame(9, table, sender=node, signature=low, incarnation=(9, 9))
             answer(c, client_context(authority.issue(node, 1)), hello(c, sender=node, inc=(9, 9), config=50) + members)
         c.pump(1)
-        return bool({8, 9} & set(c.running[1].status()["peers"]))
+        return bool({8, 9} & set(c.running[1].group(0).status().peers))
 
     c.until(believed)
-    assert set(c.running[1].status()["peers"]) == {8}
+    assert set(c.running[1].group(0).status().peers) == {8}

@@ -11,12 +11,12 @@ from unittest.mock import Mock
 
 import pytest
 
-from nodes import STATUS, Journal, table
+from nodes import Journal, table
 from paxos.alarm import Alarms
 from paxos.checkpoints.manager import CheckpointManager
 from paxos.checkpoints.policy import CheckpointPolicy
+from paxos.engine.events import ClusterFormed, MasterChanged
 from paxos.errors import ConfigError, NotAvailable
-from paxos.group.events import Event
 from paxos.members.mastership import Master
 from paxos.members.membership import Table
 from paxos.node.runtime import NodeRuntime
@@ -24,15 +24,13 @@ from paxos.system.group_table import GroupRow, GroupTable
 from paxos.system.records import CreateGroup, DropGroup, KnownKinds, SetHosts
 from scripted_engine import Script, node
 
-MASTER = 2
-
 
 class Other(Script):
     """The engine of a node whose log already has group 7."""
 
     def __init__(self) -> None:
         super().__init__()
-        self.formed = True
+        self.is_formed = True
         self.made: list[int] = []
         self.dropped: list[int] = []
 
@@ -40,15 +38,15 @@ class Other(Script):
         return [7]
 
     def make_group(self, id_: int, members: bytes) -> None:
-        if not self.formed:
+        if not self.is_formed:
             raise NotAvailable("the cluster is not formed")
         self.made.append(id_)
 
     def drop_group(self, id_: int) -> None:
         self.dropped.append(id_)
 
-    def status(self) -> dict[str, Any]:
-        return {**super().status(), "holder": None, "formed": self.formed}
+    def formed(self) -> bool:
+        return self.is_formed
 
 
 def mock_group(row: GroupRow) -> Any:
@@ -63,7 +61,7 @@ def mock_group(row: GroupRow) -> Any:
 
 def node_of(engine: Other, make: Callable[[GroupRow], Any] = mock_group) -> NodeRuntime:
     """Returns a node that has caught up. Its first group is real, and ``make`` returns the others."""
-    made = engine.node = node(engine, kinds={"ledger": Journal})
+    made = engine.runtime = node(engine, kinds={"ledger": Journal})
     made.groups._builder = Mock(named=make)
     made.cluster.versions.starting = False
     made.cluster.steps._announced = Mock(return_value=True)  # type: ignore[method-assign]
@@ -96,16 +94,16 @@ def install(runtime: NodeRuntime, last: int) -> None:
 
 def restore(engine: Other, last: int) -> None:
     """Makes the groups of a checkpoint that ends with instance ``last``."""
-    install(engine.node, last)
+    install(engine.runtime, last)
     engine.drain_while_readable()
 
 
 def test_events_of_a_group_that_is_not_open_yet_are_ignored() -> None:
     engine, make = Other(), Mock()
     runtime = node_of(engine, make)
-    engine.events = [[(MASTER, 0, STATUS["node_id"], 1, True), (MASTER, 7, 3, 1, False)]]
+    engine.events = [[MasterChanged(0, Script.node_id, 1, True), MasterChanged(7, 3, 1, False)]]
     runtime.drain()
-    assert (runtime.first.mastership.master_id, runtime.first.mastership.settled) == (STATUS["node_id"], True)
+    assert (runtime.first.mastership.master_id, runtime.first.mastership.settled) == (Script.node_id, True)
     make.assert_not_called()
 
 
@@ -127,13 +125,13 @@ def test_a_node_without_log_makes_its_groups_after_it_has_joined() -> None:
     """The node had a checkpoint with groups, but its log was set aside. It could not start. Simulated campaigns found
     this."""
     engine = Other()
-    engine.formed = False
+    engine.is_formed = False
     runtime = node_of(engine)
     fill(runtime.groups.table, "a")
     restore(engine, 5)
     assert engine.made == []
-    engine.formed = True
-    engine.events = [[(Event.FORMED,)]]
+    engine.is_formed = True
+    engine.events = [[ClusterFormed()]]
     runtime.drain()
     assert engine.made == [1]
 
@@ -157,11 +155,11 @@ def test_the_events_of_many_groups_are_handled_in_slices() -> None:
 
     runtime = node_of(engine, slow)
     engine.now = lambda: at  # type: ignore[method-assign]
-    engine.alive = lambda: seen.append(at)  # type: ignore[method-assign]
+    engine.report_alive = lambda: seen.append(at)  # type: ignore[method-assign]
     take = engine.drain
 
     def drain(max_values: int) -> list[Any]:
-        engine.alive()  # the real engine takes a drain as a sign of life, too
+        engine.report_alive()  # the real engine takes a drain as a sign of life, too
         return take(max_values)
 
     engine.drain = drain  # type: ignore[method-assign]
@@ -169,7 +167,7 @@ def test_the_events_of_many_groups_are_handled_in_slices() -> None:
     restore(engine, 5)
     handled.clear()
     engine.poke = Mock()  # type: ignore[method-assign]
-    engine.events = [[(MASTER, id_, 1, 1, True) for id_ in named(runtime)], [(MASTER, 1, 1, 1, True)]]
+    engine.events = [[MasterChanged(id_, 1, 1, True) for id_ in named(runtime)], [MasterChanged(1, 1, 1, True)]]
     drains = 0
     while len(handled) <= 30:
         before = len(handled)
@@ -227,7 +225,7 @@ def test_a_tick_costs_idle_groups_nothing() -> None:
         side.divergence.catch_up.return_value = False
     turns(runtime, 2)
     assert turns(runtime, 3) == [0, 0]
-    engine.events = [[(MASTER, 2, 1, 1, True)]]
+    engine.events = [[MasterChanged(2, 1, 1, True)]]
     runtime.drain()
     assert turns(runtime, 3) == [0, 1]
 
@@ -260,7 +258,7 @@ def test_timed_checkpoints_of_many_groups_begin_a_few_at_a_time() -> None:
 
 def test_a_node_that_still_votes_in_a_group_that_moves_away_runs_it() -> None:
     """It may be the master, and then nobody else can change the members of the group."""
-    engine, own = Other(), STATUS["node_id"]
+    engine, own = Other(), Script.node_id
     runtime = node_of(engine)
     table = runtime.groups.table
     for id_ in (own, own + 1):
@@ -309,8 +307,7 @@ def test_masterships_go_to_voters_that_take_them() -> None:
     for side in sides:
         side.leads.return_value = True
         side.mastership.now = Master(1, 1)
-    status = engine.status()
-    engine.status = lambda: {**status, "peers": {2: True, 3: True, 4: True}}  # type: ignore[method-assign]
+    engine.peers = lambda: {2: True, 3: True, 4: True}  # type: ignore[method-assign]
     engine.now = lambda: at  # type: ignore[method-assign]
 
     def given() -> list[int]:
@@ -334,9 +331,9 @@ def test_a_refused_change_of_members_does_not_stop_the_others() -> None:
     follow(engine)
     for side in (sides := named(runtime).values()):
         side.leads.return_value = True
-        side.engine.change.side_effect = ConfigError("these bytes are not a table of members")
+        side.engine.change_members.side_effect = ConfigError("these bytes are not a table of members")
     runtime.cluster.steps.follow_cluster({})
-    assert [side.engine.change.call_count for side in sides] == [1, 1]
+    assert [side.engine.change_members.call_count for side in sides] == [1, 1]
 
 
 def test_a_group_whose_events_wait_follows_the_cluster_later() -> None:
@@ -348,10 +345,10 @@ def test_a_group_whose_events_wait_follows_the_cluster_later() -> None:
     (side,) = named(runtime).values()
     side.applier.applying = True
     runtime.cluster.steps.follow_cluster({1: None})
-    side.engine.change.assert_not_called()
+    side.engine.change_members.assert_not_called()
     side.applier.applying, side.leads.return_value = False, True
     runtime.cluster.steps.follow_cluster({})
-    side.engine.change.assert_called_once()
+    side.engine.change_members.assert_called_once()
 
 
 def test_a_lost_request_for_another_host_is_repeated() -> None:

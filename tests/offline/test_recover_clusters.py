@@ -77,7 +77,7 @@ def test_a_recovered_cluster_refuses_nodes_of_the_old_one(tmp_path: Path, caplog
                 await node.wait_ready(DEADLINE)
             assert await nodes[3].propose(b"more") == 50
             # A fencing token of the old cluster is never used again, whatever its lost nodes did.
-            _, version = nodes[3]._engine.status()["mastership"]
+            _, version = nodes[3]._engine.group(0).status().mastership
             assert version > older + (1 << 32)
             # The lost node 1 returns, under the same address as node 1 of the new cluster.
             async with started(tmp_path / "old", addresses, [1]) as old:

@@ -6,7 +6,7 @@ Only one thread at a time may use an object.
 
 from typing import final
 
-from paxos.engine._node_base import NodeBase
+from paxos.engine._node_engine import NodeEngine
 
 @final
 class SendQueue:
@@ -41,7 +41,7 @@ class Assembly:
     def memory(self) -> int:
         """The number of bytes that are allocated for the large frame."""
 
-def deaf(node: NodeBase, pauses: list[int]) -> int:
+def deaf(node: NodeEngine, pauses: list[int]) -> int:
     """Pauses a long log write of a node. ``pauses`` are times in ns since the present round began.
 
     Returns how many ns of silence the node does not blame on the master, because it did not listen itself.

@@ -3,7 +3,7 @@
 from libc.stdint cimport int64_t, uint8_t, uint32_t
 from libc.string cimport memcpy
 from paxos.engine._alive cimport long_write_pause
-from paxos.engine._node_base cimport NodeBase
+from paxos.engine._node_engine cimport NodeEngine
 from paxos.engine._queues cimport Clock
 from paxos.network._outqueue cimport (
     Large, OutItem, OutQueue, out_consume, out_drop, out_holds, out_iovecs, out_push,
@@ -116,7 +116,7 @@ cdef int64_t _at(void *context) noexcept nogil:
     return (<int64_t *>context)[0]
 
 
-def deaf(NodeBase node not None, list pauses):
+def deaf(NodeEngine node not None, list pauses):
     cdef Clock clock = node.host.queues.clock
     cdef int64_t at, before = node.host.groups[0].replica.heard_master
     node.host.queues.clock.context = &at

@@ -5,13 +5,12 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Callable
 from dataclasses import replace
-from typing import Any
 
+from paxos.engine.events import Chosen
 from paxos.members.membership import HEAD, ROW, VOTER, Row, Table
-from paxos.testing._sim import SimNodeBase, World
+from paxos.testing._sim import SimEngine, World
 
 SECOND = 10**9
-CHOSEN = 0
 SEGMENT = 1 << 18
 
 
@@ -25,26 +24,25 @@ class Nodes:
         self.values: dict[tuple[int, int], list[bytes]] = defaultdict(list)  # by node and group
         self.applied: dict[tuple[int, int], int] = defaultdict(int)  # the next instance, by node and group
         self.first: dict[int, bytes] = {}  # the first members of each group
-        self.handles: dict[int, SimNodeBase] = {}
+        self.handles: dict[int, SimEngine] = {}
         for node in range(1, count + 1):
             self.world.disk(node - 1, direct=direct)
             self.start(node)
         self.until(lambda: self.master(0) != 0)
 
     def start(self, node: int) -> None:
-        self.handles[node] = SimNodeBase(self.world, node - 1, segment_size=SEGMENT, log_budget=4 * SEGMENT, log_hold=0)
+        self.handles[node] = SimEngine(self.world, node - 1, segment_size=SEGMENT, log_budget=4 * SEGMENT, log_hold=0)
         self.handles[node].start(self.applied[node, 0] - 1)
 
     def stop(self, node: int) -> None:
         self.world.crash(node - 1)
 
     def _drain(self, index: int) -> None:
-        event: Any
         for event in self.handles[index + 1].drain(1000):
-            if event[0] == CHOSEN:
-                place = index + 1, event[1]
-                self.values[place] += [value for _, run in event[4] for value in run]
-                self.applied[place] = event[2] + 1
+            if isinstance(event, Chosen):
+                place = index + 1, event.group
+                self.values[place] += [value for _, run in event.runs for value in run]
+                self.applied[place] = event.instance + 1
 
     def until(self, what: Callable[[], bool]) -> None:
         assert self.world.run(self.world.now + 20 * SECOND, what)
@@ -56,7 +54,7 @@ class Nodes:
         for node, handle in self.handles.items():
             if group == 0 or group in handle.group_ids():
                 status = handle.group(group).status()
-                if status["role"] == "master" and status["established"]:
+                if status.role == "master" and status.established:
                     return node
         return 0
 
@@ -69,7 +67,7 @@ class Nodes:
     def make(self, group: int, *nodes: int, but: int = 0) -> None:
         """Makes a group on these nodes, except ``but``. At the first call, they all are its first members."""
         if group not in self.first:
-            rows = [row for row in Table.decode(self.handles[nodes[0]].membership()).rows if row.node in nodes]
+            rows = [row for row in Table.decode(self.handles[nodes[0]].group(0).membership()).rows if row.node in nodes]
             self.first[group] = HEAD.pack(1, len(rows), 0, 0, 0, 0, 0, 0, 0, (1 << len(rows)) - 1) + b"".join(
                 ROW.pack(row.node, VOTER, row.inc_hi, row.inc_lo, 0, 0, 0) for row in rows
             )
@@ -89,5 +87,5 @@ class Nodes:
         """Changes the members of one group, and waits until the change is chosen."""
         master = self.handles[self.master(group)].group(group)
         table = Table.decode(master.membership())
-        master.change(replace(table, rows=change(table)).change())
+        master.change_members(replace(table, rows=change(table)).change())
         self.until(lambda: Table.decode(master.membership()).version > table.version)

@@ -232,7 +232,7 @@ class Scene:
                 return self._refused(before)
             assert self.victim.handle is not None
             assert self.victim.group is not None
-            aside = self.victim.handle.status()["quarantined"] is not None
+            aside = self.victim.handle.group(0).status().quarantined is not None
             self.put(self.victim if self.alone else self.others[0], 3)
             self.level()
             installed = self.victim.group.checkpoints.installed

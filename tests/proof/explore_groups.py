@@ -84,9 +84,9 @@ class Cluster(Nodes):
             self.values[node, group] = self.values[node, group][:values]
             self.applied[node, group] = instances
         self.start(node)
-        if self.handles[node].status()["quarantined"]:
+        if self.handles[node].group(0).status().quarantined:
             raise Violation(f"node {node} sets its log aside, although no fault has damaged it")
-        self.expect(f"node {node} does not find its cluster", lambda: self.handles[node].status()["formed"])
+        self.expect(f"node {node} does not find its cluster", lambda: self.handles[node].group(0).status().formed)
         if 1 in self.groups:
             self.make(1, node)
         else:
@@ -150,7 +150,7 @@ class Cluster(Nodes):
         for group in self.groups:
             self.go_on(list(NODES), group)
         views = [self.handles[node].group(group) for node, group in product(NODES, self.groups)]
-        self.expect("a node does not vote in all groups", lambda: all(view.status()["votes"] for view in views))
+        self.expect("a node does not vote in all groups", lambda: all(view.status().votes for view in views))
         self.histories += [(group, values) for (_, group), values in self.values.items()]
         for group, values in self.histories:
             longest = max((other for of, other in self.histories if of == group), key=len)
@@ -219,7 +219,7 @@ def _checkpoint(cluster: Cluster, group: int) -> None:
     cluster.run(0.5)  # all logs must know that these instances are chosen, because no node can fetch a checkpoint here
     cluster.checkpoints[group] = cluster.applied[1, group], len(cluster.values[1, group])
     for handle in cluster.handles.values():
-        handle.group(group).base(cluster.applied[1, group])
+        handle.group(group).trim_log_below(cluster.applied[1, group])
 
 
 @dataclass(frozen=True, slots=True)

@@ -528,7 +528,7 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "applied-twice-on-replay",
         "16: after a restart the last applied instance is applied again",
-        "engine/_node_base.pyx:set_applied",
+        "engine/_node_engine.pyx:set_applied",
         "self.host.groups[0].cursor = <uint64_t>(applied + 1)",
         "self.host.groups[0].cursor = <uint64_t>(applied if applied > 0 else 0)",
     ),
@@ -540,7 +540,7 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
         "        if False:\n",
     ),
     Mutant(
-        "short-way-applies-twice",
+        "fast-path-applies-twice",
         "16: a value of a group is applied again although its state machine had stored the effect",
         "engine/_receiver.pyx:takes",
         " and <int64_t>e.instance > self.since",
@@ -637,7 +637,7 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
         "26: the log is deleted while the checkpoint is still being made",
         "checkpoints/manager.py:_begin",
         "        try:\n",
-        "        self._engine.base(applied + 1)\n        try:\n",
+        "        self._engine.trim_log_below(applied + 1)\n        try:\n",
     ),
     Mutant(
         "log-begins-without-a-write",

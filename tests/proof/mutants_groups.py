@@ -22,7 +22,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
         "26: the log is deleted although no checkpoint and no file has the values that a failed group has not applied",
         "checkpoints/manager.py:_fetched",
         "self.unapplied.begin(self.newest)",
-        'self._engine.base(self._engine.status()["chosen"])',
+        "self._engine.trim_log_below(self._engine.chosen())",
         hunt="test cluster/test_groups_simulated.py::test_a_group_that_failed_everywhere_does_not_stop_the_others",
     ),
     Mutant(

@@ -110,7 +110,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "members-lost-with-the-log",
         "9: a node sets its log aside, and with it the only table of the present members",
-        "engine/_node_base.pyx:put_aside",
+        "engine/_node_engine.pyx:put_aside",
         "save(folder)",
         "pass",
         hunt="test cluster/test_lost_logs.py::test_a_log_that_is_set_aside_leaves_the_newest_members_behind",
@@ -546,7 +546,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
         "removed-without-a-table",
         "30: a node considers itself removed although no table of members says so",
         "members/own_place.py:_check",
-        '        if self.removed or not self._engine.status()["replaced"]:\n',
+        "        if self.removed or not self._engine.replaced():\n",
         "        if self.removed:\n",
         hunt="test group/test_alarms.py::test_a_removed_or_replaced_node_raises_one_alarm",
     ),

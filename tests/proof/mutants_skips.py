@@ -41,7 +41,7 @@ SKIPS: Final[tuple[Mutant, ...]] = (
         ),
     ),
     Mutant(
-        "spoilt-checkpoint-restored",
+        "checkpoint-with-skipped-value-restored",
         "34: a node restores a checkpoint with the effects of a skipped value",
         "system/skip_list.py:contains_skipped",
         "i < instance <= at",

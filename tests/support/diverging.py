@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Any, cast
+from typing import cast
 
 from nodes import table
 from paxos.alarm import Alarms
-from paxos.engine._node_base import NodeBase
+from paxos.engine._node_engine import GroupEngine
 from paxos.errors import Diverged
 from paxos.group.divergence import Divergence
 from paxos.tasks.peers import Peers
+from stub_engine import StubEngine
 from virtual_time import VirtualTime
 
 
@@ -38,16 +39,16 @@ def wrong_from(instance: int, by: int = 1000) -> list[int]:
     return [chain + by * (number >= instance) for number, chain in enumerate(RIGHT)]
 
 
-class Stub:
+class Stub(StubEngine):
     """The parts of an engine that a Divergence needs."""
 
     def __init__(self, net: Net, id_: int, chains: list[int]) -> None:
-        self.net, self.id, self.chains = net, id_, chains
+        self.net, self.node_id, self.chains = net, id_, chains
         self.stopped: int | None = None
         self.left = False
         self.marks: list[int] = []
-        self.peers = Peers(self)
-        self.divergence = Divergence(cast(NodeBase, self), self.peers, net.time.tasks(), Alarms(id_), self.stop)
+        self.messages = Peers(self)
+        self.divergence = Divergence(cast(GroupEngine, self), self.messages, net.time.tasks(), Alarms(id_), self.stop)
 
     def stop(self, instance: int, error: Diverged) -> None:
         self.stopped = instance
@@ -55,23 +56,25 @@ class Stub:
     def now(self) -> int:
         return self.net.time.now
 
-    def status(self) -> dict[str, Any]:
-        peers = {id_: True for id_ in self.net.nodes if id_ != self.id}
-        return {"node_id": self.id, "formed": True, "chosen": len(self.chains), "first_kept": 0, "peers": peers}
+    def peers(self) -> dict[int, bool]:
+        return {id_: True for id_ in self.net.nodes if id_ != self.node_id}
+
+    def chosen(self) -> int:
+        return len(self.chains)
 
     def membership(self) -> bytes:
         return table(*((id_, 2 if id_ in self.net.followers else 0) for id_ in self.net.nodes))
 
     def send(self, node: int, data: bytes) -> bool:
-        if not self.net.lost(self.id, node, data):
-            self.net.time.soon(lambda: self.net.nodes[node].peers.receive(self.id, bytes(data)))
+        if not self.net.lost(self.node_id, node, data):
+            self.net.time.soon(lambda: self.net.nodes[node].messages.receive(self.node_id, bytes(data)))
         return True
 
     def ask_chain(self, instance: int) -> None:
         chain = self.chains[instance] if instance < len(self.chains) else 0
         self.net.time.soon(lambda: self.divergence.known(instance, chain))
 
-    def part(self) -> None:
+    def stop_voting(self) -> None:
         self.left = True
 
     def distrust(self, first: int, why: str) -> None:

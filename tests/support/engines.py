@@ -6,14 +6,12 @@ import select
 import time
 from collections.abc import Callable, Iterable
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any, TypeVar
 
+from paxos.engine.events import Chosen, ChunkFailed, Event, LogLine
 from paxos.members.membership import HEAD, ROW, VOTER
 from paxos.network._engine import Engine
 from ports import free_ports
-
-if TYPE_CHECKING:
-    from paxos.engine._node_base import _Event
 
 T = TypeVar("T")
 
@@ -31,13 +29,13 @@ class Engines:
         self.options = SMALL | options
         self.addresses = {i + 1: ("127.0.0.1", port) for i, port in enumerate(free_ports(count))}
         self.running: dict[int, Engine] = {}
-        self.events: dict[int, list[_Event]] = {}
+        self.events: dict[int, list[Event]] = {}
         self.incarnations: dict[int, int] = {}  # of the first start of each node
 
     def open(self, node: int, **options: Any) -> Engine:
         engine = Engine(str(self.directory / str(node)), node, self.addresses, **(self.options | options))
         self.running[node] = engine
-        self.incarnations.setdefault(node, int(engine.status()["incarnation"], 16))
+        self.incarnations.setdefault(node, int(engine.group(0).status().incarnation, 16))
         self.events[node] = []
         return engine
 
@@ -62,7 +60,7 @@ class Engines:
         end = time.monotonic() + PATIENCE
         while not (result := what()):
             if time.monotonic() > end:
-                raise AssertionError(f"not within {PATIENCE} s; {[e.status() for e in self.running.values()]}")
+                raise AssertionError(f"not within {PATIENCE} s; {[e.group(0).status() for e in self.running.values()]}")
             self.pump(silent=silent)
         return result
 
@@ -90,9 +88,9 @@ class Engines:
         The engines run on their own threads, so a second call may give another answer. Use this method only in the
         conditions of ``until``.
         """
-        seen = {self.running[n].group(group).status()["master_id"] for n in (among or self.running)}
+        seen = {self.running[n].group(group).status().master_id for n in (among or self.running)}
         node = seen.pop()
-        if seen or node not in self.running or not self.running[node].group(group).status()["established"]:
+        if seen or node not in self.running or not self.running[node].group(group).status().established:
             return 0
         return node
 
@@ -110,7 +108,7 @@ class Engines:
             self.until(lambda group=group: self.master(group=group) == node)  # type: ignore[misc]
 
     def chosen(self, node: int, group: int = 0) -> list[tuple[int, list[tuple[int, list[bytes]]]]]:
-        return [(e[2], e[4]) for e in self.events[node] if e[0] == 0 and e[1] == group]
+        return [(e.instance, e.runs) for e in self.events[node] if isinstance(e, Chosen) and e.group == group]
 
     def values(self, node: int, group: int = 0) -> list[bytes]:
         return [value for _, runs in self.chosen(node, group) for _, values in runs for value in values]
@@ -119,17 +117,17 @@ class Engines:
         """For each submission the values as they were delivered, or the code of the refusal."""
         result: dict[int, list[bytes] | int] = {}
         for event in self.events[node]:
-            if event[0] == 1 and event[1] == group:
-                assert event[2] not in result
-                result[event[2]] = event[3]
-            elif event[0] == 0 and event[1] == group:
-                for seq, run, start, count in event[5]:
+            if isinstance(event, ChunkFailed) and event.group == group:
+                assert event.number not in result
+                result[event.number] = event.code
+            elif isinstance(event, Chosen) and event.group == group:
+                for seq, run, start, count in event.settled:
                     assert seq not in result
-                    result[seq] = event[4][run][1][start : start + count]
+                    result[seq] = event.runs[run][1][start : start + count]
         return result
 
     def logs(self, node: int) -> str:
-        return "\n".join(e[2] for e in self.events[node] if e[0] == 3)
+        return "\n".join(e.text for e in self.events[node] if isinstance(e, LogLine))
 
     def propose(self, node: int, *values: bytes, machine: int = 0, silent: Iterable[int] = (), group: int = 0) -> None:
         """Submits the values, and waits until this node has delivered them."""
@@ -145,15 +143,15 @@ class Engines:
 
         def level() -> bool:
             states = [self.running[n].group(group).status() for n in which]
-            return len({(s["chosen"], s["chain"], s["delivered"]) for s in states}) == 1 and all(
-                s["chosen"] == s["delivered"] and self.last(n, group) == s["chosen"] - 1
+            return len({(s.chosen, s.chain, s.delivered) for s in states}) == 1 and all(
+                s.chosen == s.delivered and self.last(n, group) == s.chosen - 1
                 for n, s in zip(which, states, strict=True)
             )
 
         self.until(level)
 
     def last(self, node: int, group: int = 0) -> int:
-        return next((e[2] for e in reversed(self.events[node]) if e[0] == 0 and e[1] == group), -1)
+        return next((e.instance for e in reversed(self.events[node]) if isinstance(e, Chosen) and e.group == group), -1)
 
 
 MakeEngines = Callable[..., Engines]

@@ -13,15 +13,15 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
+from paxos.engine.events import Chosen, ChunkFailed, FellBehind, ReadAnswer
 from paxos.errors import PaxosError, StorageError
 from paxos.members.membership import HEAD, ROW, VOTER, Table, true_from
-from paxos.testing._sim import SimNodeBase, World
+from paxos.testing._sim import SimEngine, World
 
 if TYPE_CHECKING:
-    from paxos.engine._node_base import NodeBase, _Event
+    from paxos.engine._node_engine import GroupEngine
 
 MS, SECOND = 10**6, 10**9
-CHOSEN, SETTLED, BEHIND, READ_INDEX = 0, 1, 7, 11
 UNKNOWN = 3  # the outcome of a proposal that may have been executed
 LEARNER = 1
 SEGMENT = 1 << 18
@@ -37,13 +37,13 @@ class Node:
 
     index: int
     life: int = 0
-    handle: SimNodeBase | None = None
+    handle: SimEngine | None = None
     rests_until: int = 0
     applied: dict[int, int] = field(default_factory=dict)
     saved: dict[int, int] = field(default_factory=dict)  # checkpoints on the disk
     behind: dict[int, int] = field(default_factory=dict)  # the first instances that other nodes still have
 
-    def view(self, group: int) -> NodeBase | None:
+    def view(self, group: int) -> GroupEngine | None:
         """Returns the group on this node, if it exists there."""
         if self.handle is None or group not in self.applied:
             return None
@@ -84,9 +84,7 @@ class ManyGroups:
         if node.handle is not None or self.world.now < node.rests_until:
             return
         try:
-            handle = SimNodeBase(
-                self.world, node.index, segment_size=SEGMENT, log_budget=4 * SEGMENT, log_hold=self.hold
-            )
+            handle = SimEngine(self.world, node.index, segment_size=SEGMENT, log_budget=4 * SEGMENT, log_hold=self.hold)
         except (OSError, StorageError):  # the process has ended while it read its log
             self._on_ended(node.index)
             return
@@ -108,7 +106,7 @@ class ManyGroups:
         """Makes all groups, as after a restart from an old checkpoint. So it also tries to make dropped groups."""
         if node.handle is None or node.life != life:
             return
-        if not node.handle.status()["formed"]:
+        if not node.handle.group(0).status().formed:
             self.later(20, lambda: self._make_groups(node, life))
             return
         for group, members in self.first.items():
@@ -132,18 +130,18 @@ class ManyGroups:
         if node.handle is None:
             return
         for event in node.handle.drain(10000):
-            if event[0] == CHOSEN:
+            if isinstance(event, Chosen):
                 self._on_chosen(node, event)
-            elif event[0] == SETTLED:
-                value = self.waiting.pop((index, node.life, event[1], event[2]), None)
-                if value is not None and event[3] != UNKNOWN:
+            elif isinstance(event, ChunkFailed):
+                value = self.waiting.pop((index, node.life, event.group, event.number), None)
+                if value is not None and event.code != UNKNOWN:
                     self.refused.add(value)
-            elif event[0] == BEHIND:
-                node.behind[event[1]] = event[2]
-                self._fetch(node, event[1], node.life)
-            elif event[0] == READ_INDEX:
-                least = self.reads.pop((index, node.life, event[1], event[3]), 0)
-                self._check(event[2] >= least, f"group {event[1]}: a read misses acknowledged values")
+            elif isinstance(event, FellBehind):
+                node.behind[event.group] = event.first_kept
+                self._fetch(node, event.group, node.life)
+            elif isinstance(event, ReadAnswer):
+                least = self.reads.pop((index, node.life, event.group, event.token), 0)
+                self._check(event.index >= least, f"group {event.group}: a read misses acknowledged values")
 
     def _fetch(self, node: Node, group: int, life: int) -> None:
         """Installs the state of another node, if the log of that node no longer has what this node needs."""
@@ -151,17 +149,17 @@ class ManyGroups:
         if view is None or node.life != life or group not in node.behind:
             return
         need = max(node.behind[group], node.applied[group])
-        if view.status()["chosen"] >= node.behind[group]:
+        if view.status().chosen >= node.behind[group]:
             return
         for other in self.nodes:
             source = other.view(group) if other is not node else None
             if source is None:
                 continue
             status, members = source.status(), source.membership()
-            at = status["chosen"]
-            if at == status["delivered"] == other.applied[group] >= need and true_from(members) <= at:
+            at = status.chosen
+            if at == status.delivered == other.applied[group] >= need and true_from(members) <= at:
                 node.applied[group] = node.saved[group] = at
-                view.install(at, status["chain"], members)
+                view.install(at, status.chain, members)
                 self.count["fetched checkpoints"] += 1
                 return
         self.later(50, lambda: self._fetch(node, group, life))
@@ -170,7 +168,7 @@ class ManyGroups:
         view = node.view(group)
         if view is not None:
             node.saved[group] = max(node.applied[group], node.saved.get(group, 0))
-            view.base(node.saved[group])
+            view.trim_log_below(node.saved[group])
 
     # -- the judge
 
@@ -178,8 +176,8 @@ class ManyGroups:
         if not good:
             raise Broken(what)
 
-    def _on_chosen(self, node: Node, event: _Event) -> None:
-        _, group, instance, chain, runs, settled = event
+    def _on_chosen(self, node: Node, event: Chosen) -> None:
+        group, instance, chain, runs, settled = event.group, event.instance, event.chain, event.runs, event.settled
         if group not in node.applied:
             return
         values = [value for _, run in runs for value in run]
@@ -228,10 +226,10 @@ class ManyGroups:
             self.reads[node.index, node.life, group, self.count["reads"]] = self.acknowledged[group]
             view.ask_read(self.count["reads"])
 
-    def _master(self, group: int) -> NodeBase | None:
+    def _master(self, group: int) -> GroupEngine | None:
         for node in self.nodes:
             view = node.view(group)
-            if view is not None and view.status()["role"] == "master" and view.status()["established"]:
+            if view is not None and view.status().role == "master" and view.status().established:
                 return view
         return None
 
@@ -264,12 +262,12 @@ class ManyGroups:
         for group, voters in self.voters.items():
             views = [view for index in voters if (view := self.nodes[index].view(group)) is not None]
             states = [view.status() for view in views]
-            if len(views) < len(voters) or len({state["chosen"] for state in states}) != 1:
+            if len(views) < len(voters) or len({state.chosen for state in states}) != 1:
                 return False
-            if not all(state["votes"] for state in states):
+            if not all(state.votes for state in states):
                 return False
             table = Table.decode(views[0].membership())
-            if len(table.voters) < 3 or table.pending(states[0]["chosen"]):
+            if len(table.voters) < 3 or table.pending(states[0].chosen):
                 return False
         return self.world.now - self.changed_at > 3 * SECOND
 
@@ -283,7 +281,7 @@ class ManyGroups:
         table = Table.decode(master.membership())
         node = self.dice.choice(sorted(table.voters))
         rows = tuple(dataclasses.replace(row, role=LEARNER) if row.node == node else row for row in table.rows)
-        master.change(dataclasses.replace(table, rows=rows).change())
+        master.change_members(dataclasses.replace(table, rows=rows).change())
 
     def _wipe(self, node: Node) -> None:
         if self._healthy():
@@ -355,8 +353,8 @@ class ManyGroups:
             self._check(self.world.now < end, f"not within {seconds} s: {what}")
             self.world.run(self.world.now + 50 * MS)
             for node in self.nodes:
-                if node.handle is not None and (holder := node.handle.status()["holder"]) is not None:
-                    self.checkpoint(node, holder)
+                if node.handle is not None and (oldest := node.handle.oldest_log_user()) is not None:
+                    self.checkpoint(node, oldest)
 
     def _works(self, group: int) -> bool:
         """Whether all members of a group have applied a new value."""

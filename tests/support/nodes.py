@@ -42,13 +42,6 @@ class Journal(paxos.StateMachine):
         return range(first, first + len(values))
 
 
-#: The least status that an engine reports. It is member 1 in `table`.
-STATUS: dict[str, Any] = {
-    "node_id": 1, "restart_count": 1, "incarnation": f"{1:016x}" * 2, "chosen": 0, "replaced": False,
-    "peers": {2: True, 3: True},
-}  # fmt: skip
-
-
 def table(*rows: tuple[int, int]) -> bytes:
     """A member table as an engine reports it, from rows of (node, role). The number of a node is also both halves of
     its incarnation."""

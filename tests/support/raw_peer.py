@@ -29,12 +29,12 @@ def frame(
 
 
 def incarnation(c: Engines, node: int) -> tuple[int, int]:
-    text = c.running[node].status()["incarnation"]
+    text = c.running[node].group(0).status().incarnation
     return int(text[:16], 16), int(text[16:], 16)
 
 
 def signature(c: Engines) -> int:
-    return int(c.running[1].status()["signature"], 16)
+    return int(c.running[1].group(0).status().signature, 16)
 
 
 def hello(
@@ -86,7 +86,7 @@ def answering(
 
 
 def refused(c: Engines, reason: str) -> int:
-    return c.running[1].status()["frames_refused"][reason]
+    return c.running[1].group(0).status().frames_refused[reason]
 
 
 def connect(c: Engines) -> socket.socket:

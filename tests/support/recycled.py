@@ -6,21 +6,19 @@ from collections.abc import Callable
 from typing import Any
 
 from paxos.errors import DamagedLog
+from stub_engine import StubEngine
 
 SIZE = 1 << 17
 
 
-class Recycled:
+class Recycled(StubEngine):
     """A segment that is recycled while it is read, and the engine that reports it."""
 
-    ended, offset = False, 4096
+    ended, offset, segment_bytes = False, 4096, SIZE
 
     def __init__(self, oldest: int) -> None:
         self.oldest, self.after = 1, oldest
         self.dropped: list[int] = []
-
-    def status(self) -> dict[str, int]:
-        return {"segment_bytes": SIZE}
 
     def log_span(self) -> tuple[int, int, int]:
         return self.oldest, 2, 8192
@@ -32,7 +30,7 @@ class Recycled:
         self.oldest = self.after
         raise DamagedLog("the segment holds other data")
 
-    def drop(self, segment: int) -> None:
+    def report_damaged_segment(self, segment: int) -> None:
         self.dropped.append(segment)
 
     # The methods of a background that does work at once and lets no time pass.

@@ -8,27 +8,30 @@ from pathlib import Path
 from typing import Any
 from unittest.mock import Mock
 
-from nodes import STATUS, Journal, table
+from nodes import Journal, table
 from paxos.alarm import Alarms
 from paxos.checkpoints.policy import CheckpointPolicy
 from paxos.config import Options
-from paxos.group.events import Event
+from paxos.engine.engine_status import Recovered
+from paxos.engine.events import Chosen
 from paxos.group.group import Group
 from paxos.node.assemble import assemble
 from paxos.node.kinds import Kinds
 from paxos.node.platform import Platform
 from paxos.node.runtime import NodeRuntime
+from stub_engine import StubEngine
 
 
-class Script:
+class Script(StubEngine):
     """Replaces an engine. Each drain takes the next list of ``events``."""
 
-    node: NodeRuntime
+    runtime: NodeRuntime
+    segment_bytes = 1 << 20
 
     def __init__(self) -> None:
         self.events: list[list[Any]] = []
         self.submitted = 0
-        self.resigned: list[bool] = []
+        self.may_lead: list[bool] = []
         self.heard = 1 << 40
         self.poked: set[int] = set()
 
@@ -51,12 +54,12 @@ class Script:
 
     def drain_groups(self, max_values: int, parts: dict[int, list[Any]], receivers: object, applied: object) -> None:
         for event in self.drain(max_values):
-            parts.setdefault(0 if event[0] in (Event.LOG, Event.FORMED) else event[1], []).append(event)
+            parts.setdefault(getattr(event, "group", 0), []).append(event)
 
     def drain_while_readable(self) -> None:
         """Does what the owner of a node does: it drains as long as there are events or pokes."""
         while self.events or self.poked:
-            self.node.drain()
+            self.runtime.drain()
 
     def group(self, id_: int) -> Script:
         return self
@@ -64,18 +67,24 @@ class Script:
     def group_ids(self) -> list[int]:
         return []
 
-    def found(self) -> tuple[bool, str, int, int]:
-        return False, "", 0, 0
+    def recovered(self) -> Recovered:
+        return Recovered(formed=False, signature="", first_kept=0, chosen=0)
 
-    def alive(self) -> None:
+    def formed(self) -> bool:
+        return False
+
+    def dropped_up_to(self) -> int:
+        return 0
+
+    def report_alive(self) -> None:
         """The test does not look for a hanging Python side."""
 
     def files(self) -> Any:
         """The data directory is empty."""
         return Mock(names=list)
 
-    def resign(self, may_lead: bool) -> None:
-        self.resigned.append(may_lead)
+    def allow_leading(self, may_lead: bool) -> None:
+        self.may_lead.append(may_lead)
 
     def transfer(self, node: int, any_priority: bool = True) -> None:
         """The test decides which node becomes the master."""
@@ -89,16 +98,16 @@ class Script:
     def poke(self) -> None:
         self.poked.add(0)
 
-    def status(self) -> dict[str, Any]:
-        return {**STATUS, "heard_chosen": self.heard, "segment_bytes": 1 << 20, "formed": False, "holder": None}
+    def backlog(self) -> tuple[int, int, int]:
+        return self.heard, 0, 0
 
     def membership(self) -> bytes:
         return table((1, 0), (2, 0), (3, 0))
 
 
-def chosen(instance: int, *values: bytes, seq: int | None = None) -> tuple[Any, ...]:
+def chosen(instance: int, *values: bytes, seq: int | None = None) -> Chosen:
     settled = [] if seq is None else [(seq, 0, 0, len(values))]
-    return (0, 0, instance, instance * 7, [(0, list(values))], settled)
+    return Chosen(0, instance, instance * 7, [(0, list(values))], settled)
 
 
 class NoThreads:
@@ -111,7 +120,7 @@ class NoThreads:
 
     def soon(self, call: Callable[[], object]) -> None:
         self.due.append(call)
-        self.engine.poke()
+        self.engine.group(0).poke()
 
     def deliver(self) -> None:
         while self.due:
@@ -143,15 +152,15 @@ def node(
 
 
 def group(script: Script, machine: Any = Journal, alarms: Alarms | None = None, **options: Any) -> Group:
-    """Returns the first group of a new node. ``script.node`` is this node."""
-    script.node = node(script, machine, alarms, **options)
-    return script.node.first
+    """Returns the first group of a new node. ``script.runtime`` is this node."""
+    script.runtime = node(script, machine, alarms, **options)
+    return script.runtime.first
 
 
 def drain(group: Group) -> None:
     """Lets the node of a group take the next events."""
     script: Any = group.engine
-    script.node.drain()
+    script.runtime.drain()
 
 
 class OutsiderEngine(Script):
@@ -159,7 +168,7 @@ class OutsiderEngine(Script):
 
     def __init__(self, members: bytes, replaced: bool, incarnation: int = 1) -> None:
         super().__init__()
-        self.members, self.replaced = members, replaced
+        self.members, self.is_replaced = members, replaced
         self.incarnation = f"{incarnation:016x}" * 2
         self.at = 0
         self.distrusted = 0  # how often the log was marked, so that the next start sets it aside
@@ -170,9 +179,8 @@ class OutsiderEngine(Script):
     def now(self) -> int:
         return self.at
 
-    def status(self) -> dict[str, Any]:
-        own = {"incarnation": self.incarnation, "replaced": self.replaced}
-        return {**super().status(), **own}
+    def replaced(self) -> bool:
+        return self.is_replaced
 
     def membership(self) -> bytes:
         return self.members

@@ -31,4 +31,4 @@ def fill(cluster: Cluster, replica: Replica) -> None:
     """Fills the disk of a node, and waits until the node has noticed."""
     cluster.world.disk(replica.index, full=True)
     other = next(each for each in cluster.replicas if each is not replica and each.up)
-    work(cluster, other, lambda: replica.status()["disk_full"])
+    work(cluster, other, lambda: replica.status().disk_full)

@@ -188,7 +188,7 @@ def test_a_node_without_a_link_to_the_master_gets_its_value_chosen(make_register
     assert cluster.run_until(call.done, 8)
     assert call.error is None
     # Now the first master is the node without a link to the master, as soon as it has learned of the new one.
-    assert cluster.run_until(lambda: master.status()["role"] != "master", 2)
+    assert cluster.run_until(lambda: master.status().role != "master", 2)
     call = Call(master, b"set:k:mine,too:", 8)
     assert cluster.run_until(call.done, 8)
     assert call.error is None
@@ -229,7 +229,7 @@ def test_a_master_with_a_hanging_disk_is_replaced(make_registers) -> None:  # ty
     cluster.world.disk(master.index, hang=20 * SECOND)
     others = [replica for replica in cluster.replicas if replica is not master]
     Call(master, b"set:k:stuck:")
-    assert cluster.run_until(lambda: any(replica.status()["role"] == "master" for replica in others), 5)
+    assert cluster.run_until(lambda: any(replica.status().role == "master" for replica in others), 5)
     call = Call(others[0], b"set:k:goes on:")
     assert cluster.run_until(call.done, 5)
     assert call.error is None
@@ -244,9 +244,9 @@ def test_a_master_with_stuck_python_steps_down_only_above_stuck_limit(make_regis
     cluster.world.pause_python(master.index, True)
     cluster.run(9)
     assert cluster.world.ballots == ballots
-    assert master.status()["role"] == "master"
+    assert master.status().role == "master"
     cluster.run(5)
-    assert master.status()["role"] != "master"
+    assert master.status().role != "master"
     call = Call(cluster.replicas[master.id % 3], b"set:k:v:")
     assert cluster.run_until(call.done, 5)
     assert call.error is None
@@ -588,7 +588,7 @@ def test_an_installed_checkpoint_drops_older_values_from_memory(make_registers) 
         assert replica.group is not None
         replica.group.checkpoints.make(lambda manifest, error: told.append(manifest))
         assert cluster.run_until(lambda: bool(told), 10)
-        assert cluster.run_until(lambda: replica.status()["first_kept"] == told[0].instance, 10)
+        assert cluster.run_until(lambda: replica.status().first_kept == told[0].instance, 10)
         return told[0].instance
 
     write(5)
@@ -601,14 +601,14 @@ def test_an_installed_checkpoint_drops_older_values_from_memory(make_registers) 
         other.group.checkpoints.able = False
     assert node.start()
     write(5)
-    assert cluster.run_until(lambda: node.status()["chosen"] == master_of(cluster).status()["chosen"], 10)
+    assert cluster.run_until(lambda: node.status().chosen == master_of(cluster).status().chosen, 10)
     assert node.group.state.needs_checkpoint
     cluster.cut([node], others)
     write(20)
     assert cluster.run_until(lambda: cluster.level(others), 10)
     for other in others:
         other.group.checkpoints.able = True
-        assert checkpoint(other) > node.status()["chosen"]
+        assert checkpoint(other) > node.status().chosen
     cluster.world.heal()
     assert cluster.run_until(lambda: node.group.checkpoints.installed == 1, 30)
     write(5)

@@ -19,7 +19,7 @@ def leased(cluster: Cluster, seconds: float = 2.0) -> None:
     master = master_of(cluster)
     assert master.group is not None
     set_lease(master.group, seconds, Callback())
-    assert cluster.run_until(lambda: master.handle is not None and master.handle.lease() >= 0, 5)
+    assert cluster.run_until(lambda: master.handle is not None and master.handle.group(0).lease() >= 0, 5)
 
 
 def test_a_third_of_all_runs_use_leases_with_allowed_clock_drift() -> None:
@@ -64,7 +64,7 @@ def test_a_read_under_a_lease_sends_nothing_until_the_lease_ends() -> None:
         master = master_of(cluster)
         write = Call(master, b"set:k:1:")
         assert cluster.run_until(write.done, 5)
-        rounds = master.status()["read_rounds"]
+        rounds = master.status().read_rounds
 
         class Read:
             result: object = None
@@ -84,7 +84,7 @@ def test_a_read_under_a_lease_sends_nothing_until_the_lease_ends() -> None:
             assert read.done(), "at once"
             assert read.result == (write.result[0], b"1")  # type: ignore[index]
             cluster.run(0.05)
-        assert master.status()["read_rounds"] == rounds
+        assert master.status().read_rounds == rounds
         # After it is cut off, the master answers reads only until its lease ends. Later reads wait for the next master.
         others = [replica for replica in cluster.replicas if replica is not master]
         cluster.cut([master], others)
@@ -94,7 +94,7 @@ def test_a_read_under_a_lease_sends_nothing_until_the_lease_ends() -> None:
         assert read.done()
         cluster.run(0.7)
         assert master.handle is not None
-        assert master.handle.lease() == -1
+        assert master.handle.group(0).lease() == -1
 
         def leader() -> Replica | None:
             return next(
@@ -123,6 +123,6 @@ def test_the_first_lease_length_is_set_after_the_first_election() -> None:
         lease.begin(cluster, 3.0)
         cluster.run(3.0)
         assert lease.chosen
-        assert master_of(cluster).status()["lease_ns"] in [int(length * SECOND) for length in lease.lengths]
+        assert master_of(cluster).status().lease_ns in [int(length * SECOND) for length in lease.lengths]
     finally:
         cluster.close()

@@ -187,7 +187,7 @@ def test_a_node_recovers_from_a_damaged_disk(sim_cluster: MakeSimCluster) -> Non
         assert cluster.cluster.world.flip(2) is not None
         await cluster.crash(3)
         await cluster.start(3)
-        assert cluster.cluster.replicas[2].status()["damage"] is not None
+        assert cluster.cluster.replicas[2].status().damage is not None
         assert await cluster.settle() == [1, 2, 3]
         assert cluster.machine(3).total == 30
 

@@ -48,14 +48,14 @@ def test_a_promise_in_one_group_does_not_count_in_another(nodes: Nodes) -> None:
     nodes.lead(1, 1)
     nodes.write(1, 1, b"before")
     nodes.world.picky({PREPARE: 1.0})
-    cluster = Table.decode(nodes.handles[1].membership())
+    cluster = Table.decode(nodes.handles[1].group(0).membership())
     nodes.change(1, lambda table: (*table.rows, *(row for row in cluster.rows if row.node > 2)))
     view = nodes.handles[1].group(1)
     first = Table.decode(view.membership()).in_force
     for i in range(80):
         nodes.submit(1, 1, b"%d" % i)
         nodes.run(0.05)
-    assert view.status()["chosen"] == first
+    assert view.status().chosen == first
     nodes.write(1, 0, b"the first group goes on")
     nodes.world.picky({})
     nodes.until(lambda: b"79" in nodes.values[1, 1])
@@ -73,7 +73,7 @@ def test_a_new_incarnation_does_not_vote_before_each_group_knows_it(nodes: Nodes
     nodes.stop(1)
     for node in (2, 3):
         nodes.start(node)
-    nodes.until(lambda: bool(nodes.handles[3].status()["votes"]))
+    nodes.until(lambda: bool(nodes.handles[3].group(0).status().votes))
     nodes.make(1, 2, 3)
     nodes.submit(2, 1, b"Y")
     nodes.run(5)
@@ -90,11 +90,13 @@ def test_checkpoints_of_one_group_do_not_delete_the_votes_of_another(nodes: Node
     for i in range(60):
         nodes.write(1, 0, b"%d:" % i + b"x" * 30_000)
         for node, handle in nodes.handles.items():
-            handle.base(nodes.applied[node, 0])
-    assert all(nodes.handles[node].status()["holder"] == 1 for node in (1, 2, 3))
+            handle.group(0).trim_log_below(nodes.applied[node, 0])
+    assert all(nodes.handles[node].oldest_log_user() == 1 for node in (1, 2, 3))
     assert nodes.handles[5].log_span()[0] > 1
     for node in (1, 2, 3):
-        nodes.handles[node].group(1).base(nodes.applied[node, 1])  # from now on, the records are written again
+        nodes.handles[node].group(1).trim_log_below(
+            nodes.applied[node, 1]
+        )  # from now on, the records are written again
     nodes.until(lambda: all(nodes.handles[node].log_span()[0] > 1 for node in (1, 2, 3)))
     for node in (1, 2, 3):
         nodes.stop(node)
@@ -110,10 +112,10 @@ def test_records_that_a_group_repeats_during_a_seal_are_sealed_as_well(nodes: No
     nodes.make(1, 1, 2, 3)
     nodes.write(1, 1, b"X")
     for node in (1, 2, 3):
-        nodes.handles[node].group(1).base(nodes.applied[node, 1])
+        nodes.handles[node].group(1).trim_log_below(nodes.applied[node, 1])
     for i in range(40):
         nodes.write(1, 0, b"%d:" % i + b"x" * (i % 7 * 4000))
         for node, handle in nodes.handles.items():
-            handle.base(nodes.applied[node, 0])
+            handle.group(0).trim_log_below(nodes.applied[node, 0])
         nodes.run(0.5)
         assert all(nodes.world.sealed(node - 1) for node in nodes.handles), i

@@ -1,37 +1,33 @@
 # cython: language_level=3
-"""The common base class of the engine and a simulated node."""
+"""The calls from Python to the engine: NodeEngine for the whole node, and GroupEngine for one group."""
+cimport cython
 from libc.stdint cimport int64_t, uint32_t, uint64_t
 from paxos.log._data_dir cimport DataDir
 from paxos.log._log cimport RecordRef
 from paxos.log._segments cimport LogStore
+from paxos.engine._queues cimport Status
 from paxos.engine._state cimport Host
 from paxos.protocol._types cimport Membership, Value
 
-cdef class NodeBase:
-    # A *view* is a NodeBase for a group other than the first one. It uses the Host of its owner.
-    cdef NodeBase owner             # the node that has this group; None: this object is the node
-    cdef uint32_t id                # id of the group
+cdef class NodeEngine:
     cdef Host *host                 # the subclass allocates and frees the Host
     cdef LogStore log
     cdef bint stopped
     cdef str log_mode
     cdef str directory
-    cdef uint64_t segment_bytes
+    cdef readonly uint64_t segment_bytes
     cdef uint64_t least_segment     # length of the shortest segments, in bytes
     cdef str quarantined            # path to which recover() has moved a damaged log, or None
-    cdef readonly set poked         # ids of the groups that have called poke() since drain()
     cdef str damage                 # reason why recover() has moved the log there, or None
+    cdef readonly set poked         # ids of the groups that have called poke() since drain()
+    cdef readonly tuple validity
 
-    cdef NodeBase node(self)
-    cdef void members(self, Membership *m) noexcept
-    # Raises NodeClosed if the node was closed, or if the group was dropped.
-    cdef int ensure_open(self) except -1
-    # Raises NodeClosed if the process of the node has ended, or if this is a forked child of it.
-    cdef int ensure_process(self) except -1
+    cdef int ensure_open(self) except -1        # raises NodeClosed if the node was closed
+    cpdef ensure_process(self)
+    cdef int read_status(self, Status *s) except -1
+    cdef int poke_group(self, uint32_t id) except -1
     # Called when Python takes events. Returns False if the events belong to another process.
     cdef bint drains(self) except -1
-    # Gives an order to the engine. Returns False if it was dropped: see queues_order.
-    cdef bint order(self, int type, uint32_t node, uint64_t instance, uint32_t chain, Value *value) noexcept
     # Opens the log in `directory` (a path or a DataDir), and replays the log into the host. There are two cases if the
     # log is damaged:
     # - If `quarantine` is set and the cluster has other nodes, the log is moved into the quarantine. A new log begins.
@@ -44,8 +40,20 @@ cdef class NodeBase:
     cdef int open_log(self, object directory, object segment_size, bint direct) except -1
     cdef int replay(self, uint64_t seed, uint64_t fresh_hi, uint64_t fresh_lo) except -1
     cdef int log_is_gone(self) except -1
-    cdef int restore_one(self, size_t n, const RecordRef *r, int go) except -1
+    cdef int restore_one(self, size_t n, const RecordRef *r, int reading) except -1
     # Stores the last instance that the state machine has applied (-1: none). Returns the chain checksum after this
     # instance.
     cdef object set_applied(self, int64_t applied)
     cdef void release(self) noexcept
+
+@cython.final
+cdef class GroupEngine:
+    cdef readonly NodeEngine node
+    cdef readonly uint32_t id
+    cdef Host *host                 # the Host of `node`
+
+    cdef int ensure_open(self) except -1        # raises NodeClosed if the node was closed, or if the group was dropped
+    # Gives an order to the engine. Returns False if the order was dropped: see queues_order.
+    cdef bint order(self, int type, uint32_t node, uint64_t instance, uint32_t chain, Value *value) noexcept
+    cdef void members(self, Membership *m) noexcept
+    cdef int read_status(self, Status *s) except -1

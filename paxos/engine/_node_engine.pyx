@@ -1,15 +1,17 @@
 # cython: language_level=3
-"""The common base class of the engine and a simulated node.
+"""The calls from Python to the engine: NodeEngine for the whole node, and GroupEngine for one group.
 
-The class checks the options, opens the log, and replays the log. It also contains all methods that need only the queues
-between a node and Python.
+NodeEngine also checks the options, opens the log, and replays the log. The real and the simulated engine derive from it.
 """
 import logging
 
+cimport cython
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 from libc.string cimport memcpy, memset
 from paxos.engine._groups cimport groups_add
+from paxos.engine._histogram cimport shared_get
 from paxos.engine._ids cimport Ids
+from paxos.engine._meter cimport histogram_read
 from paxos.engine._queues cimport (
     GroupQueue, GroupStatus, ORDER_ALLOW_LEADING, ORDER_CHAIN, ORDER_CHANGE, ORDER_CHECKPOINT, ORDER_DAMAGED_SEGMENT,
     ORDER_DELIVER, ORDER_EPOCH, ORDER_GROUP_DROP, ORDER_GROUP_MAKE, ORDER_INSTALL, ORDER_LEASE, ORDER_MEMBERS,
@@ -35,6 +37,7 @@ from paxos.protocol._types cimport (
     popcount, value_new, xalloc,
 )
 
+from paxos.engine.engine_status import EngineStatus, Recovered
 from paxos.engine._replay import voters_in
 from paxos.engine.known_members import Others, decide, newest, others_of, save
 from paxos.log.quarantine_mark import NONE_WRONG, distrusted, mark, set_aside
@@ -71,11 +74,21 @@ cdef Value *value_of(bytes data) except NULL:
     return value
 
 
-cdef class NodeBase:
-    """See the stub _node_base.pyi for a description of the methods."""
+cdef str hex_id(uint64_t high, uint64_t low):
+    return f"{high:016x}{low:016x}"
+
+
+cdef dict peers_in(const Status *s, uint32_t own):
+    cdef uint32_t i
+    return {s.nodes[i]: bool(s.connected >> i & 1) for i in range(s.members) if s.nodes[i] not in (0, own)}
+
+
+cdef class NodeEngine:
+    """See the stub _node_engine.pyi for a description of the methods."""
 
     def __cinit__(self):
         self.poked = set()
+        self.validity = (0, 0)
 
     def _configure(self, node_id, nodes, *, window=8, batch_bytes=1 << 20, batch_values=4096, heartbeat_ns=50_000_000,
                    election_min_ns=300_000_000, election_max_ns=600_000_000, stuck_limit_ns=10_000_000_000,
@@ -182,7 +195,8 @@ cdef class NodeBase:
     cdef int close_old_copy(self) except -1:
         """Marks the log as an old copy and closes it (rule 31). The next call of recover() sets the log aside."""
         cdef Host *h = self.host
-        self.distrust(NONE_WRONG, h.old_copy_reason.decode())  # all its values were chosen, so its checkpoints are right
+        # All values in the log were chosen, so the checkpoints are right.
+        mark(self.log.files(), NONE_WRONG, h.old_copy_reason.decode())
         self.release()
         h.old_copy_reason[0] = 0
         h.greeted_by = 0
@@ -282,15 +296,15 @@ cdef class NodeBase:
     cdef int log_is_gone(self) except -1:
         """Handles a data directory that contains traces of an earlier life, but no log (rule 9).
 
-        If other nodes can take this node in again, it looks for them at the addresses that they had last. They may be
-        missing in ``cluster=``.
+        If other nodes can take this node in again, this node dials the addresses that those nodes had last. Those nodes
+        may be missing in ``cluster=``.
         """
         cdef Membership m
         cdef uint32_t i
         cdef bytes table = newest(self.log._folder)
         others = decide(self.host.options.node, None if table is None else voters_in(table)[1])
         if others is Others.UNKNOWN and self.host.configured.count > 1:
-            # This node forms no cluster, so it does no harm if it looks for the nodes in cluster=.
+            # This node forms no cluster, so dialling the nodes in cluster= does no harm.
             logger.warning("the log in %s is gone. This node asks the other nodes in cluster= to take it in again. If "
                            "they do not know it: %s", self.log.directory, others.value)
             return 0
@@ -309,12 +323,12 @@ cdef class NodeBase:
                 self.host.configured.count += 1
         return 0
 
-    cdef int restore_one(self, size_t n, const RecordRef *r, int go) except -1:
+    cdef int restore_one(self, size_t n, const RecordRef *r, int reading) except -1:
         cdef int bad
-        if go == 2:
+        if reading == 2:
             bad = host_restore(self.host, r.type, r.group, r.instance, r.body, r.size, r.position)
         else:
-            bad = host_restore_first(self.host, r.type, r.group, r.instance, r.body, r.size, r.position, go == 1)
+            bad = host_restore_first(self.host, r.type, r.group, r.instance, r.body, r.size, r.position, reading == 1)
         if bad:
             raise DamagedLog(
                 f"the log in {self.log.directory} contradicts itself: the record at position {r.position} "
@@ -342,51 +356,36 @@ cdef class NodeBase:
     def now(self):
         return clock_now(&self.host.queues.clock)
 
+    cdef int ensure_open(self) except -1:
+        if self.stopped:
+            raise NodeClosed("this node has been closed")
+        return 0
+
+    cpdef ensure_process(self):
+        pass
+
     # -- groups
 
-    cdef NodeBase node(self):
-        return self if self.owner is None else self.owner
-
-    cdef int ensure_open(self) except -1:
-        if self.node().stopped:
-            raise NodeClosed("this node has been closed")
-        proposals_queue(&self.host.queues, self.id)
-        return 0
-
-    cdef int ensure_process(self) except -1:
-        return 0
-
-    cdef bint order(self, int type, uint32_t node, uint64_t instance, uint32_t chain, Value *value) noexcept:
-        return queues_order(&self.host.queues, self.id, type, node, instance, chain, value)
-
     def group(self, uint32_t id):
-        """Returns the object for one group of this node."""
-        cdef NodeBase node = self.node()
-        cdef NodeBase view
-        if id == 0:
-            return node
+        cdef GroupEngine group
         if queues_group(&self.host.queues, id) == NULL:
             raise ConfigError(f"this node has no group {id}")
-        view = NodeBase.__new__(NodeBase)
-        view.owner = node
-        view.id = id
-        view.host = node.host
-        view.poked = None               # the node has this set for all groups
-        return view
+        group = GroupEngine.__new__(GroupEngine)
+        group.node = self
+        group.id = id
+        group.host = self.host
+        return group
 
     def group_ids(self):
-        """Returns the ids of all groups of this node, except the first group."""
         cdef const Ids *ids = &self.host.queues.others
         return sorted([ids.ids[i] for i in range(ids.room) if ids.ids[i] != 0])
 
     def make_group(self, uint32_t id, bytes membership not None):
-        """Makes this node's replica of a new group. ``membership`` contains the first members of the group."""
         cdef Membership m
         cdef Status s
         cdef uint32_t i
         cdef uint8_t *table
-        cdef NodeBase node = self.node()
-        node.ensure_open()
+        self.ensure_open()
         in_bounds("the id of a group", id, 1, GROUP_MAX)
         queues_status(&self.host.queues, 0, &s)
         if not s.formed:
@@ -405,64 +404,15 @@ cdef class NodeBase:
             queues_order(&self.host.queues, id, ORDER_GROUP_MAKE, 0, 0, 0, value_of(membership))
 
     def drop_group(self, uint32_t id):
-        """Drops this node's replica of a group for good. The caller ends the proposals that are under way."""
-        cdef NodeBase node = self.node()
-        node.ensure_open()
+        self.ensure_open()
         in_bounds("the id of a group", id, 1, GROUP_MAX)
         queues_remove(&self.host.queues, id)
         queues_order(&self.host.queues, id, ORDER_GROUP_DROP, 0, 0, 0, NULL)
 
-    def start(self, int64_t applied):
-        """Begins the delivery of the chosen values of this group after instance ``applied``."""
-        self.ensure_open()
-        self.order(ORDER_DELIVER, 0, <uint64_t>(applied + 1), 0, NULL)
-        return 0
+    def dropped_up_to(self):
+        return self.host.dropped[0].last if self.host.dropped_count and self.host.dropped[0].first == 1 else 0
 
-    def pause(self):
-        """Ends the delivery of the chosen values of this group, until ``resume`` or ``start`` is called."""
-        if not self.node().stopped:
-            self.order(ORDER_DELIVER, 1, 0, 0, NULL)
-
-    def resume(self, int64_t applied):
-        """Continues the delivery after ``pause``, with the instance after ``applied``."""
-        if not self.node().stopped:
-            self.order(ORDER_DELIVER, 0, <uint64_t>(applied + 1), 0, NULL)
-
-    # -- proposals and events
-
-    def submit(self, uint32_t machine, values not None, int64_t deadline_ns):
-        cdef bint others = False
-        self.ensure_open()
-        if queues_disk_full(&self.host.queues, self.id, &others):
-            raise DiskFull(f"the disk of {self.node().directory} is full: this node takes no proposals until there is "
-                           "room. Make room outside this directory, or propose at another node")
-        if others:
-            raise DiskFull("the disks of too many nodes are full, so a new value would find no majority: make room on "
-                           "the nodes whose status says disk_full")
-        return proposals_submit(&self.host.queues, self.id, machine, values, deadline_ns)
-
-    def submit_one(self, Callers callers not None, completion, value, double timeout, machine):
-        cdef const GroupQueue *q = queues_group(&self.host.queues, self.id)
-        cdef bint others = False
-        cdef int64_t now, deadline
-        if (type(value) is not bytes or len(value) > callers.fast_limit or machine != callers.machine
-                or not timeout < 1e8 or q == NULL or self.node().stopped
-                or queues_disk_full(&self.host.queues, self.id, &others) or others):
-            return False
-        now = clock_now(&self.host.queues.clock)
-        deadline = now + <int64_t>(timeout * 1e9)
-        entry = (completion, deadline, None if callers.meter is None else <object>now)
-        # From the submission on, this thread keeps the GIL until the caller is in `waiting`. So the applying thread finds it
-        # there. For this, nothing that the garbage collector counts may be made in between.
-        callers.waiting[proposals_submit_one(&self.host.queues, self.id, callers.machine, value, now, deadline)] = entry
-        return True
-
-    def admit(self):
-        """Raises Overloaded if every proposal would be refused now.
-
-        With this method, a caller can avoid encoding values that would be refused anyway.
-        """
-        proposals_admit(&self.host.queues, self.id, clock_now(&self.host.queues.clock))
+    # -- events
 
     cdef bint drains(self) except -1:
         return True
@@ -475,133 +425,241 @@ cdef class NodeBase:
             receive_events(&self.host.queues, max_values, parts, receivers, applied)
 
     def gather(self, bint begin):
-        if not self.node().stopped:     # a task may fork during a burst, and the child may inherit a locked mutex
+        if not self.stopped:            # a task may fork during a burst, and the child may inherit a locked mutex
             queues_gather(&self.host.queues, begin)
 
-    def alive(self):
+    def report_alive(self):
         queues_alive(&self.host.queues)
 
-    # -- methods for catch-up, checkpoints, reads and members
+    cdef int poke_group(self, uint32_t id) except -1:
+        self.poked.add(id)
+        queues_poke(&self.host.queues)
+        return 0
 
-    def found(self):
-        """Returns (formed, signature, first instance kept, chosen watermark) from the log. Call it before start()."""
-        cdef Status s
-        cdef const Host *h = self.host
-        if self.owner is None and h.groups[0].replica != NULL:          # the engine's thread is not running yet
-            return (h.formation.state == STATE_FORMED, f"{h.formation.sig_hi:016x}{h.formation.sig_lo:016x}",
-                    h.groups[0].replica.first_kept, h.groups[0].replica.chosen)
-        queues_status(&self.host.queues, self.id, &s)
-        return bool(s.formed), f"{s.sig_hi:016x}{s.sig_lo:016x}", s.group.first_kept, s.group.chosen
+    # -- orders for all groups
 
-    @property
-    def alone(self):
-        """Whether the group has only one member."""
-        cdef Membership m
-        if self.owner is None:          # its members are known even before the cluster is formed
-            return popcount(self.host.formation.members.present) == 1
-        self.members(&m)
-        return popcount(m.present) == 1
+    def stop_voting(self):
+        if not self.stopped:
+            queues_order(&self.host.queues, 0, ORDER_STOP_VOTING, 0, 0, 0, NULL)
+
+    def set_epoch(self, int64_t epoch):
+        if not self.stopped:
+            queues_order(&self.host.queues, 0, ORDER_EPOCH, 0, <uint64_t>epoch, 0, NULL)
+
+    # -- the log
 
     def log_used(self):
-        """Returns the total size of the log segments that were in use when the engine's latest round ended."""
         cdef Status s
         queues_status(&self.host.queues, 0, &s)
         return s.log_size
 
+    def log_written(self):
+        cdef Status s
+        self.read_status(&s)
+        return s.log_bytes
+
     def log_room(self):
-        """Returns how large the log could become: its present size, and the free room on its volume."""
-        return self.log_used() + self.node().log.free()
-
-    def files(self):
-        """Returns the checkpoint files of this group in the node's data directory."""
-        files = self.node().log.files()
-        return files if self.owner is None else files.part(f"g{self.id}-")
-
-    def base(self, uint64_t instance):
-        """Reports that a checkpoint of all instances below ``instance`` is durable here."""
-        self.ensure_open()
-        self.order(ORDER_TRIM_LOG, 0, instance, 0, NULL)
+        return self.log_used() + self.log.free()
 
     def log_span(self):
-        """Returns (oldest segment, newest segment, offset up to which the newest segment is durable)."""
         cdef Status s
         queues_status(&self.host.queues, 0, &s)
         return s.oldest, s.segment, s.segment_used
 
     def scrub(self, uint64_t segment):
-        """Returns an object that searches a segment of the log for damage. It reads the segment piece by piece."""
-        cdef LogStore log = self.node().log
+        cdef LogStore log = self.log
         return SegmentScrub(log._folder, segment, self.host.options.node, (log.incarnation_hi, log.incarnation_lo))
 
-    def drop(self, uint64_t segment):
-        """Reports that a segment is damaged. The engine deletes the segment as soon as a checkpoint covers its
-        content."""
-        if not self.node().stopped:
-            self.order(ORDER_DAMAGED_SEGMENT, 0, segment, 0, NULL)
+    def report_damaged_segment(self, uint64_t segment):
+        if not self.stopped:
+            queues_order(&self.host.queues, 0, ORDER_DAMAGED_SEGMENT, 0, segment, 0, NULL)
 
-    def ask_chain(self, uint64_t instance):
-        """Asks for the chain checksum after an instance. An event reports the checksum (0: not known here)."""
-        if not self.node().stopped:
-            self.order(ORDER_CHAIN, 0, instance, 0, NULL)
+    def oldest_log_user(self):
+        cdef Status s
+        self.read_status(&s)
+        return s.oldest_log_user if s.log_pinned else None
+
+    # -- the state of the node
+
+    @property
+    def node_id(self):
+        return self.host.options.node
+
+    @property
+    def incarnation(self):
+        return hex_id(self.host.queues.inc_hi, self.host.queues.inc_lo)
+
+    @property
+    def restart_count(self):
+        return self.host.restart_count
+
+    cdef int read_status(self, Status *s) except -1:
+        self.ensure_process()
+        queues_status(&self.host.queues, 0, s)
+        return 0
+
+    def formed(self):
+        cdef Status s
+        self.read_status(&s)
+        return bool(s.formed)
+
+    def signature(self):
+        cdef Status s
+        self.read_status(&s)
+        return hex_id(s.sig_hi, s.sig_lo)
+
+    def peers(self):
+        cdef Status s
+        self.read_status(&s)
+        return peers_in(&s, self.host.options.node)
+
+    def histograms(self):
+        return histogram_read(&self.host.timings.log_write), histogram_read(&self.host.timings.round_trip)
+
+    def stuck(self):
+        ended = shared_get(&self.host.timings.round_at)
+        return (ended != 0 and clock_now(&self.host.queues.clock) - ended > max(self.host.stuck_limit, 2_000_000_000),
+                shared_get(&self.host.timings.stuck_since) != 0)
+
+
+@cython.final
+@cython.no_gc_clear                 # `host` is valid only as long as `node` exists
+cdef class GroupEngine:
+    """See the stub _node_engine.pyi for a description of the methods."""
+
+    def __init__(self):
+        raise TypeError("only NodeEngine.group() makes a GroupEngine")
+
+    def __reduce__(self):
+        return self.node.__reduce__()
+
+    def now(self):
+        return clock_now(&self.host.queues.clock)
+
+    def poke(self):
+        self.node.poke_group(self.id)
+
+    cdef int ensure_open(self) except -1:
+        self.node.ensure_open()
+        proposals_queue(&self.host.queues, self.id)
+        return 0
+
+    cdef bint order(self, int type, uint32_t node, uint64_t instance, uint32_t chain, Value *value) noexcept:
+        return queues_order(&self.host.queues, self.id, type, node, instance, chain, value)
+
+    # -- proposals and their delivery
+
+    def submit(self, uint32_t machine, values not None, int64_t deadline_ns):
+        cdef bint others = False
+        self.ensure_open()
+        if queues_disk_full(&self.host.queues, self.id, &others):
+            raise DiskFull(f"the disk of {self.node.directory} is full: this node takes no proposals until there is "
+                           "room. Make room outside this directory, or propose at another node")
+        if others:
+            raise DiskFull("the disks of too many nodes are full, so a new value would find no majority: make room on "
+                           "the nodes whose status says disk_full")
+        return proposals_submit(&self.host.queues, self.id, machine, values, deadline_ns)
+
+    def submit_one(self, Callers callers not None, completion, value, double timeout, machine):
+        cdef const GroupQueue *q = queues_group(&self.host.queues, self.id)
+        cdef bint others = False
+        cdef int64_t now, deadline
+        if (type(value) is not bytes or len(value) > callers.fast_limit or machine != callers.machine
+                or not timeout < 1e8 or q == NULL or self.node.stopped
+                or queues_disk_full(&self.host.queues, self.id, &others) or others):
+            return False
+        now = clock_now(&self.host.queues.clock)
+        deadline = now + <int64_t>(timeout * 1e9)
+        entry = (completion, deadline, None if callers.meter is None else <object>now)
+        # From the submission on, this thread keeps the GIL until the caller is in `waiting`. So the applying thread finds it
+        # there. For this, nothing that the garbage collector counts may be made in between.
+        callers.waiting[proposals_submit_one(&self.host.queues, self.id, callers.machine, value, now, deadline)] = entry
+        return True
+
+    def admit(self):
+        proposals_admit(&self.host.queues, self.id, clock_now(&self.host.queues.clock))
+
+    def start(self, int64_t applied):
+        if self.id == 0:
+            return self.node.start(applied)
+        self.ensure_open()
+        self.deliver_after(applied)
+        return 0
+
+    def pause_delivery(self):
+        if not self.node.stopped:
+            self.order(ORDER_DELIVER, 1, 0, 0, NULL)
+
+    def deliver_after(self, int64_t applied):
+        if not self.node.stopped:
+            self.order(ORDER_DELIVER, 0, <uint64_t>(applied + 1), 0, NULL)
+
+    def set_stamps(self, bint timed, uint32_t version, bint wait):
+        if not self.node.stopped:
+            self.order(ORDER_STAMPS, (STAMPS_TIME if timed else 0) | (STAMPS_WAIT if wait else 0), 0, version, NULL)
+
+    # -- reads and the mastership
 
     def ask_read(self, uint64_t token):
-        """Asks the master for the read index of the read with number ``token``. If an answer arrives, an event reports
-        it."""
-        if not self.node().stopped:
+        if not self.node.stopped:
             self.order(ORDER_READ, 0, token, 0, NULL)
 
     def lease(self):
-        """Returns the chosen watermark if this node holds the lease now, else -1. May be called on any thread."""
         return queues_leased(&self.host.queues, self.id)
 
     def transfer(self, uint32_t node, bint any_priority=True):
-        """Asks the engine to hand the mastership over to ``node``, or to the most suitable node if ``node`` is 0.
-        Events report the result. Without ``any_priority``, a node with a lower priority does not get it."""
         self.ensure_open()
         self.order(ORDER_TRANSFER, node, 0, any_priority, NULL)
 
     def set_lease(self, uint64_t lease_ns):
-        """Asks the cluster to change the length of leases; 0 switches leases off. An event reports the chosen
-        length."""
         self.ensure_open()
         self.order(ORDER_LEASE, 0, lease_ns, 0, NULL)
 
-    def part(self):
-        """Until this node restarts, it takes no part in the decisions of the cluster (rule 28)."""
-        if not self.node().stopped:
-            self.order(ORDER_STOP_VOTING, 0, 0, 0, NULL)
+    def allow_leading(self, bint may_lead):
+        self.ensure_open()
+        self.order(ORDER_ALLOW_LEADING, may_lead, 0, 0, NULL)
 
-    def distrust(self, uint64_t first, str why not None):
-        """Writes a durable mark, which says that this group is wrong from instance ``first`` on (rule 28)."""
-        mark(self.files(), first, why)
-        if self.owner is not None:      # the groups share a log, so the next start must set all of it aside
-            mark(self.owner.files(), NONE_WRONG, why)
+    # -- checkpoints and the log
 
-    def making(self, bint wait, bint troubled, uint64_t budget=0):
-        """Reports on the checkpoints of this node."""
-        if not self.node().stopped:
+    def recovered(self):
+        cdef Status s
+        cdef const Host *h = self.host
+        if self.id == 0 and h.groups[0].replica != NULL:        # the engine's thread is not running yet
+            return Recovered(h.formation.state == STATE_FORMED, hex_id(h.formation.sig_hi, h.formation.sig_lo),
+                             h.groups[0].replica.first_kept, h.groups[0].replica.chosen)
+        queues_status(&self.host.queues, self.id, &s)
+        return Recovered(bool(s.formed), hex_id(s.sig_hi, s.sig_lo), s.group.first_kept, s.group.chosen)
+
+    def files(self):
+        files = self.node.log.files()
+        return files if self.id == 0 else files.part(f"g{self.id}-")
+
+    def trim_log_below(self, uint64_t instance):
+        self.ensure_open()
+        self.order(ORDER_TRIM_LOG, 0, instance, 0, NULL)
+
+    def report_checkpoint(self, bint wait, bint troubled, uint64_t budget=0):
+        if not self.node.stopped:
             self.order(ORDER_CHECKPOINT, troubled, budget, wait, NULL)
 
-    def stamps(self, bint timed, uint32_t version, bint wait):
-        if not self.node().stopped:
-            self.order(ORDER_STAMPS, (STAMPS_TIME if timed else 0) | (STAMPS_WAIT if wait else 0), 0, version, NULL)
-
-    def set_epoch(self, int64_t epoch):
-        if not self.node().stopped:
-            self.order(ORDER_EPOCH, 0, <uint64_t>epoch, 0, NULL)
-
-    def promote_only(self, uint32_t node):
-        if not self.node().stopped:
-            self.order(ORDER_PROMOTE_ONLY, node, 0, 0, NULL)
-
     def install(self, uint64_t instance, uint32_t chain, bytes membership not None):
-        """Reports that a checkpoint from another node is durable here, and that the state machines have restored it."""
         cdef Membership m
         memset(&m, 0, sizeof(Membership))
         self.ensure_open()
         if membership_read(&m, <const uint8_t *><const char *>membership, len(membership)) != 0:
             raise StorageError(f"the membership in the checkpoint of instance {instance} is malformed")
         self.order(ORDER_INSTALL, 0, instance, chain, value_of(membership))
+
+    def ask_chain(self, uint64_t instance):
+        if not self.node.stopped:
+            self.order(ORDER_CHAIN, 0, instance, 0, NULL)
+
+    def distrust(self, uint64_t first, str why not None):
+        mark(self.files(), first, why)
+        if self.id != 0:                # the groups share a log, so the next start must set all of it aside
+            mark(self.node.log.files(), NONE_WRONG, why)
+
+    # -- members
 
     cdef void members(self, Membership *m) noexcept:
         """Reads the present membership. All fields are 0 if it is not known yet."""
@@ -612,7 +670,6 @@ cdef class NodeBase:
             membership_read(m, table, size)
 
     def membership(self):
-        """Returns the present membership in its encoded form, for the manifest of a checkpoint."""
         cdef uint8_t table[MEMBERSHIP_MAX]
         cdef size_t size = queues_membership(&self.host.queues, self.id, table)
         if size == 0:                   # not known yet
@@ -620,8 +677,15 @@ cdef class NodeBase:
             memset(table, 0, size)
         return (<const char *>table)[:size]
 
-    def change(self, bytes table not None):
-        """Asks for a new table of members. The table also names the version of the membership that it replaces."""
+    @property
+    def alone(self):
+        cdef Membership m
+        if self.id == 0:                # the members of this group are known even before the cluster is formed
+            return popcount(self.host.formation.members.present) == 1
+        self.members(&m)
+        return popcount(m.present) == 1
+
+    def change_members(self, bytes table not None):
         cdef Membership m
         memset(&m, 0, sizeof(Membership))
         self.ensure_open()
@@ -630,7 +694,6 @@ cdef class NodeBase:
         self.order(ORDER_CHANGE, 0, 0, 0, value_of(table))
 
     def learn_members(self, bytes membership not None):
-        """Passes on the membership that another node knows."""
         cdef Membership m
         memset(&m, 0, sizeof(Membership))
         self.ensure_open()
@@ -638,8 +701,11 @@ cdef class NodeBase:
             raise ConfigError("these bytes are not a membership")
         self.order(ORDER_MEMBERS, 0, 0, 0, value_of(membership))
 
+    def promote_only(self, uint32_t node):
+        if not self.node.stopped:
+            self.order(ORDER_PROMOTE_ONLY, node, 0, 0, NULL)
+
     def send(self, uint32_t node, const uint8_t[::1] data not None):
-        """Sends bytes to the Python side of another node. Returns False if the bytes were dropped."""
         cdef Value *value
         cdef size_t size = data.shape[0]
         self.ensure_open()
@@ -650,47 +716,70 @@ cdef class NodeBase:
             memcpy(value.data, &data[0], size)
         return bool(self.order(ORDER_PEER_MESSAGE, node, 0, 0, value))
 
-    def poke(self):
-        """Makes fileno() readable, so that drain() is called soon. May be called on any thread."""
-        self.node().poked.add(self.id)
-        queues_poke(&self.host.queues)
+    # -- the state of the group
 
-    def resign(self, bint may_lead):
-        self.ensure_open()
-        self.order(ORDER_ALLOW_LEADING, may_lead, 0, 0, NULL)
+    cdef int read_status(self, Status *s) except -1:
+        self.node.ensure_process()
+        proposals_queue(&self.host.queues, self.id)
+        queues_status(&self.host.queues, self.id, s)
+        return 0
+
+    def chosen(self):
+        cdef Status s
+        self.read_status(&s)
+        return s.group.chosen
+
+    def first_kept(self):
+        cdef Status s
+        self.read_status(&s)
+        return s.group.first_kept
+
+    def master_id(self):
+        cdef Status s
+        self.read_status(&s)
+        return s.group.master
+
+    def replaced(self):
+        cdef Status s
+        self.read_status(&s)
+        return bool(s.group.replaced)
+
+    def backlog(self):
+        cdef Status s
+        cdef const GroupQueue *q = queues_group(&self.host.queues, self.id)
+        if q == NULL:
+            return 0, 0, 0
+        queues_status(&self.host.queues, self.id, &s)
+        chunks = q.pending_chunks
+        size = q.pending_bytes
+        return s.group.heard_chosen, chunks, size
 
     def status(self):
         cdef Status s
         cdef const GroupStatus *g = &s.group
         cdef Membership m
-        cdef NodeBase node = self.node()
+        cdef NodeEngine node = self.node
         cdef Host *h = self.host
         cdef GroupQueue q
         cdef uint32_t i
-        node.ensure_process()
+        self.read_status(&s)
         q = proposals_queue(&h.queues, self.id)[0]
-        queues_status(&h.queues, self.id, &s)
         self.members(&m)
-        return {
-            "node_id": h.options.node, "group": self.id, "restart_count": h.restart_count,
-            "incarnation": f"{h.queues.inc_hi:016x}{h.queues.inc_lo:016x}",
-            "signature": f"{s.sig_hi:016x}{s.sig_lo:016x}",
-            "formed": bool(s.formed), "role": ROLES[g.role], "master_id": g.master, "master_round": g.master_round,
-            "established": bool(g.established), "chosen": g.chosen, "heard_chosen": g.heard_chosen,
-            "chain": g.chain, "delivered": g.delivered,
-            "first_kept": g.first_kept, "log_segments": s.segments, "log_size": s.log_size,
-            "disk_full": bool(s.disk_full), "holder": s.oldest_log_user if s.log_pinned else None,
-            "segment_bytes": node.segment_bytes, "outsider": bool(g.outsider), "votes": bool(g.votes),
-            "replaced": bool(g.replaced),
-            "membership_version": m.version, "mastership": (m.master, m.mastership), "lease_ns": m.lease,
-            "commits": g.chosen_values, "log_mode": node.log_mode, "log_writes": s.writes,
-            "log_bytes": s.log_bytes, "log_records": s.log_records, "log_ns": s.log_time,
-            "frames_sent": s.frames_sent, "frames_received": s.frames_received, "bytes_sent": s.bytes_sent,
-            "bytes_received": s.bytes_received, "frames_dropped": s.frames_dropped,
-            "frames_refused": {REASON_NAMES[i]: s.refused[i] for i in range(REASONS)},
-            "core_refused": g.core_refused, "read_rounds": g.read_rounds, "rounds": g.rounds,
-            "proposed_values": g.proposed_values, "elections": g.elections, "quarantined": node.quarantined,
-            "damage": node.damage, "pending_chunks": q.pending_chunks, "pending_bytes": q.pending_bytes,
-            "peers": {s.nodes[i]: bool(s.connected >> i & 1) for i in range(s.members)
-                      if s.nodes[i] not in (0, h.options.node)},
-        }
+        return EngineStatus(
+            group=self.id, role=ROLES[g.role], master_id=g.master, master_round=g.master_round,
+            established=bool(g.established), chosen=g.chosen, heard_chosen=g.heard_chosen, chain=g.chain,
+            delivered=g.delivered, first_kept=g.first_kept, outsider=bool(g.outsider), votes=bool(g.votes),
+            replaced=bool(g.replaced), membership_version=m.version, mastership=(m.master, m.mastership),
+            lease_ns=m.lease, commits=g.chosen_values, core_refused=g.core_refused, read_rounds=g.read_rounds,
+            rounds=g.rounds, proposed_values=g.proposed_values, elections=g.elections,
+            pending_chunks=q.pending_chunks, pending_bytes=q.pending_bytes,
+            node_id=h.options.node, restart_count=h.restart_count, incarnation=node.incarnation,
+            signature=hex_id(s.sig_hi, s.sig_lo), formed=bool(s.formed), peers=peers_in(&s, h.options.node),
+            frames_sent=s.frames_sent, frames_received=s.frames_received, bytes_sent=s.bytes_sent,
+            bytes_received=s.bytes_received, frames_dropped=s.frames_dropped,
+            frames_refused={REASON_NAMES[i]: s.refused[i] for i in range(REASONS)},
+            certificate_expires=node.validity[1] if self.id == 0 else 0,
+            log_segments=s.segments, log_size=s.log_size, disk_full=bool(s.disk_full), log_mode=node.log_mode,
+            log_writes=s.writes, log_bytes=s.log_bytes, log_records=s.log_records, log_ns=s.log_time,
+            quarantined=node.quarantined, damage=node.damage,
+        )

@@ -1,0 +1,85 @@
+"""What the engine tells Python about the state of a group and its node."""
+
+from __future__ import annotations
+
+from msgspec import Struct
+
+
+class Recovered(Struct, frozen=True):
+    """What the log said about a group when the node was opened."""
+
+    formed: bool
+    signature: str
+    #: The first instance in the log.
+    first_kept: int
+    #: The chosen watermark.
+    chosen: int
+
+
+class EngineStatus(Struct, frozen=True, kw_only=True):
+    """The state of a group and its node at one moment. :class:`paxos.NodeStatus` describes the fields that both have.
+
+    All counters start at 0 when the node starts, except ``commits``: the number of values chosen since instance 0.
+    """
+
+    # -- the group
+    group: int
+    role: str
+    master_id: int
+    master_round: int
+    #: True after the master has taken over.
+    established: bool
+    chosen: int
+    #: The highest chosen watermark that any member has reported.
+    heard_chosen: int
+    chain: int
+    #: The next instance that the engine queues for Python.
+    delivered: int
+    first_kept: int
+    #: True while this incarnation of the node is not a member.
+    outsider: bool
+    votes: bool
+    #: True if this node was a member, but was removed or replaced by another incarnation.
+    replaced: bool
+    membership_version: int
+    #: The id of the master according to the log, and the version of the mastership.
+    mastership: tuple[int, int]
+    lease_ns: int
+    commits: int
+    #: The number of frames that the replica has refused.
+    core_refused: int
+    read_rounds: int
+    rounds: int
+    proposed_values: int
+    elections: int
+    pending_chunks: int
+    pending_bytes: int
+
+    # -- the node
+    node_id: int
+    restart_count: int
+    incarnation: str
+    signature: str
+    formed: bool
+    peers: dict[int, bool]
+    frames_sent: int
+    frames_received: int
+    bytes_sent: int
+    bytes_received: int
+    frames_dropped: int
+    frames_refused: dict[str, int]
+    certificate_expires: int
+
+    # -- the log of the node
+    log_segments: int
+    #: The size of the segments in use, in bytes.
+    log_size: int
+    disk_full: bool
+    log_mode: str
+    log_writes: int
+    log_bytes: int
+    log_records: int
+    log_ns: int
+    #: The path to which this start of the node has moved a damaged log, and the reason. None: the log was not moved.
+    quarantined: str | None
+    damage: str | None

@@ -1,0 +1,36 @@
+"""The base class of the objects that stand in for an engine in tests."""
+
+from __future__ import annotations
+
+from typing import Self
+
+
+class StubEngine:
+    """Stands for the first group of node 1 in a formed cluster of three, and for the node itself."""
+
+    id, node_id, restart_count, incarnation = 0, 1, 1, f"{1:016x}" * 2
+
+    @property
+    def node(self) -> Self:
+        return self
+
+    def ensure_process(self) -> None:
+        """The test does not fork."""
+
+    def formed(self) -> bool:
+        return True
+
+    def peers(self) -> dict[int, bool]:
+        return {2: True, 3: True}
+
+    def oldest_log_user(self) -> int | None:
+        return None
+
+    def chosen(self) -> int:
+        return 0
+
+    def first_kept(self) -> int:
+        return 0
+
+    def replaced(self) -> bool:
+        return False
