@@ -156,10 +156,8 @@ class Executing(Timing):
         if self._term is None:
             self._term = self._new_term()
         if self._key is None:
-            self._key, self._term = (
-                f"n{group.proposals.unique()} {self._term.kept}".encode(),
-                self._term._replace(kept=0),
-            )
+            self._key = f"n{group.proposals.unique()} {self._term.kept}".encode()
+            self._term = Term(0, self._term.expiry)
         record = keyed_value(self._key, *self._term, self._machine, self._value, self._since).encode()
         group.proposals.submit_record(self, record, max(self._until - group.engine.now(), 0) / 1e9, self._machine)
 

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
 from typing import Any, Final
+
+import msgspec
 
 from paxos.machine.statemachine import StateMachine
 from paxos.system.records import SessionId
@@ -65,8 +66,8 @@ class Verdict(enum.IntEnum):
     """The value with a key needs a later version of the rules. Nothing was applied."""
 
 
-@dataclass(frozen=True, slots=True)
-class Answer:
+# Each value with a key makes an Answer and a Given. A struct is made ten times faster than a frozen dataclass.
+class Answer(msgspec.Struct, frozen=True):
     """What the caller that proposed a record gets as the result."""
 
     verdict: Verdict
@@ -89,8 +90,7 @@ NOT_KEPT: Final = Answer(
 )
 
 
-@dataclass(slots=True)
-class Given:
+class Given(msgspec.Struct):
     """A value from a record, which a state machine must apply next.
 
     Later records with the same token or key in the same instance get the same answer.

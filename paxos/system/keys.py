@@ -12,7 +12,6 @@ import hashlib
 import heapq
 import struct
 from collections.abc import Callable
-from dataclasses import dataclass
 from typing import Final
 
 import msgspec
@@ -64,8 +63,7 @@ def _encoded(result: object) -> bytes | Verdict:
     return Verdict.NOT_KEPT
 
 
-@dataclass(slots=True)
-class _Key:
+class _Key(msgspec.Struct, gc=False):  # the garbage collector need not visit a million keys
     value: bytes  # the checksum of the value
     until: int
     outcome: bytes | Verdict | Given = Verdict.NOT_KEPT
