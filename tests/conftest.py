@@ -27,7 +27,7 @@ from process_cluster import Cluster, MakeCluster
 if TYPE_CHECKING:
     from engines import Engines, MakeEngines
 
-LARGE = 150 << 20  # bytes; the tests alone, without what they do, take 120 MiB
+LARGE = 300 << 20  # bytes; the tests alone, without what they do, take 180 MiB
 ENDING = 20.0  # seconds for the threads and processes of a test to end after it
 SMALL_LOGS = Path(__file__).resolve().parent / "support" / "small_logs"
 

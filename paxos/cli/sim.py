@@ -336,6 +336,8 @@ def command(**given: Any) -> None:
     options = SimOptions(**given)
     if len(options.seeds) != 1 and (options.keep is not None or options.trace is not None):
         raise click.UsageError("--keep and --trace are for one seed: --seeds 17")
+    if options.trace is not None and not options.trace.parent.is_dir():
+        raise click.UsageError(f"--trace {options.trace}: there is no folder {options.trace.parent}")
     if options.ray_address is not None and not options.ray:
         raise click.UsageError("--ray-address goes with --ray")
     if not simulate(options):

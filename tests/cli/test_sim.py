@@ -110,7 +110,7 @@ def test_a_violation_is_reported_with_faults_and_a_command_to_repeat_it(
         (["--seeds", "1", "--minutes", "0.01", "--keep", "999"], "--keep 999: seed 1 has"),
         (["--nodes", "4000"], "'4000' is not one of"),
         (["--ray-address", "auto"], "--ray-address goes with --ray"),
-        (["--seeds", "1", "--trace", "no/such/folder/t.json"], "no/such/folder/t.json"),
+        (["--seeds", "1", "--trace", "no/such/folder/t.json"], "no/such/folder/t.json: there is no folder"),
     ],
 )
 def test_wrong_options_of_sim_are_refused_in_one_line(

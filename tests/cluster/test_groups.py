@@ -278,6 +278,7 @@ def test_the_log_is_deleted_when_all_groups_have_checkpoints(tmp_path: Path) -> 
 
         while not all(node.group("a").status().first_kept for node in c.nodes.values()):
             await write()
+            await c.checkpoints_made()
         await c.stop()
         await c.start()
         await until(lambda: all(len(node.groups()) == 2 for node in c.nodes.values()), "the nodes know the groups")

@@ -148,6 +148,7 @@ def test_a_likely_seed_changes_only_the_order(likely: str, order: list[int], mon
     assert played == order
 
 
+@pytest.mark.mutants
 def test_without_the_bug_the_hunters_find_nothing(tmp_path: Path) -> None:
     """Hunts in an unchanged copy of the package. This shows that a hunt finds the bug, and not an effect of copying."""
     same = Mutant("same", "none", "tasks/completion.py", "FOREVER = 10**17", "FOREVER = 10**17 ", 6)

@@ -166,6 +166,12 @@ class Cluster:
         """Writes until all these nodes have deleted log."""
         while not all(self.nodes[id_].status().first_kept for id_ in ids or self.nodes):
             await self.write(500)
+            await self.checkpoints_made(*ids)
+
+    async def checkpoints_made(self, *ids: int) -> None:
+        """Waits while these nodes make checkpoints. A mirror has a low priority, so more writes would only hold it up."""
+        groups = [group for id_ in ids or self.nodes for group in self.nodes[id_]._runtime.groups.snapshot().values()]
+        await until(lambda: not any(group.checkpoints.under_way for group in groups), "the checkpoints are made")
 
     async def level(self, what: str = "all nodes have caught up and have a vote") -> None:
         def there() -> bool:
