@@ -196,8 +196,11 @@ def test_the_format_rises_only_when_all_members_know_it(monkeypatch: pytest.Monk
     async def story(world: SimCluster) -> None:
         await world.sleep(1)
         await install(world, old + 1, 1, 2, 3)
-        world.node(1)._runtime.cluster.versions._ask()
+        await world.settle()
+        versions = world.node(1)._runtime.cluster.versions
+        versions._ask()
         await world.sleep(1)
+        assert [versions._reports[node].format for node in (2, 3)] == [old + 1] * 2
         await install(world, old, 3)  # its earlier answer must not count
         with pytest.raises(paxos.VersionRefused, match=r"nodes \[3\] are down, or run an older release"):
             await world.node(1).upgrade()
