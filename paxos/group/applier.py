@@ -11,9 +11,8 @@ from paxos.alarm import Alarms, ends_process
 from paxos.checkpoints.manifest import Manifest
 from paxos.engine._node_engine import GroupEngine
 from paxos.engine._receiver import Receiver
-from paxos.engine.events import Event
+from paxos.engine.events import UNKNOWN, Event, Settled
 from paxos.errors import ConfigError, UnknownVersion
-from paxos.group.events import UNKNOWN, Settled
 from paxos.group.proposals import Proposals
 from paxos.group.state import GroupState
 from paxos.machine.statemachine import StateMachine

@@ -22,9 +22,8 @@ from typing import Any, Final, Protocol, TypeVar
 
 from paxos.alarm import Alarms
 from paxos.engine._node_engine import GroupEngine
-from paxos.engine.events import Chosen, ChunkFailed, Event
+from paxos.engine.events import Chosen, ChunkFailed, Event, Settled
 from paxos.group.applier import Applier
-from paxos.group.events import Settled
 from paxos.group.proposals import Proposals
 from paxos.group.state import GroupState
 from paxos.system.answers import Runs

@@ -11,8 +11,8 @@ from paxos.config import Options
 from paxos.engine._meter import Meter
 from paxos.engine._node_engine import GroupEngine
 from paxos.engine._receiver import Callers, plain_size
-from paxos.errors import OutcomeUnknown, PaxosError, ValueTooLarge
-from paxos.group.events import SETTLED, UNKNOWN
+from paxos.engine.events import UNKNOWN
+from paxos.errors import DiskFull, NotAvailable, OutcomeUnknown, Overloaded, PaxosError, ValueTooLarge
 from paxos.group.large_values import Budget, InOrder, LargeValues
 from paxos.group.state import GroupState
 from paxos.machine.statemachine import RESERVED, StateMachine, refuse_invalid, validates
@@ -23,6 +23,16 @@ from paxos.tasks.runner import Future
 
 __all__ = ["LATE", "Proposals"]
 
+#: The errors of proposals that have ended without results, by the code in their event.
+SETTLED: Final[dict[int, tuple[type[PaxosError], str]]] = {
+    1: (NotAvailable, "no master could be reached in time; the proposal was not executed"),
+    2: (Overloaded, "the master's queue is full; the proposal was not executed"),
+    4: (DiskFull, "the disks of too many nodes are full; the proposal was not executed"),
+    UNKNOWN: (
+        OutcomeUnknown,
+        "the time limit passed or the master changed while the proposal was under way; it may have been chosen",
+    ),
+}
 #: If the engine has not ended a proposal this many ns after its deadline, the group ends it.
 LATE: Final = 10**9
 

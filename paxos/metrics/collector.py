@@ -11,13 +11,13 @@ from prometheus_client.utils import floatToGoString
 
 from paxos.alarm import Kind
 from paxos.errors import ConfigError, DiskFull, NodeClosed, NotAvailable, OutcomeUnknown, Overloaded, StateMachineFailed
-from paxos.group.group import Group
 from paxos.metrics.catalog import OF_GROUP, OF_NODE, type_of
-from paxos.metrics.health import MAX_LAG, Health
-from paxos.node.runtime import RUNTIMES, NodeRuntime
+from paxos.metrics.health import MAX_LAG, health_in
+from paxos.node.runtime import RUNTIMES
+from paxos.node.snapshot import GroupSnapshot, NodeSnapshot, take_snapshot
 
 if TYPE_CHECKING:
-    from paxos.engine._meter import _Histogram
+    from paxos.engine._meter import Meter, _Histogram
 
 __all__ = ["Collector"]
 
@@ -50,15 +50,13 @@ class Collector:
                 f"Collector{nodes!r}: give a Node or a SyncNode that this process has opened. Groups, clients and "
                 "simulated nodes have no metrics of their own"
             )
-        if len(set(ids := [runtime.first.node_id for runtime in runtimes])) != len(nodes):
+        if len(set(ids := [runtime.engine.node_id for runtime in runtimes])) != len(nodes):
             raise ConfigError(f"Collector(): the node ids {ids} must differ. Use one registry for each cluster")
         if not isinstance(max_groups, int) or max_groups < 0:
             raise ConfigError(f"Collector(max_groups={max_groups!r}): give a whole number from 0 on")
-        self._nodes = nodes
+        self._nodes = list(zip(nodes, ids, [runtime.groups.measure() for runtime in runtimes], strict=True))
         self._max_groups = max_groups
         self._begun = time.time()
-        for runtime in runtimes:
-            runtime.groups.measure()
 
     def collect(self) -> Iterator[Metric]:
         """Yields the present metrics. The registry calls this method on any thread. It does not wait for the nodes."""
@@ -66,16 +64,17 @@ class Collector:
             name: Metric(f"paxos_{name.removesuffix('_total')}", text, type_of(name))
             for name, text in (OF_NODE | OF_GROUP).items()
         }
-        for node in self._nodes:
+        for node, node_id, meter in self._nodes:
             if (runtime := RUNTIMES.get(node)) is None:  # this process is a forked child
                 continue
-            samples = _Samples(families, node_id=str(runtime.first.node_id))
-            health = Health.of(node)
+            samples = _Samples(families, node_id=str(node_id))
+            snapshot = take_snapshot(runtime)
+            health = health_in(snapshot, runtime)
             samples.add(healthy=health.healthy, ready=health.ready)
-            if not runtime.first.closed:
+            if snapshot is not None:
                 samples.add(start_time_seconds=self._begun)
-                _add_node(samples, runtime)
-                _add_groups(samples, runtime.groups.snapshot(), self._max_groups)
+                _add_node(samples, snapshot, meter)
+                _add_groups(samples, snapshot.groups, self._max_groups)
         yield from (family for family in families.values() if family.samples)
 
 
@@ -102,12 +101,12 @@ class _Samples:
         add(f"paxos_{name}_sum", self._labels, seconds)
 
 
-def _add_node(samples: _Samples, runtime: NodeRuntime) -> None:
-    status, meter = runtime.status(runtime.first), runtime.groups.measure()
+def _add_node(samples: _Samples, snapshot: NodeSnapshot, meter: Meter) -> None:
+    status = snapshot.status
     samples.add(
         applied_values_total=meter.values,
         log_written_bytes_total=status.log_bytes,
-        log_size_bytes=runtime.engine.log_used(),
+        log_size_bytes=snapshot.log_size,
         disk_full=status.disk_full,
         scrubbed_bytes_total=status.scrubbed_bytes,
         network_sent_bytes_total=status.bytes_sent,
@@ -126,32 +125,25 @@ def _add_node(samples: _Samples, runtime: NodeRuntime) -> None:
         samples.where(reason=reason).add(refused_frames_total=count)
     for peer, up in status.peers.items():
         samples.where(peer=str(peer)).add(peer_connected=up)
-    histograms = (*runtime.engine.histograms(), *meter.histograms())
+    histograms = (*snapshot.histograms, *meter.histograms())
     for name, histogram in zip(("log_write", "round_trip", "apply", "proposal"), histograms, strict=True):
         samples.histogram(f"{name}_duration_seconds", histogram)
 
 
-def _add_groups(samples: _Samples, groups: dict[int, Group], most: int) -> None:
+def _add_groups(samples: _Samples, groups: dict[int, GroupSnapshot], most: int) -> None:
     """Adds figures over all groups, and the series of a few. Series for thousands of groups would overload Prometheus."""
     states: dict[str, list[int]] = {state: [] for state in _STATES}
-    pending = pending_bytes = led = max_lag = 0
     for id_, group in groups.items():
-        chosen, count, size = group.engine.backlog()
-        lag = chosen - (group.applied + 1)
-        max_lag = max(max_lag, lag)
-        pending += count
-        pending_bytes += size
-        led += group.mastership.master_id == group.node_id
-        states[_state(group, lag)].append(id_)
+        states[_state(group)].append(id_)
     oldest = set(sorted(groups)[: 1 + most])
     troubled = [id_ for state in _STATES if state != "ok" for id_ in states[state] if id_ not in oldest]
     shown = sorted([*oldest, *troubled[:most]])
     samples.add(
-        pending_proposals=pending,
-        pending_bytes=pending_bytes,
-        led_groups=led,
+        pending_proposals=sum(group.pending for group in groups.values()),
+        pending_bytes=sum(group.pending_bytes for group in groups.values()),
+        led_groups=sum(group.leads for group in groups.values()),
         omitted_groups=len(groups) - len(shown),
-        max_lag_instances=max_lag,
+        max_lag_instances=max(group.lag for group in groups.values()),
     )
     for state, ids in states.items():
         samples.where(state=state).add(groups=len(ids))
@@ -159,20 +151,19 @@ def _add_groups(samples: _Samples, groups: dict[int, Group], most: int) -> None:
         _add_group(samples.where(group=groups[id_].name), groups[id_])
 
 
-def _state(group: Group, lag: int) -> str:
-    if group.error is not None:
+def _state(group: GroupSnapshot) -> str:
+    if group.failed:
         return "failed"
-    if not group.mastership.settled and group.state.outside is None:  # a group that has moved away needs no master here
+    if not group.has_master and not group.outside:  # a group that has moved away needs no master here
         return "no_master"
-    if lag > MAX_LAG or group.state.needs_checkpoint:
+    if group.lag > MAX_LAG or group.needs_checkpoint:
         return "behind"
-    return "ok" if group.checkpoints.failures.last is None else "checkpoint_failed"
+    return "checkpoint_failed" if group.checkpoint_failed else "ok"
 
 
-def _add_group(samples: _Samples, group: Group) -> None:
-    applied = group.applied + 1
+def _add_group(samples: _Samples, group: GroupSnapshot) -> None:
     try:
-        status = group.engine.status()
+        status = group.engine_status()
     except NodeClosed:
         return  # another thread has just dropped the group
     for role in _ROLES:
@@ -183,12 +174,12 @@ def _add_group(samples: _Samples, group: Group) -> None:
         mastership=status.mastership[1],
         votes=status.votes,
         chosen_instances=status.chosen,
-        applied_instances=applied,
-        lag_instances=max(status.heard_chosen - applied, 0),
-        failed=group.error is not None,
-        reads_total=group.reads.answered,
-        checkpoint_instances=group.checkpoints.newest,
-        checkpoint_size_bytes=group.checkpoints.size,
-        checkpoint_failed=group.checkpoints.failures.last is not None,
-        installed_checkpoints_total=group.checkpoints.installed,
+        applied_instances=group.applied,
+        lag_instances=group.lag,
+        failed=group.failed,
+        reads_total=group.reads,
+        checkpoint_instances=group.checkpoint,
+        checkpoint_size_bytes=group.checkpoint_size,
+        checkpoint_failed=group.checkpoint_failed,
+        installed_checkpoints_total=group.installed,
     )

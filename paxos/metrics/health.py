@@ -8,11 +8,10 @@ from typing import Final
 from weakref import WeakKeyDictionary
 
 from paxos.errors import NodeClosed
-from paxos.group.group import Group
-from paxos.node.groups import Groups
 from paxos.node.runtime import RUNTIMES, NodeRuntime
+from paxos.node.snapshot import GroupSnapshot, NodeSnapshot, take_snapshot
 
-__all__ = ["MAX_LAG", "Health"]
+__all__ = ["MAX_LAG", "Health", "health_in"]
 
 #: A group counts as caught up while at most this number of chosen instances is not applied.
 MAX_LAG: Final = 1000
@@ -37,36 +36,42 @@ class Health:
         """Checks a ``Node`` or a ``SyncNode``. Sends no message, and never waits. May be called on any thread."""
         if (runtime := RUNTIMES.get(node)) is None:
             return cls(False, False, "the node runs in the parent of this process")
-        group = runtime.first
-        if group.closed:
-            return cls(False, False, "the node was closed")
-        native, python = group.engine.node.stuck()
-        if native:
-            return cls(False, False, "the native thread has stood still for longer than stuck_limit: check the disk")
-        if python:
-            return cls(False, False, "the event loop or apply() has been blocked for longer than stuck_limit")
-        reason = _why_not_ready(group)
-        if not reason and runtime.cluster.kinds:
-            reason = _starts.setdefault(runtime, _Start(group)).why_not_over(runtime.groups)
-        return cls(True, not reason, reason)
+        return health_in(take_snapshot(runtime, named=not _starts.setdefault(runtime, _Start()).over), runtime)
+
+
+def health_in(snapshot: NodeSnapshot | None, runtime: NodeRuntime) -> Health:
+    """Judges a snapshot. ``runtime`` only identifies the node, because a node waits for its named groups only once."""
+    if snapshot is None:
+        return Health(False, False, "the node was closed")
+    native, python = snapshot.stuck
+    if native:
+        return Health(False, False, "the native thread has stood still for longer than stuck_limit: check the disk")
+    if python:
+        return Health(False, False, "the event loop or apply() has been blocked for longer than stuck_limit")
+    reason = _why_not_ready(snapshot.groups[0])
+    if not reason and snapshot.has_kinds:
+        reason = _starts.setdefault(runtime, _Start()).why_not_over(snapshot)
+    return Health(True, not reason, reason)
 
 
 class _Start:
     """Waits once for the groups of a node. They get their masters and votes seconds after the first group."""
 
-    def __init__(self, first: Group) -> None:
-        self._chosen, _, _ = first.engine.backlog()  # these instances may make groups
+    def __init__(self) -> None:
+        self._chosen: int | None = None  # the instances below this one may make groups
         self._done: set[int] = set()
-        self._progress_at = time.monotonic()
-        self._over = False
+        self._progress_at = 0.0
+        self.over = False
 
-    def why_not_over(self, groups: Groups) -> str:
-        if self._over:
+    def why_not_over(self, snapshot: NodeSnapshot) -> str:
+        if self.over:
             return ""
-        if groups.first.applied + 1 < self._chosen or groups.starting:
+        if self._chosen is None:
+            self._chosen, self._progress_at = snapshot.groups[0].heard_chosen, time.monotonic()
+        if snapshot.groups[0].applied < self._chosen or snapshot.groups_starting:
             return "this node is catching up with the list of groups"
         waiting = 0
-        for id_, group in groups.snapshot().items():
+        for id_, group in snapshot.groups.items():
             if id_ in self._done:
                 continue
             if _is_awaited(group):
@@ -76,40 +81,39 @@ class _Start:
                 self._progress_at = time.monotonic()
         if waiting and time.monotonic() - self._progress_at < PATIENCE:
             return f"this node has started, and is not ready in {waiting} of its groups yet"
-        self._over = True
+        self.over = True
         return ""
 
 
 _starts: WeakKeyDictionary[NodeRuntime, _Start] = WeakKeyDictionary()
 
 
-def _is_awaited(group: Group) -> bool:
-    if group.error is not None or group.state.outside is not None:
+def _is_awaited(group: GroupSnapshot) -> bool:
+    if group.failed or group.outside:
         return False
     try:
-        return not group.mastership.settled or bool(_why_not_ready(group))
+        return not group.has_master or bool(_why_not_ready(group))
     except NodeClosed:
         return False  # another thread has just dropped the group
 
 
-def _why_not_ready(group: Group) -> str:
-    status = group.engine.status()
-    if group.error is not None:
+def _why_not_ready(group: GroupSnapshot) -> str:
+    status = group.engine_status()
+    if group.failed:
         return "this node has stopped applying values: see the alarm in its log"
     if status.disk_full:
         return "the disk is full"
     if not status.formed:
         return "this node has not formed or joined a cluster yet"
-    if group.state.outside is not None:
+    if group.outside:
         return "this node is not a member of the cluster"
     if not status.master_id or not status.established:
         down = sorted(peer for peer, up in status.peers.items() if not up)
         return "this node knows no master" + (f", and has no connection to the nodes {down}" if down else "")
-    lag = status.heard_chosen - (group.applied + 1)
-    if lag > MAX_LAG or group.state.needs_checkpoint:
-        return f"this node is catching up: it is {lag} instances behind"
+    if group.lag > MAX_LAG or group.needs_checkpoint:
+        return f"this node is catching up: it is {group.lag} instances behind"
     # A rolling restart stops the next node as soon as this one is ready. The majority then needs the vote of this node.
-    own = group.members.now.get(group.node_id)
+    own = group.members.get(status.node_id)
     if not status.votes and (own is None or own.role != "follower"):
         return "this node has no vote yet"
     return ""

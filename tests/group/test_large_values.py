@@ -17,8 +17,7 @@ from hypothesis import strategies as st
 
 import paxos
 from nodes import DEADLINE, Journal, cluster
-from paxos.engine.events import Chosen, ChunkFailed
-from paxos.group.events import UNKNOWN
+from paxos.engine.events import UNKNOWN, Chosen, ChunkFailed
 from paxos.group.group import Group
 from paxos.group.large_values import Budget, LargeValues
 from paxos.system.answers import Answer, Verdict

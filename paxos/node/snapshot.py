@@ -1,0 +1,79 @@
+"""A copy of the figures of a running node, for its metrics and its health checks. Any thread may take a snapshot.
+
+The node does not pause for a snapshot. So two figures may be from slightly different moments.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
+
+from paxos.engine.engine_status import EngineStatus
+from paxos.group.group import Group
+from paxos.node.runtime import NodeRuntime
+from paxos.status import NodeStatus
+
+if TYPE_CHECKING:
+    from paxos.engine._meter import _Histogram
+
+__all__ = ["GroupSnapshot", "NodeSnapshot", "take_snapshot"]
+
+
+class GroupSnapshot:
+    """The figures of a group that are cheap enough to copy them for many thousand groups."""
+
+    def __init__(self, group: Group) -> None:
+        self.name = group.name
+        #: The number of applied instances.
+        self.applied = group.applied + 1
+        self.heard_chosen, self.pending, self.pending_bytes = group.engine.backlog()
+        self.lag = max(self.heard_chosen - self.applied, 0)
+        self.leads = group.mastership.master_id == group.node_id
+        self.has_master = group.mastership.settled
+        self.failed = group.error is not None
+        self.outside = group.state.outside is not None
+        self.needs_checkpoint = group.state.needs_checkpoint
+        self.members = group.members.now
+        self.reads = group.reads.answered
+        self.checkpoint, self.checkpoint_size = group.checkpoints.newest, group.checkpoints.size
+        self.checkpoint_failed = group.checkpoints.failures.last is not None
+        self.installed = group.checkpoints.installed
+        #: Reads the remaining figures, which cost more. Raises NodeClosed if the group was dropped meanwhile.
+        self.engine_status: Callable[[], EngineStatus] = group.engine.status
+
+
+@dataclass(frozen=True, slots=True)
+class NodeSnapshot:
+    """The figures of a node and of its groups."""
+
+    status: NodeStatus
+    #: Whether the native thread, and whether the applying thread, has stood still for ``stuck_limit``.
+    stuck: tuple[bool, bool]
+    log_size: int
+    #: The times of log writes, and the times from an ACCEPT until its instance is chosen.
+    histograms: tuple[_Histogram, _Histogram]
+    #: Whether this node has kinds of groups, and so may have named groups.
+    has_kinds: bool
+    #: Whether groups of the table wait for their start.
+    groups_starting: bool
+    #: By id. The first group has id 0.
+    groups: dict[int, GroupSnapshot]
+
+
+def take_snapshot(runtime: NodeRuntime, *, named: bool = True) -> NodeSnapshot | None:
+    """Returns the present figures, or None if the node is closed. Without ``named``, copies only the first group."""
+    if runtime.first.closed:
+        return None
+    # Read in this order: a group that is missing in the copy is then still starting, or is newer than `applied`.
+    first, starting = GroupSnapshot(runtime.first), runtime.groups.starting
+    others = {id_: GroupSnapshot(group) for id_, group in runtime.groups.snapshot().items() if id_} if named else {}
+    return NodeSnapshot(
+        status=runtime.status(runtime.first),
+        stuck=runtime.engine.stuck(),
+        log_size=runtime.engine.log_used(),
+        histograms=runtime.engine.histograms(),
+        has_kinds=bool(runtime.cluster.kinds),
+        groups_starting=starting,
+        groups={0: first} | others,
+    )
