@@ -422,7 +422,7 @@ def test_a_group_that_failed_everywhere_does_not_stop_the_others(small: Cluster,
         assert wait(small, lambda done, replica=replica: replica.read(done, b"k", group=group))[1] == b"new"
         assert wait(small, lambda done, replica=replica: replica.read(done, b"poison", group=group))[1] == b"1"
         wait(small, replica.side(group).checkpoint)
-        assert not any("unapplied" in name for name in replica.handle.files().names())  # type: ignore[union-attr]
+        assert not any("unapplied" in name for name in replica.handle.group(0).files().names())  # type: ignore[union-attr]
 
 
 def test_nodes_that_gave_up_their_log_do_not_agree_to_skip_a_value(small: Cluster) -> None:

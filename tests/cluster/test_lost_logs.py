@@ -317,7 +317,7 @@ def test_a_log_that_is_set_aside_leaves_the_newest_members_behind() -> None:
             change(cluster, ChangeKind.REMOVE, 1)
             cluster.run(2)
             if master_of(cluster) is three:  # the Python side of the master must run, because it adds the members
-                three.handle.transfer(2)  # type: ignore[union-attr]
+                three.handle.group(0).transfer(2)  # type: ignore[union-attr]
             assert cluster.run_until(lambda: cluster.master() is cluster.replicas[1], 20)
             cluster.world.pause_python(three.index, True)
             change(cluster, ChangeKind.ADD, 4, 5)

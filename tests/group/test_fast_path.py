@@ -149,9 +149,7 @@ def test_another_thread_may_propose_during_the_search_for_late_proposals(make_en
 
 @pytest.mark.parametrize("id_", [0, 1])
 @pytest.mark.parametrize(("machine", "left"), [(0, 0), (SKIPS, 2)])
-def test_a_group_applies_nothing_ahead_of_a_skip(
-    make_engines: MakeEngines, machine: int, left: int, id_: int
-) -> None:
+def test_a_group_applies_nothing_ahead_of_a_skip(make_engines: MakeEngines, machine: int, left: int, id_: int) -> None:
     if id_:
         s = Sides(make_engines)
         c, side = s.engines, s.groups[id_]
