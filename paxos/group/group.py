@@ -267,7 +267,6 @@ class Group:
     def _do_due_work(self) -> None:
         """Does the work that belongs to no single event."""
         self.guard(self.members.refresh)
-        self.guard(self.skip_vote.turn)
         self.reads.answer()
         self._end_late()
 
@@ -339,6 +338,5 @@ class Group:
         self.reads.end()
         self.mastership.end()
         self.members.close()
-        self.skip_vote.close()
         self.tasks.close(self.state.gone)
         self.checkpoints.abandon()

@@ -23,23 +23,30 @@ from __future__ import annotations
 import enum
 import logging
 from collections.abc import Callable
-from dataclasses import dataclass, field
 from typing import Final
 
 from paxos.alarm import Alarms
 from paxos.checkpoints.manager import CheckpointManager
 from paxos.engine._node_engine import GroupEngine
-from paxos.errors import ConfigError, Diverged, NodeClosed, NotAvailable, PaxosError, Refused, UnknownVersion
+from paxos.errors import (
+    ConfigError,
+    Diverged,
+    NotAvailable,
+    OutcomeUnknown,
+    PaxosError,
+    Refused,
+    UnknownVersion,
+)
 from paxos.group.applier import Applier
 from paxos.group.proposals import Proposals
 from paxos.members.known import KnownMembers
 from paxos.system.answers import Runs
 from paxos.system.records import SKIPS, Skip
 from paxos.system.skip_list import UNDECIDED, ValueId, skipped_by
-from paxos.tasks.completion import Completion, complete, complete_with, nanoseconds
+from paxos.tasks.completion import Completion, nanoseconds
 from paxos.tasks.messages import AskSkip, SkipReply
 from paxos.tasks.peers import Peers
-from paxos.tasks.runner import Tasks
+from paxos.tasks.runner import Future, Tasks
 
 __all__ = ["Skipping"]
 
@@ -59,33 +66,6 @@ class Reply(enum.IntEnum):
     APPLIED = 2
     ELSEWHERE = 3
     """The node has not reached the value, or has failed at another one."""
-
-
-def _question(value: ValueId, agree: bool) -> AskSkip:
-    return AskSkip(agree, value.instance, value.place, int(value.checksum, 16))
-
-
-@dataclass(slots=True, eq=False)
-class _Attempt:
-    """A call of ``Node.skip``."""
-
-    completion: Completion
-    value: ValueId
-    deadline: int
-    agree: bool = False  # False in step 1, True in step 2
-    replies: dict[int, Reply] = field(default_factory=dict)
-
-    # The record is proposed with this object as its completion. A record of another node may decide earlier. So the
-    # caller gets its result from ``Skipping.learn``, and only errors from here.
-
-    def done(self) -> bool:
-        return self.completion.done()
-
-    def set_result(self, result: object, /) -> None:
-        """Does nothing."""
-
-    def set_exception(self, error: BaseException, /) -> None:
-        complete_with(self.completion, error)
 
 
 class Skipping:
@@ -116,89 +96,78 @@ class Skipping:
         self._checkpoints = checkpoints
         self._diverged = diverged
         self._node = applier.state.node_id
-        self._attempts: list[_Attempt] = []
-        self._new: list[tuple[Completion, ValueId, int]] = []
-        self._closed = False
+        # The calls whose record is proposed. The record of another node may decide first, so `learn` ends these calls.
+        self._proposed: dict[Future[None], ValueId] = {}
         peers.on(AskSkip, self._on_question)
-        peers.on(SkipReply, self._on_reply)
 
     def begin(self, completion: Completion, value: ValueId, timeout: float) -> None:
         """Begins to skip a value. ``completion`` gets its result after the cluster has decided. May be called on any
         thread."""
         self._engine.node.ensure_process()
-        self._new.append((completion, value, self._engine.now() + nanoseconds(timeout)))
-        self._engine.poke()
-        if self._closed:  # `close` may have ended all calls before this one was added
-            complete_with(completion, NodeClosed("the node has been closed"))
+        self._tasks.start(self._skip(value, self._engine.now() + nanoseconds(timeout)), completion)
 
-    def turn(self) -> None:
-        """Handles new requests."""
-        while self._new:
-            self._begin(*self._new.pop(0))
+    def _is_skipped(self, value: ValueId) -> bool:
+        return self._applier.machines.skips.decided(value) not in (None, UNDECIDED)
 
-    def _begin(self, completion: Completion, value: ValueId, deadline: int) -> None:
-        decided = self._applier.machines.skips.decided(value)
-        if decided not in (None, UNDECIDED):
-            complete(completion, None)
-            return
-        if value != self._applier.machines.failed:
-            failed = self._applier.machines.failed
+    async def _skip(self, value: ValueId, deadline: int) -> None:
+        failed = self._applier.machines.failed
+        if value != failed and not self._is_skipped(value):
             at = "at no value" if failed is None else f"at the value {' '.join(map(str, failed))}"
-            error = ConfigError(
+            raise ConfigError(
                 f"this node has not failed at the value {' '.join(map(str, value))} (instance, place, checksum), but "
                 f"{at}. Take the numbers from the alarm apply-failed, and ask the node that has raised it"
             )
-            complete_with(completion, error)
+        await self._win_majority(value, deadline, agree=False)
+        await self._win_majority(value, deadline, agree=True)
+        if self._is_skipped(value):
             return
-        attempt = _Attempt(completion, value, deadline)
-        self._attempts.append(attempt)
-        self._go_on(attempt)
+        decision: Future[None] = Future()
+        self._proposals.propose_skip(decision, Skip(*value).encode(), deadline)
+        self._proposed[decision] = value
+        try:
+            await decision.wait()
+        except PaxosError as closed:
+            raise OutcomeUnknown(f"{closed}; the cluster may still skip the value") from closed
+        finally:
+            del self._proposed[decision]
+        decision.result()
 
-    def _go_on(self, attempt: _Attempt) -> None:
-        """Does the next step of a request."""
-        if attempt not in self._attempts:
-            return
-        voters = self._members.present().voters
-        if self._node in voters:
-            attempt.replies[self._node] = self._reply(attempt.value, attempt.agree)
-        failed = [node for node in voters if attempt.replies.get(node) is Reply.FAILED]
-        applied = [node for node in voters if attempt.replies.get(node) is Reply.APPLIED]
-        if len(failed) * 2 > len(voters):
-            if attempt.agree:
-                try:
-                    self._proposals.propose_skip(attempt, Skip(*attempt.value).encode(), attempt.deadline)
-                except PaxosError as error:
-                    self._end(attempt, error)
+    async def _win_majority(self, value: ValueId, deadline: int, *, agree: bool) -> None:
+        """Asks the voters until a majority has failed at the value, or until the cluster has skipped the value."""
+        question = AskSkip(agree, value.instance, value.place, int(value.checksum, 16))
+        replies: dict[int, int] = {}
+        ask_at = 0
+        while not self._is_skipped(value):
+            voters = self._members.present().voters
+            if self._node in voters:
+                replies[self._node] = self._reply(value, agree)
+            failed = [node for node in voters if replies.get(node) == Reply.FAILED]
+            applied = [node for node in voters if replies.get(node) == Reply.APPLIED]
+            if len(failed) * 2 > len(voters):
                 return
-            attempt.agree, attempt.replies = True, {}
-            self._go_on(attempt)
-            return
-        if len(applied) * 2 >= len(voters):
-            self._end(attempt, Refused(
-                f"nodes {', '.join(map(str, sorted(applied)))} have applied this value, so it cannot be skipped. Restart "
-                "this node. If it fails again, let a node with a new id take its place: `paxos member replace`"
-            ))  # fmt: skip
-            return
-        if self._engine.now() >= attempt.deadline:
-            others = ", ".join(str(node) for node in sorted(voters) if node not in failed)
-            self._end(attempt, NotAvailable(
-                f"a value is skipped only if a majority of the voters has failed at it. This was not heard from nodes "
-                f"{others}. Start them, and try again"
-            ))  # fmt: skip
-            return
-        for node in voters:
-            if node != self._node and node not in failed:
-                self._peers.send(node, _question(attempt.value, attempt.agree))
-        self._tasks.background.later(AGAIN, lambda: self._go_on(attempt))
-
-    def _end(self, attempt: _Attempt, error: PaxosError) -> None:
-        self._attempts.remove(attempt)
-        complete_with(attempt.completion, error)
+            if len(applied) * 2 >= len(voters):
+                raise Refused(
+                    f"nodes {', '.join(map(str, sorted(applied)))} have applied this value, so it cannot be skipped. Restart "
+                    "this node. If it fails again, let a node with a new id take its place: `paxos member replace`"
+                )
+            others = [node for node in sorted(voters) if node not in failed]
+            if (now := self._engine.now()) >= deadline:
+                raise NotAvailable(
+                    f"a value is skipped only if a majority of the voters has failed at it. This was not heard from nodes "
+                    f"{', '.join(map(str, others))}. Start them, and try again"
+                )
+            if now < ask_at:  # all nodes have answered at once, but too few have failed
+                await self._tasks.sleep((ask_at - now) / 1e9)
+            ask_at = self._engine.now() + nanoseconds(AGAIN)
+            answers = await self._peers.ask(
+                [node for node in others if node != self._node], question, SkipReply, ask_at
+            )
+            replies |= {node: answer.reply for node, answer in answers.items()}
 
     def _reply(self, value: ValueId, agree: bool) -> Reply:
         """Returns what this node says about a value. With ``agree``, it agrees to skip the value if it has failed."""
         skips = self._applier.machines.skips
-        if skips.decided(value) not in (None, UNDECIDED):
+        if self._is_skipped(value):
             return Reply.FAILED
         # After a failure, a checkpoint beyond the value comes from another node. This node no longer has the log before it.
         there = max(self._applier.applied + 1, self._checkpoints.newest)
@@ -218,11 +187,6 @@ class Skipping:
         value = ValueId(question.instance, question.place, f"{question.checksum:08x}")
         self._peers.send(node, SkipReply(question, self._reply(value, question.agree)))
 
-    def _on_reply(self, node: int, answer: SkipReply) -> None:
-        for attempt in self._attempts:
-            if answer.question == _question(attempt.value, attempt.agree) and answer.reply in list(Reply):
-                attempt.replies[node] = Reply(answer.reply)
-
     def learn(self, instance: int, runs: Runs) -> None:
         """Handles the records of an instance that decide to skip a value.
 
@@ -238,7 +202,7 @@ class Skipping:
             except UnknownVersion as error:
                 self._diverged(instance, Diverged(str(error)))
                 return
-            if skips.decided(value) in (None, UNDECIDED):
+            if not self._is_skipped(value):
                 applied = value.instance <= self._applier.applied
                 skips.decide(value, instance, applied)
                 what = f"the cluster has skipped the value at place {value.place} of instance {value.instance}"
@@ -251,14 +215,6 @@ class Skipping:
                     )  # fmt: skip
                 else:
                     logger.info("%s", what)
-            for attempt in [each for each in self._attempts if each.value == value]:
-                self._attempts.remove(attempt)
-                complete(attempt.completion, None)
-
-    def close(self) -> None:
-        """Ends all requests with an error."""
-        self._closed = True
-        for attempt in list(self._attempts):
-            self._end(attempt, NodeClosed("the node has been closed"))
-        while self._new:
-            complete_with(self._new.pop(0)[0], NodeClosed("the node has been closed"))
+            for decision, proposed in self._proposed.items():
+                if proposed == value:
+                    decision.set_result(None)

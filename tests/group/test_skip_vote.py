@@ -17,12 +17,13 @@ import paxos
 from nodes import DEADLINE, Cluster, book, until
 from paxos.alarm import Alarm
 from paxos.group.proposals import Proposals
-from paxos.group.skip_vote import Reply, Skipping
+from paxos.group.skip_vote import AGAIN, Reply, Skipping
 from paxos.offline import Recovery, make_cluster
 from paxos.system.skip_list import SkipList, ValueId
 from paxos.tasks.messages import AskSkip, SkipReply, encode
 from paxos.tasks.peers import Peers
 from stub_engine import StubEngine
+from virtual_time import VirtualTime
 
 POISON = b"poison"
 
@@ -113,17 +114,17 @@ def run(path: Path, story: Any, count: int = 3) -> None:
 class Fake(StubEngine):
     """Stands for the group, the engine and the applier of node 1, whose state machine has failed."""
 
-    applied, now, newest, node_id = 5, lambda self: 0, 0, 1
+    applied, newest, node_id = 5, 0, 1
 
-    def __init__(self, value: ValueId) -> None:
-        self.failed, self.skips, self.machines, self.state, self.background = value, SkipList(), self, self, self
+    def __init__(self, value: ValueId, time: VirtualTime) -> None:
+        self.failed, self.skips, self.machines, self.state = value, SkipList(), self, self
+        self.now = lambda: time.now
         self.voters = (1, 2, 3, 4, 5)
         self.proposed = 0
 
     def present(self) -> Fake:
         return self
 
-    def poke(self) -> None: ...
     def allow_leading(self, may_lead: bool) -> None: ...
     def send(self, node: int, data: bytes) -> None: ...
 
@@ -135,19 +136,18 @@ def test_a_majority_of_the_replies_decides_about_a_value() -> None:
     """Rule 33, with all replies that four other voters can give in both steps."""
     value = ValueId(7, 0, "00000000")
     for replies in product((None, *Reply), repeat=4):
-        fake: Any = Fake(value)
+        time = VirtualTime()
+        fake: Any = Fake(value, time)
         peers = Peers(fake)
-        skipping = Skipping(fake, peers, fake, fake, fake, fake, fake, fake, fake)
-        calls: list[Any] = []
-        fake.later = lambda seconds, call: calls.append(call)  # noqa: B023
+        skipping = Skipping(fake, peers, time.tasks(), fake, fake, fake, fake, fake, fake)
         answer: Future[None] = Future()
         skipping.begin(answer, value, 1)
-        skipping.turn()
+        time.deliver()
         for agree in (0, 1):
             for node, reply in enumerate(replies, 2):
                 if reply is not None:
                     peers.receive(node, encode(SkipReply(AskSkip(bool(agree), *value[:2], 0), reply)))
-            calls.pop()()
+            time.advance(AGAIN)
             if answer.done() or fake.proposed:
                 break
         skipped = replies.count(Reply.FAILED) >= 2
