@@ -232,4 +232,4 @@ class AnyNode(AnyGroup):
         other: int = 0,
         address: str = "",
     ) -> None:
-        self._runtime.cluster.changes.wish(future, MembershipChange.checked(kind, node_id, other, address), timeout)
+        self._runtime.cluster.changes.request(future, MembershipChange.checked(kind, node_id, other, address), timeout)

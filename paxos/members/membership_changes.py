@@ -1,7 +1,7 @@
 """Handles requests to change the members of the cluster.
 
-A program may make a request at any node. The code calls such a request a wish. The node sends the request to the
-master. The Python side of the master then takes these steps:
+A program may make a request at any node. The node sends the request to the master. The Python side of the master then
+takes these steps:
 
 1. It checks the request against the present table, see :func:`paxos.members.membership.judge`.
 2. It gives the next table to the engine, which proposes the table.
@@ -14,10 +14,11 @@ passed. A master that steps down forgets all requests.
 from __future__ import annotations
 
 import dataclasses
+import itertools
 import logging
 import threading
-from collections.abc import Iterable, Mapping
-from dataclasses import dataclass
+from collections.abc import Mapping
+from dataclasses import dataclass, field
 from typing import Final, Protocol
 
 from paxos.alarm import text_of_peer
@@ -41,16 +42,16 @@ from paxos.members.membership import (
     judge,
 )
 from paxos.members.own_place import OwnPlace
-from paxos.tasks.completion import Completion, complete, complete_with
+from paxos.tasks.completion import Completion, nanoseconds
 from paxos.tasks.messages import ChangeDone, ChangeRefused, RequestChange
 from paxos.tasks.peers import Peers
-from paxos.tasks.runner import Tasks
+from paxos.tasks.runner import Signal, Task, Tasks
 
 __all__ = ["MembershipChanges"]
 
 logger = logging.getLogger("paxos")
 
-#: Seconds between two attempts to continue the unfinished requests.
+#: Seconds between two checks of the master's requests. The other groups do not report their progress.
 EVERY: Final = 0.05
 #: Seconds after which a node sends an unanswered request again, or gives the engine an unchosen change again.
 AGAIN: Final = 0.25
@@ -62,35 +63,24 @@ LONGEST: Final = 4_294_967  # maximum timeout of a request in seconds: a message
 
 
 @dataclass(slots=True)
-class _Wish:
+class _OwnRequest:
     """A request that was made at this node."""
 
     completion: Completion
     change: MembershipChange
-    deadline: int
     timeout: float
-    seen: bool = False  # true after this node has seen the node to be removed among the members
-    sent: tuple[Master, int] | None = None  # the master that last got the request, and the time when it was sent
-    # The new members in the master's answer. The caller gets them after this node has also learned of the change.
-    answer: Members | None = None
-
-    def shows(self, members: Members) -> bool:
-        """Returns whether ``members`` contains the change.
-
-        This is true if ``members`` is at least as new as the answer of the master, and does not contain a node that the
-        change removes.
-        """
-        gone = not self.change.removes or members.get(self.change.node_id) is None
-        return self.answer is not None and members.version >= self.answer.version and gone
+    deadline: int
+    answer: Members | MembershipRefused | None = None  # the first answer of a master
+    news: Signal = field(default_factory=Signal)  # notified after an answer, new members, or a new master
 
 
 @dataclass(slots=True)
-class _Kept:
+class _AcceptedRequest:
     """A request that this node must carry out, because it is the master."""
 
     change: MembershipChange
     deadline: int
-    seen: bool
+    seen: bool  # whether the node that is to leave has been among the members
 
 
 class OtherGroups(Protocol):
@@ -115,7 +105,7 @@ class OtherGroups(Protocol):
 class MembershipChanges:
     """The requests to change the ``members`` of the cluster.
 
-    ``wish`` may be called on any thread. Use all other methods on the applying thread only. ``addresses`` are the addresses
+    ``request`` may be called on any thread. Use all other methods on the applying thread only. ``addresses`` are the addresses
     in ``cluster=``, by node.
     """
 
@@ -138,43 +128,33 @@ class MembershipChanges:
         self._place = place
         self._groups = groups
         self._addresses = addresses
-        self.node_id = engine.node.node_id
-        self._number = engine.node.restart_count << 32
-        self._lock = threading.Lock()  # protects `_new` and `_closed`, which other threads use as well
-        self._new: list[_Wish] = []
-        self._closed = False
-        self._come = False  # whether there are new members, or the master has got a new request to keep
-        self._ticking = False
-        self._wishes: dict[int, _Wish] = {}
-        self._kept: dict[tuple[int, int], _Kept] = {}
-        self._master: Master | None = None
+        self._node_id = engine.node.node_id
+        # An answer to an earlier process of this node must not match a request of this process.
+        self._numbers = itertools.count((engine.node.restart_count << 32) + 1)
+        self._lock = threading.Lock()  # protects `_numbers` and `_own`, which other threads use as well
+        self._own: dict[int, _OwnRequest] = {}
+        self._accepted: dict[
+            tuple[int, int], _AcceptedRequest
+        ] = {}  # by the asking node, and its number for the request
+        self._carrying_out: Task | None = None
+        self._news = Signal()  # notified after an accepted request, new members, or a new master
         self._ordered: tuple[bytes, int] | None = None  # newest change given to the engine, and when
         self._handing = 0  # time when this node last asked the engine to hand over the mastership
-        members.after_each_read(self._members_read)
+        members.after_each_read(self._wake_tasks)
+        mastership.watch(lambda master: self._wake_tasks())
         peers.on(RequestChange, self._on_request)
-        peers.on(ChangeDone, self._answered)
-        peers.on(ChangeRefused, self._answered)
+        peers.on(ChangeDone, self._on_answer)
+        peers.on(ChangeRefused, self._on_answer)
 
-    def _members_read(self) -> None:
-        self._come = True
-
-    def turn(self) -> None:
-        """Handles new requests and new members."""
-        master = self._mastership.now
-        if not (self._new or self._come or master != self._master):
-            return
-        self._come = False
+    def _wake_tasks(self) -> None:
         with self._lock:
-            new, self._new = self._new, []
-        for wish in new:
-            self._number += 1
-            self._wishes[self._number] = wish
-        self._master = master
-        self._go_on()
+            for request in self._own.values():
+                request.news.notify()
+        self._news.notify()
 
     # -- requests made at this node
 
-    def wish(self, completion: Completion, change: MembershipChange, timeout: float) -> None:
+    def request(self, completion: Completion, change: MembershipChange, timeout: float) -> None:
         """Requests a change. ``completion`` receives the new members, or an error.
 
         ``timeout`` is in seconds. May be called on any thread. Raises an error if the request is refused at once.
@@ -184,80 +164,97 @@ class MembershipChanges:
                 f"node {change.node_id} cannot replace itself. If its machine has lost its disk, start the node with "
                 "its old id and an empty directory: that needs no change of the members"
             )
-        deadline = self._engine.now() + int(min(timeout, LONGEST) * SECOND)
+        request = _OwnRequest(completion, change, timeout, self._engine.now() + nanoseconds(min(timeout, LONGEST)))
+        if self._tasks.closed:
+            raise NodeClosed("the node has been closed")
+        if self._place.outside is not None:
+            raise NotAvailable(f"{self._place.outside}, so it is not a member: ask at another node")
         with self._lock:
-            if self._closed:
-                raise NodeClosed("the node has been closed")
-            if self._place.outside is not None:
-                raise NotAvailable(f"{self._place.outside}, so it is not a member: ask at another node")
-            if len(self._new) + len(self._wishes) >= MOST:
+            # The task of a cancelled request may have ended before its first step, and has then not removed the request.
+            self._own = {number: each for number, each in self._own.items() if not each.completion.done()}
+            if len(self._own) >= MOST:
                 raise Overloaded(f"{MOST} changes of the members are under way at this node, which is the limit")
-            self._new.append(_Wish(completion, change, deadline, timeout))
-        self._engine.poke()
+            number = next(self._numbers)
+            self._own[number] = request
+        self._tasks.start(self._change(number, request), completion)
 
-    def _go_on(self) -> None:
-        """Does the next step of every request."""
-        now = self._engine.now()
-        master = self._master
-        for number, wish in list(self._wishes.items()):
-            wish.seen = wish.seen or self._members.now.get(wish.change.goes) is not None
-            if wish.completion.done():
-                del self._wishes[number]
-            elif self._place.outside is not None:
-                self._end_outside(number, wish)
-            elif wish.answer is not None:
-                if now >= wish.deadline or wish.shows(self._members.now):
-                    del self._wishes[number]
-                    complete(wish.completion, wish.answer)
-            elif now >= wish.deadline:
-                del self._wishes[number]
-                complete_with(wish.completion, self._late(wish))
-            elif master is not None and master.node_id == self.node_id:
-                self._keep(self.node_id, number, wish.change, wish.deadline, wish.seen)
-            elif master is not None and (
-                wish.sent is None or wish.sent[0] != master or now - wish.sent[1] >= AGAIN * SECOND
-            ):
-                wish.sent = (master, now)
-                self._send(master.node_id, number, wish, now)
-        self._work(now)
-        if (self._wishes or self._kept) and not self._ticking:
-            self._ticking = True
-            self._tasks.background.later(EVERY, self._tick)
+    async def _change(self, number: int, request: _OwnRequest) -> Members:
+        change, place = request.change, self._place
+        try:
+            await self._ask_master(number, request)
+            answer = request.answer
+            if isinstance(answer, MembershipRefused):
+                raise answer
+            if answer is not None:
+                # The caller should find the change in `members()` of this node.
+                await request.news.until(lambda: self._knows(change, answer) or place.outside, request.deadline)
+                if self._knows(change, answer) or place.outside is None:
+                    return answer
+            if place.outside is not None:
+                return self._outcome_outside(change)
+            raise self._timeout_error(request)
+        except NodeClosed:
+            raise OutcomeUnknown(f"the node was closed; {change} may still happen") from None
+        finally:
+            with self._lock:
+                self._own.pop(number, None)
 
-    def _tick(self) -> None:
-        self._ticking = False
-        if not self._closed:
-            self._go_on()
+    async def _ask_master(self, number: int, request: _OwnRequest) -> None:
+        """Sends a request to each new master, and repeats it. Returns when the request has an answer, when its time limit
+        has passed, or when this node has left the cluster."""
+        change, seen = request.change, False
+        asked: Master | None = None
+        ask_at = 0
+        while request.answer is None and self._place.outside is None and (now := self._engine.now()) < request.deadline:
+            seen = seen or self._members.now.get(change.goes) is not None
+            master = self._mastership.now
+            if master != asked or now >= ask_at:
+                asked, ask_at = master, now + nanoseconds(AGAIN)
+                if self._leads():
+                    self._accept(self._node_id, number, change, request.deadline, seen)
+                elif master is not None:
+                    left = (request.deadline - now) // 1_000_000
+                    message = RequestChange(
+                        number, left, change.kind, seen, change.node_id, change.other, change.address
+                    )
+                    self._peers.send(master.node_id, message)
+            await request.news.wait(min(ask_at, request.deadline))
 
-    def _send(self, node: int, number: int, wish: _Wish, now: int) -> None:
-        change = wish.change
-        left = min((wish.deadline - now) // 1_000_000, 0xFFFFFFFF)
-        request = RequestChange(number, left, change.kind, wish.seen, change.node_id, change.other, change.address)
-        self._peers.send(node, request)
-
-    def _end_outside(self, number: int, wish: _Wish) -> None:
-        """Ends a request after this node has left the cluster, because no answer will come.
-
-        If the request was to remove this node, it has succeeded.
-        """
-        del self._wishes[number]
-        if self._place.removed and wish.change.removes and wish.change.node_id == self.node_id:
-            left = tuple(member for member in self._members.now.members if member.node_id != self.node_id)
-            complete(wish.completion, dataclasses.replace(self._members.now, members=left))
+    def _on_answer(self, node: int, answer: ChangeDone | ChangeRefused) -> None:
+        request = self._own.get(answer.number)
+        if request is None or request.answer is not None:
+            return
+        if isinstance(answer, ChangeRefused):
+            request.answer = MembershipRefused(text_of_peer(answer.reason))
         else:
-            complete_with(
-                wish.completion,
-                OutcomeUnknown(f"{self._place.outside}: ask another node for the outcome of {wish.change}"),
-            )
+            try:
+                request.answer = Table.decode(answer.table).members(answer.chosen)
+            except ValueError as error:
+                logger.warning("an answer to %s cannot be read: %s", request.change, error)
+        request.news.notify()
 
-    def _late(self, wish: _Wish) -> OutcomeUnknown:
-        where = "no master is known" if self._master is None else f"the master is node {self._master.node_id}"
+    def _knows(self, change: MembershipChange, answer: Members) -> bool:
+        """Returns whether the members at this node are as new as the master's answer, and lack a node that was removed."""
+        members = self._members.now
+        gone = not change.removes or members.get(change.node_id) is None
+        return members.version >= answer.version and gone
+
+    def _outcome_outside(self, change: MembershipChange) -> Members:
+        """This node has left the cluster, so no answer will come. Only a request to remove this node has succeeded."""
+        if self._place.removed and change.removes and change.node_id == self._node_id:
+            left = tuple(member for member in self._members.now.members if member.node_id != self._node_id)
+            return dataclasses.replace(self._members.now, members=left)
+        raise OutcomeUnknown(f"{self._place.outside}: ask another node for the outcome of {change}")
+
+    def _timeout_error(self, request: _OwnRequest) -> OutcomeUnknown:
+        change, master = request.change, self._mastership.now
+        where = "no master is known" if master is None else f"the master is node {master.node_id}"
         if self._members.now.pending:
             where += ", and a change is chosen but not in force yet"
-        if wish.change.removes and (names := self._groups.held(wish.change.node_id)):
+        if change.removes and (names := self._groups.held(change.node_id)):
             where += f", and the node still votes in {len(names)} groups, such as {', '.join(map(repr, names[:10]))}"
         return OutcomeUnknown(
-            f"{wish.change} was not finished within {wish.timeout:g} s, but may still happen ({where}). Check that a "
+            f"{change} was not finished within {request.timeout:g} s, but may still happen ({where}). Check that a "
             "majority of the voters is up, and look at the members before you ask again"
         )
 
@@ -266,35 +263,57 @@ class MembershipChanges:
     def remove_as_master(self, node: int) -> None:
         """Tries for a second to remove a node, as long as this node is the master.
 
-        Unlike a wish, this never goes to the next master. There it could remove a new member with the same id.
+        This request never goes to the next master. There it could remove a new member with the same id.
         """
         change = MembershipChange.checked(ChangeKind.REMOVE, node, 0, "")
-        self._keep(self.node_id, 0, change, self._engine.now() + SECOND, True)  # no wish has the number 0
-        self._come = True
-        self._engine.poke()
+        self._accept(
+            self._node_id, 0, change, self._engine.now() + SECOND, True
+        )  # no program's request has the number 0
 
-    def _keep(self, node: int, number: int, change: MembershipChange, deadline: int, seen: bool) -> None:
-        there = self._kept.get((node, number))
-        seen = seen or (there is not None and there.seen)
-        self._kept[node, number] = _Kept(change, deadline, seen)
+    def _on_request(self, node: int, request: RequestChange) -> None:
+        try:
+            change = MembershipChange.checked(ChangeKind(request.kind), request.node, request.other, request.address)
+        except ValueError as error:  # ConfigError is a ValueError, too
+            logger.warning(
+                "node %d asks for a change of the members that this node does not understand: %s", node, error
+            )
+            return
+        if len(self._accepted) < MOST or (node, request.number) in self._accepted:
+            self._accept(node, request.number, change, self._engine.now() + request.left * 1_000_000, request.seen)
 
-    def _work(self, now: int) -> None:
-        if not self._kept:
-            return
-        if self._master is None or self._master.node_id != self.node_id or self._place.outside is not None:
-            self._kept.clear()  # the nodes send their requests again, to the next master
-            return
+    def _accept(self, node: int, number: int, change: MembershipChange, deadline: int, seen: bool) -> None:
+        """Takes a new or repeated request of a node."""
+        earlier = self._accepted.get((node, number))
+        self._accepted[node, number] = _AcceptedRequest(
+            change, deadline, seen or (earlier is not None and earlier.seen)
+        )
+        self._news.notify()
+        if self._carrying_out is None or self._carrying_out.done():
+            self._carrying_out = self._tasks.start(self._carry_out_requests())
+
+    def _leads(self) -> bool:
+        master = self._mastership.now
+        return master is not None and master.node_id == self._node_id and self._place.outside is None
+
+    async def _carry_out_requests(self) -> None:
+        while self._accepted and self._leads():
+            self._check_requests(self._engine.now())
+            await self._news.wait(self._engine.now() + nanoseconds(EVERY))
+        self._accepted.clear()  # the nodes send their requests again, to the next master
+
+    def _check_requests(self, now: int) -> None:
+        """Answers the requests that are done or refused. Gives the first possible change to the engine."""
         chosen = self._engine.chosen()  # read this first, so that the table is never older
         data = self._engine.membership()
         table = Table.decode(data)
-        reached = {self.node_id, *(node for node, up in self._engine.node.peers().items() if up)}
+        reached = {self._node_id, *(node for node, up in self._engine.node.peers().items() if up)}
         busy = table.pending(chosen)
-        for (node, number), kept in list(self._kept.items()):
-            if now >= kept.deadline:
-                del self._kept[node, number]
+        for (node, number), request in list(self._accepted.items()):
+            if now >= request.deadline:
+                del self._accepted[node, number]
                 continue
-            kept.seen = kept.seen or table.find(kept.change.goes) is not None
-            change = kept.change
+            request.seen = request.seen or table.find(request.change.goes) is not None
+            change = request.change
             comes = change.kind is not ChangeKind.REMOVE and table.find(change.node_id) is None
             if comes and not self._groups.forgotten(change.node_id):
                 continue  # otherwise the groups would also let the new member go
@@ -306,12 +325,12 @@ class MembershipChanges:
                     continue
                 change = MembershipChange(ChangeKind.ADD, change.node_id, 0, change.address)
             try:
-                wanted = judge(table, change, ClusterView(self._addresses, reached, kept.seen))
+                wanted = judge(table, change, ClusterView(self._addresses, reached, request.seen))
             except MembershipRefused as error:
                 self._answer(node, ChangeRefused(number, str(error).encode()))
                 continue
             if wanted is None:
-                if kept.change.done(table):
+                if request.change.done(table):
                     self._answer(node, ChangeDone(number, chosen, data))
             elif change.kind is ChangeKind.REMOVE and self._groups.hold(change.node_id):
                 continue
@@ -324,7 +343,7 @@ class MembershipChanges:
 
         The repetition is necessary because the engine may ignore a change without a report.
         """
-        if change.removes and change.node_id == self.node_id:
+        if change.removes and change.node_id == self._node_id:
             if now - self._handing >= SECOND:
                 self._handing = now
                 logger.info("this node is the master and will be removed: it first hands over the mastership")
@@ -336,52 +355,8 @@ class MembershipChanges:
             self._engine.change_members(table)
 
     def _answer(self, node: int, answer: ChangeDone | ChangeRefused) -> None:
-        del self._kept[node, answer.number]
-        if node == self.node_id:
-            self._answered(node, answer)
+        del self._accepted[node, answer.number]
+        if node == self._node_id:
+            self._on_answer(node, answer)
         else:
             self._peers.send(node, answer)
-
-    def _answered(self, node: int, answer: ChangeDone | ChangeRefused) -> None:
-        wish = self._wishes.get(answer.number)
-        if wish is None or wish.answer is not None:
-            return
-        if isinstance(answer, ChangeDone):
-            try:
-                wish.answer = Table.decode(answer.table).members(answer.chosen)
-            except ValueError as error:
-                logger.warning("an answer to %s cannot be read: %s", wish.change, error)
-                return
-            if wish.shows(self._members.now):
-                complete(wish.completion, wish.answer)
-            else:
-                return  # `_go_on` completes the request after this node has learned of the change
-        else:
-            complete_with(wish.completion, MembershipRefused(text_of_peer(answer.reason)))
-        del self._wishes[answer.number]
-
-    # -- messages
-
-    def _on_request(self, node: int, request: RequestChange) -> None:
-        try:
-            change = MembershipChange.checked(ChangeKind(request.kind), request.node, request.other, request.address)
-        except ValueError as error:  # ConfigError is a ValueError, too
-            logger.warning(
-                "node %d asks for a change of the members that this node does not understand: %s", node, error
-            )
-            return
-        if len(self._kept) < MOST or (node, request.number) in self._kept:
-            self._keep(node, request.number, change, self._engine.now() + request.left * 1_000_000, request.seen)
-            self._come = True
-
-    # -- the end
-
-    def close(self) -> None:
-        """Ends all requests with the error OutcomeUnknown, because the node is closed."""
-        with self._lock:
-            self._closed = True
-            new, self._new = self._new, []
-        wishes: Iterable[_Wish] = [*self._wishes.values(), *new]
-        self._wishes, self._kept = {}, {}
-        for wish in wishes:
-            complete_with(wish.completion, OutcomeUnknown(f"the node was closed; {wish.change} may still happen"))

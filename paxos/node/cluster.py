@@ -80,7 +80,6 @@ class Cluster:
         """Call this after the first group has handled events."""
         self.versions.notice(first)
         self._groups.follow_table()
-        self.changes.turn()
         if self.versions.starting:
             self.versions.continue_start()
         if (self._reporting is None or self._reporting.done()) and self._must_report_kinds():
@@ -96,10 +95,6 @@ class Cluster:
         if self._table.rows or self._table.leaving:
             for node in self.steps.follow_cluster(active):
                 self.changes.remove_as_master(node)
-
-    def close(self) -> None:
-        """Ends all requests to change the members."""
-        self.changes.close()
 
     # -- the kinds of this node
 

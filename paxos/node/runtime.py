@@ -275,7 +275,6 @@ class NodeRuntime:
         self._ended = True
         for group in self.groups.snapshot().values():
             group.close()
-        self.cluster.close()
         self.tasks.close(node_closed)
 
     def abandon(self) -> None:

@@ -295,6 +295,6 @@ class Operator(Moves):
         )
         if master.group is not None:
             with suppress(PaxosError):
-                master.runtime.cluster.changes.wish(
+                master.runtime.cluster.changes.request(
                     Callback(lambda members: self.hits.update([kind.name.lower()])), change, ASKED_FOR
                 )

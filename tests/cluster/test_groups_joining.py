@@ -74,7 +74,7 @@ def test_a_former_master_does_not_remove_a_node_that_was_added_again(cluster: Cl
     assert former.handle is not None
     former.handle.group(0).transfer(4)
     assert cluster.run_until(cluster.replicas[3].groups.first.leads, 10)
-    changes.wish(Callback(), MembershipChange.checked(ChangeKind.ADD, old.id, 0, f"node{old.id}:7101"), 10)
+    changes.request(Callback(), MembershipChange.checked(ChangeKind.ADD, old.id, 0, f"node{old.id}:7101"), 10)
     assert cluster.run_until(lambda: old.id in members.now.ids, 10)
     cluster.run(0.1)  # the former master learns of it, too
     cluster.world.pause_python(former.index, False)

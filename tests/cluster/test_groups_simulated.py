@@ -71,7 +71,7 @@ def replace(cluster: Cluster, group: int, old: int, new: int) -> None:
     cluster.crash(fresh)
     assert fresh.start()
     change = MembershipChange.checked(ChangeKind.REPLACE, new, old, f"node{new}:7101")
-    wait(cluster, lambda done: master_of(cluster).runtime.cluster.changes.wish(done, change, 10))  # type: ignore[union-attr]
+    wait(cluster, lambda done: master_of(cluster).runtime.cluster.changes.request(done, change, 10))  # type: ignore[union-attr]
 
     def replaced() -> bool:
         newest = cluster.newest()
@@ -111,7 +111,7 @@ def test_the_first_group_gets_no_voter_that_is_leaving(cluster: Cluster) -> None
     master = master_of(cluster)
     changes = master.runtime.cluster.changes  # type: ignore[union-attr]
     gone = cluster.replicas[master.index - 1].id
-    changes.wish(Callback(), MembershipChange.checked(ChangeKind.REMOVE, gone, 0, ""), 10)
+    changes.request(Callback(), MembershipChange.checked(ChangeKind.REMOVE, gone, 0, ""), 10)
     assert cluster.run_until(lambda: gone in master.group.members.present().leaving, 10)
     assert master.runtime.cluster._leaving([(gone, ""), (master.id, "")]) == [gone]
     results: list[Any] = []
@@ -127,16 +127,16 @@ def test_a_node_that_was_removed_can_be_added_at_once(cluster: Cluster) -> None:
     """The groups must have forgotten that it leaves. Otherwise they removed it again."""
     group = make(cluster)
 
-    def wish(kind: ChangeKind, node: int) -> None:
+    def request_change(kind: ChangeKind, node: int) -> None:
         change = MembershipChange.checked(kind, node, 0, "" if kind is ChangeKind.REMOVE else f"node{node}:7101")
-        wait(cluster, lambda done: master_of(cluster).runtime.cluster.changes.wish(done, change, 10))  # type: ignore[union-attr]
+        wait(cluster, lambda done: master_of(cluster).runtime.cluster.changes.request(done, change, 10))  # type: ignore[union-attr]
 
     node = next(replica for replica in cluster.replicas if replica is not master_of(cluster))
-    wish(ChangeKind.REMOVE, node.id)
+    request_change(ChangeKind.REMOVE, node.id)
     cluster.crash(node)
     cluster.world.wipe(node.index)
     assert node.start()
-    wish(ChangeKind.ADD, node.id)
+    request_change(ChangeKind.ADD, node.id)
     cluster.run(10)
     members = master_of(cluster).group.members.now  # type: ignore[union-attr]
     assert node.id in members.voters
@@ -183,7 +183,7 @@ def test_a_new_member_votes_in_all_groups_with_any_timeouts() -> None:
     try:
         group = make(cluster)
         change = MembershipChange.checked(ChangeKind.ADD, 4, 0, "node4:7101")
-        wait(cluster, lambda done: master_of(cluster).runtime.cluster.changes.wish(done, change, 10))  # type: ignore[union-attr]
+        wait(cluster, lambda done: master_of(cluster).runtime.cluster.changes.request(done, change, 10))  # type: ignore[union-attr]
         assert cluster.run_until(lambda: cluster.rows()[group].voters == (1, 2, 3, 4), 20)
     finally:
         cluster.close()
@@ -248,7 +248,7 @@ def test_a_node_learns_that_a_group_has_moved_away() -> None:
         cluster.crash(gone)
         cluster.crash(cluster.replicas[4])
         change = MembershipChange.checked(ChangeKind.REMOVE, 1, 0, "")
-        master_of(cluster).runtime.cluster.changes.wish(Callback(), change, 5)  # type: ignore[union-attr]
+        master_of(cluster).runtime.cluster.changes.request(Callback(), change, 5)  # type: ignore[union-attr]
         assert cluster.run_until(lambda: cluster.rows()[group].voters == (2, 3, 4), 20)
         assert gone.start()
         assert cluster.run_until(lambda: gone.side(group) is not None, 10)
@@ -277,7 +277,7 @@ def test_a_group_that_has_moved_away_leaves_nothing_behind() -> None:
         gone = cluster.replicas[0]
         cluster.crash(cluster.replicas[4])
         change = MembershipChange.checked(ChangeKind.REMOVE, 1, 0, "")
-        master_of(cluster).runtime.cluster.changes.wish(Callback(), change, 5)  # type: ignore[union-attr]
+        master_of(cluster).runtime.cluster.changes.request(Callback(), change, 5)  # type: ignore[union-attr]
         assert cluster.run_until(lambda: gone.groups.table.rows[group].voters == (2, 3, 4), 20)
         wait(cluster, gone.group.checkpoint)  # type: ignore[union-attr]
         cluster.crash(gone)
@@ -558,8 +558,8 @@ def test_a_replacement_ends_when_the_new_node_is_removed_before_it_came(kind: Ch
         group, runtime = make(cluster), master_of(cluster).runtime
         groups = runtime.groups
         replacement = MembershipChange.checked(ChangeKind.REPLACE, 4, groups.first.node_id % 3 + 1, "node4:7101")
-        wait(cluster, lambda done: runtime.cluster.changes.wish(done, replacement, 10))
-        wait(cluster, lambda done: runtime.cluster.changes.wish(done, MembershipChange.checked(kind, 4, 0, ""), 10))
+        wait(cluster, lambda done: runtime.cluster.changes.request(done, replacement, 10))
+        wait(cluster, lambda done: runtime.cluster.changes.request(done, MembershipChange.checked(kind, 4, 0, ""), 10))
         assert cluster.run_until(lambda: not groups.table.leaving, 10)
         assert groups.first.members.now.ids == cluster.rows()[group].voters == (1, 2, 3)
 
@@ -587,7 +587,7 @@ def test_the_first_group_keeps_its_majority_if_a_voter_leaves_at_the_same_moment
             maker.runtime.cluster.create_group(Callback(), "one", "registers", (maker.id, goes.id), 2)
             cluster.run(delay / 1000)
             words = (goes.id, 0, "") if kind is ChangeKind.REMOVE else (4, goes.id, "node4:7101")
-            master.runtime.cluster.changes.wish(Callback(), MembershipChange.checked(kind, *words), 20)
+            master.runtime.cluster.changes.request(Callback(), MembershipChange.checked(kind, *words), 20)
             assert cluster.run_until(lambda m=master, id_=goes.id: id_ not in m.groups.first.members.now.ids, 20)  # type: ignore[misc]
             assert [row for row in cluster.rows().values() if goes.id in row.voters] == [], delay
 
@@ -596,7 +596,7 @@ def test_a_node_that_is_no_member_cannot_be_replaced(cluster: Cluster) -> None:
     make(cluster)
     errors: list[PaxosError] = []
     change = MembershipChange.checked(ChangeKind.REPLACE, 4, 9, "node4:7101")
-    master_of(cluster).runtime.cluster.changes.wish(Callback(failed=errors.append), change, 5)
+    master_of(cluster).runtime.cluster.changes.request(Callback(failed=errors.append), change, 5)
     cluster.run(1)
     assert "node 9 is no member" in str(errors)
 
@@ -608,11 +608,14 @@ def test_a_node_that_is_removed_while_it_joins_a_group_leaves_that_group_first(s
     with contextlib.closing(Cluster(kinds["registers"], kinds=kinds, nodes=4, first=3)) as cluster:
         group, master = make(cluster), master_of(cluster)
         changes, inside = master.runtime.cluster.changes, master.sides[group].members
-        wait(cluster, lambda done: changes.wish(done, MembershipChange.checked(ChangeKind.ADD, 4, 0, "node4:7101"), 10))
+        wait(
+            cluster,
+            lambda done: changes.request(done, MembershipChange.checked(ChangeKind.ADD, 4, 0, "node4:7101"), 10),
+        )
         assert cluster.run_until(lambda: 4 in inside.now.voters, 10)
         if stops:
             cluster.crash(cluster.replicas[3])
-        wait(cluster, lambda done: changes.wish(done, MembershipChange.checked(ChangeKind.REMOVE, 4, 0, ""), 10))
+        wait(cluster, lambda done: changes.request(done, MembershipChange.checked(ChangeKind.REMOVE, 4, 0, ""), 10))
         assert inside.present().voters == (1, 2, 3)
 
 
@@ -639,10 +642,13 @@ def test_a_node_that_stops_before_its_promotion_in_a_group_can_be_removed(step: 
     with contextlib.closing(Cluster(kinds["registers"], kinds=kinds, nodes=4, first=3)) as cluster:
         group, master = make(cluster), master_of(cluster)
         changes, inside = master.runtime.cluster.changes, master.sides[group].members
-        wait(cluster, lambda done: changes.wish(done, MembershipChange.checked(ChangeKind.ADD, 4, 0, "node4:7101"), 10))
+        wait(
+            cluster,
+            lambda done: changes.request(done, MembershipChange.checked(ChangeKind.ADD, 4, 0, "node4:7101"), 10),
+        )
         assert cluster.run_until(lambda: bool(master.runtime.cluster.steps.held(4)), 10)
         cluster.crash(cluster.replicas[3])
         assert cluster.run_until(lambda: (4 in inside.now.ids) == (step == "learner"), 10)
         assert [(info.joining, info.leaving) for info in master.groups.infos()] == [((4,), ())]
-        wait(cluster, lambda done: changes.wish(done, MembershipChange.checked(ChangeKind.REMOVE, 4, 0, ""), 10))
+        wait(cluster, lambda done: changes.request(done, MembershipChange.checked(ChangeKind.REMOVE, 4, 0, ""), 10))
         assert inside.present().ids == (1, 2, 3)

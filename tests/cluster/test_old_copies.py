@@ -348,7 +348,7 @@ def test_members_that_copies_have_chosen_are_not_believed(cut_off: bool) -> None
         assert cluster.run_until(lambda: any(r.up and r.status().role == "master" for r in replicas), 20)
         master = next(r for r in replicas if r.up and r.status().role == "master")
         assert master.group is not None
-        master.runtime.cluster.changes.wish(done, MembershipChange.checked(kind, node, 0, f"node{node}:7101"), 20)
+        master.runtime.cluster.changes.request(done, MembershipChange.checked(kind, node, 0, f"node{node}:7101"), 20)
         assert cluster.run_until(done.done, 20)
 
     def isolate() -> None:
@@ -396,7 +396,7 @@ def test_a_node_that_was_cut_off_finds_members_that_it_does_not_know(priority: i
         master = next(r for r in others if r.up and r.status().role == "master")
         assert master.group is not None
         address = f"node{node}:7101" if kind is ChangeKind.ADD else ""
-        master.runtime.cluster.changes.wish(done, MembershipChange.checked(kind, node, 0, address), 20)
+        master.runtime.cluster.changes.request(done, MembershipChange.checked(kind, node, 0, address), 20)
         assert cluster.run_until(done.done, 20)
         assert kind is ChangeKind.REMOVE or cluster.run_until(lambda: cluster.world.votes(node - 1), 20)
         cluster.run(3)
@@ -462,8 +462,8 @@ def test_an_only_voter_starts_although_a_removed_node_knows_its_newest_change() 
 
     def change(kind: ChangeKind, node: int) -> Done:
         done = Done()
-        wish = MembershipChange.checked(kind, node, 0, f"node{node}:7101" if kind is ChangeKind.ADD else "")
-        one.runtime.cluster.changes.wish(done, wish, 20)  # type: ignore[union-attr]
+        change = MembershipChange.checked(kind, node, 0, f"node{node}:7101" if kind is ChangeKind.ADD else "")
+        one.runtime.cluster.changes.request(done, change, 20)  # type: ignore[union-attr]
         return done
 
     try:

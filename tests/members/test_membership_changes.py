@@ -23,21 +23,21 @@ Future = concurrent.futures.Future
 ADD = MembershipChange(ChangeKind.ADD, 9, address="h:9")
 
 
-def wished(g: Any, change: MembershipChange = ADD) -> Future[paxos.Members]:
+def request(g: Any, change: MembershipChange = ADD) -> Future[paxos.Members]:
     future: Future[paxos.Members] = Future()
-    g.engine.runtime.cluster.changes.wish(future, change, 10.0)
+    g.engine.runtime.cluster.changes.request(future, change, 10.0)
     return future
 
 
-def turn(g: Any, engine: OutsiderEngine) -> None:
+def deliver_an_event(g: Any, engine: OutsiderEngine) -> None:
     engine.events = [[MembershipChanged(0, 1)]]
     drain(g)
 
 
 def carried(number: int, change: MembershipChange = ADD) -> PeerMessage:
     """A request of node 2, as it arrives."""
-    request = RequestChange(number, 30_000, change.kind, False, change.node_id, change.other, change.address)
-    return PeerMessage(0, 2, encode(request))
+    message = RequestChange(number, 30_000, change.kind, False, change.node_id, change.other, change.address)
+    return PeerMessage(0, 2, encode(message))
 
 
 # ---- the cost of requests ----
@@ -47,7 +47,7 @@ def test_requests_that_arrive_together_are_judged_once(monkeypatch: pytest.Monke
     engine = OutsiderEngine(table(*MEMBERS), False)
     engine.change_members = lambda change: None  # type: ignore[attr-defined]
     g = group(engine)
-    turn(g, engine)
+    deliver_an_event(g, engine)
     g.mastership.chosen(paxos.Master(1, 1), 0)
     g.mastership.heard(1, True)
     judged: list[MembershipChange] = []
@@ -63,14 +63,14 @@ def test_requests_that_arrive_together_are_judged_once(monkeypatch: pytest.Monke
 def test_requests_above_the_limit_are_refused() -> None:
     engine = OutsiderEngine(table(*MEMBERS), False)
     g = group(engine)
-    waiting = [wished(g) for _ in range(MOST // 2)]
-    turn(g, engine)
-    waiting += [wished(g) for _ in range(MOST // 2)]
+    waiting = [request(g) for _ in range(MOST // 2)]
+    deliver_an_event(g, engine)
+    waiting += [request(g) for _ in range(MOST // 2)]
     with pytest.raises(paxos.Overloaded, match="1024 changes of the members"):
-        wished(g)
+        request(g)
     waiting[0].cancel()
-    turn(g, engine)
-    wished(g)
+    deliver_an_event(g, engine)
+    request(g)
 
 
 # ---- texts of other nodes ----
@@ -89,8 +89,8 @@ def test_no_text_of_another_node_has_control_characters(caplog: pytest.LogCaptur
     engine = OutsiderEngine(table(*MEMBERS), False)
     engine.send = lambda node, data: True  # type: ignore[attr-defined]
     g = group(engine)
-    future = wished(g)
-    turn(g, engine)
+    future = request(g)
+    deliver_an_event(g, engine)
     row = struct.pack("<IIQQQII", 9, 0, 9, 9, 0, 0, len(evil)) + evil.encode()
     answered(g, engine, ChangeDone, 0, table()[:4] + struct.pack("<I", 1) + table()[8:] + row)
     engine.events = [[carried(7, MembershipChange(ChangeKind.ADD, 9, address=evil))]]
@@ -109,31 +109,32 @@ def test_no_text_of_another_node_has_control_characters(caplog: pytest.LogCaptur
 def test_a_request_at_a_removed_node_has_an_unknown_outcome() -> None:
     engine = OutsiderEngine(table(*MEMBERS), False)
     g = group(engine)
-    turn(g, engine)
-    future = wished(g)
-    turn(g, engine)
+    deliver_an_event(g, engine)
+    future = request(g)
+    deliver_an_event(g, engine)
     assert not future.done()
     engine.is_replaced, engine.members = True, table(*MEMBERS[1:])
     g.members.mark_changed()
-    turn(g, engine)
+    deliver_an_event(g, engine)
     with pytest.raises(
         paxos.OutcomeUnknown, match="removed from the cluster: ask another node for the outcome of adding node 9"
     ):
         future.result(0)
     with pytest.raises(paxos.NotAvailable, match="ask at another node"):  # certainly not begun
-        wished(g)
+        request(g)
 
 
 def test_closing_a_node_leaves_waiting_requests_with_unknown_outcome() -> None:
     g = group(OutsiderEngine(table(*MEMBERS), False))
-    future = wished(g)
+    future = request(g)
+    drain(g)
     lease: Future[None] = Future()
     g.mastership.wait(lease, paxos.Master(1, 1), lambda mastership: False, lambda now: paxos.NotAvailable())
-    g.engine.runtime.cluster.changes.close()
+    g.tasks.close(g.state.gone)
     g.mastership.end()
     for each in (future, lease):
         with pytest.raises(paxos.OutcomeUnknown, match="may still happen"):
             each.result(0)
     with pytest.raises(paxos.NodeClosed):
-        wished(g)
+        request(g)
     assert isinstance(lease_not_chosen(1.0), paxos.OutcomeUnknown)

@@ -42,10 +42,10 @@ def change(cluster: Cluster, kind: ChangeKind, *nodes: int) -> None:
     """Adds or removes members, one after the other. Waits for the votes of new members that run."""
     for node in nodes:
         done: list[object] = []
-        wish = MembershipChange.checked(
+        change = MembershipChange.checked(
             kind, node, 0, f"node{node}:7101" if kind in (ChangeKind.ADD, ChangeKind.ADD_FOLLOWER) else ""
         )
-        master_of(cluster).runtime.cluster.changes.wish(Callback(done.append), wish, 20)  # type: ignore[union-attr]
+        master_of(cluster).runtime.cluster.changes.request(Callback(done.append), change, 20)  # type: ignore[union-attr]
         assert cluster.run_until(lambda done=done: bool(done), 20)  # type: ignore[misc]
         if kind is ChangeKind.ADD and cluster.replicas[node - 1].up:
             assert cluster.run_until(lambda node=node: cluster.world.votes(node - 1), 20)  # type: ignore[misc]
@@ -55,7 +55,7 @@ def ask(cluster: Cluster, kind: ChangeKind, node: int, other: int = 0, timeout: 
     """Asks for a change of the members. The returned list gets the result or the error."""
     outcome: list[object] = []
     change = MembershipChange.checked(kind, node, other, "" if kind is ChangeKind.REMOVE else f"node{node}:7101")
-    master_of(cluster).runtime.cluster.changes.wish(Callback(outcome.append, outcome.append), change, timeout)
+    master_of(cluster).runtime.cluster.changes.request(Callback(outcome.append, outcome.append), change, timeout)
     return outcome
 
 
