@@ -359,7 +359,8 @@ class CheckpointManager:
 
     def cover(self, manifest: Manifest) -> None:
         """Lets the engine delete the log that a checkpoint covers."""
-        self._engine.trim_log_below(manifest.instance)
+        if not self._closed:  # the group may have been dropped since the checkpoint was made
+            self._engine.trim_log_below(manifest.instance)
 
     def _begin(self, here: bool) -> None:
         here = here or bool(self._put_off)

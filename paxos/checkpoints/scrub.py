@@ -14,18 +14,18 @@ The node replaces a damaged checkpoint by a new one.
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
+from contextlib import closing
 from functools import partial
 from typing import Final
 
 from paxos.alarm import Alarms
-from paxos.checkpoints.checkpoint import CheckpointStore
 from paxos.checkpoints.manager import CheckpointManager
 from paxos.checkpoints.manifest import Manifest
 from paxos.engine._node_engine import GroupEngine
-from paxos.errors import DamagedCheckpoint, DamagedLog
+from paxos.errors import DamagedCheckpoint, DamagedLog, StorageError
 from paxos.log._scrub import SegmentScrub
-from paxos.tasks.background import Background
+from paxos.tasks.runner import Future, Tasks
 
 __all__ = ["Scrub"]
 
@@ -37,21 +37,21 @@ PIECE: Final = 1 << 20
 PAUSE: Final = 60.0
 #: Seconds between two attempts to delete a damaged segment.
 HEAL_AGAIN: Final = 1.0
-
-Work = Callable[[], int]
+#: Seconds until the first pass, and until the next pass after the disk could not be read.
+BEGIN_AFTER: Final = 1.0
 
 
 class Scrub:
     """The scrub of one node. It reads in the background. Use this object only on the thread that applies values.
 
-    ``rate`` is the reading rate in bytes per second; 0: no scrub. ``pause`` is the time between two passes, in seconds.
+    ``manager`` has the checkpoints that are read. ``rate`` is the reading rate in bytes per second; 0: no scrub.
+    ``pause`` is the time between two passes, in seconds.
     """
 
     def __init__(
         self,
         engine: GroupEngine,
-        store: CheckpointStore,
-        background: Background,
+        tasks: Tasks,
         manager: CheckpointManager,
         rate: float,
         alarms: Alarms,
@@ -60,111 +60,86 @@ class Scrub:
         oldest_log_user: Callable[[], CheckpointManager] | None = None,
     ) -> None:
         self._engine = engine
-        self._store = store
-        self._background = background
-        self._keeper = manager
+        self._tasks = tasks
+        self._manager = manager
         # Returns the manager of the group that must make a checkpoint before the log can get shorter.
         self._oldest_log_user = oldest_log_user or (lambda: manager)
         self._rate = rate
         self._alarms = alarms
-        self._pause = pause
-        self._segment_bytes = engine.node.segment_bytes
-        self._pass = self._everything()
-        self._segment: SegmentScrub | None = None
-        self._number = 0  # number of the segment that is being read
-        self._manifests: list[Manifest] = []
-        self._damaged: list[tuple[int, str]] = []  # damaged manifests: instance and problem
-        self._manifest: Manifest | None = None  # the checkpoint that is being read
         self._dropping = 0  # number of the newest damaged segment that is not deleted yet; 0: none
-        self._told = ""
-        self._closed = False
         #: Number of bytes that the scrub has read since the start.
         self.scrubbed_bytes = 0
         #: Number of damaged places that the scrub has found since the start.
         self.damage = 0
         if rate:
-            background.later(min(pause, 1.0), self._next)
-
-    def close(self) -> None:
-        """Ends the scrub."""
-        self._closed = True
-        self._pass = iter(())  # frees the old generator, which keeps this object alive
+            tasks.start(self._read_for_ever(pause))
 
     # -- reading
 
-    def _next(self) -> None:
-        if self._closed:
-            return
-        work = next(self._pass, None)
-        if work is None:
-            self._pass = self._everything()
-            self._background.later(self._pause, self._next)
-            return
-        self._background.run(work, self._read)
+    async def _read_for_ever(self, pause: float) -> None:
+        await self._tasks.sleep(min(pause, BEGIN_AFTER))
+        while True:
+            try:
+                await self._read_log()
+                await self._read_checkpoints()
+            except (OSError, StorageError, MemoryError) as error:
+                logger.error("the scrub cannot read from the disk at the moment: %s", error)
+                await self._tasks.sleep(min(pause, BEGIN_AFTER))
+            else:
+                await self._tasks.sleep(pause)
 
-    def _read(self, size: int | None, error: BaseException | None) -> None:
-        if self._closed:
-            return
-        if isinstance(error, DamagedLog):
-            self._damaged_segment(error)
-        elif isinstance(error, DamagedCheckpoint) and self._manifest is not None:
-            self.damage += self._keeper.spoiled(self._manifest.instance, str(error))
-            self._manifest = None  # ends the loop over its pieces
-        elif error is not None:
-            logger.error("the scrub cannot read from the disk at the moment: %s", error)
-            self._pass = self._everything()
-        self.scrubbed_bytes += size or 0
-        self._background.later(max(size or 0, 1) / self._rate, self._next)
+    async def _count(self, size: int) -> None:
+        """Counts bytes that were read, and waits as long as the rate demands."""
+        self.scrubbed_bytes += size
+        await self._tasks.sleep(max(size, 1) / self._rate)
 
-    def _everything(self) -> Iterator[Work]:
-        """Yields functions that each read a small part of the data. Together they read the log, from the oldest segment
-        to the newest, and then all checkpoints."""
-        self._number = 0
-        while (number := self._following()) is not None:
-            self._number = number
-            segment = self._segment = self._engine.node.scrub(number)
-            while self._segment is segment and (end := self._unread(segment)):
-                yield partial(segment.step, end, PIECE)
-            segment.close()
-        self._segment = None
-        yield self._list
-        for instance, why in self._damaged:
-            self.damage += self._keeper.spoiled(instance, why)
-        for manifest in self._manifests:
-            self._manifest = manifest
-            for entry in range(len(manifest.entries)):
-                for piece in range(len(manifest.entries[entry].pieces)):
-                    if self._manifest is manifest:
-                        yield partial(self._piece, manifest, entry, piece)
+    async def _read_log(self) -> None:
+        """Reads from the oldest segment to the newest. Skips a known damaged segment and all segments before it."""
+        number = 0
+        while True:
+            oldest, current, _ = self._engine.node.log_span()
+            number = max(number + 1, oldest, self._dropping + 1)
+            if number > current:
+                return
+            with closing(self._engine.node.scrub(number)) as segment:
+                try:
+                    while end := self._readable_end(number, segment):
+                        await self._count(await self._tasks.run(partial(segment.step, end, PIECE)))
+                except DamagedLog as error:
+                    self._on_damaged_segment(number, error)
 
-    def _following(self) -> int | None:
-        """Returns the number of the next segment to read, or None. Skips a known damaged segment and all segments
-        before it."""
-        oldest, current, _ = self._engine.node.log_span()
-        number = max(self._number + 1, oldest, self._dropping + 1)
-        return number if number <= current else None
-
-    def _unread(self, segment: SegmentScrub) -> int:
+    def _readable_end(self, number: int, segment: SegmentScrub) -> int:
         """Returns the offset up to which the scrub can read the segment now. Returns 0 if the segment was read
         completely or was deleted."""
         oldest, current, used = self._engine.node.log_span()
-        if self._number < oldest or segment.ended:
+        if number < oldest or segment.ended:
             return 0
-        end = used if self._number == current else self._segment_bytes
+        end = used if number == current else self._engine.node.segment_bytes
         return end if segment.offset < end else 0
 
-    def _list(self) -> int:
-        self._manifests = self._store.list()
-        self._damaged = self._store.damaged
-        return sum(len(manifest.encode()) for manifest in self._manifests)
+    async def _read_checkpoints(self) -> None:
+        manifests, damaged, size = await self._tasks.run(self._list_checkpoints)
+        await self._count(size)
+        for instance, why in damaged:
+            self.damage += self._manager.spoiled(instance, why)
+        for manifest in manifests:
+            try:
+                for index, entry in enumerate(manifest.entries):
+                    for piece in range(len(entry.pieces)):
+                        read = partial(self._manager.store.piece_unless_removed, manifest, index, piece)
+                        await self._count(len(await self._tasks.run(read)))
+            except DamagedCheckpoint as error:
+                self.damage += self._manager.spoiled(manifest.instance, str(error))
 
-    def _piece(self, manifest: Manifest, entry: int, piece: int) -> int:
-        return len(self._store.piece_unless_removed(manifest, entry, piece))
+    def _list_checkpoints(self) -> tuple[list[Manifest], list[tuple[int, str]], int]:
+        """Returns the sound manifests, the damaged ones, and the bytes that were read. Runs on a background thread."""
+        store = self._manager.store
+        manifests = store.list()
+        return manifests, store.damaged, sum(len(manifest.encode()) for manifest in manifests)
 
     # -- damage
 
-    def _damaged_segment(self, error: DamagedLog) -> None:
-        number, self._segment = self._number, None
+    def _on_damaged_segment(self, number: int, error: DamagedLog) -> None:
         if number < self._engine.node.log_span()[0]:
             return  # the segment was deleted or reused meanwhile
         self.damage += 1
@@ -178,27 +153,24 @@ class Scrub:
         dropping, self._dropping = self._dropping, number
         self._engine.node.report_damaged_segment(number)
         if not dropping:
-            self._heal()
+            self._tasks.start(self._heal())
 
-    def _heal(self) -> None:
+    async def _heal(self) -> None:
         """Makes a checkpoint, and deletes the log that it covers. Repeats this until the damaged segment is deleted."""
-        if self._closed or self._keeper.stopped:
-            return
-        if self._dropping < self._engine.node.log_span()[0]:
-            logger.warning("the damaged segment %d was deleted, so the log is whole again", self._dropping)
-            self._dropping = 0
-            return
-
-        keeper = self._oldest_log_user()
-
-        def made(manifest: Manifest | None, error: BaseException | None) -> None:
-            if manifest is not None:
-                keeper.cover(manifest)
-            elif str(error) != self._told:
-                self._told = str(error)
+        told = ""
+        while not self._manager.stopped:
+            if self._dropping < self._engine.node.log_span()[0]:
+                logger.warning("the damaged segment %d was deleted, so the log is whole again", self._dropping)
+                self._dropping = 0
+                return
+            manager = self._oldest_log_user()
+            made: Future[Manifest] = Future()
+            manager.make(made.settle, here=True)
+            if (error := await made.error()) is None:
+                manager.cover(made.result())
+            elif str(error) != told:
+                told = str(error)
                 self._alarms.sound(
                     "heal-failed", "the damaged segment %d cannot be deleted yet: %s", self._dropping, error
                 )
-            self._background.later(HEAL_AGAIN, self._heal)
-
-        keeper.make(made, here=True)
+            await self._tasks.sleep(HEAL_AGAIN)

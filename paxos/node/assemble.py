@@ -62,7 +62,7 @@ def assemble(platform: Platform, options: Options, kinds: Kinds, alarms: Alarms)
     groups = Groups(engine, running, table, changes, builder, versions, files)
     cluster = Cluster(groups, versions, tasks, tuple(sorted(kinds.versions)), platform.addresses)
     scrub = Scrub(
-        first.engine, first.checkpoints.store, first.tasks.background, first.checkpoints, options.scrub_rate, alarms,
+        first.engine, first.tasks, first.checkpoints, options.scrub_rate, alarms,
         pause=platform.scrub_pause, oldest_log_user=turns.oldest_log_user,
     )  # fmt: skip
     return NodeRuntime(platform, tasks, groups, cluster, turns, Balancer(first, table, running, tasks), scrub)

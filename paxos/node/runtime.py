@@ -259,7 +259,6 @@ class NodeRuntime:
         Waits up to ``seconds`` for the state machines that run on their own threads.
         """
         self.first.checkpoints.store.files.hurry()  # a master hands over only after this method
-        self._scrub.close()
         groups = self.groups.snapshot().values()
         for group in groups:
             group.stop()
@@ -271,7 +270,6 @@ class NodeRuntime:
 
     def close(self) -> None:
         """Ends all groups and all waiting calls."""
-        self._scrub.close()
         self._ended = True
         for group in self.groups.snapshot().values():
             group.close()
@@ -281,7 +279,6 @@ class NodeRuntime:
         """Ends a simulated node whose process was killed. Waiting calls get no answer."""
         self._ended = True
         self._background.close()
-        self._scrub.close()
         self.tasks.abandon()
         for group in self.groups.running.values():
             group.state.close()

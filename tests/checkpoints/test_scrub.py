@@ -26,6 +26,7 @@ from paxos.testing._simdisk import SimDataDir
 from paxos.testing.cluster import Cluster, Replica
 from paxos.testing.workload import Registers, Workload
 from recycled import SIZE, Recycled
+from virtual_time import VirtualTime
 
 ACCEPT = 6
 
@@ -121,8 +122,9 @@ def test_a_missing_or_unreadable_segment_is_damage() -> None:
 @pytest.mark.parametrize("oldest", [1, 2])
 def test_only_a_segment_that_is_still_in_the_log_is_damage(oldest: int) -> None:
     stub: Any = Recycled(oldest)
-    scrub = Scrub(stub, stub, stub, stub, 1000, Alarms(1))
-    stub.call()
+    time = VirtualTime()
+    scrub = Scrub(stub, time.tasks(), stub, 1000, Alarms(1))
+    time.advance(10)
     assert scrub.damage == (oldest == 1)
     assert stub.dropped == [1] * (oldest == 1)
 

@@ -22,7 +22,6 @@ from nodes import DEADLINE, Cluster, Journal, book, cluster, flip, run, table, u
 from paxos.alarm import Alarms, Kind
 from paxos.checkpoints.scrub import Scrub
 from paxos.engine.events import ChainsDiffer, LogLine, MasterChanged, MastershipChosen, MembershipChanged
-from paxos.errors import DamagedLog
 from paxos.group.divergence import MARK_AGAIN
 from paxos.protocol._codec import checksum
 from paxos.testing.cluster import Cluster as SimulatedNodes
@@ -31,6 +30,7 @@ from paxos.testing.workload import Registers
 from recycled import Recycled
 from scripted_engine import AGAIN, MEMBERS, OutsiderEngine, Script, chosen, drain, group
 from simulated_disk import fill, work
+from virtual_time import VirtualTime
 
 TOP = Path(__file__).resolve().parent.parent.parent
 
@@ -269,12 +269,9 @@ class Unhealed(Recycled):
 def test_a_damaged_segment_that_cannot_be_deleted_raises_one_alarm(quiet: pytest.LogCaptureFixture) -> None:
     heard: list[paxos.Alarm] = []
     stub: Any = Unhealed(1)
-    Scrub(stub, stub, stub, stub, 1000, Alarms(1, heard.append))
-    stub.run = lambda work, done: done(None, DamagedLog("bad"))
-    healing: list[Callable[[], object]] = []
-    stub.later, first = lambda seconds, call: healing.append(call), stub.call
-    first()
-    healing[0]()
+    time = VirtualTime()
+    Scrub(stub, time.tasks(), stub, 1000, Alarms(1, heard.append))
+    time.advance(10)
     assert [alarm.kind for alarm in heard] == ["log-damaged", "heal-failed"]
     assert heard[1].text == "the damaged segment 1 cannot be deleted yet: no room"
     assert lines(quiet) == [alarm.text for alarm in heard]

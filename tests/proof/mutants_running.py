@@ -20,9 +20,9 @@ RUNNING: Final[tuple[Mutant, ...]] = (
     Mutant(
         "scrub-looks-away",
         "repair: the scrub reads a damaged segment and does nothing about it",
-        "checkpoints/scrub.py:_read",
-        "            self._damaged_segment(error)\n",
-        "            pass\n",
+        "checkpoints/scrub.py:_read_log",
+        "self._on_damaged_segment(number, error)",
+        "pass",
     ),
     Mutant(
         "damaged-segment-kept",

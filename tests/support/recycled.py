@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import Any
+from unittest.mock import Mock
 
 from paxos.errors import DamagedLog
 from stub_engine import StubEngine
@@ -33,18 +32,11 @@ class Recycled(StubEngine):
     def report_damaged_segment(self, segment: int) -> None:
         self.dropped.append(segment)
 
-    # The methods of a background that does work at once and lets no time pass.
-    def later(self, seconds: float, call: Callable[[], object]) -> None:
-        self.call = call
+    def close(self) -> None:
+        """No file is open."""
 
-    def run(self, work: Callable[[], Any], done: Callable[[Any, BaseException | None], object]) -> None:
-        try:
-            result = work()
-        except DamagedLog as error:
-            done(None, error)
-        else:
-            done(result, None)
+    # The members of a checkpoint manager without checkpoints, whose state machine has failed.
+    store = Mock(list=list, damaged=[])
 
-    # The method of a checkpoint manager whose state machine has failed.
     def stopped(self) -> bool:
         return True
