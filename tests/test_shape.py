@@ -16,8 +16,6 @@ from sources import TOP
 
 #: The largest number of attributes of a class. A class with more of them has more than one subject.
 MOST_ATTRIBUTES = 25
-#: Classes that are still larger, with their present numbers. They may only shrink.
-LARGER = {"paxos.checkpoints.manager.CheckpointManager": 36}
 #: Names of the standard library that are public, although they begin with an underscore.
 PUBLIC = {"_replace", "_asdict", "_fields", "_make", "_exit", "_getframe", "_current_frames"}
 #: By module: the objects whose attributes it assigns, because they are no parts of the package.
@@ -206,7 +204,7 @@ def large_classes(modules: Modules) -> dict[str, int]:
 
 
 def test_no_class_has_too_many_attributes() -> None:
-    assert {name: count for name, count in large_classes(package()).items() if count > LARGER.get(name, 0)} == {}
+    assert large_classes(package()) == {}
 
 
 def test_a_large_class_is_found() -> None:

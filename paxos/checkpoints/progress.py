@@ -19,7 +19,7 @@ STALLS: Final = 3.0
 #: A process that computes, but neither reads nor writes, may take this many times longer. For example, ``snapshot`` may
 #: sort a large state before it writes the first byte.
 COMPUTING: Final = 20
-#: Seconds between two looks at the progress. A longer pause means that this whole process was stopped.
+#: Seconds between two measurements of the progress. A longer pause means that this whole process was stopped.
 EVERY: Final = 1.0
 
 
@@ -27,6 +27,10 @@ class Progress:
     """Measures for how long a checkpoint has made no progress."""
 
     def __init__(self) -> None:
+        #: Whether a checkpoint is being made.
+        self.running = False
+        #: Whether the newest checkpoint was given up. Its work may still run.
+        self.given_up = False
         self.still = 0.0
         self._at = 0.0
         self._seen = (0, 0)
@@ -34,11 +38,20 @@ class Progress:
     def begin(self, now: float) -> None:
         """Call this when a checkpoint begins. ``now`` is the time in seconds."""
         self.still, self._at, self._seen = 0.0, now, (0, 0)
+        self.running, self.given_up = True, False
+
+    def give_up(self) -> None:
+        """Call this if nobody waits for the checkpoint any more."""
+        self.given_up = True
+
+    def end(self) -> None:
+        """Call this when the checkpoint was made, or has failed."""
+        self.running = False
 
     def due(self, now: float) -> bool:
         return now - self._at >= EVERY
 
-    def look(self, now: float, seen: tuple[int, int]) -> None:
+    def measure(self, now: float, seen: tuple[int, int]) -> None:
         """Call this about every second. ``seen`` contains the work that the checkpoint has done, and its CPU time."""
         passed = min(now - self._at, 2 * EVERY)
         if seen[0] != self._seen[0]:

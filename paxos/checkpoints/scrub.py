@@ -121,7 +121,7 @@ class Scrub:
         manifests, damaged, size = await self._tasks.run(self._list_checkpoints)
         await self._count(size)
         for instance, why in damaged:
-            self.damage += self._manager.spoiled(instance, why)
+            self.damage += self._manager.on_damage(instance, why)
         for manifest in manifests:
             try:
                 for index, entry in enumerate(manifest.entries):
@@ -129,7 +129,7 @@ class Scrub:
                         read = partial(self._manager.store.piece_unless_removed, manifest, index, piece)
                         await self._count(len(await self._tasks.run(read)))
             except DamagedCheckpoint as error:
-                self.damage += self._manager.spoiled(manifest.instance, str(error))
+                self.damage += self._manager.on_damage(manifest.instance, str(error))
 
     def _list_checkpoints(self) -> tuple[list[Manifest], list[tuple[int, str]], int]:
         """Returns the sound manifests, the damaged ones, and the bytes that were read. Runs on a background thread."""

@@ -184,7 +184,7 @@ class Group:
         """Continues after a method of the state machines has returned on another thread."""
         self._do_due_work()
         self.guard(notify, self)
-        self.guard(self.checkpoints.go_on)
+        self.guard(self.checkpoints.start_postponed)
         self.handle((), notify)
 
     def out_of_memory(self, error: MemoryError) -> None:
@@ -238,7 +238,7 @@ class Group:
             self.applier.fail_ahead(event.instance)
         elif type(event) is FellBehind:
             if self.state.error is None:
-                self.guard(self.checkpoints.behind)
+                self.guard(self.checkpoints.catch_up)
         elif type(event) is ChainsDiffer:
             self.alarms.sound(
                 "values-differ",

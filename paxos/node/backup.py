@@ -208,7 +208,7 @@ class _Taking:
             if self._groups.first.closed:
                 raise self._groups.first.state.gone() from error
             if isinstance(error, DamagedCheckpoint):  # otherwise an idle group would offer it to each later backup
-                group.tasks.background.soon(partial(group.checkpoints.spoiled, instance, str(error)))
+                group.tasks.background.soon(partial(group.checkpoints.on_damage, instance, str(error)))
             why = group.state.gone() if group.closed else error
             raise BackupFailed(
                 f"node {group.node_id} cannot read its checkpoint of {group_title(group.name)}: {why}. Try again, or try "

@@ -35,9 +35,9 @@ class CheckpointTurns:
 
     def start_if_due(self) -> None:
         """Begins the checkpoints that cannot wait for ``start_timed``. Call this often while values arrive."""
-        self._running[0].checkpoints.look()
+        self._running[0].checkpoints.start_if_due()
         if len(self._running) > 1:
-            self.oldest_log_user().look()
+            self.oldest_log_user().start_if_due()
 
     def start_timed(self) -> None:
         """Begins some of the checkpoints that are due although the log is short. Call this every second."""
@@ -47,7 +47,7 @@ class CheckpointTurns:
         begun = 0
         while self._untimed and begun < TIMED:
             group = self._running.get(self._untimed.pop())
-            begun += group is not None and group.checkpoints.look()
+            begun += group is not None and group.checkpoints.start_if_due()
 
     def _crowded(self) -> bool:
         """Whether enough groups are making a checkpoint.
@@ -73,6 +73,6 @@ class CheckpointTurns:
                 return
             del self.waiting[id_]
             if (group := self._running.get(id_)) is not None:
-                group.checkpoints.go_on()
+                group.checkpoints.start_postponed()
         if self.waiting and not self._crowded():
             self._engine.group(0).poke()

@@ -170,7 +170,7 @@ class NodeRuntime:
             if (group := running.get(id_)) is not None:  # else it was dropped, or could not be made
                 group.handle(events or (), self._versions.notice if id_ else self.cluster.notice)
                 if events is None and group.checkpoints.under_way:
-                    group.guard(group.checkpoints.look)
+                    group.guard(group.checkpoints.start_if_due)
             if self._unhandled:
                 engine.report_alive()
                 if engine.now() >= until:

@@ -41,15 +41,15 @@ def test_a_checkpoint_waits_until_its_membership_is_correct() -> None:
         made: list[Manifest | None] = []
         assert other.group is not None
         manager = other.group.checkpoints
-        manager._policy = CheckpointPolicy(budget=1 << 22, instances=1)
+        manager._schedule.policy = CheckpointPolicy(budget=1 << 22, instances=1)
         manager.make(lambda manifest, error: made.append(manifest), here=True)
         assert made == []
         for _ in range(5):
             cluster.run(0.1)
-            manager.look()  # a checkpoint is due all the time, but no further request joins the waiting one
+            manager.start_if_due()  # a checkpoint is due all the time, but no further request joins the waiting one
         assert len(manager._waiting) == 1
         manager.make(lambda manifest, error: None)
-        assert manager._put_off is True, "the first request said how to make the checkpoint, and that still counts"
+        assert manager._postponed is True, "the first request said how to make the checkpoint, and that still counts"
         assert true_from(other.handle.group(0).membership()) > other.group.applied + 1
         cluster.world.pause_python(other.index, False)
         assert cluster.run_until(lambda: bool(made), 10)

@@ -455,7 +455,8 @@ def test_few_groups_make_checkpoints_at_the_same_time(
     def begin(maker: Maker, *arguments: Any, **options: Any) -> None:
         nonlocal most
         most = max(
-            most, sum(side.checkpoints.under_way and side.checkpoints._put_off is None for side in node.sides.values())
+            most,
+            sum(side.checkpoints.under_way and side.checkpoints._postponed is None for side in node.sides.values()),
         )
         if not hangs:
             make_one(maker, *arguments, **options)

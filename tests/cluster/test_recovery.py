@@ -433,7 +433,7 @@ def test_a_master_makes_a_checkpoint_only_at_the_third_request(tmp_path: Path) -
         needed = c.nodes[master].status().applied
         for number, makes in ((1, False), (2, False), (3, True)):
             manager._offer(asker, AskOffer(number, needed))
-            assert manager._making == makes, number
+            assert manager._progress.running == makes, number
         follower = c.nodes[other]._group.checkpoints  # type: ignore[attr-defined]
         follower._offer(asker, AskOffer(1, needed + 1))
         assert not follower._making, "it has not applied so much itself"
@@ -444,7 +444,7 @@ def test_a_master_makes_a_checkpoint_only_at_the_third_request(tmp_path: Path) -
             "both have made a checkpoint",
         )
         manager._offer(asker, AskOffer(3, needed))
-        assert not manager._making, "the master already has a new enough checkpoint"
+        assert not manager._progress.running, "the master already has a new enough checkpoint"
 
     run(tmp_path, story)
 
@@ -540,8 +540,8 @@ def test_a_node_that_lacks_deleted_log_counts_its_requests(tmp_path: Path) -> No
         for id_ in (other, master):  # removes the checkpoints of both
             manager = c.nodes[id_]._group.checkpoints  # type: ignore[attr-defined]
             manager.withdraw()
-            manager._server._withdrawn = False
-            manager._newest = None
+            manager._kept.server._withdrawn = False
+            manager._kept.newest = None
         c.nodes[other]._group.checkpoints.able = False  # type: ignore[attr-defined]
         await c.start(lost)
         await until(lambda: c.nodes[lost].status().installed == 1, "the master has made a checkpoint")
@@ -584,7 +584,7 @@ def test_closing_a_node_ends_a_call_that_waits_for_a_checkpoint(tmp_path: Path) 
         await node.wait_ready(DEADLINE)
         await node.propose(VALUE, timeout=DEADLINE)
         waiting = asyncio.ensure_future(node.checkpoint())
-        await until(lambda: node._group.checkpoints._making, "the checkpoint is being made")
+        await until(lambda: node._group.checkpoints._progress.running, "the checkpoint is being made")
         await node.close()
         with pytest.raises(paxos.NodeClosed):
             await waiting

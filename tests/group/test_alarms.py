@@ -428,9 +428,9 @@ def test_a_checkpoint_of_another_cluster_raises_an_alarm(tmp_path: Path, quiet: 
         await c.write(10)
         await c.nodes[1].checkpoint()
         manager = c.nodes[1]._group.checkpoints
-        newest = manager._newest
+        newest = manager._kept.newest
         assert newest is not None
-        manager._fetched(dataclasses.replace(newest, signature=bytes(len(newest.signature))))
+        manager._install(dataclasses.replace(newest, signature=bytes(len(newest.signature))))
         await until(lambda: bool(heard), "the callback has been called")
         assert [(alarm.kind, alarm.instance) for alarm in heard] == [("checkpoint-foreign", newest.instance)]
         assert lines(quiet) == [heard[0].text]

@@ -91,7 +91,7 @@ def test_a_failure_after_some_values_does_the_other_work() -> None:
 
 def test_a_stream_of_values_does_not_prevent_checkpoints() -> None:
     f = First()
-    look: Any = f.first.checkpoints.look
+    look: Any = f.first.checkpoints.start_if_due
     for step, looks in ((0, 1), (CHECK_EVERY - 1, 1), (1, 2)):
         f.at += step
         f.runtime.drain()

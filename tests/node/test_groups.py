@@ -53,7 +53,7 @@ def mock_group(row: GroupRow) -> Any:
     side = Mock(id=row.id, applied=0)
     side.leads.return_value = side.waits.return_value = side.applier.applying = False
     side.applier.when_idle = lambda call: call()
-    side.checkpoints.look.return_value = True
+    side.checkpoints.start_if_due.return_value = True
     side.checkpoints.under_way = False
     side.members.read.return_value = (Table.decode(table((1, 0))), 5)
     return side
@@ -248,7 +248,7 @@ def test_timed_checkpoints_of_many_groups_begin_a_few_at_a_time() -> None:
     restore(engine, 5)
     first: Any = runtime.first.checkpoints
     first.timed, first.look.return_value = True, False
-    looks = [side.checkpoints.look for side in named(runtime).values()]
+    looks = [side.checkpoints.start_if_due for side in named(runtime).values()]
     runtime.tick()
     assert sum(look.call_count for look in looks) == 20
     for _ in range(5):

@@ -13,7 +13,7 @@ RUNNING: Final[tuple[Mutant, ...]] = (
         "writes-wait-for-a-hanging-checkpoint",
         "liveness: new values wait for a checkpoint that makes no progress",
         "checkpoints/manager.py:_tell_engine",
-        "stalls = self._making and self._progress.still >= STALLS",
+        "stalls = self._progress.running and self._progress.still >= STALLS",
         "stalls = False",
         hunt="test testing/test_campaign.py::test_a_checkpoint_that_hangs_holds_up_no_writes",
     ),
@@ -111,9 +111,9 @@ RUNNING: Final[tuple[Mutant, ...]] = (
     Mutant(
         "doubt-for-ever",
         "repair: after one failed read of a checkpoint, a node makes no more checkpoints",
-        "checkpoints/manager.py:_read_again",
-        "            self._doubted.discard(instance)\n",
-        "            if manifest is None:\n                self._doubted.discard(instance)\n",
+        "checkpoints/kept.py:read_again",
+        "        self.doubted.remove(instance)\n",
+        "        if error is not None or reading.result() is None:\n            self.doubted.remove(instance)\n",
         hunt="test checkpoints/test_scrub.py::test_a_checkpoint_is_kept_after_one_failed_read",
     ),
     Mutant(

@@ -1,0 +1,152 @@
+"""The checkpoints that one group has on this node: which is the newest, which are damaged, and which are deleted."""
+
+from __future__ import annotations
+
+import logging
+from functools import partial
+from typing import Final
+
+from paxos.alarm import Alarms
+from paxos.checkpoints.checkpoint import CheckpointStore
+from paxos.checkpoints.manifest import Manifest
+from paxos.checkpoints.policy import Schedule
+from paxos.checkpoints.transfer import Server
+from paxos.engine._node_engine import GroupEngine
+from paxos.errors import DamagedCheckpoint, WrongDirectory
+from paxos.tasks.runner import Tasks
+
+__all__ = ["KeptCheckpoints"]
+
+logger = logging.getLogger("paxos")
+
+DAMAGED: Final = "the checkpoint of instance %d does not verify, so the node uses or fetches another one: %s"
+
+
+class KeptCheckpoints:
+    """The verified checkpoints in ``store``. ``server`` offers them to other nodes. Use it on the applying thread only."""
+
+    __slots__ = ("_alarms", "_engine", "_schedule", "_tasks", "damaged", "doubted", "newest", "server", "store")
+
+    def __init__(
+        self,
+        engine: GroupEngine,
+        store: CheckpointStore,
+        server: Server,
+        tasks: Tasks,
+        schedule: Schedule,
+        alarms: Alarms,
+    ) -> None:
+        self._engine = engine
+        self.store = store
+        self.server = server
+        self._tasks = tasks
+        self._schedule = schedule
+        self._alarms = alarms
+        self.newest: Manifest | None = None
+        #: The instances of the checkpoints that were damaged at the start. They stay until there is a new checkpoint.
+        self.damaged: list[int] = []
+        #: The instances of the checkpoints that seem damaged, and will be read again.
+        self.doubted: list[int] = []
+
+    @property
+    def newest_instance(self) -> int:
+        """The instance of the newest checkpoint, or 0 if there is none."""
+        return self.newest.instance if self.newest is not None else 0
+
+    def open(self, signature: str | None) -> None:
+        """Verifies the checkpoints on the disk. ``signature`` is that of the cluster; None: the log does not know it."""
+        self.store.clean()
+        damaged: list[tuple[int, str]] = []
+        for manifest in self.store.list():
+            if signature is not None and manifest.signature.hex() != signature:
+                raise WrongDirectory(
+                    f"the checkpoint of instance {manifest.instance} belongs to another cluster (signature "
+                    f"{manifest.signature.hex()}) than the log (signature {signature}): give this node its own data "
+                    "directory"
+                )
+            try:
+                self.store.verify_data(manifest)
+            except DamagedCheckpoint as error:
+                damaged.append((manifest.instance, str(error)))
+            else:
+                self._offer(manifest)
+        for instance, why in damaged + self.store.damaged:
+            self._alarms.sound("checkpoint-damaged", DAMAGED, instance, why, instance=instance)
+            self.damaged.append(instance)
+
+    def _offer(self, manifest: Manifest) -> None:
+        if self.newest is None or manifest.instance > self.newest.instance:
+            self.newest = manifest
+        self.server.offer(manifest)
+
+    def add(self, manifest: Manifest) -> None:
+        """Registers a new checkpoint that is durable and verified. Deletes old checkpoints, and the part of the log
+        that is no longer needed."""
+        self._offer(manifest)
+        # Another node may be fetching an older checkpoint. That node will also need the instances after the older
+        # checkpoint. So these instances stay in the log while the log is smaller than its budget.
+        fetched = self.server.under_way(self._engine.now())
+        if fetched and self._engine.node.log_used() < self._schedule.budget():
+            self._engine.trim_log_below(min(*fetched, manifest.instance))
+        else:
+            self._engine.trim_log_below(manifest.instance)
+        # The new checkpoint may come from another node, and replace a damaged checkpoint of the same instance.
+        damaged, self.damaged = [instance for instance in self.damaged if instance != manifest.instance], []
+        gone: list[int] = []
+
+        def remove() -> None:
+            for instance in self.store.surplus(self._schedule.policy.kept, damaged, fetched):
+                self.store.remove(instance)
+                gone.append(instance)
+
+        def removed(_: None, error: BaseException | None) -> None:
+            for instance in gone:
+                self.server.forget(instance)
+            if error is not None:
+                logger.error("an old checkpoint could not be removed: %s", error)
+
+        self._tasks.background.run(remove, removed)
+
+    def discard(self, manifest: Manifest) -> None:
+        """Deletes a fetched checkpoint that this node refuses."""
+
+        def removed(_: None, error: BaseException | None) -> None:
+            if error is not None:
+                logger.error("a checkpoint that was refused could not be removed: %s", error)
+
+        self._tasks.background.run(partial(self.store.remove, manifest.instance), removed)
+
+    def doubt(self, instance: int, why: str) -> bool:
+        """Stops using a checkpoint that seems damaged, until ``read_again``. Returns False if the damage was known."""
+        if instance in self.damaged or instance in self.doubted:
+            return False
+        self._alarms.sound("checkpoint-damaged", DAMAGED, instance, why, instance=instance)
+        self.server.forget(instance)
+        self.doubted.append(instance)
+        if instance == self.newest_instance:
+            self.newest = self.server.best
+        return True
+
+    async def read_again(self, instance: int) -> None:
+        """Verifies a doubted checkpoint. Uses it again if it is sound, and removes it if the damage is real."""
+        reading = self._tasks.submit(partial(self._verify_or_remove, instance))
+        error = await reading.error()
+        self.doubted.remove(instance)
+        if error is not None:
+            logger.error("the damaged checkpoint of instance %d could not be removed: %s", instance, error)
+        elif (manifest := reading.result()) is not None:
+            logger.warning("the checkpoint of instance %d was read again and verifies, so it is kept", instance)
+            self._offer(manifest)
+
+    def _verify_or_remove(self, instance: int) -> Manifest | None:
+        """Runs on a background thread. Returns the manifest if the checkpoint verifies."""
+        there = [manifest for manifest in self.store.list() if manifest.instance == instance]
+        try:
+            for manifest in there:
+                self.store.verify(manifest)
+                return manifest
+        except DamagedCheckpoint:
+            pass
+        if there or any(instance == damaged for damaged, _ in self.store.damaged):
+            self.store.remove(instance)
+        return None
