@@ -82,7 +82,7 @@ class Turns:
         ).values()  # fmt: skip
         return sum(one["values_per_s"] for one in found), sum(sum(one["errors"].values()) for one in found)
 
-    def turn(self) -> None:
+    def measure_once(self) -> None:
         for _ in range(TRIES):
             before = self._elections()
             peak, refused = self.peak(self.clients)
@@ -137,7 +137,7 @@ def test_ten_times_the_peak(report: Report, tmp_path: Path, tiny: bool, name: st
             delays.set(node, case.delay)
         turns = Turns(nodes, case, tiny)
         for _ in range(1 if tiny else 5):
-            turns.turn()
+            turns.measure_once()
     found = turns.found
     figures = dict(
         max_wait=case.max_wait,

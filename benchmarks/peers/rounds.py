@@ -73,7 +73,7 @@ class Run:
                 for name in order:
                     progress.update(bar, description=f"round {number}: {name}", refresh=True)
                     with tempfile.TemporaryDirectory(prefix="paxos-peers-", dir=self.data) as directory:
-                        await self._turn(name, Path(directory).resolve())
+                        await self._measure_system(name, Path(directory).resolve())
                     self._settle()
                     progress.advance(bar, len(self.systems[name].loads))
                 order.reverse()
@@ -95,7 +95,7 @@ class Run:
         self._results.write_ms.append(floor["floor_write_ms"])
         self._results.round_trip_ms.append(floor["floor_rtt_ms"])
 
-    async def _turn(self, name: str, directory: Path) -> None:
+    async def _measure_system(self, name: str, directory: Path) -> None:
         """Starts a new cluster, and measures one window of each load."""
         cluster = self.systems[name].cluster(self._commands[name], directory)
         step = "its start"

@@ -61,14 +61,14 @@ class Node(NodeGroup, AnyNode):
         NodeGroup.__init__(self, runtime, runtime.first, loop, set())
         self._closing: asyncio.Task[None] | None = None
         loop.add_reader(engine.fileno(), self._drain)
-        self._tick()
+        self._every_second()
 
-    def _tick(self) -> None:
+    def _every_second(self) -> None:
         """Runs the regular work of the node once in a second."""
         if not self._forked and not self._group.closed:
-            self._loop.call_later(1, self._tick)
+            self._loop.call_later(1, self._every_second)
             self._runtime.drain()
-            self._runtime.tick()
+            self._runtime.do_regular_work()
 
     def _drain(self) -> None:
         if self._forked:  # a forked child may continue to run the event loop

@@ -431,7 +431,7 @@ class SyncNode(SyncGroup, AnyNode):
         self._runtime.drain()
         if (now := time.monotonic()) >= self._tick_at:
             self._tick_at = now + 1
-            self._runtime.tick()
+            self._runtime.do_regular_work()
 
     def memberships(self) -> Iterator[Members]:
         """Yields the present members, and then the new members after each change; see

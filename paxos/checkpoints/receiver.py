@@ -124,7 +124,7 @@ class CheckpointReceiver:
                 files.rename(data, part)  # an earlier process ended in the middle of finish()
             elif Name(instance, index, PART) not in there:
                 files.create(part).close()
-            self._look(index)
+            self._rewrite_received(index)
 
     def _begun(self) -> Manifest | None:
         """Returns the manifest of an unfinished transfer of the same checkpoint, or None."""
@@ -175,7 +175,7 @@ class CheckpointReceiver:
             self._sync(file)
         self._have[index][piece] = 1
 
-    def _look(self, index: int) -> None:
+    def _rewrite_received(self, index: int) -> None:
         """Checks which pieces of an entry an earlier process has written, and writes them again.
 
         A sync of that process may have failed. Then the pieces may be in the page cache but not on the disk.

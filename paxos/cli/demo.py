@@ -211,14 +211,14 @@ class Demo:
             self._say(f"writes continue after {report.writes_resumed_s:.3f} s")
             await self._phase()
             report.new_master = await self._until("the others name their master", self._master)
-            behind = max(self._applied(number) for number in self.nodes if number != master)
+            applied = max(self._applied(number) for number in self.nodes if number != master)
             started = time.monotonic()
             self.nodes[master].start(detached=self.options.keep)
             self._down = 0
             self._say(f"node {report.new_master} is master; restarting node {master}")
-            await self._until(f"node {master} has caught up", lambda: self._applied(master) >= behind)
+            await self._until(f"node {master} has caught up", lambda: self._applied(master) >= applied)
             report.aligned_s = round(time.monotonic() - started, 3)
-            self._say(f"node {master} has caught up with {behind:,} instances after {report.aligned_s:.3f} s")
+            self._say(f"node {master} has caught up with {applied:,} instances after {report.aligned_s:.3f} s")
             await self._phase()
         finally:
             await load.stop()

@@ -21,8 +21,8 @@ __all__ = ["MemberSteps"]
 ASK_AGAIN: Final = 2
 #: The largest number of groups whose members a node changes in one second.
 MOST: Final = 50
-#: The largest number of groups whose members a node looks at in one second.
-LOOKS: Final = 500
+#: The largest number of groups whose members a node checks in one second.
+MOST_CHECKED: Final = 500
 
 
 class MemberSteps:
@@ -38,7 +38,7 @@ class MemberSteps:
         self._unfit: dict[int, None] = {}  # groups whose members may not be those that the cluster wants
         self._fitted: object = None  # the state of the cluster that all other groups fit
         self._asked: dict[tuple[bytes, ...], int] = {}  # the time at which records were last proposed
-        self._turns = 0  # counts the questions for the members of groups
+        self._questions = 0  # counts the questions for the members of groups
         self._expected = False  # whether the program has asked this node for a group
 
     def expect_groups(self) -> None:
@@ -55,9 +55,9 @@ class MemberSteps:
             group = self._running.get(id_)
             if group is not None and group.members.now.version < version:
                 others = [node for node in self._table.rows[id_].voters if node != self._first.node_id]
-                self._turns += 1
+                self._questions += 1
                 if others:
-                    group.members.ask(others[self._turns % len(others)])  # another one each time: some may be down
+                    group.members.ask(others[self._questions % len(others)])  # another one each time: some may be down
 
     def follow_cluster(self, active: Mapping[int, None]) -> list[int]:
         """Does the next steps of the groups that this node leads, so that their members fit those of the cluster.
@@ -74,7 +74,7 @@ class MemberSteps:
         # When this node becomes the master of another group, an event will say so. While a group applies, events wait.
         there = [id_ for id_ in self._unfit if id_ in rows and id_ in groups]
         self._unfit = {id_: None for id_ in there if groups[id_].leads() or groups[id_].applier.applying}
-        for id_ in [id_ for id_ in self._unfit if groups[id_].leads()][:LOOKS]:
+        for id_ in [id_ for id_ in self._unfit if groups[id_].leads()][:MOST_CHECKED]:
             if changes == MOST:
                 break
             row, group = rows[id_], groups[id_]

@@ -67,7 +67,7 @@ RUNTIMES: Final = _Registry()
 class NodeRuntime:
     """The parts that exist once in a node. Use it on the applying thread only, except where a method says otherwise.
 
-    Its owner calls ``drain`` whenever the descriptor of the engine is readable, and ``tick`` once in a second.
+    Its owner calls ``drain`` whenever the descriptor of the engine is readable, and ``do_regular_work`` once in a second.
     """
 
     def __init__(
@@ -96,9 +96,9 @@ class NodeRuntime:
         self._appliers = groups.appliers
         # The events that their groups have not handled yet. None: the group has no event, but must watch its time limits.
         self._unhandled: deque[tuple[int, list[Event] | None]] = deque()
-        # These have the ids of groups as keys. An idle group is in neither of them, so a tick costs nothing for it.
-        self._active: dict[int, None] = {}  # groups with events since the last tick, except on the fast path
-        self._written: dict[int, None] = {}  # groups that have applied values on the fast path since the last tick
+        # These have the ids of groups as keys. An idle group is in neither of them, so the regular work costs nothing for it.
+        self._active: dict[int, None] = {}  # groups with events in this second, except on the fast path
+        self._written: dict[int, None] = {}  # groups that have applied values on the fast path in this second
         self._check_at = 0
         self._ended = False  # whether nobody waits for the applying thread any more, so that it must handle no events
 
@@ -179,7 +179,7 @@ class NodeRuntime:
         first.guard(self._background.deliver)
         first.guard(self._turns.start_waiting)
 
-    def tick(self) -> None:
+    def do_regular_work(self) -> None:
         """Does the regular work. Groups without events may have calls that are late, for example because the disk hangs."""
         # This is the only loop over all groups. It takes about 2 ms for 10,000 idle groups.
         late: list[tuple[int, None]] = [

@@ -30,7 +30,7 @@ logger = logging.getLogger("paxos")
 UNDECIDED: Final = (1 << 64) - 1
 FILE: Final = "skipped"
 NEW: Final = "skipped.new"
-ASIDE: Final = "spoiled-"
+ASIDE: Final = "contains-skipped-"
 
 
 class ValueId(NamedTuple):

@@ -214,7 +214,7 @@ cdef void post(World *w, uint32_t source, uint32_t target, const uint8_t *head, 
         heap_push(w, w.now + delay, EVENT_FRAME, target, source, 0, data, whole)
 
 
-cdef inline uint32_t behind(const SimNode *n, uint32_t place) noexcept nogil:
+cdef inline uint32_t node_at(const SimNode *n, uint32_t place) noexcept nogil:
     """Returns the id - 1 of the node at a place in the membership, or the own id - 1 if the place is vacant."""
     cdef uint32_t node = n.host.formation.members.members[place].node
     return node - 1 if 0 < node <= n.world.node_count else n.id - 1
@@ -239,8 +239,8 @@ cdef void link_send(void *context, uint32_t peers, const uint8_t *head, size_t s
         judge_sent(&w.judge, n.index, n.life, head, size, value)
         leases_sent(n, <const Frame *>head)
     for i in range(n.host.formation.members.count):
-        if peers & bit(i) and n.connected & bit(behind(n, i)):
-            post(w, n.index, n.lines[behind(n, i)], head, size, value)
+        if peers & bit(i) and n.connected & bit(node_at(n, i)):
+            post(w, n.index, n.lines[node_at(n, i)], head, size, value)
 
 
 cdef void link_flush(void *context, int64_t now) noexcept nogil:
@@ -253,13 +253,13 @@ cdef uint32_t link_connected(void *context) noexcept nogil:
     if n.host == NULL:
         return 0                    # the node still asks the others (SimEngine.ask)
     for i in range(n.host.formation.members.count):
-        if n.connected & bit(behind(n, i)):
+        if n.connected & bit(node_at(n, i)):
             mask |= bit(i)
     return mask
 
 
 cdef int64_t link_waiting(void *context, uint32_t index) noexcept nogil:
-    return 0 if (<SimNode *>context).connected & bit(behind(<const SimNode *>context, index)) else -1
+    return 0 if (<SimNode *>context).connected & bit(node_at(<const SimNode *>context, index)) else -1
 
 
 cdef void link_report(void *context, Status *status) noexcept nogil:
@@ -701,12 +701,12 @@ cdef int world_stand(SimNode *n, uint32_t group) noexcept nogil:
         return RUN_UNTIL
     for i in range(r.members.count):
         place = i if group == 0 else g.places[i]
-        if i == r.self or place == NOWHERE or behind(n, place) == n.id - 1:
+        if i == r.self or place == NOWHERE or node_at(n, place) == n.id - 1:
             continue
         memset(&e, 0, sizeof(e))
         e.kind = EVENT_FRAME
         e.node = n.index
-        e.other = behind(n, place)
+        e.other = node_at(n, place)
         e.size = sizeof(Frame) + sizeof(PrevoteReply)
         e.data = <uint8_t *>xzalloc(e.size)
         frame = <Frame *>e.data

@@ -331,7 +331,7 @@ class Replica:
         self.runtime.drain()
         if self.handle is not None and (now := self.handle.now()) >= self.tick_at:
             self.tick_at = now + SECOND
-            self.runtime.tick()
+            self.runtime.do_regular_work()
 
     def ended(self) -> None:
         """Cleans up after the process has ended. Calls that were under way at this node get no answer."""

@@ -196,7 +196,7 @@ class _Cluster(Cluster):
             super()._on_ended(index)
             return
         replica = self.replicas[index]
-        self.owner._look_at(replica)
+        self.owner._note_failure(replica)
         self.owner._cut_off(replica)  # first, because the waiting calls must get their errors
         super()._on_ended(index)
 
@@ -268,7 +268,7 @@ class SimCluster:
         direct, drifts, below = self._below(nodes, options)
         self.cluster = _Cluster(self, nodes=nodes, seed=seed * 0x9E3779B1 + 1, direct=direct, **below)
         self.loop = SimLoop(self.cluster.world)
-        self.loop.on_turn(self._look)
+        self.loop.on_turn(self._raise_failure)
         self.faults = Faults(self.cluster, self._started)
         self.cluster.when_ended(self.faults.ended)
         for replica, drift in zip(self.cluster.replicas, drifts, strict=True):
@@ -339,7 +339,7 @@ class SimCluster:
                 work.close()
                 raise
             result = self.loop.run_for(self.loop.create_task(work), self.limit if limit is None else limit)
-            self._look()
+            self._raise_failure()
         return cast(T, result)
 
     @contextmanager
@@ -408,7 +408,7 @@ class SimCluster:
         if self._invariant is not None and self._invariant(self, node) is False:
             raise AssertionError(f"the invariant does not hold on node {node}")
 
-    def _look_at(self, replica: Replica) -> None:
+    def _note_failure(self, replica: Replica) -> None:
         """Remembers the error if a state machine of this node has failed."""
         groups = replica.groups.running.values() if replica.up else ()
         error = next((group.error for group in groups if group.error is not None), None)
@@ -420,9 +420,9 @@ class SimCluster:
             self._failure = Violation(f"the state machine of node {replica.id} raised: {error!r}")
             self._failure.__cause__ = error
 
-    def _look(self) -> None:
+    def _raise_failure(self) -> None:
         for replica in self.cluster.replicas:
-            self._look_at(replica)
+            self._note_failure(replica)
         error = self._failure or self.loop.failure
         if error is not None:
             raise error

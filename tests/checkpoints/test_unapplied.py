@@ -45,11 +45,11 @@ def files(tmp_path: Path) -> Iterator[Files]:
         yield folder.files()
 
 
-def kept(engine: Any, files: Files, spoil: Callable[[], object] = lambda: None) -> Unapplied:
-    """Copies VALUES to a file. Calls ``spoil`` before the file is read and checked."""
+def kept(engine: Any, files: Files, damage: Callable[[], object] = lambda: None) -> Unapplied:
+    """Copies VALUES to a file. Calls ``damage`` before the file is read and checked."""
 
     def run(work: Callable[[], Any], done: Callable[[Any, BaseException | None], object]) -> None:
-        spoil()
+        damage()
         try:
             done(work(), None)
         except Exception as error:

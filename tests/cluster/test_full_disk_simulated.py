@@ -94,7 +94,7 @@ def test_records_without_room_wait_in_order_and_are_not_durable() -> None:
     disk.fill(False)
     assert log.make_spare()
     disk.fill(True)
-    writer.go_on()
+    writer.write_backlog()
     some = writer.written
     assert fits < some < 16, "the new segment has room for some of them"
     writer.write(ACCEPT, len(sizes), b"x")
@@ -102,7 +102,7 @@ def test_records_without_room_wait_in_order_and_are_not_durable() -> None:
     assert writer.written == some
     disk.fill(False)
     assert log.make_spare()
-    writer.go_on()
+    writer.write_backlog()
     assert writer.written == len(sizes) + 1
     log.flush()
     log.close()

@@ -70,7 +70,7 @@ class Trial:
         count = self.choose.choice([1, 1, 1, 2, 3])
         return [master, *others][:count] if self.choose.random() < 0.5 else [*others, master][:count]
 
-    def go_on(self, victims: list[Node], what: str) -> None:
+    def wait_while_down(self, victims: list[Node], what: str) -> None:
         """Waits while ``victims`` are down: for completed work if the others are a majority, and otherwise for
         attempts."""
         names = ", ".join(str(node.id) for node in victims)
@@ -88,7 +88,7 @@ def test_histories_are_linearizable_while_nodes_are_killed(make_cluster: MakeClu
             victims = trial.victims()
             for node in victims:
                 node.kill()
-            trial.go_on(victims, "killed")
+            trial.wait_while_down(victims, "killed")
             for node in victims:
                 node.start()
 
@@ -103,7 +103,7 @@ def test_histories_are_linearizable_while_nodes_are_paused(make_cluster: MakeClu
             for node in victims:
                 node.pause()
             try:
-                trial.go_on(victims, "paused")
+                trial.wait_while_down(victims, "paused")
             finally:
                 for node in victims:
                     node.resume()

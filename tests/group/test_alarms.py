@@ -240,13 +240,13 @@ def test_a_node_in_the_minority_raises_alarms(quiet: pytest.LogCaptureFixture, m
     stub.divergence._alarms = Alarms(2, heard.append)
     if not marks:
         net.time.run = lambda work, done: done(None, OSError("a read-only file system"))  # type: ignore[method-assign]
-    net.tick(4)
+    net.advance(4)
     assert "restart this node" in str(stub.divergence.diverged), "the group raises an alarm with this text"
     assert {alarm.kind for alarm in heard} == (set() if marks else {"heal-failed"})
     assert all("Do not restart the node before" in alarm.text for alarm in heard)
     assert lines(quiet) == [alarm.text for alarm in heard]
     net.time.run = lambda work, done: done(work(), None)  # type: ignore[method-assign]
-    net.tick(3 * MARK_AGAIN)
+    net.advance(3 * MARK_AGAIN)
     assert len(stub.marks) == 1, "the mark is written once, as soon as the disk takes it"
 
 

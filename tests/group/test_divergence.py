@@ -79,28 +79,28 @@ def test_followers_are_compared_but_do_not_decide() -> None:
     net = Net(
         {1: RIGHT, 2: RIGHT, 3: RIGHT, 4: wrong_from(50), 5: wrong_from(50), 6: wrong_from(50)}, followers=(4, 5, 6)
     )
-    net.tick(30)
+    net.advance(30)
     assert sorted(net.stopped) == [4, 5, 6], "they were more than half of all members"
     net = Net({1: RIGHT, 2: [], 3: [], 4: wrong_from(0)}, followers=(4,))
     net.lost = lambda source, target, data: {source, target} & {2, 3} != set()
-    net.tick(30)
+    net.advance(30)
     assert net.stopped.keys() <= {4}, "a voter does not stop because of a follower"
 
 
 def test_equal_nodes_compare_the_newest_instance_of_a_majority() -> None:
     net = Net({1: RIGHT, 2: RIGHT[:90], 3: RIGHT[:5]})
-    net.tick(5)
+    net.advance(5)
     assert net.stopped == {}
     assert {id_: node.divergence.compared for id_, node in net.nodes.items()} == {1: 90, 2: 90, 3: 5}
     net = Net({1: RIGHT, 2: RIGHT[:90], 3: RIGHT[:80], 4: RIGHT[:20], 5: RIGHT[:5]})
-    net.tick(5)
+    net.advance(5)
     assert {id_: node.divergence.compared for id_, node in net.nodes.items()} == {1: 80, 2: 80, 3: 80, 4: 20, 5: 5}
 
 
 @pytest.mark.parametrize("first", [0, 37, 99])
 def test_a_node_in_the_minority_stops_and_trusts_no_checkpoint(first: int) -> None:
     net = Net({1: RIGHT, 2: wrong_from(first), 3: RIGHT})
-    net.tick(4)
+    net.advance(4)
     assert net.stopped == {2: 99}
     assert [id_ for id_, node in net.nodes.items() if node.left] == [2]
     assert net.nodes[2].marks == [0]
@@ -109,10 +109,10 @@ def test_a_node_in_the_minority_stops_and_trusts_no_checkpoint(first: int) -> No
 
 def test_checkpoints_stay_trusted_up_to_the_last_agreement_with_a_majority() -> None:
     net = Net({1: RIGHT[:40], 2: RIGHT[:40], 3: RIGHT[:40]})
-    net.tick(2)
+    net.advance(2)
     for node in net.nodes.values():
         node.chains = wrong_from(60) if node.node_id == 2 else RIGHT
-    net.tick(3)
+    net.advance(3)
     assert net.stopped == {2: 99}
     assert net.nodes[2].marks == [40]
     assert "between instances 40 and 99" in str(net.nodes[2].divergence.diverged)
@@ -121,17 +121,17 @@ def test_checkpoints_stay_trusted_up_to_the_last_agreement_with_a_majority() -> 
 def test_agreement_with_a_minority_proves_nothing() -> None:
     net = Net({1: wrong_from(20), 2: wrong_from(20), 3: RIGHT, 4: RIGHT, 5: RIGHT})
     net.lost = lambda source, target, data: source > 2
-    net.tick(3)
+    net.advance(3)
     assert net.stopped == {}
     net.lost = lambda source, target, data: False
-    net.tick(3)
+    net.advance(3)
     assert net.stopped == {1: 99, 2: 99}
     assert [net.nodes[id_].marks for id_ in (1, 2)] == [[0], [0]]
 
 
 def test_without_a_majority_all_nodes_stop_and_keep_their_logs() -> None:
     net = Net({1: RIGHT, 2: wrong_from(10), 3: wrong_from(20, 5000)})
-    net.tick(3)
+    net.advance(3)
     assert set(net.stopped) == {1, 2, 3}
     assert not any(node.left or node.marks for node in net.nodes.values())
 
@@ -139,17 +139,17 @@ def test_without_a_majority_all_nodes_stop_and_keep_their_logs() -> None:
 def test_a_node_waits_for_missing_answers_before_it_stops() -> None:
     net = Net({1: RIGHT, 2: wrong_from(10), 3: RIGHT})
     net.lost = lambda source, target, data: 3 in (source, target)
-    net.tick(8)
+    net.advance(8)
     assert net.stopped == {}, "the answer of node 3 will decide"
     net.lost = lambda source, target, data: False
-    net.tick(3)
+    net.advance(3)
     assert net.stopped == {2: 99}
 
 
 def test_an_undecided_difference_stops_both_nodes() -> None:
     net = Net({1: RIGHT, 2: wrong_from(10), 3: RIGHT})
     net.lost = lambda source, target, data: 3 in (source, target)
-    net.tick(14)
+    net.advance(14)
     assert set(net.stopped) == {1, 2}
 
 
@@ -157,7 +157,7 @@ def test_malformed_messages_change_nothing() -> None:
     net = Net({1: RIGHT, 2: RIGHT, 3: RIGHT})
     for data in (b"\x10", b"\x11", b"\x11" + bytes(40), b"\x12" + bytes(5), b"\x12", b"\x63abc"):
         net.nodes[1].messages.receive(2, data)
-    net.tick(3)
+    net.advance(3)
     assert net.nodes[1].divergence.compared == 100
 
 

@@ -79,7 +79,7 @@ def test_a_drain_without_values_does_the_other_work() -> None:
     f.poke()
     assert f.goes_on()
     f.deliver.reset_mock()
-    f.runtime.tick()
+    f.runtime.do_regular_work()
     f.deliver.assert_called_once()
 
 
@@ -91,11 +91,11 @@ def test_a_failure_after_some_values_does_the_other_work() -> None:
 
 def test_a_stream_of_values_does_not_prevent_checkpoints() -> None:
     f = First()
-    look: Any = f.first.checkpoints.start_if_due
-    for step, looks in ((0, 1), (CHECK_EVERY - 1, 1), (1, 2)):
+    check: Any = f.first.checkpoints.start_if_due
+    for step, checks in ((0, 1), (CHECK_EVERY - 1, 1), (1, 2)):
         f.at += step
         f.runtime.drain()
-        assert look.call_count == looks
+        assert check.call_count == checks
 
 
 def test_after_ctrl_c_the_remaining_events_come_first() -> None:

@@ -44,7 +44,7 @@ def loop(request: pytest.FixtureRequest) -> Iterator[asyncio.AbstractEventLoop]:
         yield runner.get_loop()
 
 
-def turn(loop: asyncio.AbstractEventLoop) -> None:
+def run_once(loop: asyncio.AbstractEventLoop) -> None:
     loop.run_until_complete(asyncio.sleep(0))
 
 
@@ -55,7 +55,7 @@ class Tasks:
         self.seen: list[object] = []
         self.futures = [loop.create_future() for _ in range(count)]
         self.tasks = [loop.create_task(self.wait(i)) for i in range(count)]
-        turn(loop)
+        run_once(loop)
 
     async def wait(self, name: int) -> object:
         NAME.set(name)
@@ -76,7 +76,7 @@ def test_tasks_wake_in_order_and_in_their_contexts(loop: asyncio.AbstractEventLo
     answer(callers)
     loop.call_soon(t.seen.append, "after")
     assert not t.seen
-    turn(loop)
+    run_once(loop)
     assert t.seen == ["before", 0, 1, "second callback", 2, 3, 4, 5, 6, "after"]
     assert [task.result() for task in t.tasks] == [0, 1, 2, [3], 4, "5", 6]
 
@@ -87,7 +87,7 @@ def test_a_task_can_be_cancelled_before_and_after_its_result(loop: asyncio.Abstr
     t.tasks[1].cancel()
     answer(t.futures)
     t.tasks[2].cancel()
-    turn(loop)
+    run_once(loop)
     assert t.seen == [0, 3]
     assert [task.cancelled() for task in t.tasks] == [False, True, True, False]
 
@@ -98,7 +98,7 @@ def test_the_loop_gets_the_error_of_a_callback(loop: asyncio.AbstractEventLoop, 
     loop.set_exception_handler(lambda _, context: t.seen.append(context["exception"]))
     failing.add_done_callback(Mock(side_effect=error))
     answer([failing, *t.futures])
-    turn(loop)
+    run_once(loop)
     assert t.seen == [error, 0]
 
 
@@ -108,8 +108,8 @@ def test_after_ctrl_c_in_a_callback_the_other_tasks_still_wake(loop: asyncio.Abs
     failing.add_done_callback(Mock(side_effect=KeyboardInterrupt))
     answer([t.futures[0], failing, t.futures[1]])
     with pytest.raises(KeyboardInterrupt):
-        turn(loop)
-    turn(loop)
+        run_once(loop)
+    run_once(loop)
     assert t.seen == [0, 1]
 
 
@@ -119,7 +119,7 @@ def test_after_ctrl_c_in_decoding_the_task_can_be_cancelled(loop: asyncio.Abstra
     with pytest.raises(KeyboardInterrupt):
         answer([t.futures[0], _Typed(t.futures[1], Mock(result=Mock(side_effect=KeyboardInterrupt)))])
     t.tasks[1].cancel()
-    turn(loop)
+    run_once(loop)
     assert t.seen == [0]
     assert t.tasks[1].cancelled()
 
@@ -131,7 +131,7 @@ def test_the_tasks_are_one_burst_except_in_debug_mode(
     loop.set_debug(debug)
     t = Tasks(loop, 3)
     together([*t.futures[:2], _Typed(t.futures[2], Mock())], lambda begin: t.seen.append(str(begin)))
-    turn(loop)
+    run_once(loop)
     assert t.seen == seen
 
 
@@ -140,7 +140,7 @@ def test_a_callback_without_a_context_runs(loop: asyncio.AbstractEventLoop, answ
     t, future = Tasks(loop, 2), loop.create_future()
     future.add_done_callback(lambda _: t.seen.append("callback"), context=None)
     answer([t.futures[0], future, t.futures[1]])
-    turn(loop)
+    run_once(loop)
     assert t.seen == [0, "callback", 1]
 
 
@@ -149,6 +149,6 @@ def test_ctrl_c_ends_the_burst(loop: asyncio.AbstractEventLoop) -> None:
     failing.add_done_callback(Mock(side_effect=KeyboardInterrupt))
     together([failing, *t.futures], lambda begin: t.seen.append(str(begin)))
     with pytest.raises(KeyboardInterrupt):
-        turn(loop)
-    turn(loop)
+        run_once(loop)
+    run_once(loop)
     assert t.seen == ["True", "False", "True", 0, "False"]

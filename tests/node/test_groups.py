@@ -210,7 +210,7 @@ def turns(runtime: NodeRuntime, ticks: int) -> list[int]:
     asked = [side.divergence.catch_up for side in named(runtime).values()]
     before = [each.call_count for each in asked]
     for _ in range(ticks):
-        runtime.tick()
+        runtime.do_regular_work()
     return [each.call_count - old for each, old in zip(asked, before, strict=True)]
 
 
@@ -249,10 +249,10 @@ def test_timed_checkpoints_of_many_groups_begin_a_few_at_a_time() -> None:
     first: Any = runtime.first.checkpoints
     first.timed, first.look.return_value = True, False
     looks = [side.checkpoints.start_if_due for side in named(runtime).values()]
-    runtime.tick()
+    runtime.do_regular_work()
     assert sum(look.call_count for look in looks) == 20
     for _ in range(5):
-        runtime.tick()
+        runtime.do_regular_work()
     assert {look.call_count for look in looks} == {1}, "all groups get their turn"
 
 
@@ -287,7 +287,7 @@ def test_a_checkpoint_that_had_to_wait_goes_on() -> None:
     side.checkpoints.make(done)
     done.assert_not_called()
     state.applying = False
-    runtime.tick()
+    runtime.do_regular_work()
     done.assert_called_once()
 
 

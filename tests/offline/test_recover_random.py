@@ -83,7 +83,7 @@ class Story:
             if dice.random() < 0.3:
                 self.tell(ballot, reached[1:], me.chosen)
             if dice.random() < 0.1:
-                # Damage cuts or spoils whole writes, so the log must have several.
+                # Damage cuts or ruins whole writes, so the log must have several.
                 self.old[dice.choice(reached)].store.flush()
             if dice.random() < 0.05:
                 return

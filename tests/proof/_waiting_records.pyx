@@ -34,7 +34,7 @@ cdef class GroupWriter:
         log_record(&self.host, 0, &e, NULL, self.group)
         value_unref(v)
 
-    def go_on(self):
+    def write_backlog(self):
         """Writes waiting records while there is room."""
         log_backlog(&self.host)
 

@@ -132,7 +132,7 @@ class Cluster(Nodes):
             again()
             self.world.run(self.world.now + SECOND // 2, what)
 
-    def go_on(self, nodes: list[int], group: int) -> None:
+    def apply_new_value(self, nodes: list[int], group: int) -> None:
         """Proposes values until these nodes have applied a new one. A change of the master may lose a proposal."""
         new: set[bytes] = set()
         self.expect(
@@ -145,10 +145,10 @@ class Cluster(Nodes):
         """Ends the faults. Checks that the groups recover, and that all processes have applied the same values."""
         if len(self.cut) == 1:
             for group in self.groups:
-                self.go_on(sorted(set(NODES) - self.cut), group)
+                self.apply_new_value(sorted(set(NODES) - self.cut), group)
         self.world.heal()
         for group in self.groups:
-            self.go_on(list(NODES), group)
+            self.apply_new_value(list(NODES), group)
         views = [self.handles[node].group(group) for node, group in product(NODES, self.groups)]
         self.expect("a node does not vote in all groups", lambda: all(view.status().votes for view in views))
         self.histories += [(group, values) for (_, group), values in self.values.items()]
@@ -167,10 +167,10 @@ def _settle(cluster: Cluster, second_master: int) -> None:
     """Node 1 leads the first group. The groups get different numbers of records and instances, so that a mix-up shows."""
     cluster.make(1, *NODES)
     for group, master in enumerate((1, second_master)):
-        cluster.go_on(list(NODES), group)  # a master hands over only to a node that has answered it
+        cluster.apply_new_value(list(NODES), group)  # a master hands over only to a node that has answered it
         cluster.lead(master, group)
     for group in (1, 0, 0):
-        cluster.go_on(list(NODES), group)
+        cluster.apply_new_value(list(NODES), group)
 
 
 def _write(cluster: Cluster) -> None:
@@ -187,7 +187,7 @@ def _swap(cluster: Cluster) -> None:
 
 
 def _make(cluster: Cluster) -> None:
-    cluster.go_on(list(NODES), 0)
+    cluster.apply_new_value(list(NODES), 0)
     cluster.make(1, *NODES)
     cluster.propose(1, 0)
     cluster.propose(2, 1)

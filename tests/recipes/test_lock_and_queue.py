@@ -116,13 +116,13 @@ def test_no_lease_begins_before_there_is_a_time() -> None:
 def test_threads_take_turns_and_hear_of_a_lost_lock(tmp_path: Path) -> None:
     with paxos.SyncNode.open(tmp_path, node_id=1, cluster=book(1), state_machine=Lock) as node:
 
-        def turn(_: int) -> int:
+        def hold_lock(_: int) -> int:
             with Lock.held(node, "a", lease=60) as token:
                 assert node.read(Lock.holder("a")) == token
                 return token
 
         with ThreadPoolExecutor(3) as pool:
-            assert sorted(pool.map(turn, range(6))) == [1, 2, 3, 4, 5, 6]
+            assert sorted(pool.map(hold_lock, range(6))) == [1, 2, 3, 4, 5, 6]
         locks = node._group.applier.by_id[0]
         assert isinstance(locks, Lock)
         with Lock.held(node, "a"):

@@ -16,7 +16,7 @@ from virtual_time import VirtualTime
 
 
 class Net:
-    """The Python sides of several nodes and the network between them. Time passes in ``tick``."""
+    """The Python sides of several nodes and the network between them. Time passes in ``advance``."""
 
     def __init__(self, chains: dict[int, list[int]], followers: Sequence[int] = ()) -> None:
         self.followers = followers
@@ -24,7 +24,7 @@ class Net:
         self.nodes = {id_: Stub(self, id_, own) for id_, own in chains.items()}
         self.lost: Callable[[int, int, bytes], bool] = lambda source, target, data: False
 
-    def tick(self, seconds: int = 1) -> None:
+    def advance(self, seconds: int = 1) -> None:
         self.time.advance(seconds)
 
     @property
