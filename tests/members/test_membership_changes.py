@@ -71,6 +71,7 @@ def test_requests_above_the_limit_are_refused() -> None:
     waiting[0].cancel()
     deliver_an_event(g, engine)
     request(g)
+    g.tasks.close(g.state.gone)
 
 
 # ---- texts of other nodes ----

@@ -26,7 +26,7 @@ class Recycled(StubEngine):
         return self
 
     def step(self, end: int, size: int) -> int:
-        self.oldest = self.after
+        self.oldest, self.ended = self.after, True
         raise DamagedLog("the segment holds other data")
 
     def report_damaged_segment(self, segment: int) -> None:
