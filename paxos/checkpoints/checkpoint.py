@@ -1,8 +1,8 @@
 """The checkpoints of a group on disk: writing, listing, verifying, reading and removing them.
 
 Checkpoint n is the state of all state machines of the group after the instances 0 … n - 1. A checkpoint exists only if
-its manifest exists; see docs/reference/checkpoint-format.md. ``CheckpointManager`` decides when checkpoints are made,
-and which checkpoints are kept.
+its manifest exists; see docs/reference/checkpoint-format.md. ``policy`` decides when checkpoints are made, and ``kept``
+decides which checkpoints are kept.
 """
 
 from __future__ import annotations

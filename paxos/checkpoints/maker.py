@@ -83,7 +83,6 @@ class Maker:
         directory: Path,
         factory: StateMachineFactory | None = None,
         rate: float | None = None,
-        group: int = 0,
         mirrored: set[int] | None = None,
         code: Code | None = None,
     ) -> None:
@@ -94,7 +93,6 @@ class Maker:
         self._directory = directory
         self._rate = rate
         self._code = code
-        self._group = group
         self._mirrored = set() if mirrored is None else mirrored
         self._mirror: Mirror | None = None
         self._verified = 0  # number of verified pieces
@@ -103,7 +101,7 @@ class Maker:
         elif factory is not None and (why := obstacle(factory)) is not None:
             factory = None
             logger.log(
-                logging.DEBUG if group else logging.WARNING,  # there may be thousands of groups
+                logging.DEBUG if engine.id else logging.WARNING,  # there may be thousands of groups
                 "checkpoints are made in this process, which applies nothing meanwhile. No mirror is possible: %s", why,
             )  # fmt: skip
         self._factory = factory
@@ -118,20 +116,20 @@ class Maker:
         if newest is not None:
             small = sum(entry.plain for entry in newest.entries) <= SMALL
         else:
-            small = self._group != 0 and status.commits <= FEW
+            small = self._engine.id != 0 and status.commits <= FEW
         # A mirror restores the newest checkpoint, and then applies all later instances from the log. This is impossible
         # if some of these instances were deleted from the log.
         cut_off = (newest.instance if newest is not None else 0) < status.first_kept
-        if self._factory is None or here or small or cut_off or (self._group and self._mirrored):
+        if self._factory is None or here or small or cut_off or (self._engine.id and self._mirrored):
             self._make_here(cut, done)
             return
         mirror = self._mirror = Mirror(
             MirrorJob(
-                str(self._directory.parent if self._group else self._directory), status.node_id,
-                status.incarnation, cut, self._factory, self._rate, self._group, self._code,
+                str(self._directory.parent if self._engine.id else self._directory), status.node_id,
+                status.incarnation, cut, self._factory, self._rate, self._engine.id, self._code,
             )
         )  # fmt: skip
-        self._mirrored.add(self._group)
+        self._mirrored.add(self._engine.id)
 
         def work() -> Manifest:
             try:
@@ -152,7 +150,7 @@ class Maker:
                     self._store.files.relist()  # another process has written the files
                 return self._store.prove(manifest, self._verify)
             finally:
-                self._mirrored.discard(self._group)
+                self._mirrored.discard(self._engine.id)
 
         self._background.run(work, done)
 

@@ -27,7 +27,7 @@ from typing import Final
 from paxos.alarm import Alarms
 from paxos.engine._node_engine import GroupEngine
 from paxos.errors import Diverged
-from paxos.members.membership import voters as voters_of
+from paxos.members.membership import Table
 from paxos.system.results import UNDECIDED, Results, Verdict, decide
 from paxos.tasks.messages import AskChain, Chain, ResultChecksums
 from paxos.tasks.peers import Peers
@@ -155,7 +155,7 @@ class Divergence:
 
     def _electorate(self) -> tuple[frozenset[int], bool]:
         """Returns the other voters, and whether this node votes."""
-        own, all_ = self._engine.node.node_id, voters_of(self._engine.membership())
+        own, all_ = self._engine.node.node_id, Table.decode(self._engine.membership()).voters
         return all_ - {own}, own in all_
 
     def _conclude(self) -> None:

@@ -8,7 +8,7 @@ from typing import TypeVar
 
 from paxos.engine._node_engine import GroupEngine
 from paxos.errors import ConfigError, Diverged, NodeClosed, NotAvailable, PaxosError, StateMachineFailed
-from paxos.members.membership import voters as voters_of
+from paxos.members.membership import Table
 
 __all__ = ["GroupState", "State", "node_closed"]
 
@@ -144,7 +144,7 @@ class GroupState:
         return error
 
     def _silent(self) -> str:
-        voters, up = sorted(voters_of(self._engine.membership())), self._engine.node.peers()
+        voters, up = sorted(Table.decode(self._engine.membership()).voters), self._engine.node.peers()
         silent = [node for node in voters if node != self.node_id and not up.get(node)]
         if 2 * len(silent) < len(voters):
             return ""

@@ -30,7 +30,6 @@ __all__ = [
     "judge",
     "member_address",
     "true_from",
-    "voters",
 ]
 
 #: The role of a member: see :class:`Member`.
@@ -83,8 +82,8 @@ class Members:
     members: tuple[Member, ...]
     """The members, ordered by id. Empty: this node knows of no cluster yet."""
     pending: bool
-    """Whether a change of the voters is chosen, but not in force yet. Such a change is in force alpha instances after
-    it was chosen. Alpha is 64, unless ``create_group`` has set another one. Until then, other changes wait."""
+    """Whether a change of the voters is chosen, but not in force yet. Such a change is in force 64 instances after it
+    was chosen. Until then, other changes wait."""
 
     def get(self, node_id: int) -> Member | None:
         """Returns the member with this id, or None."""
@@ -253,11 +252,6 @@ def true_from(data: bytes) -> int:
     """
     as_of: int = HEAD.unpack_from(data)[7]
     return as_of
-
-
-def voters(data: bytes) -> frozenset[int]:
-    """Returns the ids of the voters in the engine's membership."""
-    return Table.decode(data).voters
 
 
 # ---- requested changes ----

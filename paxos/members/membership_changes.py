@@ -133,9 +133,7 @@ class MembershipChanges:
         self._numbers = itertools.count((engine.node.restart_count << 32) + 1)
         self._lock = threading.Lock()  # protects `_numbers` and `_own`, which other threads use as well
         self._own: dict[int, _OwnRequest] = {}
-        self._accepted: dict[
-            tuple[int, int], _AcceptedRequest
-        ] = {}  # by the asking node, and its number for the request
+        self._accepted: dict[tuple[int, int], _AcceptedRequest] = {}  # by node and number
         self._carrying_out: Task | None = None
         self._news = Signal()  # notified after an accepted request, new members, or a new master
         self._ordered: tuple[bytes, int] | None = None  # newest change given to the engine, and when

@@ -130,7 +130,7 @@ class _GroupBuilder:
         members = KnownMembers(engine, peers, alarms, self._own)
         store = CheckpointStore(engine.files())
         directory = platform.directory / f"group-{id_}" if id_ else platform.directory
-        maker = platform.new_maker(id_, engine, store, background, applier, directory, factory)
+        maker = platform.new_maker(engine, store, background, applier, directory, factory)
         checkpoints = platform.manager(
             engine, store, peers, tasks, applier, platform.policy, maker, directory, alarms,
             partial(self._turns.may_begin, id_), platform.free_space,

@@ -25,7 +25,6 @@ class NewMaker(Protocol):
 
     def __call__(
         self,
-        group: int,
         engine: GroupEngine,
         store: CheckpointStore,
         background: Background,

@@ -68,7 +68,6 @@ def open_node(
     mirrored: set[int] = set()
 
     def new_maker(
-        group: int,
         view: GroupEngine,
         store: CheckpointStore,
         background: Background,
@@ -78,7 +77,7 @@ def open_node(
     ) -> Maker:
         return Maker(
             view, store, background, applied, place, factory if options.mirror else None,
-            rate=options.checkpoint_rate or None, group=group, mirrored=mirrored, code=code,
+            rate=options.checkpoint_rate or None, mirrored=mirrored, code=code,
         )  # fmt: skip
 
     platform = Platform(

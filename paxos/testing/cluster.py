@@ -302,7 +302,6 @@ class Replica:
         threads = SimBackground(cluster.world, handle)
 
         def new_maker(
-            group: int,
             engine: GroupEngine,
             store: CheckpointStore,
             background: Background,
@@ -311,7 +310,7 @@ class Replica:
             factory: StateMachineFactory,
         ) -> SimMaker:
             maker = SimMaker(threads, options, engine, store, background, applied, directory)
-            if group == 0:
+            if engine.id == 0:
                 self.maker = maker
             return maker
 
