@@ -110,7 +110,8 @@ class Mastership:
             self._answer(wait)
 
     def end(self) -> None:
-        """Gives all waiting callers an error, because the node is closed."""
+        """Gives all waiting callers an error, and drops all callbacks, because the node is closed."""
+        self._subscriptions.clear()
         with self._lock:
             waits, self._waits = self._waits, []
         for wait in waits:
