@@ -192,13 +192,13 @@ def test_an_assignment_to_another_part_is_found(use: str) -> None:
 
 
 def large_classes(modules: Modules) -> dict[str, int]:
-    """Returns the classes with too many attributes. A frozen dataclass is a list of facts, so it may have any number."""
+    """Returns the classes with too many attributes. A frozen class is a list of facts, so it may have any number."""
     return {
         f"{name}.{cls.name}": len(attributes(cls))
         for name, tree in modules.items()
         for cls in classes(tree)
         if len(attributes(cls)) > MOST_ATTRIBUTES
-        and not any("frozen=True" in ast.unparse(each) for each in cls.decorator_list)
+        and not any("frozen=True" in ast.unparse(each) for each in (*cls.decorator_list, *cls.keywords))
         and not any(ast.unparse(base) == "TypedDict" for base in cls.bases)
     }
 
