@@ -79,15 +79,15 @@ def test_only_time_without_any_work_counts_as_a_hang() -> None:
     progress = Progress()
     progress.begin(0)
     for second in range(1, 100):
-        progress.look(second, (second, 0))
+        progress.measure(second, (second, 0))
         assert progress.still == 0, "it reads or writes"
     for second in range(100, 200):
-        progress.look(second, (99, second))
+        progress.measure(second, (99, second))
     assert 0 < progress.still < HANGS, "it computes"
-    progress.look(10_000, (99, 199))
+    progress.measure(10_000, (99, 199))
     assert progress.still < HANGS, "this whole process was stopped, so the child could not do anything"
     for second in range(10_001, 10_040):
-        progress.look(second, (99, 199))
+        progress.measure(second, (99, 199))
     assert progress.still > HANGS
 
 

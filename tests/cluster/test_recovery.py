@@ -436,9 +436,9 @@ def test_a_master_makes_a_checkpoint_only_at_the_third_request(tmp_path: Path) -
             assert manager._progress.running == makes, number
         follower = c.nodes[other]._group.checkpoints  # type: ignore[attr-defined]
         follower._offer(asker, AskOffer(1, needed + 1))
-        assert not follower._making, "it has not applied so much itself"
+        assert not follower._progress.running, "it has not applied so much itself"
         follower._offer(asker, AskOffer(1, needed))
-        assert follower._making
+        assert follower._progress.running
         await until(
             lambda: all(c.nodes[id_].status().checkpoint == needed for id_ in (other, master)),
             "both have made a checkpoint",
@@ -509,14 +509,14 @@ def test_proposals_above_an_installed_checkpoint_are_answered(tmp_path: Path) ->
         offers = [each.pop(AskOffer) for each in handlers]  # so the fetch takes long
         await c.start(lost)
         node = c.nodes[lost]
-        behind = [node.propose(VALUE, timeout=DEADLINE) for _ in range(20)]
+        later = [node.propose(VALUE, timeout=DEADLINE) for _ in range(20)]
         await until(lambda: c.nodes[other].status().applied > made, "the proposals are chosen")
         await until(
             lambda: node.status().chosen == c.nodes[other].status().chosen, "the node knows that they are chosen"
         )
         for each, offer in zip(handlers, offers, strict=True):
             each[AskOffer] = offer
-        assert all(result is not None for result in await asyncio.gather(*behind))
+        assert all(result is not None for result in await asyncio.gather(*later))
         assert node.status().checkpoint == made
 
     run(tmp_path, story)
