@@ -247,7 +247,7 @@ def test_timed_checkpoints_of_many_groups_begin_a_few_at_a_time() -> None:
     fill(table, *map(str, range(120)))
     restore(engine, 5)
     first: Any = runtime.first.checkpoints
-    first.timed, first.look.return_value = True, False
+    first.timed, first.start_if_due.return_value = True, False
     looks = [side.checkpoints.start_if_due for side in named(runtime).values()]
     runtime.do_regular_work()
     assert sum(look.call_count for look in looks) == 20

@@ -91,7 +91,7 @@ class ManyGroups:
         node.life += 1
         node.handle = handle
         node.applied = {0: node.saved.get(0, 0)}
-        node.behind = {}
+        node.needed = {}
         handle.start(node.applied[0] - 1)
         self._make_groups(node, node.life)
 
@@ -137,7 +137,7 @@ class ManyGroups:
                 if value is not None and event.code != UNKNOWN:
                     self.refused.add(value)
             elif isinstance(event, FellBehind):
-                node.behind[event.group] = event.first_kept
+                node.needed[event.group] = event.first_kept
                 self._fetch(node, event.group, node.life)
             elif isinstance(event, ReadAnswer):
                 least = self.reads.pop((index, node.life, event.group, event.token), 0)
@@ -146,10 +146,10 @@ class ManyGroups:
     def _fetch(self, node: Node, group: int, life: int) -> None:
         """Installs the state of another node, if the log of that node no longer has what this node needs."""
         view = node.view(group)
-        if view is None or node.life != life or group not in node.behind:
+        if view is None or node.life != life or group not in node.needed:
             return
-        need = max(node.behind[group], node.applied[group])
-        if view.status().chosen >= node.behind[group]:
+        need = max(node.needed[group], node.applied[group])
+        if view.status().chosen >= node.needed[group]:
             return
         for other in self.nodes:
             source = other.view(group) if other is not node else None
