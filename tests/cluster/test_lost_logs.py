@@ -382,7 +382,7 @@ def test_a_joining_node_names_no_cluster_before_its_log_does(seed: int) -> None:
 )
 def test_a_node_that_was_never_a_member_keeps_no_copy(outsider: bool, replaced: bool, kept: bool) -> None:
     """Otherwise its next start could read that other nodes rely on its log, and refuse to join them."""
-    engine = Mock(status=lambda: {"outsider": outsider, "replaced": replaced})
+    engine = Mock(status=lambda: Mock(outsider=outsider, replaced=replaced))
     time = VirtualTime()
     time.run = run = Mock()  # type: ignore[method-assign]
     tasks = time.tasks()
