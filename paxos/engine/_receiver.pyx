@@ -6,6 +6,8 @@ Most instances have only values for the only state machine of their group, and n
 Receiver applies such an instance at once: without an event object, and without a call of Python code of this library.
 All other events take the general path, through Group.handle.
 """
+import asyncio
+
 from cpython.dict cimport PyDict_GetItem
 from cpython.object cimport PyObject, PyObject_Call
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
@@ -40,8 +42,6 @@ def plain_size(list values not None):
 
 
 def future_maker(loop):
-    import asyncio  # a mirror has no loop, and starts a tenth faster without this module
-
     if type(loop).create_future is not asyncio.BaseEventLoop.create_future:
         return loop.create_future
     kind, keywords = asyncio.Future, {"loop": loop}
