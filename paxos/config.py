@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import inspect
 import ipaddress
-import logging
 import os
 import re
 import socket
@@ -14,6 +13,7 @@ from typing import Any, Final, Literal, TypedDict, TypeVar, Unpack
 
 from paxos.alarm import Alarm
 from paxos.errors import ConfigError
+from paxos.logs import logger
 
 __all__ = [
     "AUTHORITIES",
@@ -36,7 +36,6 @@ __all__ = [
     "unprotected",
 ]
 
-logger = logging.getLogger("paxos")
 
 N = TypeVar("N", int, float)
 

@@ -2,17 +2,16 @@
 
 from __future__ import annotations
 
-import logging
 import os
 import re
 from pathlib import Path
 from typing import Final
 
 from paxos.errors import ConfigError, StorageError
+from paxos.logs import logger
 
 __all__ = ["check_mount", "warn_of_volume"]
 
-logger = logging.getLogger("paxos")
 
 #: File systems that lose their files, and the time when this happens.
 _FLEETING: Final = {

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 from functools import partial
 from typing import Final
 
@@ -13,11 +12,11 @@ from paxos.checkpoints.policy import Schedule
 from paxos.checkpoints.transfer import Server
 from paxos.engine._node_engine import GroupEngine
 from paxos.errors import DamagedCheckpoint, WrongDirectory
+from paxos.logs import logger
 from paxos.tasks.runner import Tasks
 
 __all__ = ["KeptCheckpoints"]
 
-logger = logging.getLogger("paxos")
 
 DAMAGED: Final = "the checkpoint of instance %d does not verify, so the node uses or fetches another one: %s"
 

@@ -15,12 +15,12 @@ from paxos.checkpoints.same_code import Code
 from paxos.checkpoints.snapshot import Cut, Writing
 from paxos.engine._node_engine import GroupEngine
 from paxos.errors import CheckpointFailed
+from paxos.logs import logger
 from paxos.machine.statemachine import StateMachine, StateMachineFactory, has_files
 from paxos.tasks.background import Background
 
 __all__ = ["AppliedState", "Made", "Maker"]
 
-logger = logging.getLogger("paxos")
 
 #: Function that the maker calls at the end. After success, the function gets the manifest and None, and the checkpoint
 #: is durable and verified. After a failure, the function gets None and the error.

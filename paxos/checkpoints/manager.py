@@ -14,7 +14,6 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Final
@@ -38,6 +37,7 @@ from paxos.errors import (
     StorageError,
     WrongDirectory,
 )
+from paxos.logs import logger
 from paxos.machine.statemachine import has_files, has_snapshot
 from paxos.members.membership import true_from
 from paxos.tasks.messages import AskOffer, Offer
@@ -46,7 +46,6 @@ from paxos.tasks.runner import Task, Tasks
 
 __all__ = ["CheckpointManager"]
 
-logger = logging.getLogger("paxos")
 
 #: Seconds between two checks whether a checkpoint is due.
 CHECK_EVERY: Final = 0.05

@@ -19,7 +19,6 @@ always imports the main script, and refuses to work in daemonic processes. Only 
 from __future__ import annotations
 
 import ctypes
-import logging
 import os
 import runpy
 import shutil
@@ -50,6 +49,7 @@ from paxos.log._data_dir import DataDir
 from paxos.log._files import Files
 from paxos.log._logreader import LogReader
 from paxos.log._reserve import with_reserve
+from paxos.logs import logger
 from paxos.machine.statemachine import StateMachineFactory, make_machines
 from paxos.system.group_table import GroupTable, files_of_group
 from paxos.system.machines import Machines
@@ -57,7 +57,6 @@ from paxos.system.skip_list import SkipList
 
 __all__ = ["Mirror", "MirrorJob", "OtherCode", "obstacle", "refuse_in_child"]
 
-logger = logging.getLogger("paxos")
 
 NICE: Final = 10
 #: Time limit for the child to import the state machines, in seconds.

@@ -2,17 +2,15 @@
 
 from __future__ import annotations
 
-import logging
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Self
 
 from paxos.config import DEFAULTS, Options
 from paxos.engine._node_engine import GroupEngine
+from paxos.logs import logger
 
 __all__ = ["CheckpointPolicy", "Schedule"]
-
-logger = logging.getLogger("paxos")
 
 
 @dataclass(frozen=True, slots=True)

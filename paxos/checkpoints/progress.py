@@ -7,10 +7,10 @@ import re
 from typing import Final
 
 from paxos.alarm import Alarms
+from paxos.logs import logger
 
 __all__ = ["HANGS", "STALLS", "Failures", "Progress"]
 
-logger = logging.getLogger("paxos")
 
 #: If a checkpoint makes no progress for this number of seconds, the node gives it up.
 HANGS: Final = 30.0

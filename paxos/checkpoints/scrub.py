@@ -13,7 +13,6 @@ The node replaces a damaged checkpoint by a new one.
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable
 from contextlib import closing
 from functools import partial
@@ -25,11 +24,11 @@ from paxos.checkpoints.manifest import Manifest
 from paxos.engine._node_engine import GroupEngine
 from paxos.errors import DamagedCheckpoint, DamagedLog, StorageError
 from paxos.log._scrub import SegmentScrub
+from paxos.logs import logger
 from paxos.tasks.runner import Future, Tasks
 
 __all__ = ["Scrub"]
 
-logger = logging.getLogger("paxos")
 
 #: Number of bytes that are read at once.
 PIECE: Final = 1 << 20

@@ -13,7 +13,6 @@ where it stopped, also after a restart.
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Final, TypeVar
@@ -21,6 +20,7 @@ from typing import Final, TypeVar
 from paxos.checkpoints.checkpoint import CheckpointReceiver, CheckpointStore
 from paxos.checkpoints.manifest import MAX_MANIFEST, PIECE, Manifest, crc_of
 from paxos.errors import DamagedCheckpoint, StorageError
+from paxos.logs import logger
 from paxos.tasks.background import Background, Serial
 from paxos.tasks.completion import nanoseconds
 from paxos.tasks.messages import Answer, AskManifestPart, AskOffer, AskPiece, ManifestPart, Message, Offer, Piece
@@ -29,7 +29,6 @@ from paxos.tasks.runner import Future, Tasks
 
 __all__ = ["Fetch", "Server"]
 
-logger = logging.getLogger("paxos")
 
 T = TypeVar("T")
 A = TypeVar("A", bound=Answer)

@@ -22,13 +22,13 @@ from paxos.alarm import Alarms
 from paxos.engine._node_engine import GroupEngine
 from paxos.errors import DamagedCheckpoint
 from paxos.log._files import File, Files
+from paxos.logs import logger
 from paxos.protocol._codec import checksum
 from paxos.system.answers import Runs
 from paxos.tasks.background import Background
 
 __all__ = ["FILE", "Unapplied", "reach", "unapplied_in"]
 
-logger = logging.getLogger("paxos")
 
 _BLOCK: Final = struct.Struct("<II")  # size and checksum of the rest
 _HEAD: Final = struct.Struct("<QQ16s")  # first instance, end, incarnation

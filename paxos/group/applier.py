@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import threading
 from collections.abc import Callable, MutableMapping, Sequence
 from typing import TypeVar
@@ -15,6 +14,7 @@ from paxos.engine.events import UNKNOWN, Event, Settled
 from paxos.errors import ConfigError, UnknownVersion
 from paxos.group.proposals import Proposals
 from paxos.group.state import GroupState
+from paxos.logs import logger
 from paxos.machine.statemachine import StateMachine
 from paxos.system.answers import Runs
 from paxos.system.machines import Machines
@@ -22,7 +22,6 @@ from paxos.system.skip_list import ValueId, advice
 
 __all__ = ["Applier"]
 
-logger = logging.getLogger("paxos")
 
 T = TypeVar("T")
 

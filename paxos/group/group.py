@@ -5,7 +5,6 @@ Most chosen values never come here: they take the fast path in ``engine/_receive
 
 from __future__ import annotations
 
-import logging
 from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
@@ -38,6 +37,7 @@ from paxos.group.proposals import LATE, Proposals
 from paxos.group.reads import Reads
 from paxos.group.skip_vote import Skipping
 from paxos.group.state import GroupState, State, node_closed
+from paxos.logs import logger
 from paxos.members.known import KnownMembers
 from paxos.members.mastership import Master, Mastership
 from paxos.system.agreed import Agreed
@@ -48,8 +48,6 @@ from paxos.tasks.peers import Peers
 from paxos.tasks.runner import Future, Signal, Tasks
 
 __all__ = ["Group", "Notify"]
-
-logger = logging.getLogger("paxos")
 
 
 #: Tells the owner of a group that the group has handled events. The owner may then read the state machines.

@@ -10,7 +10,6 @@ pause the delivery of values, and when another node should lead.
 
 from __future__ import annotations
 
-import logging
 import threading
 import time
 from collections import deque
@@ -26,13 +25,13 @@ from paxos.engine.events import Chosen, ChunkFailed, Event, Settled
 from paxos.group.applier import Applier
 from paxos.group.proposals import Proposals
 from paxos.group.state import GroupState
+from paxos.logs import logger
 from paxos.system.answers import Runs
 from paxos.system.machines import Machines
 from paxos.tasks.background import Guard
 
 __all__ = ["ThreadApplier", "WorkerThreads", "Workers"]
 
-logger = logging.getLogger("paxos")
 
 T = TypeVar("T")
 

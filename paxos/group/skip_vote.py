@@ -39,6 +39,7 @@ from paxos.errors import (
 )
 from paxos.group.applier import Applier
 from paxos.group.proposals import Proposals
+from paxos.logs import logger
 from paxos.members.known import KnownMembers
 from paxos.system.answers import Runs
 from paxos.system.records import SKIPS, Skip
@@ -50,7 +51,6 @@ from paxos.tasks.runner import Future, Tasks
 
 __all__ = ["Skipping"]
 
-logger = logging.getLogger("paxos")
 
 #: Seconds until the nodes that have not answered are asked again.
 AGAIN: Final = 0.2

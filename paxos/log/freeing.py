@@ -8,16 +8,16 @@ from __future__ import annotations
 
 import contextlib
 import fcntl
-import logging
 import os
 import signal
 import time
 from collections.abc import Callable, Iterator
 from typing import Final
 
+from paxos.logs import logger
+
 __all__ = ["freed_in_steps"]
 
-logger = logging.getLogger("paxos")
 
 STEP: Final = 4 << 20
 

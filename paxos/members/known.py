@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable
 
 from paxos.alarm import Alarms
 from paxos.engine._node_engine import GroupEngine
 from paxos.errors import ConfigError
+from paxos.logs import logger
 from paxos.members.membership import Member, Members, Table, called
 from paxos.tasks.messages import AskMembers, MemberTable
 from paxos.tasks.peers import Peers
@@ -15,7 +15,6 @@ from paxos.tasks.subscriptions import Subscriptions
 
 __all__ = ["KnownMembers"]
 
-logger = logging.getLogger("paxos")
 
 NO_MEMBERS = Members(0, (), False)
 

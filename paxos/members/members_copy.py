@@ -2,19 +2,18 @@
 
 from __future__ import annotations
 
-import logging
 from functools import partial
 from typing import Final
 
 from paxos.engine._node_engine import GroupEngine
 from paxos.engine.known_members import keep
+from paxos.logs import logger
 from paxos.members.known import KnownMembers
 from paxos.tasks.completion import nanoseconds
 from paxos.tasks.runner import Signal, Tasks
 
 __all__ = ["keep_copy"]
 
-logger = logging.getLogger("paxos")
 
 AGAIN: Final = 10.0  # seconds until the node tries again after a failure
 

@@ -15,7 +15,6 @@ from __future__ import annotations
 
 import dataclasses
 import itertools
-import logging
 import threading
 from collections.abc import Mapping
 from dataclasses import dataclass, field
@@ -31,6 +30,7 @@ from paxos.errors import (
     OutcomeUnknown,
     Overloaded,
 )
+from paxos.logs import logger
 from paxos.members.known import KnownMembers
 from paxos.members.mastership import Master, Mastership
 from paxos.members.membership import (
@@ -49,7 +49,6 @@ from paxos.tasks.runner import Signal, Task, Tasks
 
 __all__ = ["MembershipChanges"]
 
-logger = logging.getLogger("paxos")
 
 #: Seconds between two checks of the master's requests. The other groups do not report their progress.
 EVERY: Final = 0.05

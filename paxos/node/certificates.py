@@ -8,13 +8,13 @@ from typing import Final
 
 from paxos.alarm import Alarms
 from paxos.errors import ConfigError
+from paxos.logs import logger
 from paxos.network._engine import Engine
 from paxos.network.credentials import Credentials, Sources
 from paxos.tasks.runner import Tasks
 
 __all__ = ["Certificates"]
 
-logger = logging.getLogger("paxos")
 
 #: Seconds between two reads of the files.
 PERIOD = 2.0

@@ -3,19 +3,18 @@
 from __future__ import annotations
 
 import contextlib
-import logging
 import shutil
 from functools import partial
 from pathlib import Path
 from typing import Final
 
 from paxos.engine._node_engine import NodeEngine
+from paxos.logs import logger
 from paxos.system.group_table import GroupTable, group_of_file
 from paxos.tasks.runner import Task, Tasks
 
 __all__ = ["DroppedFiles"]
 
-logger = logging.getLogger("paxos")
 
 #: Seconds until the files of a dropped group are deleted, and until the next attempt after a failure.
 AFTER: Final = 1.0

@@ -5,7 +5,6 @@ The first group exists as long as the node. All others stand in its table; see :
 
 from __future__ import annotations
 
-import logging
 import threading
 from collections import deque
 from collections.abc import Iterable
@@ -18,6 +17,7 @@ from paxos.engine._node_engine import NodeEngine
 from paxos.errors import NotAvailable, PaxosError, UnknownGroup
 from paxos.group.applier import Applier
 from paxos.group.group import Group
+from paxos.logs import logger
 from paxos.node.dropped_files import DroppedFiles
 from paxos.node.versions import Versions
 from paxos.status import GroupInfo
@@ -25,7 +25,6 @@ from paxos.system.group_table import GroupRow, GroupTable
 
 __all__ = ["SLICE", "Groups", "TableChanges"]
 
-logger = logging.getLogger("paxos")
 
 #: After this many ns of work, other tasks of the event loop get their turn.
 SLICE: Final = 20_000_000

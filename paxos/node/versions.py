@@ -15,6 +15,7 @@ from typing import Final
 
 from paxos.errors import ConfigError, NotAvailable, OutcomeUnknown, PaxosError, VersionRefused
 from paxos.group.group import Group
+from paxos.logs import logger
 from paxos.machine.inspection import UNVERSIONED, Span, fingerprint
 from paxos.node.stamps import Stamps
 from paxos.system.agreed import FIRST
@@ -25,7 +26,6 @@ from paxos.tasks.runner import Task, Tasks
 
 __all__ = ["Versions"]
 
-logger = logging.getLogger("paxos")
 
 #: Seconds until a row that was not chosen is proposed again, and between two attempts of the option auto_upgrade.
 AGAIN: Final = 0.5

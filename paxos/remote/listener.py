@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import errno
-import logging
 import socket
 from collections.abc import Callable
 from contextlib import suppress
@@ -16,10 +15,10 @@ from typing import Final
 
 from paxos.config import address_text
 from paxos.errors import ConfigError
+from paxos.logs import logger
 
 __all__ = ["Listener", "listen"]
 
-logger = logging.getLogger("paxos")
 
 #: Number of clients that may wait until they are accepted. The system may lower this number (net.core.somaxconn).
 _BACKLOG: Final = 4096

@@ -15,7 +15,6 @@ from __future__ import annotations
 
 import asyncio
 import functools
-import logging
 from collections import deque
 from collections.abc import Callable
 from typing import Any, Final, cast
@@ -26,6 +25,7 @@ from paxos.errors import PaxosError
 from paxos.group import tokens
 from paxos.group.group import Group
 from paxos.group.tokens import Outcome, Session, Token
+from paxos.logs import logger
 from paxos.node.executing import Executing, Term, Timing
 from paxos.node.runtime import NodeRuntime
 from paxos.remote._requests import ProtocolError, RequestReader
@@ -36,7 +36,6 @@ from paxos.remote.replies import LARGEST, VERSION, encode
 
 __all__ = ["Server"]
 
-logger = logging.getLogger("paxos")
 
 _MOST_CLIENTS: Final = 10_000
 _RECEIVED: Final = 1 << 18  # bytes that a connection receives at once

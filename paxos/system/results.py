@@ -16,18 +16,17 @@ state machine whose state was changed by other code.
 from __future__ import annotations
 
 import enum
-import logging
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Final
 
 from paxos.errors import Diverged
+from paxos.logs import logger
 from paxos.machine.statemachine import StateMachine
 from paxos.protocol._codec import checksum
 
 __all__ = ["UNDECIDED", "Results", "Verdict", "decide", "encode"]
 
-logger = logging.getLogger("paxos")
 
 WINDOW: Final = 64
 DIGEST_EVERY: Final = 16

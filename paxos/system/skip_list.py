@@ -10,7 +10,6 @@ and whether the state of this node contains the value. Before the record is chos
 
 from __future__ import annotations
 
-import logging
 import re
 import shlex
 from collections.abc import Mapping
@@ -20,12 +19,12 @@ from msgspec.structs import replace
 
 from paxos.errors import ConfigError, StorageError, UnknownVersion
 from paxos.log._files import Files
+from paxos.logs import logger
 from paxos.system.answers import Runs
 from paxos.system.records import SKIPS, SYSTEM, FenceToken, JoinParts, KeyedValue, Skip, TokenValue, decode
 
 __all__ = ["UNDECIDED", "SkipList", "ValueId", "advice", "skipped_by", "value_id"]
 
-logger = logging.getLogger("paxos")
 
 UNDECIDED: Final = (1 << 64) - 1
 FILE: Final = "skipped"

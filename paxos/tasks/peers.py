@@ -2,18 +2,17 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from typing import Any, Protocol, TypeVar
 
+from paxos.logs import logger
 from paxos.tasks.completion import nanoseconds
 from paxos.tasks.messages import Answer, Message, decode, encode
 from paxos.tasks.runner import Signal
 
 __all__ = ["Carrier", "Peers"]
 
-logger = logging.getLogger("paxos")
 
 M = TypeVar("M", bound=Message)
 A = TypeVar("A", bound=Answer)

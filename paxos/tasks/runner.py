@@ -9,7 +9,6 @@ instances. A task can await only the things of this module.
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable, Coroutine, Generator, Iterable
 from functools import partial
 from types import TracebackType
@@ -17,12 +16,12 @@ from typing import Any, Final, Generic, Self, TypeVar
 
 from paxos.alarm import ends_process
 from paxos.errors import NotAvailable, OutcomeUnknown, PaxosError, Refused, StateMachineFailed
+from paxos.logs import logger
 from paxos.tasks.background import Background
 from paxos.tasks.completion import FOREVER, Completion, complete, complete_with
 
 __all__ = ["Attempts", "Future", "Signal", "Task", "Tasks"]
 
-logger = logging.getLogger("paxos")
 
 T = TypeVar("T")
 
