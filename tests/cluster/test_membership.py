@@ -301,8 +301,10 @@ def test_a_change_that_times_out_has_an_unknown_outcome(tmp_path: Path) -> None:
                 paxos.OutcomeUnknown, match=r"adding node 4 was not finished within 0\.3 s, but may still happen"
             ):
                 await asking.add(4, f.address(4), timeout=0.3)
-            waiting = asyncio.create_task(asking.remove(1, timeout=DEADLINE))
+            waiting = asyncio.create_task(asking.add(4, f.address(4), timeout=DEADLINE))
             await asyncio.sleep(0)
+            with pytest.raises(paxos.OutcomeUnknown):  # requests begin in order, so `waiting` has begun after this one
+                await asking.add(4, f.address(4), timeout=0.01)
             await asking.close()
             with pytest.raises(paxos.OutcomeUnknown, match="may still happen"):
                 await waiting
