@@ -29,9 +29,10 @@ VENV   ?= .venv
 ARGS   ?=
 BIN    := $(VENV)/bin
 PY     := $(BIN)/python
-# Tests wait for each other's disks and timers more than for processors, so there are more workers than those.
-WORKERS ?= 4
-PYTEST  := $(PY) -m pytest -n $(WORKERS) --dist worksteal
+# Tests wait for disks and timers more than for processors, so there are more workers than those. With four workers, two
+# processors were idle for a quarter of `make test`. Proofs mostly compute.
+WORKERS ?= $(if $(filter test,$@),7,4)
+PYTEST   = $(PY) -m pytest -n $(WORKERS) --dist worksteal
 PROOF   := PYTHONPATH=tests:tests/support $(PY) -m
 
 # The modules below tests/proof are built as well. A wheel has none of them.

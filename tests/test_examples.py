@@ -67,7 +67,7 @@ def ask(server: subprocess.Popen[bytes], port: int, path: str, body: bytes | Non
 
 
 @pytest.mark.processes
-@pytest.mark.parametrize("name", WEB)
+@pytest.mark.parametrize("name", [pytest.param("web.py", marks=pytest.mark.programs), "wsgi.py"])
 def test_web_workers_use_the_node_of_their_machine(
     name: str, tmp_path: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:

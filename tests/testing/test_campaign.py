@@ -31,7 +31,8 @@ CHECKED = bool(os.environ.get("PAXOS_DEBUG"))
 @pytest.mark.parametrize(
     ("first", "seeds"),
     [
-        (0, 10),
+        (0, 4),
+        pytest.param(4, 6, marks=pytest.mark.proof),
         pytest.param(10, 100, marks=pytest.mark.proof),
         pytest.param(110, 100, marks=pytest.mark.proof),
         pytest.param(210, 100, marks=pytest.mark.proof),
