@@ -38,6 +38,7 @@ GROUPS = {
         "Command",
         "Query",
         "StateMachine",
+        "Context",
         "SnapshotWriter",
         "SnapshotReader",
     ],

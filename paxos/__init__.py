@@ -26,6 +26,7 @@ if TYPE_CHECKING:
     from paxos.group.reads import Consistency
     from paxos.group.tokens import Outcome, Session, Token
     from paxos.machine.commands import Command, Query, command, query
+    from paxos.machine.context import Context
     from paxos.machine.replicated import Replicated, Since
     from paxos.machine.statemachine import SnapshotReader, SnapshotWriter, StateMachine
     from paxos.members.mastership import Master
@@ -51,6 +52,7 @@ __all__ = [
     "Command",
     "ConfigError",
     "Consistency",
+    "Context",
     "DamagedBackup",
     "DamagedCheckpoint",
     "DamagedLog",
@@ -110,6 +112,7 @@ __all__ = [
 #: The modules that define the public names, in the order in which they are searched. Modules that load fast come first.
 _MODULES = (
     "errors",
+    "machine.context",
     "machine.statemachine",
     "machine.commands",
     "machine.replicated",

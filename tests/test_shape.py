@@ -26,7 +26,7 @@ NO_PARTS = {
     "paxos.logs": {"record"},  # of the standard library
     "paxos.machine.commands": {"make"},  # a function
     "paxos.testing.simulation": {"done"},  # a function
-    "paxos.system.agreed": {"machine"},  # the user's state machine, which gets `now` and `version` in this way
+    "paxos.system.agreed": {"self._context"},  # plain data that the state machines read as `self.paxos`
 }
 
 Modules = Mapping[str, ast.Module]

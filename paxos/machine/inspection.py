@@ -19,7 +19,6 @@ __all__ = [
     "fingerprint",
     "known_versions",
     "of_library",
-    "set_by_node",
     "span_text",
     "uses_of",
     "uses_time",
@@ -96,22 +95,16 @@ def uses_of(kind: type, attribute: str, method: str | None = None) -> frozenset[
 
 
 def uses_time(kind: type) -> bool:
-    """Whether a class of state machines needs the agreed time: it says so, or has ``wake_at``, or reads ``self.now``."""
+    """Whether a class of state machines needs the agreed time: it says so, or has ``wake_at``, or reads the time."""
     bodies = _bodies(kind)
     if getattr(kind, "uses_time", False) or any("wake_at" in body for body in bodies):
         return True
-    if any("now" in body or "now" in body.get("__annotations__", ()) for body in bodies):
-        return False  # the class has its own attribute of this name
-    return uses_of(kind, "now") == {"LOAD_ATTR"}
+    codes = (code for body in bodies for found in body.values() for code in _codes(found))
+    return bool(uses_of(kind, "paxos")) and any("now" in code.co_names for code in codes)
 
 
 def of_library(kind: type) -> bool:
     return kind.__module__.partition(".")[0] in ("builtins", "paxos")
-
-
-def set_by_node(kind: type) -> set[str]:
-    """Returns the names of the attributes that a node sets in the state machines of a class."""
-    return {name for name, used in (("version", known_versions(kind) != UNVERSIONED), ("now", uses_time(kind))) if used}
 
 
 @functools.lru_cache(maxsize=256)

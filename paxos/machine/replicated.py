@@ -26,7 +26,7 @@ from paxos.machine.commands import (
     since_of,
     too_early,
 )
-from paxos.machine.inspection import UNVERSIONED, known_versions, set_by_node
+from paxos.machine.inspection import UNVERSIONED, known_versions
 from paxos.machine.statemachine import SnapshotReader, SnapshotWriter, StateMachine, read_exactly
 
 __all__ = ["Replicated", "Since"]
@@ -77,13 +77,9 @@ class _Rules:
         #: The versions that have added attributes of the state.
         self.since: dict[str, int] = {}
         known = known_versions(owner)
-        #: The attributes that the node sets.
-        self.given = set_by_node(owner)
         for name, hint in hints_of(owner, owner.__name__).items():
             if typing.get_origin(hint) is ClassVar or hint is ClassVar or name in StateMachine.__annotations__:
                 continue
-            if name in self.given:
-                raise TypeError(f"the node sets {owner.__name__}.{name}: give your attribute another name")
             if name == "versions" and known != UNVERSIONED:
                 continue
             for mark in getattr(hint, "__metadata__", ()):
@@ -171,7 +167,7 @@ class Replicated(StateMachine):
             declared = self._rules().state
         except TypeError as error:
             raise ConfigError(str(error)) from error
-        for attribute in vars(self).keys() - declared.keys() - self._rules().given:
+        for attribute in vars(self).keys() - declared.keys():
             if isinstance(getattr(type(self), attribute, None), cached_property):
                 raise ConfigError(
                     f"{name}.{attribute} is a cached_property, which a command may make wrong: use a property"
@@ -197,7 +193,7 @@ class Replicated(StateMachine):
             try:
                 arguments = rules.decode(value)
             except msgspec.DecodeError as error:
-                if since_of(value) > (version := self.version if "version" in rules.given else 1):
+                if since_of(value) > (version := self.paxos.version):
                     results.append(too_early(version))
                     continue
                 # Another node knows the command, so leaving it out would make the states differ.
@@ -206,8 +202,8 @@ class Replicated(StateMachine):
                     "Install the code that has proposed it, and start the node again"
                 ) from None
             method = rules.commands[type(arguments)]
-            if method.since > 1 and method.since > self.version:
-                results.append(too_early(self.version))
+            if method.since > 1 and method.since > self.paxos.version:
+                results.append(too_early(self.paxos.version))
                 continue
             try:
                 result = method.call(self, arguments) if method.keywords else method.function(self, *astuple(arguments))
@@ -260,7 +256,7 @@ class Replicated(StateMachine):
     def snapshot(self, writer: SnapshotWriter) -> None:
         self.check()
         rules = self._rules()
-        later = [name for name, since in rules.since.items() if since > self.version]
+        later = [name for name, since in rules.since.items() if since > self.paxos.version]
         state = {name: each for name, each in rules.state.items() if name not in later}
         writer.write(_HEAD.pack(_VERSION, len(state)))
         for name, (kind, decode) in state.items():

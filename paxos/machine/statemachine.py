@@ -6,11 +6,12 @@ import difflib
 import inspect
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, Protocol
+from typing import TYPE_CHECKING, Any, Final, Never, Protocol
 from weakref import WeakSet
 
 from paxos.errors import ConfigError, InvalidValue
-from paxos.machine.inspection import known_versions, of_library, set_by_node, uses_of, uses_time
+from paxos.machine.context import Context, context_of
+from paxos.machine.inspection import known_versions, of_library, uses_of
 
 __all__ = [
     "RESERVED",
@@ -64,28 +65,8 @@ _CALLS: Final[dict[str, tuple[object, ...]]] = {
 _CHECKED: Final[dict[str, WeakSet[object]]] = {method: WeakSet() for method in _CALLS}
 
 
-class _Default:
-    """The value of an attribute until a node sets it. Unlike a property, it lets a subclass use the name for its own state."""
-
-    def __init__(self, get: Callable[[type], object]) -> None:
-        self._get = get
-
-    def __get__(self, machine: object, kind: type) -> object:
-        if machine is None:
-            raise AttributeError(f"only the objects of {kind.__name__} have this attribute")
-        return self._get(kind)
-
-
-def _newest_version(kind: type) -> int:
-    if "STORE_ATTR" in uses_of(kind, "version"):
-        raise AttributeError(f"{kind.__name__} has not set its own attribute `version` yet")
-    return known_versions(kind)[1]
-
-
-def _no_time(kind: type) -> float:
-    if not uses_time(kind):
-        raise AttributeError(f"{kind.__name__} has no agreed time: write `uses_time = True` into its class body")
-    return 0.0
+def _name_taken(kind: type) -> ConfigError:
+    return ConfigError(f"{kind.__name__}: the node sets `paxos`, so give your attribute another name")
 
 
 class StateMachine:
@@ -100,11 +81,11 @@ class StateMachine:
     **Determinism.** The result of ``apply`` and the new state must depend on the old state and the value only. Do not
     use clocks, random numbers, ``hash()`` of strings, or the order of a set.
 
-    **Time.** ``self.now`` is the time of the present instance, in seconds since the epoch. It is the same on all nodes and in
-    each replay, and never goes back. Queries see the time of the last applied instance. See also :meth:`wake_at`.
+    **Time.** ``self.paxos.now`` is the time of the present instance, in seconds since the epoch. It is the same on all nodes
+    and in each replay, and never goes back. Queries see the time of the last applied instance. See also :meth:`wake_at`.
 
     **Versions.** If new code gives a value another effect, it must keep the old rules, too. Write ``versions = (1, 2)`` into the
-    class body, and let ``self.version`` decide. This is the version in force at the present instance. In ``restore`` it is
+    class body, and let ``self.paxos.version`` decide. This is the version in force at the present instance. In ``restore`` it is
     the version of the snapshot. :meth:`paxos.Node.upgrade` raises it on all nodes at the same instance.
 
     **Errors.** If your application rejects a value, return the error as the result. If ``apply`` raises an exception,
@@ -125,16 +106,20 @@ class StateMachine:
     """
 
     uses_time: bool = False
-    """Set this to True if only code outside your class reads ``now``, or if the class is compiled. A node sees by itself that
-    the methods of a class read ``self.now``."""
+    """Set this to True if only code outside your class reads ``paxos.now``, or if the class is compiled. A node sees by itself
+    that the methods of a class read ``self.paxos.now``."""
 
     if TYPE_CHECKING:
         versions: Any  # classes without versions may use the name for something else
-        version: int
-        now: float
-    else:
-        version = _Default(_newest_version)
-        now = _Default(_no_time)
+
+    @property
+    def paxos(self) -> Context:
+        """What the node tells this state machine: the time and the version of the rules. Do not read it in ``__init__``."""
+        return context_of(self)
+
+    @paxos.setter
+    def paxos(self, value: Never) -> None:
+        raise _name_taken(type(self))
 
     #: The class whose commands and queries this state machine takes. None: it takes bytes.
     commands_of: type | None = None
@@ -172,13 +157,11 @@ class StateMachine:
             raise ConfigError(
                 f"{name} has wake_at() but no wake(): define both, because one says when to call the other"
             )
-        for attribute in set_by_node(kind):
-            if not isinstance(inspect.getattr_static(kind, attribute), _Default) or "STORE_ATTR" in uses_of(
-                kind, attribute
-            ):
-                raise ConfigError(f"{name}: the node sets `{attribute}`, so give your attribute another name")
-            if uses_of(kind, attribute, "__init__"):
-                raise ConfigError(f"{name}.__init__ reads self.{attribute}, but the node sets it only afterwards")
+        annotated = any("paxos" in vars(each).get("__annotations__", ()) for each in kind.__mro__)
+        if annotated or kind.paxos is not StateMachine.paxos or "STORE_ATTR" in uses_of(kind, "paxos"):
+            raise _name_taken(kind)
+        if uses_of(kind, "paxos", "__init__"):
+            raise ConfigError(f"{name}.__init__ reads self.paxos, but the node sets it only afterwards")
         if kind.apply is StateMachine.apply and kind.apply_batch is StateMachine.apply_batch:
             near = difflib.get_close_matches("apply", [each for each in vars(kind) if callable(vars(kind)[each])], 1)
             hint = f". Is {near[0]}() misspelt?" if near else ""

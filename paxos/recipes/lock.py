@@ -48,10 +48,10 @@ class Lock(Replicated):
         """Takes a lock for ``lease`` seconds. Returns a fencing token that is higher than all earlier ones, or None if the
         lock is held."""
         # The time is 0 under a master that does not have this state machine yet. Such a lease would end at once.
-        if self.holder(name) is not None or not self.now:
+        if self.holder(name) is not None or not self.paxos.now:
             return None
         self._token += 1
-        self._hold(name, self._token, self.now + lease)
+        self._hold(name, self._token, self.paxos.now + lease)
         return self._token
 
     @command
@@ -59,7 +59,7 @@ class Lock(Replicated):
         """Keeps a lock for ``lease`` seconds from now. Returns False if the token no longer holds the lock."""
         holds = self.holder(name) == token
         if holds:
-            self._hold(name, token, self.now + lease)
+            self._hold(name, token, self.paxos.now + lease)
         return holds
 
     @command
@@ -74,7 +74,7 @@ class Lock(Replicated):
     def holder(self, name: str) -> int | None:
         """Returns the token that holds a lock, or None if the lock is free."""
         token, until = self._held.get(name, (0, 0.0))
-        return token if self.now < until else None
+        return token if self.paxos.now < until else None
 
     def _hold(self, name: str, token: int, until: float) -> None:
         self._held[name] = token, until
@@ -84,8 +84,10 @@ class Lock(Replicated):
         return self._sweep if self._held else None
 
     def wake(self) -> None:
-        self._held = {name: held for name, held in self._held.items() if self.now < held[1]}
-        self._sweep = max(min(until for _, until in self._held.values()), self.now + SWEEP) if self._held else None
+        self._held = {name: held for name, held in self._held.items() if self.paxos.now < held[1]}
+        self._sweep = (
+            max(min(until for _, until in self._held.values()), self.paxos.now + SWEEP) if self._held else None
+        )
 
     @classmethod
     def on(cls, node: AnyNode, name: str, *, lease: float = 10.0, machine: int = 0) -> AsyncLock:

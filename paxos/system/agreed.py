@@ -14,6 +14,7 @@ import msgspec
 
 from paxos.engine import formats
 from paxos.errors import UnknownVersion
+from paxos.machine.context import Context, attach
 from paxos.machine.inspection import UNVERSIONED, Span, known_versions, span_text, uses_time
 from paxos.machine.statemachine import StateMachine
 from paxos.system.answers import Answer, Given, Runs, Step
@@ -50,7 +51,7 @@ def _wake_at(machine: StateMachine) -> float:
 
 
 class Agreed:
-    """The agreed state of one group. It sets ``version`` and ``now`` of the ``machines``, and calls their ``wake``.
+    """The agreed state of one group. It keeps the context of the ``machines`` up to date, and calls their ``wake``.
 
     ``last`` has the last instance that each state machine has stored itself. Other threads may read the attributes.
     """
@@ -61,7 +62,9 @@ class Agreed:
         self.classes: dict[int, type] = {id_: type(machine) for id_, machine in bare.items()}
         #: The versions that the code of this process knows.
         self.known = known_versions(self.classes)
-        self._versioned = [bare[id_] for id_, kind in self.classes.items() if known_versions(kind) != UNVERSIONED]
+        self._context = Context()
+        for machine in bare.values():
+            attach(machine, self._context)
         #: The state machines that use the time.
         self.timed = {id_: bare[id_] for id_, kind in self.classes.items() if uses_time(kind)}
         self._last = last
@@ -85,10 +88,8 @@ class Agreed:
         self._update_machines()
 
     def _update_machines(self) -> None:
-        for machine in self._versioned:
-            machine.version = self.in_force
-        for machine in self.timed.values():
-            machine.now = self.time / 1e9
+        self._context.version = self.in_force
+        self._context.now = self.time / 1e9
         #: Whether instances without records for this object need neither ``begin`` nor ``end``.
         self.plain = not self.timed and self.known[0] <= self.in_force
 
@@ -118,7 +119,7 @@ class Agreed:
         self._put_in_force()
         self.keys.forget(self.time)
         for id_, machine in self.timed.items():
-            if time and self._applies(id_) and _wake_at(machine) <= machine.now:
+            if time and self._applies(id_) and _wake_at(machine) <= self._context.now:
                 self.check_values([id_])
                 machine.wake()
 

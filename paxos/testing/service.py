@@ -75,13 +75,13 @@ class Ledger(Replicated):
         return 1
 
     def note(self, request: str, payload: bytes) -> Entry:
-        self.entries.append(Entry(len(self.entries), request, crc32(payload), self.rules(), self.now))
+        self.entries.append(Entry(len(self.entries), request, crc32(payload), self.rules(), self.paxos.now))
         return self.entries[-1]
 
     @command
     def enter(self, request: str, payload: bytes, timer: bool) -> Entry:
         if timer:
-            self.timers.append(self.now + TIMER)
+            self.timers.append(self.paxos.now + TIMER)
         return self.note(request, payload)
 
     @query
@@ -96,7 +96,7 @@ class Ledger(Replicated):
         return self.timers[0] if self.timers else None
 
     def wake(self) -> None:
-        self.timers = [at for at in self.timers if at > self.now]
+        self.timers = [at for at in self.timers if at > self.paxos.now]
         self.note("", b"")
 
 
@@ -106,7 +106,7 @@ class NewLedger(Ledger):
     versions = (1, 2)
 
     def rules(self) -> int:
-        return self.version
+        return self.paxos.version
 
     @command(since=2)
     def enter_new(self, request: str, payload: bytes) -> Entry:

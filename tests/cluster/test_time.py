@@ -29,22 +29,22 @@ class Timer(paxos.Replicated):
 
     @paxos.command
     def note(self, ring_after: float | None = None) -> float:
-        assert self.now >= (self.times[-1] if self.times else 1e9), "each value has a time, which never goes back"
-        self.times.append(self.now)
+        assert self.paxos.now >= (self.times[-1] if self.times else 1e9), "each value has a time, which never goes back"
+        self.times.append(self.paxos.now)
         if ring_after is not None:
-            self.at = self.now + ring_after
-        return self.now
+            self.at = self.paxos.now + ring_after
+        return self.paxos.now
 
     @paxos.query
     def state(self) -> tuple[float, list[float], list[float]]:
-        return self.now, self.times, self.late
+        return self.paxos.now, self.times, self.late
 
     def wake_at(self) -> float | None:
         return self.at
 
     def wake(self) -> None:
         assert self.at is not None
-        self.late.append(self.now - self.at)
+        self.late.append(self.paxos.now - self.at)
         self.at = None
 
 
@@ -157,13 +157,13 @@ def test_only_classes_that_read_the_time_get_it() -> None:
     class Reads(paxos.Replicated):
         @paxos.command
         def times(self) -> list[float]:
-            return [self.now for _ in range(2)]
+            return [self.paxos.now for _ in range(2)]
 
     def logged(method: Any) -> Any:
         return lambda *arguments: method(*arguments)
 
     class Decorated(paxos.StateMachine):
-        apply = logged(lambda this, instance, value: this.now)
+        apply = logged(lambda this, instance, value: this.paxos.now)
 
     class Own(paxos.StateMachine):
         def apply(self, instance: int, value: bytes) -> object:
@@ -175,8 +175,14 @@ def test_only_classes_that_read_the_time_get_it() -> None:
             return datetime.datetime.now()
 
     assert [uses_time(kind) for kind in (Reads, Decorated, Own, Other)] == [True, True, False, False]
-    with pytest.raises(AttributeError, match="uses_time = True"):
-        _ = Other().now
+
+
+def test_the_context_is_no_part_of_the_state() -> None:
+    timer = Timer()
+    timer.paxos.now = 2e9
+    assert timer.note() == 2e9
+    assert vars(timer).keys() == {"times", "at", "late"}
+    assert Timer().paxos.now == 0
 
 
 @simulate(Timer, seeds=1, faults="none")

@@ -219,14 +219,21 @@ def test_the_format_rises_only_when_all_members_know_it(monkeypatch: pytest.Monk
         world.run(story(world))
 
 
+def sets_the_name(self: Any) -> None:
+    self.paxos = 2
+
+
 @pytest.mark.parametrize(
     ("body", "words"),
     [
         ({"versions": 2}, "list all versions"),
         ({"versions": (1, 3)}, "list all versions"),
         ({"versions": (1,)}, r"belongs to version 2: write `versions = \(1, 2\)`"),
-        ({"version": 2}, "the node sets `version`"),
-        ({"__init__": lambda self: self.version and None}, "__init__ reads self.version"),
+        ({"paxos": 2}, "the node sets `paxos`"),
+        ({"__annotations__": {"paxos": int}}, "the node sets `paxos`"),
+        ({"__init__": lambda self: setattr(self, "paxos", 2)}, "the node sets `paxos`"),
+        ({"later": sets_the_name}, "the node sets `paxos`"),
+        ({"__init__": lambda self: self.paxos.version and None}, "__init__ reads self.paxos"),
         ({"wake_at": lambda self: None}, r"no wake\(\)"),
     ],
 )

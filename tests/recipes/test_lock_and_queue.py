@@ -109,7 +109,7 @@ async def test_an_item_is_hidden_until_its_time_is_over(world: SimCluster) -> No
 def test_no_lease_begins_before_there_is_a_time() -> None:
     locks = Lock()
     assert locks.acquire("a", 60) is None
-    locks.now = 100.0
+    locks.paxos.now = 100.0
     assert locks.acquire("a", 60) == 1
 
 

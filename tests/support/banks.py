@@ -35,7 +35,7 @@ class FeeBank(Bank):
 
     @paxos.command
     def deposit(self, amount: int) -> int:
-        fee = 1 if self.version >= 2 else 0
+        fee = 1 if self.paxos.version >= 2 else 0
         self.fees += fee
         self.total += amount - fee
         return self.total
