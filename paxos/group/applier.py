@@ -11,7 +11,7 @@ from paxos.checkpoints.manifest import Manifest
 from paxos.engine._node_engine import GroupEngine
 from paxos.engine._receiver import Receiver
 from paxos.engine.events import UNKNOWN, Event, Settled
-from paxos.errors import ConfigError, UnknownVersion
+from paxos.errors import ConfigError, UnknownVersion, WrongDirectory
 from paxos.group.proposals import Proposals
 from paxos.group.state import GroupState
 from paxos.logs import logger
@@ -144,7 +144,7 @@ class Applier(Receiver):
 
     def fail(self, error: BaseException) -> None:
         """Stops applying values, because the state machines cannot continue with the next instance."""
-        self._fail(self.applied + 1, error)
+        self._fail(self.applied + 1, error, differs=isinstance(error, WrongDirectory))
 
     def _fail(self, instance: int, error: BaseException, value: ValueId | None = None, differs: bool = False) -> None:
         """Raises the alarm, and stops applying. ``value`` is the value that could not be applied, if it is known."""
@@ -163,10 +163,6 @@ class Applier(Receiver):
         )  # fmt: skip
         text = f"the state machine of this node raised at instance {instance}: {error!r}"
         self.state.fail(error, text, differs=differs)
-        if value is not None and self.machines.skips.undecided(value.instance) is not None:
-            self._engine.allow_leading(
-                True
-            )  # if all nodes have failed, one of them must lead to decide about this value
 
     def check_claim(self, instance: int) -> None:
         """Stops applying if a state machine claims this instance, which was not chosen when this process started."""

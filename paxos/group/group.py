@@ -33,6 +33,7 @@ from paxos.engine.events import (
 from paxos.errors import PaxosError
 from paxos.group.applier import Applier
 from paxos.group.divergence import Divergence
+from paxos.group.last_resort import LastResort
 from paxos.group.proposals import LATE, Proposals
 from paxos.group.reads import Reads
 from paxos.group.skip_vote import Skipping
@@ -78,6 +79,7 @@ class Group:
     checkpoints: CheckpointManager
     divergence: Divergence
     skip_vote: Skipping
+    last_resort: LastResort
     #: The events that the engine has delivered, but that are not handled yet.
     _events: deque[Event] = field(default_factory=deque, init=False)
     #: Notified when a master has taken over, or the group has failed.
@@ -252,6 +254,7 @@ class Group:
             where = f"group {self.name!r}: " if self.name else ""
             logger.info("%s%s", where, f"master is node {master_id}" if master_id else "no master is known")
         self.mastership.heard(master_id, settled)
+        self.last_resort.follow_changes()
         if not settled:
             return
         # A node that has taken over as master knows all instances that were chosen before it took over. So if this node
@@ -280,6 +283,7 @@ class Group:
         """Closes the fast paths after a change of the state. Ends the calls that cannot succeed any more."""
         self.applier.close_fast_path()
         self.proposals.follow_state()
+        self.last_resort.follow_changes()
         if cause is State.FAILED:
             self.proposals.end_all(self.state.failure)
             self._readiness.notify()

@@ -182,8 +182,7 @@ class ThreadApplier(Applier):
         """Does everything that had to wait for a method of a state machine."""
         if self._stuck:
             self._stuck = False
-            if self.state.error is None and not self.state.needs_checkpoint:
-                self._engine.allow_leading(True)
+            self.state.set_hanging(False)
         # The next values come last. Otherwise reads and checkpoints would wait as long as there are new values.
         while self._calls and not self.applying:
             self._guard(self._calls.popleft())
@@ -220,7 +219,7 @@ class ThreadApplier(Applier):
                 "%s: a method of the state machine has not returned for %.1f s (stuck_limit): this node gives up the "
                 "mastership of the group until it returns", self._group(), waited / 1e9,
             )  # fmt: skip
-            self._engine.allow_leading(False)
+            self.state.set_hanging(True)
 
     def apply(self, instance: int, chain: int, runs: Runs, settled: Settled) -> None:
         if instance != self.applied + 1:  # there is nothing to apply

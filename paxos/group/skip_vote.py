@@ -14,8 +14,7 @@ A node leaves the value out after it was opened again. It cannot do so before, b
 exception is half applied, and may share data with other objects of the process. The alarm ``value-skipped`` says which
 nodes must be opened again.
 
-A node with a failed state machine does not lead. But if all nodes have failed, one of them must lead, because otherwise
-the record could not be chosen. So a node that agrees may lead again. It still refuses all other proposals.
+If all nodes have failed, one of them leads, so that the record can be chosen: see :mod:`paxos.group.last_resort`.
 """
 
 from __future__ import annotations
@@ -180,7 +179,6 @@ class Skipping:
             except OSError as error:
                 logger.error("this node cannot agree to skip a value, because it cannot store this: %s", error)
                 return Reply.ELSEWHERE
-            self._engine.allow_leading(True)
         return Reply.FAILED
 
     def _on_question(self, node: int, question: AskSkip) -> None:

@@ -40,8 +40,8 @@ class GroupState:
     """
 
     __slots__ = (
-        "_engine", "_failure", "_listeners", "_machines", "closed", "differs", "error", "gone", "name", "needs_checkpoint",
-        "node_id", "outside", "serves", "value",
+        "_engine", "_failure", "_hangs", "_last_resort", "_listeners", "_machines", "_may_lead", "closed", "differs", "error",
+        "gone", "name", "needs_checkpoint", "node_id", "outside", "serves", "value",
     )  # fmt: skip
 
     def __init__(self, engine: GroupEngine, node_id: int, name: str, machines: Collection[int]) -> None:
@@ -62,6 +62,8 @@ class GroupState:
         #: Why this node is no member any more. None: this node is a member.
         self.outside: str | None = None
         self.closed = False
+        self._hangs = self._last_resort = False
+        self._may_lead = True  # what the engine was told last
         #: Returns the error for calls after the group was closed.
         self.gone: Callable[[], PaxosError] = node_closed
 
@@ -82,20 +84,41 @@ class GroupState:
         for listener in self._listeners:
             listener(cause)
 
+    def _tell_engine(self) -> None:
+        """Tells the engine whether this node may lead the group."""
+        able = not self.needs_checkpoint if self.error is None else self._last_resort and not self.differs
+        if (may_lead := able and not self._hangs) != self._may_lead and not self.closed:
+            self._may_lead = may_lead
+            self._engine.allow_leading(may_lead)
+
     # -- new facts
+
+    def set_hanging(self, hangs: bool) -> None:
+        """Notes whether a method of a state machine hangs on its own thread. This node must not lead meanwhile."""
+        self._hangs = hangs
+        self._tell_engine()
+
+    def lead_as_last_resort(self, allowed: bool) -> None:
+        """Notes whether this node may lead although it has failed; see :mod:`paxos.group.last_resort`."""
+        self._last_resort = allowed
+        self._tell_engine()
 
     def need_checkpoint(self, needed: bool) -> None:
         """Notes whether the log lacks the next instance. This node must not lead until it has fetched a checkpoint."""
         if needed != self.needs_checkpoint:
             self.needs_checkpoint = needed
-            self._engine.allow_leading(not needed)
+            self._tell_engine()
             self._change(State.NEEDS_CHECKPOINT if needed else State.RUNNING)
 
     def fail(self, error: BaseException, text: str, *, differs: bool = False) -> None:
-        """Stops applying values, and gives up the mastership. Waiting proposals end with an error that says ``text``."""
-        self._failure, self.error = text, error
+        """Stops applying values, and gives up the mastership. Waiting proposals end with an error that says ``text``.
+
+        If the group has failed already, its first error stays.
+        """
+        if self.error is None:
+            self._failure, self.error = text, error
         self.differs |= differs
-        self._engine.allow_leading(False)
+        self._tell_engine()
         self._change(State.FAILED)
 
     def set_outside(self, why: str | None) -> None:

@@ -15,6 +15,7 @@ from paxos.group.applier import Applier
 from paxos.group.divergence import Divergence
 from paxos.group.group import Group
 from paxos.group.large_values import Budget
+from paxos.group.last_resort import LastResort
 from paxos.group.own_thread import ThreadApplier
 from paxos.group.proposals import Proposals
 from paxos.group.reads import Reads
@@ -141,9 +142,11 @@ class _GroupBuilder:
             engine, peers, tasks, alarms, diverged, results=results, heal=options.heal_divergence, timed=not id_
         )
         skip_vote = Skipping(engine, peers, tasks, alarms, applier, proposals, members, checkpoints, diverged)
+        mastership = Mastership(alarms)
+        last_resort = LastResort(engine, state, mastership, tasks, options.election_timeout)
         return Group(
-            id_, kind, engine, state, alarms, guard, tasks, peers, proposals, applier, reads, Mastership(alarms), members,
-            checkpoints, divergence, skip_vote,
+            id_, kind, engine, state, alarms, guard, tasks, peers, proposals, applier, reads, mastership, members,
+            checkpoints, divergence, skip_vote, last_resort,
         )  # fmt: skip
 
 
@@ -155,7 +158,6 @@ def _diverged(
     The node applies no more values, and offers no more checkpoints to other nodes.
     """
     alarms.sound("diverged", "%s", error, instance=instance)
-    if state.error is None:
-        text = f"this node differs from other nodes at instance {instance} and has stopped applying: {error}"
-        state.fail(error, text, differs=True)
+    text = f"this node differs from other nodes at instance {instance} and has stopped applying: {error}"
+    state.fail(error, text, differs=True)
     checkpoints.withdraw()

@@ -179,6 +179,8 @@ cdef void election_tick(Replica *r) noexcept nogil:
             _send_prepare(r)
     elif not r.may_lead or r.options.priority == 0 or not votes(r) or _used_up(r):
         r.role = ROLE_FOLLOWER
+        if not r.may_lead and r.master != 0:
+            _forget_master(r)       # the host may allow this node to lead if no other node does (rule 17)
         _set_deadline(r)
     elif r.role == ROLE_FOLLOWER and _bound(r):
         r.election_deadline = r.grant_until     # an election would break the lease that this node has granted

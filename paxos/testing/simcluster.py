@@ -411,7 +411,8 @@ class SimCluster:
     def _note_failure(self, replica: Replica) -> None:
         """Remembers the error if a state machine of this node has failed."""
         groups = replica.groups.running.values() if replica.up else ()
-        error = next((group.error for group in groups if group.error is not None), None)
+        errors = (group.error for group in groups if group.error is not None)
+        error = next((error for error in errors if not isinstance(error, self.cluster.may_raise)), None)
         if error is None or self._failure is not None:
             return
         if isinstance(error, AssertionError):

@@ -125,7 +125,6 @@ class Fake(StubEngine):
     def present(self) -> Fake:
         return self
 
-    def allow_leading(self, may_lead: bool) -> None: ...
     def send(self, node: int, data: bytes) -> None: ...
 
     def propose_skip(self, *arguments: object) -> None:

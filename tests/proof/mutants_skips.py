@@ -1,4 +1,4 @@
-"""Mutants of the code that skips values which no node can apply."""
+"""Mutants of the ways out of a failed state machine, such as skipping a value."""
 
 from __future__ import annotations
 
@@ -8,7 +8,33 @@ from proof.mutant import Mutant
 
 __all__ = ["SKIPS"]
 
+FAILED: Final = "test cluster/test_failed_groups.py::"
+
 SKIPS: Final[tuple[Mutant, ...]] = (
+    Mutant(
+        "failed-group-has-no-master",
+        "17: a node with a failed state machine never leads",
+        "group/last_resort.py:_stand_in_for_masters",
+        "lead_as_last_resort(True)",
+        "lead_as_last_resort(False)",
+        hunt=FAILED + "test_a_group_that_has_failed_everywhere_follows_a_change_of_the_members",
+    ),
+    Mutant(
+        "failed-master-stays",
+        "17: a failed master does not hand over to a node with a working state machine",
+        "group/last_resort.py:_stand_in_for_masters",
+        "self._engine.transfer(0)",
+        "pass",
+        hunt=FAILED + "test_a_failed_node_leads_only_while_no_other_node_can",
+    ),
+    Mutant(
+        "failed-node-stands-at-once",
+        "17: a failed node does not wait for the nodes with a working state machine",
+        "group/last_resort.py:_stand_in_for_masters",
+        "self._stays(0, self._patience)",
+        "self._stays(0, 0)",
+        hunt=FAILED + "test_a_failed_node_leads_only_while_no_other_node_can",
+    ),
     Mutant(
         "skipped-without-a-majority",
         "33: one node alone decides to skip a value",

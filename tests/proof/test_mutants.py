@@ -113,8 +113,8 @@ def test_a_comment_or_a_line_beside_it_does_not_disturb_a_mutant() -> None:
 
 
 def test_every_rule_that_is_built_has_mutants() -> None:
-    """Rules 17 and 28 have no mutants, but other tests."""
-    rules = set(re.findall(r"^## (\d+)\. ", (TOP / "docs" / "rules.md").read_text(), re.MULTILINE)) - {"17", "28"}
+    """Rule 28 has no mutants, but other tests."""
+    rules = set(re.findall(r"^## (\d+)\. ", (TOP / "docs" / "rules.md").read_text(), re.MULTILINE)) - {"28"}
     labels = {label_of(mutant) for mutant in MUTANTS}
     assert rules <= labels, f"without mutants: {sorted(rules - labels, key=int)}"
     assert labels <= rules | {"liveness", "repair"}

@@ -1,0 +1,66 @@
+"""Lets a node with a failed state machine lead its group, as long as no other node does (rule 17).
+
+A group needs a master for the records of the library, too: to change its members, to skip a value, and to be dropped. The
+protocol does not need the state machine of the master. So the preference for other nodes is only a matter of service.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from paxos.engine._node_engine import GroupEngine
+from paxos.group.state import GroupState
+from paxos.members.mastership import Mastership
+from paxos.tasks.completion import nanoseconds
+from paxos.tasks.runner import Signal, Task, Tasks
+
+__all__ = ["LastResort"]
+
+#: A failed node waits this many election timeouts for another master. The other nodes stand within two of them.
+PATIENCE: Final = 3
+
+
+class LastResort:
+    """Decides when a failed node stands for election. ``election_timeout`` is in seconds. Use it on the applying thread."""
+
+    __slots__ = ("_changed", "_engine", "_mastership", "_patience", "_state", "_task", "_tasks")
+
+    def __init__(
+        self, engine: GroupEngine, state: GroupState, mastership: Mastership, tasks: Tasks, election_timeout: float
+    ) -> None:
+        self._engine = engine
+        self._state = state
+        self._mastership = mastership
+        self._tasks = tasks
+        self._patience = nanoseconds(PATIENCE * election_timeout)
+        self._changed = Signal()
+        self._task: Task | None = None
+
+    def follow_changes(self) -> None:
+        """Call this after the state of the group, or its master, has changed."""
+        if self._task is not None and not self._task.done():
+            self._changed.notify()
+        elif self._failed():
+            self._task = self._tasks.start(self._stand_in_for_masters())
+
+    def _failed(self) -> bool:
+        # A node that differs from the others must not spread its values, and must not add any to a foreign state.
+        return self._state.error is not None and not self._state.differs and not self._state.closed
+
+    async def _stays(self, master: int, patience: int | None = None) -> bool:
+        """Returns whether ``master`` stays for ``patience`` ns, and this node stays failed. The master 0 is no master."""
+        deadline = None if patience is None else self._engine.now() + patience
+        return not await self._changed.until(
+            lambda: self._mastership.master_id != master or not self._failed(), deadline
+        )
+
+    async def _stand_in_for_masters(self) -> None:
+        while self._failed():
+            if master := self._mastership.master_id:
+                await self._stays(master)
+            elif await self._stays(0, self._patience):
+                self._state.lead_as_last_resort(True)
+                await self._stays(0)
+                while await self._stays(self._state.node_id, self._patience):
+                    self._engine.transfer(0)  # has no effect until a node with a working state machine can take over
+                self._state.lead_as_last_resort(False)
