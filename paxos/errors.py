@@ -226,6 +226,11 @@ def group_title(name: str) -> str:
     return f"group {name!r}" if name else "the first group"
 
 
+def kind_title(kind: str) -> str:
+    """Returns the words for a kind of groups in a message. The kind of the first group is empty."""
+    return f"kind {kind!r}" if kind else "the first group"
+
+
 def listed(texts: Sequence[str], separator: str = ", ") -> str:
     """Joins texts for a message. A long list would hide the advice, so the result only counts the texts after the tenth."""
     more = [f"and {len(texts) - 10} more"] if len(texts) > 10 else []

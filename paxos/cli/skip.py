@@ -24,7 +24,7 @@ Examples:
 @click.argument("place", metavar="PLACE", type=click.IntRange(0))
 @click.argument("checksum", metavar="CHECKSUM")
 @click.option("--group", metavar="NAME", help="The group of the value. '' is the first group.  [default: the first "
-              "group if it has failed, otherwise the only group that has failed]")  # fmt: skip
+              "group if the value is there, otherwise the only group that has failed]")  # fmt: skip
 @at_option
 def command(instance: int, place: int, checksum: str, group: str | None, at: Target) -> None:
     """Skip a value that no node can apply.

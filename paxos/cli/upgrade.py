@@ -8,7 +8,8 @@ import click
 
 from paxos.cli.resp_client import as_dict, request
 from paxos.cli.target import Target, at_option
-from paxos.remote.operators import LIMIT, kind_title
+from paxos.errors import kind_title
+from paxos.remote.operators import LIMIT
 
 
 @click.command(

@@ -35,6 +35,7 @@ from paxos.errors import (
     PaxosError,
     Refused,
     UnknownVersion,
+    group_title,
 )
 from paxos.group.applier import Applier
 from paxos.group.proposals import Proposals
@@ -113,8 +114,9 @@ class Skipping:
         if value != failed and not self._is_skipped(value):
             at = "at no value" if failed is None else f"at the value {' '.join(map(str, failed))}"
             raise ConfigError(
-                f"this node has not failed at the value {' '.join(map(str, value))} (instance, place, checksum), but "
-                f"{at}. Take the numbers from the alarm apply-failed, and ask the node that has raised it"
+                f"this node has not failed at the value {' '.join(map(str, value))} (instance, place, checksum) in "
+                f"{group_title(self._applier.state.name)}, but {at}. Take the numbers and the group from the alarm "
+                "apply-failed, and ask the node that has raised it"
             )
         await self._win_majority(value, deadline, agree=False)
         await self._win_majority(value, deadline, agree=True)

@@ -315,9 +315,9 @@ def refuse_invalid(machine: StateMachine, values: Sequence[bytes]) -> None:
         except Exception as error:
             which = f"value {i} of {len(values)}" if len(values) > 1 else "the value"
             shown = f"{value[:40]!r}" + (f"... ({len(value)} bytes)" if len(value) > 40 else "")
+            name = type(getattr(machine, "__wrapped__", machine)).__name__  # the simulator wraps state machines
             raise InvalidValue(
-                f"{type(machine).__name__}.validate has refused {which}, {shown}: {type(error).__name__}: {error}. "
-                "Nothing was proposed"
+                f"{name}.validate has refused {which}, {shown}: {type(error).__name__}: {error}. Nothing was proposed"
             ) from error
 
 

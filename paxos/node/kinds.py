@@ -37,12 +37,19 @@ class Kinds:
     def __init__(
         self, state_machine: StateMachineFactory | None, kinds: Mapping[str, StateMachineFactory] | None = None
     ) -> None:
+        self.check_mapping(kinds)
         if state_machine is None and not kinds:
             raise ConfigError("a node needs state_machine=, or kinds= for its groups")
         named = {checked_name("kinds=: kind", kind): make for kind, make in (kinds or {}).items()}
         self._factories = {FIRST: NoMachine if state_machine is None else state_machine, **named}
         #: The versions of the rules that this node knows, for each kind of named groups.
         self.versions = {kind: known_versions(make) for kind, make in named.items()}
+
+    @staticmethod
+    def check_mapping(kinds: object) -> None:
+        """Raises ConfigError if ``kinds`` is neither a mapping nor None."""
+        if not isinstance(kinds, Mapping | None):
+            raise ConfigError(f"kinds={kinds!r:.80} must give each state machine a name, as in kinds={{'shop': Shop}}")
 
     def factory(self, kind: str) -> StateMachineFactory:
         """Returns the user's factory for a kind. Raises ConfigError if this node does not know the kind."""

@@ -13,7 +13,7 @@ import sys
 from collections.abc import Callable, Iterable, Mapping
 from typing import Final
 
-from paxos.errors import ConfigError, NotAvailable, OutcomeUnknown, PaxosError, VersionRefused
+from paxos.errors import ConfigError, NotAvailable, OutcomeUnknown, PaxosError, VersionRefused, kind_title, listed
 from paxos.group.group import Group
 from paxos.logs import logger
 from paxos.machine.inspection import UNVERSIONED, Span, fingerprint
@@ -284,9 +284,11 @@ class Versions:
         if agreed.kinds != kinds:
             await self._wait_for_masters(deadline)
         if nodes := held_back():
+            held = [kind for kind in sorted(self._all_kinds()) if only in (None, kind) and self.held_back([kind])]
             raise VersionRefused(
-                f"the nodes {nodes} hold the newest version back: their code does not know it, or they have not run since it "
-                "was installed. Start them with the new code, or remove them. Then upgrade again"
+                f"the nodes {nodes} hold the newest version back for {listed([*map(kind_title, held)])}: their code does not "
+                "know it, or they have not run since it was installed. Start them with the new code, or remove them. Then "
+                "upgrade again"
             )
 
     async def _wait_for_masters(self, deadline: int) -> None:

@@ -39,13 +39,14 @@ from paxos.errors import (
     UnknownGroup,
     VersionRefused,
     group_title,
+    kind_title,
     listed,
 )
 from paxos.members.membership import Members
 from paxos.remote.backups import BackupSender
 from paxos.status import GroupInfo, NodeStatus
 
-__all__ = ["COMMANDS", "LIMIT", "Operator", "PublicNode", "kind_title", "status_fields"]
+__all__ = ["COMMANDS", "LIMIT", "Operator", "PublicNode", "status_fields"]
 
 #: Time limit for ``PAXOS.SKIP`` and ``PAXOS.UPGRADE``, in seconds.
 LIMIT: Final = 30.0
@@ -269,17 +270,22 @@ async def _skip(operator: Operator, words: Words) -> dict[str, object]:
     if not (_is_number(instance) and _is_number(place)):
         raise ConfigError("value is not an integer or out of range")
     name = _group_option("paxos.skip", rest)
-    if name is None:
-        name = _failed_group(operator.node)
-    await _call(_group(operator.node, name).skip, int(instance), int(place), _text(checksum), timeout=LIMIT)
-    return {"group": name}
+    node, numbers = operator.node, (int(instance), int(place), _text(checksum))
+    try:
+        await _call(_group(node, name or "").skip, *numbers, timeout=LIMIT)
+    except ConfigError:  # the group has neither failed at this value nor skipped it
+        if name is not None or not (name := _failed_group(node)):
+            raise
+        await _call(_group(node, name).skip, *numbers, timeout=LIMIT)
+    return {"group": name or ""}
 
 
 def _failed_group(node: PublicNode) -> str:
     """Returns the name of the group that ``PAXOS.SKIP`` means without the option ``GROUP``.
 
-    The alarm of the first group advises a command without this option, so the first group comes first. Two other groups
-    may fail at values with the same numbers. A skipped value is lost, so this function does not choose between them.
+    The alarm of the first group advises a command without this option, so the first group comes first, also when that
+    command is repeated. Two other groups may fail at values with the same numbers. A skipped value is lost, so this function
+    does not choose between them.
     """
     if node.status().state_machine_error is not None:
         return ""
@@ -341,11 +347,6 @@ def _versions(status: NodeStatus) -> dict[str, int]:
 
 def _version(status: NodeStatus, kind: str) -> int:
     return _versions(status).get(kind, 1)
-
-
-def kind_title(kind: str) -> str:
-    """Returns the words for a kind of groups in a message. The kind of the first group is empty."""
-    return f"kind {kind!r}" if kind else "the first group"
 
 
 # ---- PAXOS.MEMBERS and PAXOS.MEMBER ----

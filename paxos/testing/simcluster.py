@@ -32,6 +32,7 @@ from paxos.errors import (
     Refused,
     SessionExpired,
     StorageError,
+    UnknownGroup,
     ValueTooLarge,
 )
 from paxos.group.tokens import Token
@@ -118,6 +119,10 @@ def _options(options: NodeOptions) -> Options:
         return checked
     largest = max(checked.segment_bytes, checked.batch_bytes, checked.max_value)
     return replace(checked, log_budget=max(1 << 22, 4 * (largest + (1 << 17))))
+
+
+def _by_id(machines: Machines) -> Mapping[int, StateMachine]:
+    return {0: machines} if isinstance(machines, StateMachine) else machines
 
 
 class _Process:
@@ -285,6 +290,7 @@ class SimCluster:
         kinds: Mapping[str, StateMachineFactory] | None = None,
     ) -> None:
         """Raises ConfigError if one of these parameters is invalid."""
+        Kinds.check_mapping(kinds)
         for factory in [*([] if machine is None and kinds else [machine]), *(kinds or {}).values()]:
             if not callable(factory) and not (isinstance(factory, Mapping) and factory):
                 raise ConfigError(f"the state machine must be a class, a factory or {{id: factory}}, not {factory!r}")
@@ -428,26 +434,34 @@ class SimCluster:
         if error is not None:
             raise error
 
-    def _compare_digests(self) -> None:
-        """Compares ``digest()`` of state machines that have applied the same instances."""
+    def _holders(self, group: int) -> list[Replica]:
+        """The nodes that must have the state of a group."""
+        living = self._living()
+        if group == 0:
+            return living
+        return [r for r in living if (side := r.side(group)) and side.state.serves and side.members.now.get(r.id)]
+
+    def _compare_if_level(self, group: int) -> bool:
+        """Returns whether the nodes of a group have applied the same instances. If so, compares their ``digest()``."""
+        holders = self._holders(group)
+        if (holders or group == 0) and not self.cluster.level(holders, group):
+            return False
         first: dict[int, tuple[int, object]] = {}
-        for replica in self._living():
-            machines = replica.machine
-            assert machines is not None
-            named = {0: machines} if isinstance(machines, StateMachine) else machines
-            for number, machine in named.items():
+        for replica in holders:
+            side = replica.groups.running[group]
+            for number, machine in _by_id(replica.machines[group]).items():
                 digest = getattr(machine, "digest", None)
                 if digest is None:
                     continue
                 state = digest()
                 node, other = first.setdefault(number, (replica.id, state))
                 if state != other:
-                    assert replica.group is not None
                     raise Diverged(
-                        type(machine).__name__,
-                        replica.group.applied,
+                        type(machine).__name__ + (f" of group {side.name!r}" if group else ""),
+                        side.applied,
                         f"digest {state!r} on node {replica.id}, {other!r} on node {node}",
                     )
+        return True
 
     # -- the state of the cluster, for tests
 
@@ -469,6 +483,15 @@ class SimCluster:
         If there are several state machines, these are the values of the first one.
         """
         return [list(values) for values, _ in self.cluster.history]
+
+    def history_of(self, group: str) -> list[list[bytes]]:
+        """Like :attr:`history`, for a named group. Raises UnknownGroup if no running node knows the group."""
+        rows = [row for replica in self._up() if (row := replica.groups.table.find(group)) is not None]
+        if not rows:
+            raise UnknownGroup(f"no running node knows a group {group!r}")
+        id_ = max(row.id for row in rows)  # a node may still know a dropped group of this name
+        keys = sorted(key for key in self.cluster.histories if key[0] == id_)
+        return [list(values) for values, _ in self.cluster.histories[keys[0]]] if keys else []
 
     @property
     def values(self) -> int:
@@ -496,15 +519,26 @@ class SimCluster:
             raise NotAvailable(f"node {node} is down")
         return self._nodes[node]
 
-    def machine(self, node: int, machine: int = 0) -> Any:
+    def machine(self, node: int, machine: int = 0, *, group: str = "") -> Any:
         """The state machine object of a running node, as the factory made it.
 
-        Raises NotAvailable if the node is down.
+        :param machine: the id of the state machine, if there are several.
+        :param group: the name of a group. The default is the first group.
+        :raises NotAvailable: the node is down, or does not run the group.
+        :raises UnknownGroup: the node does not know the group.
+        :raises ConfigError: the group has no such state machine.
         """
-        machines = self._replica(node).machine
-        if not self._replica(node).up or machines is None:
+        replica = self._replica(node)
+        if not replica.up:
             raise NotAvailable(f"node {node} is down")
-        return machines[machine] if isinstance(machines, Mapping) else machines
+        if not group and self._factories[node] is None:
+            raise ConfigError("this cluster has only kinds=, so name a group: machine(node, group=NAME)")
+        machines = _by_id(replica.machines[replica.groups.get(group).id if group else 0])
+        if machine not in machines:
+            raise ConfigError(
+                f"there is no state machine {machine!r}, only {sorted(machines)}. For a group, use group="
+            )
+        return machines[machine]
 
     def master(self) -> Node | None:
         """A running node that believes it is master. For a short time, there may be two such nodes, or none."""
@@ -628,7 +662,7 @@ class SimCluster:
 
     async def settle(self, within: float = LEVEL_WITHIN) -> list[int]:
         """Ends all faults, starts nodes that are down, and waits until all nodes have applied the same instances. Then
-        compares the states of the nodes.
+        compares the states of the nodes, in each group.
 
         Returns the ids of the nodes that were compared. By then, a node that lost data on its disk has recovered from
         the other nodes. If the cluster has only one node and that node lost data, the node stays down and the list is
@@ -640,11 +674,21 @@ class SimCluster:
         self.faults.held.clear()
         self.faults.stop()
         until = self.loop.time() + within
-        while self.master() is None or not self.cluster.level(self._living()):
+        compared: set[int] = (
+            set()
+        )  # busy groups are rarely level all at once, so each one is compared in its own moment
+        while True:
+            behind = {0: ""}
+            if self.master() is not None and self._compare_if_level(0):
+                named = {id_: side.name for replica in self._living() for id_, side in replica.sides.items()}
+                compared |= {id_ for id_ in named if id_ not in compared and self._compare_if_level(id_)}
+                behind = {id_: name for id_, name in named.items() if id_ not in compared}
+            if not behind:
+                break
             if self.loop.time() > until:
-                raise Violation(f"the nodes have not caught up {within:g} s after the last fault: {self._states()}")
+                states = self._states() if 0 in behind else f"in the groups {sorted(behind.values())}"
+                raise Violation(f"the nodes have not caught up {within:g} s after the last fault: {states}")
             await asyncio.sleep(0.01)
-        self._compare_digests()
         living = [replica.id for replica in self._living()]
         for node in living:
             self._check(node)

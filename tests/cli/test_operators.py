@@ -221,13 +221,30 @@ async def test_skip_finds_the_only_failed_group_and_never_guesses(site: Site) ->
     async with site.running():
         a, b = await site.group("a"), await site.group("b")
         alarm = await site.poison(b)
-        assert "has not failed at the value" in await site.paxos("skip", *numbers(alarm), "--group", "a", status=1)
+        said = await site.paxos("skip", *numbers(alarm), "--group", "a", status=1)
+        assert re.search("has not failed at the value .* in group 'a'", said)
         assert (await site.paxos("skip", *numbers(alarm))).startswith("group 'b': ")
         alarm = await site.poison(a)
         assert "several groups have failed on this node: 'a', 'b'" in await site.paxos(
             "skip", *numbers(alarm), status=1
         )
         assert not site.skipped()
+
+
+@story
+async def test_a_repeated_skip_for_the_first_group_leaves_other_groups_alone(site: Site) -> None:
+    async with site.running() as node:
+        shop = await site.group("shop")
+        while shop.status().applied < node.status().applied:
+            await shop.propose(b"one", timeout=DEADLINE)
+        theirs = await site.poison(shop)
+        own = await site.poison(node)
+        assert numbers(own) == numbers(theirs), "the scene needs equal numbers"
+        await site.paxos("skip", *numbers(own))
+    async with site.running() as node:
+        await until(lambda: node.groups() and node.group("shop").status().state_machine_error, "the shop fails again")
+        assert (await site.paxos("skip", *numbers(own))).startswith("the first group: ")
+        assert "shop" not in site.skipped()
 
 
 @story
@@ -267,7 +284,7 @@ async def test_upgrade_says_what_it_has_raised_while_a_node_holds_another_kind_b
         await site.cluster.start(2, kinds={"bank": FeeBank, "shop": Bank})
         await site.cluster.nodes[2].create_group("last", kind="shop", timeout=DEADLINE)  # node 2 has reported its code
         said = await site.paxos("upgrade", status=1)
-        assert "the nodes [2] hold the newest version back" in said
+        assert "the nodes [2] hold the newest version back for kind 'shop'" in said
         assert said.endswith("Raised nevertheless: kind 'bank' from version 1 to 2\n")
         assert "kind 'bank' (1 group): version 2 of the rules, as before" in await site.paxos(
             "upgrade", "--group", "far"

@@ -359,3 +359,43 @@ def test_a_simulation_finds_replicas_of_a_tenant_that_differ() -> None:
 
     with pytest.raises(SimulationFailed, match="Private of group 1: replicas differ"):
         story()
+
+
+def test_a_simulation_finds_states_of_a_tenant_that_differ() -> None:
+    class Silent(paxos.StateMachine):
+        def apply(self, instance: int, value: bytes) -> None:
+            self.mark = id(self)
+
+        def digest(self) -> int:
+            return getattr(self, "mark", 0)
+
+    @simulate(kinds={"silent": Silent}, seeds=1, faults="none", seconds=0)
+    async def story(cluster: SimCluster) -> None:
+        await (await cluster.node(1).create_group("shop", kind="silent", voters=[1, 2])).propose(b"1")
+
+    with pytest.raises(SimulationFailed, match="Silent of group 'shop': replicas differ"):
+        story()
+
+
+def test_a_test_sees_the_state_and_the_values_of_a_tenant() -> None:
+    class Last(paxos.StateMachine):
+        def apply(self, instance: int, value: bytes) -> None:
+            self.value = value
+
+    async def story(cluster: SimCluster) -> None:
+        for name in ("bank", "shop"):
+            await (await cluster.node(1).create_group(name, kind="last")).propose(name.encode())
+        await cluster.settle()
+        assert cluster.machine(3, group="shop").value == b"shop"
+        assert [values for values in cluster.history_of("shop") if values] == [[b"shop"]]
+        with pytest.raises(paxos.ConfigError, match="name a group"):
+            cluster.machine(1)
+        with pytest.raises(paxos.ConfigError, match="no state machine 1"):
+            cluster.machine(1, 1, group="shop")
+        with pytest.raises(paxos.InvalidValue, match=r"^NoMachine\.validate"):
+            await cluster.propose(b"1")
+
+    with SimCluster(kinds={"last": Last}) as cluster:
+        cluster.run(story(cluster))
+    with pytest.raises(paxos.ConfigError, match="must give each state machine a name"):
+        SimCluster(kinds=[Last])  # type: ignore[arg-type]
