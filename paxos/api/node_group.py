@@ -354,7 +354,7 @@ class NodeGroup(AnyGroup):
 
         :raises ConfigError: this node has not failed at this value.
         :raises Refused: other nodes have applied the value, so it cannot be skipped.
-        :raises NotAvailable: within ``timeout``, there was no majority that has failed at the value, or no master.
+        :raises NotAvailable: within ``timeout``, there was no majority that has failed at the value.
         :raises OutcomeUnknown: the value may be skipped later. Call this method again.
         :raises NodeClosed: the node was closed.
         """

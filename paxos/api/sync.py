@@ -137,7 +137,6 @@ class SyncGroup(AnyGroup):
         self._group = group
         self._thread = thread
         self._iterating = iterating
-        self._alarms = group.alarms
 
     @overload
     def submit(
@@ -154,7 +153,7 @@ class SyncGroup(AnyGroup):
 
         Parameters and errors are those of :meth:`paxos.Node.propose`.
         """
-        future: _Reply[Any] = _Reply(self._alarms, timeout)
+        future: _Reply[Any] = _Reply(self._group.alarms, timeout)
         if token is not None or not self._group.proposals.submit_plain(future, value, timeout, machine):
             self._submit(future, value, timeout, machine, token)
         return future
@@ -425,7 +424,7 @@ class SyncNode(SyncGroup, AnyNode):
         poll.register(self._engine.fileno(), select.POLLIN)
         while not self._group.closed:
             poll.poll(1000)  # the groups end late calls, even if the engine reports nothing because its disk hangs
-            self._alarms.run_callback("the thread that applies values", self._drain)
+            self._group.alarms.run_callback("the thread that applies values", self._drain)
 
     def _drain(self) -> None:
         self._runtime.drain()

@@ -72,9 +72,10 @@ class Applier(Receiver):
         """Runs ``call`` as soon as no method of the state machines runs. This kind of applier runs it now."""
         call()
 
-    def before_next_instance(self, call: Callable[[], object]) -> None:
-        """Like ``when_idle``, but ``call`` comes after all calls of that method."""
-        call()
+    def before_next_instance(self, first: Callable[[], object], last: Callable[[], object]) -> None:
+        """Like ``when_idle``, but ``first`` comes before all calls of that method, and ``last`` comes after them."""
+        first()
+        last()
 
     def admit(self, events: Sequence[Event]) -> Sequence[Event]:
         """Takes new events. Returns the events that the group must handle now."""

@@ -166,7 +166,7 @@ class Group:
             only_values = self._handle_events() and bool(new)
             if applier.applying:
                 self._end_late()
-                applier.before_next_instance(partial(self._continue, notify))
+                applier.before_next_instance(partial(self.guard, notify, self), partial(self._continue, notify))
                 return
             if not only_values or self.reads.ready() or self.members.now.pending:
                 self._do_due_work()
@@ -295,10 +295,18 @@ class Group:
     def ready(self, completion: Completion) -> None:
         """``completion`` gets its result when this node knows a master that has taken over, or when the group has failed."""
 
-        async def wait() -> None:
-            await self._readiness.until(lambda: self.mastership.settled or self.state.error is not None)
+        def is_ready() -> bool:
+            return self.mastership.settled or self.state.error is not None
 
-        self.tasks.start(wait(), completion)
+        async def wait() -> None:
+            # A task ends only in a step. So it wakes in each second, in case its caller has given up.
+            while not is_ready():
+                await self._readiness.wait(self.engine.now() + 10**9)
+
+        if is_ready() and not self.closed:  # a task would have to wait while `apply` runs on its own thread
+            complete(completion, None)
+        else:
+            self.tasks.start(wait(), completion)
 
     def checkpoint(self, completion: Completion) -> None:
         """Makes a checkpoint. ``completion`` receives the number of instances that the checkpoint holds."""
@@ -338,6 +346,8 @@ class Group:
         self._events.clear()
         self.proposals.close()
         self.reads.end()
+        if gone is not node_closed:  # the node runs on, so nobody else wakes those who wait for the next master
+            self.mastership.heard(0, False)
         self.mastership.end()
         self.members.close()
         self.tasks.close(self.state.gone)

@@ -141,6 +141,7 @@ class ThreadApplier(Applier):
         self._kept_bytes = 0
         self._paused = False  # whether the engine keeps the chosen values back
         self._calls: deque[Callable[[], object]] = deque()  # callbacks that wait for the end of the present method
+        self._first: Callable[[], object] | None = None  # comes before these callbacks
         self._continue: Callable[[], object] | None = None  # comes after these callbacks
 
     def run(self, work: Callable[[], T], done: Callable[[T | None, BaseException | None], object]) -> None:
@@ -175,14 +176,18 @@ class ThreadApplier(Applier):
         elif call not in self._calls:
             self._calls.append(call)
 
-    def before_next_instance(self, call: Callable[[], object]) -> None:
-        self._continue = call
+    def before_next_instance(self, first: Callable[[], object], last: Callable[[], object]) -> None:
+        self._first, self._continue = first, last
 
     def _catch_up(self) -> None:
         """Does everything that had to wait for a method of a state machine."""
         if self._stuck:
             self._stuck = False
             self.state.set_hanging(False)
+        # The node must notice the applied instance before its callers do. A waiting callback may begin a long snapshot.
+        if self._first is not None and not self.applying:
+            call, self._first = self._first, None
+            call()
         # The next values come last. Otherwise reads and checkpoints would wait as long as there are new values.
         while self._calls and not self.applying:
             self._guard(self._calls.popleft())

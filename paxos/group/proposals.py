@@ -233,5 +233,5 @@ class Proposals(Callers):
 
     def close(self) -> None:
         """Ends all waiting proposals, because the group was closed."""
-        self.end_all(lambda: OutcomeUnknown("the node was closed while the proposal was under way"))
+        self.end_all(lambda: OutcomeUnknown(f"{self._state.gone()} while the proposal was under way"))
         self.large.close(self._state.gone)

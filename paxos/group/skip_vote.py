@@ -32,7 +32,6 @@ from paxos.errors import (
     Diverged,
     NotAvailable,
     OutcomeUnknown,
-    PaxosError,
     Refused,
     UnknownVersion,
     group_title,
@@ -44,7 +43,7 @@ from paxos.members.known import KnownMembers
 from paxos.system.answers import Runs
 from paxos.system.records import SKIPS, Skip
 from paxos.system.skip_list import UNDECIDED, ValueId, skipped_by
-from paxos.tasks.completion import Completion, nanoseconds
+from paxos.tasks.completion import Completion, complete, nanoseconds
 from paxos.tasks.messages import AskSkip, SkipReply
 from paxos.tasks.peers import Peers
 from paxos.tasks.runner import Future, Tasks
@@ -104,34 +103,42 @@ class Skipping:
         """Begins to skip a value. ``completion`` gets its result after the cluster has decided. May be called on any
         thread."""
         self._engine.node.ensure_process()
-        self._tasks.start(self._skip(value, self._engine.now() + nanoseconds(timeout)), completion)
-
-    def _is_skipped(self, value: ValueId) -> bool:
-        return self._applier.machines.skips.decided(value) not in (None, UNDECIDED)
-
-    async def _skip(self, value: ValueId, deadline: int) -> None:
+        if self._applier.state.closed:
+            raise self._applier.state.gone()
+        # These answers need no task. A task would have to wait while `apply` runs on its own thread.
         failed = self._applier.machines.failed
-        if value != failed and not self._is_skipped(value):
+        if self._is_skipped(value):
+            complete(completion, None)
+        elif value == failed:
+            self._tasks.start(self._skip(value, self._engine.now() + nanoseconds(timeout)), completion)
+        else:
             at = "at no value" if failed is None else f"at the value {' '.join(map(str, failed))}"
             raise ConfigError(
                 f"this node has not failed at the value {' '.join(map(str, value))} (instance, place, checksum) in "
                 f"{group_title(self._applier.state.name)}, but {at}. Take the numbers and the group from the alarm "
                 "apply-failed, and ask the node that has raised it"
             )
+
+    def _is_skipped(self, value: ValueId) -> bool:
+        return self._applier.machines.skips.decided(value) not in (None, UNDECIDED)
+
+    async def _skip(self, value: ValueId, deadline: int) -> None:
         await self._win_majority(value, deadline, agree=False)
-        await self._win_majority(value, deadline, agree=True)
-        if self._is_skipped(value):
-            return
+        try:
+            await self._win_majority(value, deadline, agree=True)
+            if not self._is_skipped(value):
+                await self._decide(value, deadline)
+        except Refused as error:  # this error would promise that nothing has happened
+            raise OutcomeUnknown(f"{error}. Some nodes may have agreed to skip the value: repeat the call") from error
+
+    async def _decide(self, value: ValueId, deadline: int) -> None:
         decision: Future[None] = Future()
         self._proposals.propose_skip(decision, Skip(*value).encode(), deadline)
         self._proposed[decision] = value
         try:
-            await decision.wait()
-        except PaxosError as closed:
-            raise OutcomeUnknown(f"{closed}; the cluster may still skip the value") from closed
+            await decision
         finally:
             del self._proposed[decision]
-        decision.result()
 
     async def _win_majority(self, value: ValueId, deadline: int, *, agree: bool) -> None:
         """Asks the voters until a majority has failed at the value, or until the cluster has skipped the value."""

@@ -113,6 +113,7 @@ class MembershipChanges:
         engine: GroupEngine,
         peers: Peers,
         tasks: Tasks,
+        node_tasks: Tasks,
         mastership: Mastership,
         members: KnownMembers,
         place: OwnPlace,
@@ -122,6 +123,7 @@ class MembershipChanges:
         self._engine = engine
         self._peers = peers
         self._tasks = tasks
+        self._node_tasks = node_tasks  # these keep the time limits, also while `apply` runs on its own thread
         self._mastership = mastership
         self._members = members
         self._place = place
@@ -173,7 +175,7 @@ class MembershipChanges:
                 raise Overloaded(f"{MOST} changes of the members are under way at this node, which is the limit")
             number = next(self._numbers)
             self._own[number] = request
-        self._tasks.start(self._change(number, request), completion)
+        self._node_tasks.start(self._change(number, request), completion)
 
     async def _change(self, number: int, request: _OwnRequest) -> Members:
         change, place = request.change, self._place

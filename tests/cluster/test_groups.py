@@ -13,7 +13,7 @@ import pytest
 
 import paxos
 from mirror_machines import Journal
-from nodes import DEADLINE, Cluster, run, until
+from nodes import DEADLINE, Cluster, book, run, until
 from paxos.cli import main
 from paxos.offline import Recovery
 
@@ -487,3 +487,30 @@ def test_the_list_of_groups_shows_what_this_node_knows(tmp_path: Path) -> None:
         assert second == paxos.GroupInfo("away", "sum", 2, (2,))
 
     run(tmp_path, story, kinds=KINDS)
+
+
+def test_a_sync_node_makes_a_group_for_other_nodes(tmp_path: Path) -> None:
+    cluster = book(2)
+    with contextlib.ExitStack() as stack:
+        nodes = [
+            stack.enter_context(paxos.SyncNode.open(tmp_path / str(id_), node_id=id_, cluster=cluster, kinds=KINDS))
+            for id_ in cluster
+        ]
+        far = nodes[0].create_group("far", kind="sum", voters=[2], timeout=DEADLINE)
+        with pytest.raises(paxos.NotAvailable, match="is not on this node"):
+            far.propose(b"1")
+
+
+def test_a_drop_ends_the_iteration_over_masters(tmp_path: Path) -> None:
+    async def story(c: Cluster) -> None:
+        group = await c.nodes[1].create_group("a", kind="sum", timeout=DEADLINE)
+        await group.propose(b"1", timeout=DEADLINE)
+
+        async def watch() -> list[object]:
+            return [master async for master in group.masters()]
+
+        watching = asyncio.create_task(watch())
+        await c.nodes[1].drop_group("a", timeout=DEADLINE)
+        assert await asyncio.wait_for(watching, DEADLINE)
+
+    run(tmp_path, story, count=1, kinds=KINDS)

@@ -356,3 +356,57 @@ def test_execute_ends_in_time_during_a_slow_apply(tmp_path: Path) -> None:
         assert await waiting == 1
 
     run(tmp_path, story, count=1, kinds={"slow": gated(gate)})
+
+
+def test_a_drop_is_in_force_when_it_returns_although_a_snapshot_of_the_first_group_follows(tmp_path: Path) -> None:
+    applying, saving = Gate(), Gate()
+
+    class First(gated(saving)):  # type: ignore[misc]
+        def apply_batch(self, instance: int, values: list[bytes]) -> list[object]:
+            if armed:
+                applying.pass_()
+            return [None] * len(values)
+
+    async def story(c: Cluster) -> None:
+        nonlocal armed
+        node = c.nodes[1]
+        (plain,) = await make(c, "plain")
+        await plain.propose(b"x", timeout=DEADLINE)
+        await node.propose(b"x", timeout=DEADLINE)
+        armed = True
+        drop = asyncio.create_task(node.drop_group("plain", timeout=DEADLINE))
+        await until(applying.reached.is_set, "the first group applies the drop")
+        checkpoint = asyncio.create_task(node.checkpoint())
+        await until(lambda: node._group.applier._calls, "the checkpoint waits")  # type: ignore[attr-defined]
+        applying.open.set()
+        try:
+            await drop
+            with pytest.raises(paxos.UnknownGroup):
+                await plain.propose(b"x", timeout=DEADLINE)
+        finally:
+            saving.open.set()
+            await checkpoint
+
+    armed = False
+    run(tmp_path, story, machine=First, count=1, kinds={"plain": Plain}, mirror=False)
+
+
+def test_calls_of_operators_keep_their_time_limits_during_a_slow_apply(tmp_path: Path) -> None:
+    gate = Gate()
+
+    async def story(c: Cluster) -> None:
+        node = c.nodes[1]
+        waiting = node.propose(b"stop", timeout=DEADLINE)
+        await stopped(node)
+        try:
+            async with asyncio.timeout(DEADLINE / 2):
+                await node.wait_ready(DEADLINE)
+                with pytest.raises(paxos.ConfigError, match="has not failed"):
+                    await node.skip(1, 0, "00000000")
+                with pytest.raises(paxos.OutcomeUnknown, match="was not finished within"):
+                    await node.add(9, c.address(9), timeout=0.1)
+        finally:
+            gate.open.set()
+            await waiting
+
+    run(tmp_path, story, machine=gated(gate), count=1)
