@@ -40,11 +40,10 @@ def elections(all_of: list[Worker]) -> int:
 
 def test_a_follower_with_a_blocked_gil_still_votes(tmp_path: Path) -> None:
     with workers(tmp_path) as (master, others):
-        before = elections([master, *others])
-        stopped = others[1]
+        hogged, stopped = others
+        before = elections([master, hogged])
         stopped.process.kill()  # from now on the quorum needs the follower with the blocked GIL
         stopped.process.wait()
-        hogged = others[0]
         hogged.send("hog", HOG)
         assert hogged.answer() == "hogging"
         writes = 0

@@ -217,7 +217,7 @@ def test_nodes_that_have_agreed_never_apply_the_value(tmp_path: Path, monkeypatc
             patch.setattr(Proposals, "propose_skip", lost)
             await nodes.restart()
             await nodes.failed(1, 2, 3)
-            with pytest.raises(paxos.OutcomeUnknown, match="lost.*may have agreed"):
+            with pytest.raises(paxos.OutcomeUnknown, match=r"lost.*may have agreed"):
                 await nodes.nodes[1].skip(*value, timeout=DEADLINE)
         await nodes.restart(machine=Cured)
         await nodes.failed(1, 2)

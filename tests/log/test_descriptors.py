@@ -11,6 +11,7 @@ import pytest
 from descriptors import no_descriptors_at_all, no_free_descriptors, use_up
 from paxos.errors import StorageError
 from paxos.log._segments import LogStore
+from spares import wait_for_spares
 
 ACCEPT = 6
 SEGMENT = 1 << 16
@@ -30,9 +31,11 @@ def fill(store: LogStore, first: int, segments: int) -> list[int]:
 def test_the_log_continues_without_free_descriptors(tmp_path: Path) -> None:
     with LogStore(tmp_path, 1, segment_size=SEGMENT) as store:
         positions = fill(store, 0, 2)
+        wait_for_spares(store)
         with no_free_descriptors() as taken:
             for _ in range(12):  # more often than there are descriptors in the reserve
                 positions += fill(store, len(positions), 1)
+                wait_for_spares(store)  # while that thread has released the reserve, `use_up` would take all of it
                 use_up(taken)
             assert [store.read(at)[2] for at in positions] == list(range(len(positions)))
 

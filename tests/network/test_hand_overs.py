@@ -7,7 +7,9 @@ import os
 import random
 import select
 import struct
+import threading
 import time
+from collections import deque
 from functools import partial
 from pathlib import Path
 from unittest import mock
@@ -147,8 +149,16 @@ def test_a_spinning_engine_polls_and_keeps_its_timers(make_engines: MakeEngines)
     c, _ = started(make_engines, 1, spin_ns=HOUR)
     c.running[1].gather(True)  # only a timer ends this burst
     c.propose(1, b"a")
-    before = time.process_time() - time.thread_time()
-    c.until(lambda: time.process_time() - time.thread_time() > before + 0.2)
+    # A polling thread yields, so it gets no processor time on a busy machine. But it is always ready to run.
+    seen: deque[set[str]] = deque(maxlen=20)
+
+    def one_thread_never_sleeps() -> bool:
+        threads = (path for path in Path("/proc/self/task").iterdir() if int(path.name) != threading.get_native_id())
+        seen.append({path.name for path in threads if "\nState:\tR" in (path / "status").read_text()})
+        time.sleep(0.01)
+        return len(seen) == seen.maxlen and bool(set.intersection(*seen))
+
+    c.until(one_thread_never_sleeps)
 
 
 def test_the_option_spin_reaches_the_engine(tmp_path: Path) -> None:
