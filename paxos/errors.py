@@ -106,7 +106,7 @@ class GroupRefused(Refused):
 
 
 class UnknownGroup(Refused, LookupError):
-    """This node knows no group with this name, or the group was dropped."""
+    """There is no group with this name, or the group of this handle was dropped."""
 
 
 class Fenced(Refused):

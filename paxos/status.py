@@ -40,6 +40,8 @@ class GroupInfo:
     """The nodes that are to become voters."""
     leaving: tuple[int, ...] = ()
     """The nodes that are to leave the group."""
+    dropping: bool = False
+    """Whether a drop of the group has begun. The drop ends when a majority of ``voters`` answers."""
 
 
 @dataclass(frozen=True, slots=True)

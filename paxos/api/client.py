@@ -22,7 +22,7 @@ from paxos.members.mastership import Master, no_master
 from paxos.members.membership import Members
 from paxos.remote.addresses import give_up
 from paxos.remote.executing import execute
-from paxos.remote.link import Call, Link
+from paxos.remote.link import Call, Link, Target
 from paxos.remote.loop_thread import LoopThread
 from paxos.remote.replies import LARGEST, VERSION
 from paxos.status import NodeStatus
@@ -108,7 +108,7 @@ def _sized(values: Sequence[bytes]) -> Sequence[bytes]:
 class _Calls:
     """Makes the calls of both clients. ``_begin`` sends a call."""
 
-    _name = ""  # the name of the group; "" is the first one
+    _target: Target
 
     def _begin(self, call: Call) -> None:
         raise NotImplementedError
@@ -125,7 +125,7 @@ class _Calls:
                 future, classes = typed(future, value, None), value.method.owner.__name__
         if len(data) > LARGEST:
             _sized((data,))
-        self._begin(Call(future, self._name, "PROPOSE", timeout, (machine, classes, str(token or ""), data), True))
+        self._begin(Call(future, self._target, "PROPOSE", timeout, (machine, classes, str(token or ""), data), True))
 
     def _execute(
         self, value: bytes | Command[Any], key: str | bytes | None, timeout: float, machine: int
@@ -136,7 +136,7 @@ class _Calls:
         checked = checked_key(key)
 
         async def call(link: Link) -> object:
-            result = await execute(link, self._name, checked, timeout, (machine, _classes([value]), data))
+            result = await execute(link, self._target, checked, timeout, (machine, _classes([value]), data))
             return result if method is None else method.result(result)
 
         return call
@@ -149,7 +149,7 @@ class _Calls:
         if classes:
             future, _ = typed_many(future, values, None)
         words: tuple[Any, ...] = machine, classes, *_sized(data)
-        self._begin(Call(_Then(future, _outcomes), self._name, "PROPOSEMANY", timeout, words, True))
+        self._begin(Call(_Then(future, _outcomes), self._target, "PROPOSEMANY", timeout, words, True))
 
     def _read(
         self,
@@ -164,7 +164,7 @@ class _Calls:
         staleness = "" if max_staleness is None else max_staleness
         if single and type(query := queries[0]) is bytes and len(query) <= LARGEST:  # the fast path
             self._begin(
-                Call(future, self._name, "READ", timeout, (machine, "", consistency, staleness, 1, query), False)
+                Call(future, self._target, "READ", timeout, (machine, "", consistency, staleness, 1, query), False)
             )
             return
         for query in queries:
@@ -179,28 +179,28 @@ class _Calls:
             return answers[0] if single else answers
 
         words = machine, _classes(queries), consistency, staleness, int(single), *data
-        self._begin(Call(_Then(future, formed), self._name, "READ", timeout, words, False))
+        self._begin(Call(_Then(future, formed), self._target, "READ", timeout, words, False))
 
     def _open_session(self, future: Completion, lifetime: int, timeout: float) -> None:
         def opened(text: bytes) -> Session:
             return Session(Token.parse(text.decode()).session, lifetime)
 
-        self._begin(Call(_Then(future, opened), self._name, "OPENSESSION", timeout, (lifetime,), True))
+        self._begin(Call(_Then(future, opened), self._target, "OPENSESSION", timeout, (lifetime,), True))
 
     def _close_session(self, future: Completion, session: Session | Token, timeout: float) -> None:
         token = session if isinstance(session, Token) else Token(session.id, 0)
-        self._begin(Call(future, self._name, "CLOSESESSION", timeout, (str(token),), True))
+        self._begin(Call(future, self._target, "CLOSESESSION", timeout, (str(token),), True))
 
     def _outcome(self, future: Completion, token: Token, timeout: float) -> None:
         self._begin(
-            Call(_Then(future, lambda parts: Outcome(*parts)), self._name, "OUTCOME", timeout, (str(token),), True)
+            Call(_Then(future, lambda parts: Outcome(*parts)), self._target, "OUTCOME", timeout, (str(token),), True)
         )
 
     def _ready(self, future: Completion, timeout: float | None) -> None:
-        self._begin(Call(future, self._name, "READY", _FOREVER if timeout is None else timeout, (), False))
+        self._begin(Call(future, self._target, "READY", _FOREVER if timeout is None else timeout, (), False))
 
     def _fact(self, future: Completion, name: str, decode: Callable[[Any], object], timeout: float) -> None:
-        self._begin(Call(_Then(future, decode), self._name, name, timeout, (), False))
+        self._begin(Call(_Then(future, decode), self._target, name, timeout, (), False))
 
 
 class ClientGroup(_Calls):
@@ -212,7 +212,7 @@ class ClientGroup(_Calls):
     def __init__(self, link: Link, name: str) -> None:
         self._link = link
         self._loop = asyncio.get_running_loop()
-        self._name = name
+        self._target = Target(name)
         self._begin = link.begin  # type: ignore[method-assign]  # saves a call
 
     def _start(self, begin: Callable[[asyncio.Future[T]], object]) -> asyncio.Future[T]:
@@ -338,7 +338,7 @@ class Client(ClientGroup):
     """
 
     def group(self, name: str) -> ClientGroup:
-        """Returns a group of the node. Its calls end with UnknownGroup if the node knows no group with this name."""
+        """Returns a group of the node. Its calls end with UnknownGroup if there is none; see :meth:`Node.group`."""
         return ClientGroup(self._link, checked_name("group", name))
 
     async def members(self, *, timeout: float = 5.0) -> Members:
@@ -363,7 +363,7 @@ async def _linked(addresses: str | Sequence[str], timeout: float) -> Link:
     link = Link(addresses)
     try:
         reached: asyncio.Future[object] = asyncio.get_running_loop().create_future()
-        link.begin(Call(reached, "", "HELLO", timeout, (VERSION,), False))
+        link.begin(Call(reached, Target(), "HELLO", timeout, (VERSION,), False))
         await reached
     except BaseException:
         await link.close()
@@ -469,7 +469,7 @@ class SyncClientGroup(_Calls):
 
     def __init__(self, thread: _ClientThread, name: str) -> None:
         self._thread = thread
-        self._name = name
+        self._target = Target(name)
         self._begin = thread.begin  # type: ignore[method-assign]  # saves a call
 
     def _ask(self, begin: Callable[[concurrent.futures.Future[T]], object]) -> T:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import io
+import math
 import os
 import threading
 import weakref
@@ -12,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Final, NoReturn, Protocol, Self, cast
 
 from paxos.config import Options
 from paxos.engine._receiver import plain_size
-from paxos.errors import NodeClosed
+from paxos.errors import NodeClosed, NotAvailable, PaxosError, UnknownGroup
 from paxos.group.group import Group
 from paxos.group.tokens import Token, propose
 from paxos.machine.commands import Command, Query, typed, typed_many
@@ -22,6 +23,7 @@ from paxos.members.membership import ChangeKind, Members, MembershipChange
 from paxos.network._engine import Engine
 from paxos.node.backup import CATCH_UP, BackupStream
 from paxos.node.executing import Executing
+from paxos.node.lookups import Absent, Reference
 from paxos.node.runtime import RUNTIMES, NodeRuntime
 from paxos.remote.server import Server
 from paxos.status import NodeStatus
@@ -91,17 +93,101 @@ os.register_at_fork(after_in_child=_after_fork)
 _CALLS: Final = (Command, Query)
 
 
+def _is_dropped(group: Group, reference: Reference) -> bool:
+    """Whether this node has learned of the drop of the group that a handle has found by its name."""
+    return not reference.id and (group.state.sealed or group.closed)
+
+
 class AnyGroup:
     """The methods that groups and nodes share, whether for asyncio or for threads. They never wait. You may call them on
     any thread."""
 
     _runtime: NodeRuntime
     _group: Group
+    #: Set as long as the calls of this handle must find its group by its name; see :mod:`paxos.node.lookups`.
+    _reference: Reference | None = None
+
+    @property
+    def _has_group(self) -> bool:
+        """Whether this handle has found its group."""
+        group: object = self._group
+        return not isinstance(group, Absent)
+
+    def _refer_to(self, reference: Reference) -> Self:
+        """Makes this new handle stand for a named group."""
+        self._reference = reference
+        return self
+
+    def _call(self, future: Completion, timeout: float, begin: Callable[[Completion, float], object]) -> None:
+        """Begins a call that must see all earlier creates and drops. ``begin`` gets a completion and the seconds left."""
+        reference, group = self._reference, self._group
+        if (
+            reference is not None
+            and type(group) is Group
+            and (group.id == reference.id or _is_dropped(group, reference))
+        ):
+            # The handle was made for this group, or has used it. So it must never work in a later group.
+            reference.bind(group.id)
+            self._reference = reference = None
+        if reference is None:
+            begin(future, timeout)
+            return
+
+        def found(group: Group, completion: Completion, left: float) -> None:
+            self._group = group
+            begin(completion, left)
+
+        self._runtime.lookups.call(reference, future, timeout, found)
+
+    def _read(
+        self,
+        future: Completion,
+        queries: Sequence[Any],
+        single: bool,
+        consistency: str,
+        max_staleness: float | None,
+        timeout: float,
+        machine: int,
+        here: bool,
+    ) -> None:
+        """Begins a read. ``here`` says whether this is the applying thread."""
+
+        def begin(completion: Completion, left: float) -> None:
+            group = self._group
+            at_once = here and not group.applier.applying
+            group.reads.submit(completion, queries, single, machine, consistency, max_staleness, left, at_once)
+
+        if self._reference is None:
+            begin(future, timeout)
+        elif consistency == "stale" and max_staleness is None:  # this read needs no other node
+            self._reference.bind(self._group.id)
+            begin(future, timeout)
+        else:
+            self._call(future, timeout, begin)
+
+    def _ready(self, future: Completion, timeout: float | None) -> None:
+        self._call(
+            future, math.inf if timeout is None else timeout, lambda completion, _: self._group.ready(completion)
+        )
+
+    def _explained(self, late: PaxosError) -> PaxosError:
+        """Adds what is known about the group to the error of a call that has not ended in time."""
+        return self._group.state.explain(late) if self._has_group else late
+
+    def _propose(
+        self, future: Completion, value: bytes | Command[Any], timeout: float, machine: int, token: Token | None
+    ) -> None:
+        """Begins a proposal that cannot take the fast path."""
+        if self._reference is None:
+            self._submit(future, value, timeout, machine, token)
+        else:
+            self._call(future, timeout, lambda completion, left: self._submit(completion, value, left, machine, token))
 
     def _leave_to_parent(self) -> None:
         """Makes each later call raise NodeClosed, because this process is a forked child."""
         _inherited.append((self._runtime, self._group))
         self._runtime = self._group = _ELSEWHERE
+        self._reference = None
 
     def is_master(self) -> bool:
         """Returns whether this node believes that it is the master.
@@ -201,6 +287,17 @@ class AnyNode(AnyGroup):
             self._metrics = metrics
             metrics.watch(self)
         return self
+
+    def _group_for(self, reference: Reference) -> Group:
+        """Returns the group for a new handle. If this node cannot tell the group yet, returns an object that takes its place."""
+        groups = self._runtime.groups
+        try:
+            group = groups.find(reference.name, reference.id)
+        except (NotAvailable, UnknownGroup):
+            if not reference.id:
+                raise
+            group = None  # `create_group` has succeeded, so only the calls of its handle fail
+        return cast("Group", Absent(groups, reference)) if group is None else group
 
     def members(self) -> Members:
         """Returns the members of the cluster that this node knows.

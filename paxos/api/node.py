@@ -14,13 +14,13 @@ from paxos.api.node_group import NodeGroup
 from paxos.api.opening import opening
 from paxos.checkpoints.backup_file import save_apart
 from paxos.config import NodeOptions, Options, own_name_known
-from paxos.group.group import Group
 from paxos.logs import logs_as
 from paxos.machine.statemachine import StateMachineFactory
 from paxos.members.membership import ChangeKind, Members
 from paxos.network._engine import Engine
 from paxos.node.backup import CATCH_UP
 from paxos.node.kinds import Kinds
+from paxos.node.lookups import Reference
 from paxos.node.real import open_node
 from paxos.node.runtime import NodeRuntime
 from paxos.remote.addresses import Endpoint
@@ -279,26 +279,29 @@ class Node(NodeGroup, AnyNode):
         :param voters: the nodes that hold the group. None: all voters of the cluster, also later ones. If this node is
             not among them, the methods of the returned group raise ``NotAvailable``. The error names the right nodes.
         :raises ConfigError: the name, the kind or the voters are not valid.
-        :raises GroupRefused: the group exists with another kind, or some nodes do not know the kind.
+        :raises GroupRefused: the group exists with another kind or is still being dropped, or some nodes do not know the kind.
         :raises OutcomeUnknown, NotAvailable: the group may or may not exist. Call this method again.
         """
         row: GroupRow = await self._start(
             lambda future: self._runtime.cluster.create_group(future, name, kind, voters, timeout)
         )
-        return self._handle(self._runtime.groups.created(row))
+        return self._handle(Reference(name, row.id))
 
     def group(self, name: str) -> NodeGroup:
         """Returns a group that this node holds.
 
-        :raises UnknownGroup: this node knows no group with this name.
+        The calls of the returned handle see every ``create_group`` and ``drop_group`` that has returned before, at any node.
+        If there is no such group, they end with :exc:`UnknownGroup`. Stale reads, and methods such as ``status``, use only
+        what this node knows. A handle never moves on from a dropped group to a new group with the same name.
+
         :raises NotAvailable: only other nodes hold the group, or its state machine could not be made on this node.
         """
-        return self._handle(self._runtime.groups.get(name))
+        return self._handle(Reference(name))
 
-    def _handle(self, group: Group) -> NodeGroup:
-        handle = NodeGroup(self._runtime, group, self._loop, self._iterating)
+    def _handle(self, reference: Reference) -> NodeGroup:
+        handle = NodeGroup(self._runtime, self._group_for(reference), self._loop, self._iterating)
         self._handles.add(handle)
-        return handle
+        return handle._refer_to(reference)
 
     def groups(self) -> list[GroupInfo]:
         """Returns all groups that this node knows, also those that only other nodes hold."""
@@ -315,14 +318,18 @@ class Node(NodeGroup, AnyNode):
         """
         await self._start(lambda future: self._runtime.balancer.transfer_all(future, node_id, timeout))
 
-    async def drop_group(self, name: str, *, timeout: float = 10.0) -> None:
+    async def drop_group(self, name: str, *, force: bool = False, timeout: float = 10.0) -> None:
         """Drops a group, and deletes its data on all nodes. Its name can then be used for another group.
 
-        :raises UnknownGroup: this node knows no group with this name.
-        :raises GroupRefused: another call has dropped the group already.
+        After this call, the group answers only stale reads, also at nodes that are cut off. For this, the drop needs a
+        majority of the nodes of the group. After a drop has begun, the cluster finishes it by itself, even if this call fails.
+
+        :param force: do without the nodes of the group, because they are gone for good. If they are only cut off, they may
+            still answer reads, and acknowledge writes that are lost, while a new group has the name.
+        :raises UnknownGroup: there is no group with this name.
         :raises OutcomeUnknown, NotAvailable: the group may still exist. Call this method again.
         """
-        await self._start(lambda future: self._runtime.cluster.drop_group(future, name, timeout))
+        await self._start(lambda future: self._runtime.cluster.drop_group(future, name, timeout, force))
 
     async def backup(
         self, to: str | os.PathLike[str] | BinaryIO, *, partial: bool = False, timeout: float = CATCH_UP

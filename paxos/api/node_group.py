@@ -18,6 +18,7 @@ from paxos.members.mastership import Master, lease_not_chosen, no_master, not_ta
 from paxos.node.executing import set_key_lifetime
 from paxos.node.runtime import NodeRuntime
 from paxos.system.skip_list import value_id
+from paxos.tasks.completion import Completion
 
 __all__ = ["NodeGroup"]
 
@@ -83,8 +84,12 @@ class NodeGroup(AnyGroup):
         :raises NodeClosed: the node was closed.
         """
         future: asyncio.Future[Any] = self._new_future()
-        if token is not None or not self._group.proposals.submit_plain(future, value, timeout, machine):
-            self._submit(future, value, timeout, machine, token)
+        if (
+            token is not None
+            or self._reference is not None
+            or not self._group.proposals.submit_plain(future, value, timeout, machine)
+        ):
+            self._propose(future, value, timeout, machine, token)
         return future
 
     @overload
@@ -104,7 +109,7 @@ class NodeGroup(AnyGroup):
         these instances. If some values have no result, the future ends with :exc:`PartialOutcome`, which tells the
         outcome of each value. For the parameters and all other errors, see :meth:`propose`.
         """
-        return self._start(lambda future: self._submit_many(future, values, timeout, machine))
+        return self._start_call(lambda future, left: self._submit_many(future, values, left, machine), timeout)
 
     @overload
     async def execute(
@@ -129,14 +134,16 @@ class NodeGroup(AnyGroup):
         :raises ResultNotKept: the value was executed before, and its result was no plain data of at most 4 KiB.
         :raises VersionRefused: the command needs a later version of the rules than the one in force; see :meth:`Node.upgrade`.
         """
-        return await self._start(lambda future: self._execute(future, value, key, timeout, machine))
+        return await self._start_call(lambda future, left: self._execute(future, value, key, left, machine), timeout)
 
     async def set_key_lifetime(self, seconds: float, *, timeout: float = 5.0) -> None:
         """Sets for how long this group keeps new keys of :meth:`execute`. The setting holds on all nodes, and survives restarts.
 
         A group keeps at most 1,048,576 keys. Then it refuses new ones. The errors are those of :meth:`propose`.
         """
-        await self._start(lambda future: set_key_lifetime(self._runtime, self._group, future, seconds, timeout))
+        await self._start_call(
+            lambda future, left: set_key_lifetime(self._runtime, self._group, future, seconds, left), timeout
+        )
 
     async def open_session(self, *, lifetime: int = LIFETIME, timeout: float = 5.0) -> Session:
         """Opens a session, which gives out tokens for proposals. Its tokens can be used at any node.
@@ -146,7 +153,10 @@ class NodeGroup(AnyGroup):
         :raises OutcomeUnknown, NotAvailable: the session may or may not exist. Open another one. An unused session
             expires by itself.
         """
-        return await self._start(lambda future: open_session(self._group.proposals, future, lifetime, timeout))
+        session: Session = await self._start_call(
+            lambda future, left: open_session(self._group.proposals, future, lifetime, left), timeout
+        )
+        return session
 
     async def outcome(self, token: Token, *, timeout: float = 5.0) -> Outcome:
         """Returns the final outcome of a proposal. The outcome says whether the proposal was applied, and with which
@@ -159,7 +169,10 @@ class NodeGroup(AnyGroup):
             will not be executed.
         :raises OutcomeUnknown, NotAvailable: the outcome is not final yet. Call this method again, at any node.
         """
-        return await self._start(lambda future: outcome(self._group.proposals, future, token, timeout))
+        final: Outcome = await self._start_call(
+            lambda future, left: outcome(self._group.proposals, future, token, left), timeout
+        )
+        return final
 
     async def close_session(self, session: Session | Token, *, timeout: float = 5.0) -> None:
         """Closes a session, and deletes the outcomes of its tokens. This call is optional, because sessions expire.
@@ -170,7 +183,9 @@ class NodeGroup(AnyGroup):
         :param session: the session, or one of its tokens.
         :raises OutcomeUnknown, NotAvailable: the session may still be open. Call this method again, at any node.
         """
-        await self._start(lambda future: close_session(self._group.proposals, future, session, timeout))
+        await self._start_call(
+            lambda future, left: close_session(self._group.proposals, future, session, left), timeout
+        )
 
     @overload
     def read(
@@ -228,11 +243,9 @@ class NodeGroup(AnyGroup):
         :raises NotAvailable: the state machine of this node has failed, or the node was removed from the cluster.
         :raises NodeClosed: the node was closed.
         """
-        return self._start(
-            lambda future: self._group.reads.submit(
-                future, (query,), True, machine, consistency, max_staleness, timeout, not self._group.applier.applying
-            )
-        )
+        future: asyncio.Future[Any] = self._loop.create_future()
+        self._read(future, (query,), True, consistency, max_staleness, timeout, machine, True)
+        return future
 
     def read_many(
         self,
@@ -245,9 +258,7 @@ class NodeGroup(AnyGroup):
     ) -> asyncio.Future[list[Any]]:
         """Answers several queries from the same state. For the parameters and errors, see :meth:`read`."""
         return self._start(
-            lambda future: self._group.reads.submit(
-                future, queries, False, machine, consistency, max_staleness, timeout, not self._group.applier.applying
-            )
+            lambda future: self._read(future, queries, False, consistency, max_staleness, timeout, machine, True)
         )
 
     def _start(self, begin: Callable[[asyncio.Future[T]], object]) -> asyncio.Future[T]:
@@ -257,11 +268,15 @@ class NodeGroup(AnyGroup):
         begin(future)
         return future
 
+    def _start_call(self, begin: Callable[[Completion, float], object], timeout: float) -> asyncio.Future[Any]:
+        """Like ``_start``, for a call that must see all earlier creates and drops; see ``_call``."""
+        return self._start(lambda future: self._call(future, timeout, begin))
+
     async def _within(self, future: asyncio.Future[T], timeout: float | None, late: PaxosError) -> T:
         try:
             return await asyncio.wait_for(future, timeout)
         except TimeoutError:
-            raise self._group.state.explain(late) from None
+            raise self._explained(late) from None
 
     async def wait_ready(self, timeout: float | None = None) -> None:
         """Waits until this node knows a master that has taken over. Returns at once if the state machine of this node
@@ -271,7 +286,7 @@ class NodeGroup(AnyGroup):
         :raises NotAvailable: no master has taken over within ``timeout``.
         :raises NodeClosed: the node was closed.
         """
-        await self._within(self._start(self._group.ready), timeout, no_master(timeout))
+        await self._within(self._start(lambda future: self._ready(future, timeout)), timeout, no_master(timeout))
 
     def masters(self) -> AsyncIterator[Master | None]:
         """Yields the present master, and then each new master that this node learns of. ``None`` means that no master

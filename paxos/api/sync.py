@@ -32,6 +32,7 @@ from paxos.network._engine import Engine
 from paxos.node.backup import CATCH_UP
 from paxos.node.executing import set_key_lifetime
 from paxos.node.kinds import Kinds
+from paxos.node.lookups import Reference
 from paxos.node.real import open_node
 from paxos.node.runtime import NodeRuntime
 from paxos.remote.addresses import Endpoint
@@ -40,7 +41,7 @@ from paxos.remote.server import Server
 from paxos.status import BackupInfo, GroupInfo
 from paxos.system.group_table import GroupRow
 from paxos.system.skip_list import value_id
-from paxos.tasks.completion import FOREVER
+from paxos.tasks.completion import FOREVER, Completion
 
 __all__ = ["SyncGroup", "SyncNode"]
 
@@ -153,9 +154,13 @@ class SyncGroup(AnyGroup):
 
         Parameters and errors are those of :meth:`paxos.Node.propose`.
         """
-        future: _Reply[Any] = _Reply(self._group.alarms, timeout)
-        if token is not None or not self._group.proposals.submit_plain(future, value, timeout, machine):
-            self._submit(future, value, timeout, machine, token)
+        future: _Reply[Any] = _Reply((self._group if self._has_group else self._runtime.first).alarms, timeout)
+        if (
+            token is not None
+            or self._reference is not None
+            or not self._group.proposals.submit_plain(future, value, timeout, machine)
+        ):
+            self._propose(future, value, timeout, machine, token)
         return future
 
     @overload
@@ -170,8 +175,12 @@ class SyncGroup(AnyGroup):
         """Proposes a value, and returns the result of ``apply`` on this node; see :meth:`paxos.Node.propose`."""
         self._not_here()
         answer: _Answer[Any] = _Answer()
-        if token is not None or not self._group.proposals.submit_plain(answer, value, timeout, machine):
-            self._submit(answer, value, timeout, machine, token)
+        if (
+            token is not None
+            or self._reference is not None
+            or not self._group.proposals.submit_plain(answer, value, timeout, machine)
+        ):
+            self._propose(answer, value, timeout, machine, token)
         return answer.wait(timeout)
 
     @overload
@@ -184,7 +193,9 @@ class SyncGroup(AnyGroup):
         self, values: Sequence[bytes | Command[Any]], *, timeout: float = 5.0, machine: int = 0
     ) -> list[Any]:
         """Proposes values in order, and returns one result for each; see :meth:`paxos.Node.propose_many`."""
-        return self._ask(lambda future: self._submit_many(future, values, timeout, machine), timeout)
+        return self._ask(
+            self._finding(lambda future, left: self._submit_many(future, values, left, machine), timeout), timeout
+        )
 
     @overload
     def execute(
@@ -198,23 +209,38 @@ class SyncGroup(AnyGroup):
         self, value: bytes | Command[Any], *, key: str | bytes | None = None, timeout: float = 30.0, machine: int = 0
     ) -> Any:
         """Proposes a value until its outcome is known, and applies it only once; see :meth:`paxos.Node.execute`."""
-        return self._ask(lambda future: self._execute(future, value, key, timeout, machine), timeout)
+        return self._ask(
+            self._finding(lambda future, left: self._execute(future, value, key, left, machine), timeout), timeout
+        )
 
     def set_key_lifetime(self, seconds: float, *, timeout: float = 5.0) -> None:
         """Sets for how long this group keeps new keys; see :meth:`paxos.Node.set_key_lifetime`."""
-        self._ask(lambda future: set_key_lifetime(self._runtime, self._group, future, seconds, timeout), timeout)
+        self._ask(
+            self._finding(
+                lambda future, left: set_key_lifetime(self._runtime, self._group, future, seconds, left), timeout
+            ),
+            timeout,
+        )
 
     def open_session(self, *, lifetime: int = LIFETIME, timeout: float = 5.0) -> Session:
         """Opens a session, which gives out tokens for proposals; see :meth:`paxos.Node.open_session`."""
-        return self._ask(lambda future: open_session(self._group.proposals, future, lifetime, timeout), timeout)
+        return self._ask(
+            self._finding(lambda future, left: open_session(self._group.proposals, future, lifetime, left), timeout),
+            timeout,
+        )
 
     def outcome(self, token: Token, *, timeout: float = 5.0) -> Outcome:
         """Returns the final outcome of a proposal; see :meth:`paxos.Node.outcome`."""
-        return self._ask(lambda future: outcome(self._group.proposals, future, token, timeout), timeout)
+        return self._ask(
+            self._finding(lambda future, left: outcome(self._group.proposals, future, token, left), timeout), timeout
+        )
 
     def close_session(self, session: Session | Token, *, timeout: float = 5.0) -> None:
         """Closes a session, and deletes the outcomes of its tokens; see :meth:`paxos.Node.close_session`."""
-        self._ask(lambda future: close_session(self._group.proposals, future, session, timeout), timeout)
+        self._ask(
+            self._finding(lambda future, left: close_session(self._group.proposals, future, session, left), timeout),
+            timeout,
+        )
 
     @overload
     def read(
@@ -247,9 +273,7 @@ class SyncGroup(AnyGroup):
     ) -> Any:
         """Reads from the state machine of this node, and returns the answer; see :meth:`paxos.Node.read`."""
         return self._ask(
-            lambda future: self._group.reads.submit(
-                future, (query,), True, machine, consistency, max_staleness, timeout
-            ),
+            lambda future: self._read(future, (query,), True, consistency, max_staleness, timeout, machine, False),
             timeout,
             NotAvailable,
         )
@@ -265,16 +289,18 @@ class SyncGroup(AnyGroup):
     ) -> list[Any]:
         """Answers several queries from the same state; see :meth:`paxos.Node.read_many`."""
         return self._ask(
-            lambda future: self._group.reads.submit(
-                future, queries, False, machine, consistency, max_staleness, timeout
-            ),
+            lambda future: self._read(future, queries, False, consistency, max_staleness, timeout, machine, False),
             timeout,
             NotAvailable,
         )
 
     def wait_ready(self, timeout: float | None = None) -> None:
         """Waits until this node knows a master that has taken over; see :meth:`paxos.Node.wait_ready`."""
-        self._wait(self._group.ready, timeout, no_master(timeout))
+        self._wait(lambda future: self._ready(future, timeout), timeout, no_master(timeout))
+
+    def _finding(self, begin: Callable[[Completion, float], object], timeout: float) -> Callable[[Completion], None]:
+        """Returns the beginning of a call that must see all earlier creates and drops; see ``_call``."""
+        return lambda future: self._call(future, timeout, begin)
 
     def _ask(self, begin: Callable[[_Answer[T]], object], timeout: float, late: type[PaxosError] = OutcomeUnknown) -> T:
         """Calls ``begin`` with a new completion, and waits for it. For the other parameters, see ``_Answer.wait``."""
@@ -299,10 +325,11 @@ class SyncGroup(AnyGroup):
             if late is None:
                 raise  # this call has no time limit, so the state machine raised the error
             future.cancel()
-            raise self._group.state.explain(late) from None
+            raise self._explained(late) from None
 
     def _not_here(self) -> None:
-        if threading.current_thread() in (self._thread, self._group.applier.thread):
+        own = self._group.applier.thread if self._has_group else None
+        if threading.current_thread() in (self._thread, own):
             raise RuntimeError(
                 "a call in apply() or in the callback of a future would wait for its own thread for ever. Use submit(), "
                 "or call it on another thread"
@@ -474,16 +501,16 @@ class SyncNode(SyncGroup, AnyNode):
         row: GroupRow = self._ask(
             lambda future: self._runtime.cluster.create_group(future, name, kind, voters, timeout), timeout
         )
-        return self._handle(self._runtime.groups.created(row))
+        return self._handle(Reference(name, row.id))
 
     def group(self, name: str) -> SyncGroup:
         """Returns a group that this node holds; see :meth:`paxos.Node.group`."""
-        return self._handle(self._runtime.groups.get(name))
+        return self._handle(Reference(name))
 
-    def _handle(self, group: Group) -> SyncGroup:
-        handle = SyncGroup(self._runtime, group, self._thread, self._iterating)
+    def _handle(self, reference: Reference) -> SyncGroup:
+        handle = SyncGroup(self._runtime, self._group_for(reference), self._thread, self._iterating)
         self._handles.add(handle)
-        return handle
+        return handle._refer_to(reference)
 
     def groups(self) -> list[GroupInfo]:
         """Returns all groups that this node knows; see :meth:`paxos.Node.groups`."""
@@ -493,9 +520,9 @@ class SyncNode(SyncGroup, AnyNode):
         """Hands over the masterships of all groups that this node leads; see :meth:`paxos.Node.transfer_all`."""
         self._ask(lambda future: self._runtime.balancer.transfer_all(future, node_id, timeout), timeout, NotAvailable)
 
-    def drop_group(self, name: str, *, timeout: float = 10.0) -> None:
+    def drop_group(self, name: str, *, force: bool = False, timeout: float = 10.0) -> None:
         """Drops a group, and deletes its data on all nodes; see :meth:`paxos.Node.drop_group`."""
-        self._ask(lambda future: self._runtime.cluster.drop_group(future, name, timeout), timeout)
+        self._ask(lambda future: self._runtime.cluster.drop_group(future, name, timeout, force), timeout)
 
     def backup(
         self, to: str | os.PathLike[str] | BinaryIO, *, partial: bool = False, timeout: float = CATCH_UP

@@ -210,7 +210,7 @@ class Applier(Receiver):
     @property
     def stopped(self) -> bool:
         """Whether the group applies no more values."""
-        return self.state.error is not None
+        return self.state.error is not None or self.state.sealed
 
     @property
     def differs(self) -> bool:

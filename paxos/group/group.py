@@ -30,19 +30,20 @@ from paxos.engine.events import (
     PeerMessage,
     ReadAnswer,
 )
-from paxos.errors import PaxosError
+from paxos.errors import OutcomeUnknown, PaxosError
 from paxos.group.applier import Applier
 from paxos.group.divergence import Divergence
 from paxos.group.last_resort import LastResort
 from paxos.group.proposals import LATE, Proposals
 from paxos.group.reads import Reads
 from paxos.group.skip_vote import Skipping
-from paxos.group.state import GroupState, State, node_closed
+from paxos.group.state import GroupState, State, dropped, node_closed
 from paxos.logs import logger
 from paxos.members.known import KnownMembers
 from paxos.members.mastership import Master, Mastership
 from paxos.system.agreed import Agreed
-from paxos.system.records import SKIPS
+from paxos.system.answers import Runs
+from paxos.system.records import SKIPS, Seal
 from paxos.tasks.background import Guard
 from paxos.tasks.completion import Completion, complete, complete_with
 from paxos.tasks.peers import Peers
@@ -138,7 +139,8 @@ class Group:
             applier.restored(manifest)
         if applier.applied + 1 < log.first_kept:
             for instance, chain, runs in self.checkpoints.unapplied.values(applier.applied + 1):
-                if self.state.error is None:
+                self._find_seal(runs)
+                if not applier.stopped:
                     applier.replay(instance, chain, runs)
         self.state.need_checkpoint(applier.applied + 1 < log.first_kept)
         recovered(self)
@@ -158,6 +160,9 @@ class Group:
         applier = self.applier
         applier.close_fast_path()  # until all these events are handled
         try:
+            for event in new if self.id else ():  # before `admit`, so that a group whose `apply` hangs can be dropped
+                if type(event) is Chosen:
+                    self._find_seal(event.runs)
             new = applier.admit(new)
             for event in new:
                 if type(event) is Chosen and (runs := event.runs) and (len(runs) > 1 or runs[0][0] == SKIPS):
@@ -180,6 +185,12 @@ class Group:
             self.engine.poke()  # so that a later call handles the remaining events
             raise
 
+    def _find_seal(self, runs: Runs) -> None:
+        """Stops the group if an instance has its seal (rule 41). No node applies it, so no checkpoint can hide the seal."""
+        for id_, records in runs:
+            if id_ == SKIPS and Seal(self.id).encode() in records:
+                self.state.seal()
+
     def _continue(self, notify: Notify) -> None:
         """Continues after a method of the state machines has returned on another thread."""
         self._do_due_work()
@@ -199,7 +210,7 @@ class Group:
             # Take one event at a time. If an exception such as Ctrl-C ends this method, later events must not be lost.
             event = events.popleft()
             if type(event) is Chosen:
-                if self.state.error is None:
+                if not applier.stopped:
                     applier.apply(event.instance, event.chain, event.runs, event.settled)
                 else:
                     self.checkpoints.unapplied.take(event.instance, event.chain, event.runs)
@@ -287,7 +298,9 @@ class Group:
         if cause is State.FAILED:
             self.proposals.end_all(self.state.failure)
             self._readiness.notify()
-        if cause in (State.FAILED, State.OUTSIDE):
+        if cause is State.SEALED:
+            self.proposals.end_all(lambda: OutcomeUnknown(f"{dropped(self.name)} while the proposal was under way"))
+        if cause in (State.FAILED, State.OUTSIDE, State.SEALED):
             self.reads.end()
 
     # -- calls of the program

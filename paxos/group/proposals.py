@@ -195,16 +195,17 @@ class Proposals(Callers):
         return answer.result()
 
     def mark(self) -> int:
-        """Returns the part of the cluster's signature that each session id contains; 0: the cluster is not formed."""
+        """Returns the number in each session id that stands for this group of this cluster; 0: the cluster is not formed."""
         if self._state.closed:
             raise self._state.gone()
-        return int(self._engine.node.signature()[:8] or "0", 16)
+        cluster = int(self._engine.node.signature()[:8] or "0", 16)
+        return cluster and (cluster - 1 + self._engine.id) % 0xFFFF_FFFF + 1
 
     def _too_large(self, value: bytes) -> ValueTooLarge:
         return ValueTooLarge(f"value of {len(value)} bytes is above the limit of {self.max_value} (option max_value)")
 
-    def propose_skip(self, completion: Completion, record: bytes, deadline: int) -> None:
-        """Proposes a record that decides to skip a value. A node with a failed state machine may do this, too."""
+    def propose_unapplied(self, completion: Completion, record: bytes, deadline: int) -> None:
+        """Proposes a skip or a seal. Nodes read these records without applying, so a failed node may propose them, too."""
         with self.lock:
             seq = self._engine.submit(SKIPS, (record,), deadline)
             self.waiting[seq] = completion, deadline, None

@@ -133,7 +133,7 @@ class Skipping:
 
     async def _decide(self, value: ValueId, deadline: int) -> None:
         decision: Future[None] = Future()
-        self._proposals.propose_skip(decision, Skip(*value).encode(), deadline)
+        self._proposals.propose_unapplied(decision, Skip(*value).encode(), deadline)
         self._proposed[decision] = value
         try:
             await decision
@@ -209,6 +209,8 @@ class Skipping:
             except UnknownVersion as error:
                 self._diverged(instance, Diverged(str(error)))
                 return
+            if value is None:
+                continue
             if not self._is_skipped(value):
                 applied = value.instance <= self._applier.applied
                 skips.decide(value, instance, applied)

@@ -7,10 +7,10 @@ from collections.abc import Callable, Collection
 from typing import TypeVar
 
 from paxos.engine._node_engine import GroupEngine
-from paxos.errors import ConfigError, Diverged, NodeClosed, NotAvailable, PaxosError, StateMachineFailed
+from paxos.errors import ConfigError, Diverged, NodeClosed, NotAvailable, PaxosError, StateMachineFailed, UnknownGroup
 from paxos.members.membership import Table
 
-__all__ = ["GroupState", "State", "node_closed"]
+__all__ = ["GroupState", "State", "dropped", "node_closed"]
 
 E = TypeVar("E", bound=PaxosError)
 
@@ -25,12 +25,19 @@ class State(enum.Enum):
     """The group applies no more values until the node restarts. The node still votes (rule 17)."""
     OUTSIDE = "outside"
     """This node is no member of the group any more."""
+    SEALED = "sealed"
+    """The log has the record that ends a group which is being dropped (rule 41). The node still votes."""
     CLOSED = "closed"
 
 
 def node_closed() -> PaxosError:
     """Returns the error for calls at a closed node."""
     return NodeClosed("the node has been closed")
+
+
+def dropped(name: str) -> UnknownGroup:
+    """Returns the error for calls of a group that was dropped."""
+    return UnknownGroup(f"group {name!r} has been dropped")
 
 
 class GroupState:
@@ -41,7 +48,7 @@ class GroupState:
 
     __slots__ = (
         "_engine", "_failure", "_hangs", "_last_resort", "_listeners", "_machines", "_may_lead", "closed", "differs", "error",
-        "gone", "name", "needs_checkpoint", "node_id", "outside", "serves", "value",
+        "gone", "name", "needs_checkpoint", "node_id", "outside", "sealed", "serves", "value",
     )  # fmt: skip
 
     def __init__(self, engine: GroupEngine, node_id: int, name: str, machines: Collection[int]) -> None:
@@ -61,6 +68,7 @@ class GroupState:
         self.differs = False
         #: Why this node is no member any more. None: this node is a member.
         self.outside: str | None = None
+        self.sealed = False
         self.closed = False
         self._hangs = self._last_resort = False
         self._may_lead = True  # what the engine was told last
@@ -74,6 +82,8 @@ class GroupState:
     def _change(self, cause: State) -> None:
         if self.closed:
             self.value = State.CLOSED
+        elif self.sealed:
+            self.value = State.SEALED
         elif self.outside is not None:
             self.value = State.OUTSIDE
         elif self.error is not None:
@@ -127,6 +137,12 @@ class GroupState:
             self.outside = why
             self._change(State.RUNNING if why is None else State.OUTSIDE)
 
+    def seal(self) -> None:
+        """Stops applying values, and refuses all calls, because the group is being dropped."""
+        if not self.sealed:
+            self.sealed = True
+            self._change(State.SEALED)
+
     def close(self, gone: Callable[[], PaxosError] = node_closed) -> None:
         """Refuses all further calls with ``gone()``. May be called on any thread. Only the first call counts."""
         if not self.closed:
@@ -143,6 +159,8 @@ class GroupState:
         """
         if self.closed:
             return self.gone()
+        if self.sealed:
+            return dropped(self.name)
         if self.outside is not None:
             return NotAvailable(f"{self.outside}, so it is not a member: {do} at another node")
         if self.error is not None:

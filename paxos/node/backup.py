@@ -32,6 +32,7 @@ from paxos.errors import (
     listed,
 )
 from paxos.group.group import Group
+from paxos.group.state import dropped
 from paxos.node.groups import Groups
 from paxos.system.group_table import GroupRow
 
@@ -134,10 +135,10 @@ class _Taking:
         yield from self._saved(0, first, manifest)
         for _, row in sorted(table.rows.items()):
             try:
-                group = self._groups.get(row.name)
+                if row.id in table.dropping:
+                    raise dropped(row.name)
+                group = self._groups.get(row.name, row.id)
                 manifest = self._checkpoint(group)
-                if self._groups.table.was_dropped(row.id):  # another group may have its name now
-                    raise UnknownGroup(f"group {row.name!r} has been dropped")
             except PaxosError as error:
                 yield msgspec.json.encode(self._left_out(row, error))
             else:
@@ -147,7 +148,8 @@ class _Taking:
     def _check_all_here(self) -> None:
         """Raises BackupFailed if this node lacks groups, so that the caller need not wait for a useless copy."""
         node, rows = self._groups.first.node_id, self._groups.table.rows.copy().values()
-        if away := [row for row in rows if not row.everywhere and node not in row.hosts]:
+        staying = [row for row in rows if row.id not in self._groups.table.dropping]
+        if away := [row for row in staying if not row.everywhere and node not in row.hosts]:
             named = listed([f"{row.name!r} is on the nodes {list(row.hosts)}" for row in away])
             raise BackupFailed(f"node {node} lacks {len(away)} of {len(rows)} groups: {named}. {_PARTIAL}")
 
@@ -155,7 +157,8 @@ class _Taking:
         """Returns the record for a group without a checkpoint. Raises an error if the backup cannot do without it."""
         if isinstance(error, NodeClosed) or self._stop.done():
             raise error
-        if self._groups.table.was_dropped(row.id):
+        table = self._groups.table
+        if isinstance(error, UnknownGroup) or row.id in table.dropping or table.was_dropped(row.id):
             return GroupHead(row.id, row.name, "dropped")
         if not self._partial:
             raise BackupFailed(f"{error}. To leave this group out, use --partial or partial=True") from error

@@ -15,11 +15,12 @@ from paxos.group.state import State
 from paxos.members.members_copy import keep_copy
 from paxos.members.membership_changes import MembershipChanges
 from paxos.members.own_place import OwnPlace
+from paxos.node.drops import Drops
 from paxos.node.groups import Groups
 from paxos.node.member_steps import MemberSteps
 from paxos.node.versions import Versions
 from paxos.system.group_table import GroupAnswer, GroupRow, checked_name
-from paxos.system.records import CreateGroup, DropGroup, KnownKinds
+from paxos.system.records import CreateGroup, KnownKinds
 from paxos.tasks.completion import Completion, nanoseconds
 from paxos.tasks.runner import Task, Tasks
 
@@ -55,6 +56,7 @@ class Cluster:
         self.changes = MembershipChanges(
             first.engine, first.peers, first.tasks, tasks, first.mastership, first.members, place, self.steps, addresses
         )
+        self._drops = Drops(groups, tasks)
         self._reporting: Task | None = None
         self._old_below = (
             0  # until this node has applied the instances below this one, the table may name dropped groups
@@ -80,6 +82,7 @@ class Cluster:
         """Call this after the first group has handled events."""
         self.versions.notice(first)
         self._groups.follow_table()
+        self._drops.follow_table()
         if self.versions.starting:
             self.versions.continue_start()
         if (self._reporting is None or self._reporting.done()) and self._must_report_kinds():
@@ -92,6 +95,7 @@ class Cluster:
         """
         self.steps.find_members()
         self._groups.free_moved()
+        self._drops.follow_table()  # a group may have started since the last events of the first group
         if self._table.rows or self._table.leaving:
             for node in self.steps.follow_cluster(active):
                 self.changes.remove_as_master(node)
@@ -127,11 +131,11 @@ class Cluster:
         self.steps.expect_groups()
         self._tasks.start(self._create(name, kind, wanted, deadline), completion)
 
-    def drop_group(self, completion: Completion, name: str, timeout: float) -> None:
-        """Drops a group on all nodes."""
-        self._groups.row(name)
+    def drop_group(self, completion: Completion, name: str, timeout: float, force: bool = False) -> None:
+        """Drops a group on all nodes; see :mod:`paxos.node.drops`."""
+        checked_name("group", name)
         deadline = self._tasks.now() + nanoseconds(timeout)
-        self._tasks.start(self._drop(name, deadline), completion)
+        self._tasks.start(self._drop(name, force, deadline), completion)
 
     async def _create(self, name: str, kind: str, voters: tuple[int, ...] | None, deadline: int) -> GroupRow | None:
         first, table = self._first, self._table
@@ -161,11 +165,9 @@ class Cluster:
                         break
             raise obstacle
 
-    async def _drop(self, name: str, deadline: int) -> None:
+    async def _drop(self, name: str, force: bool, deadline: int) -> None:
         with _about_group(name):
-            answer = await self._commit(DropGroup(name).encode(), deadline)
-        if answer.refusal:
-            raise GroupRefused(f"group {name!r}: {answer.refusal}")
+            await self._drops.drop(name, force, deadline)
 
     async def _commit(self, record: bytes, deadline: int) -> GroupAnswer:
         answer: GroupAnswer = await self._first.proposals.commit(record, deadline)

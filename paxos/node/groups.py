@@ -7,9 +7,9 @@ from __future__ import annotations
 
 import threading
 from collections import deque
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from functools import partial
-from typing import Any, Final, Protocol
+from typing import Final, Protocol
 
 from paxos.alarm import ends_process
 from paxos.engine._meter import Meter
@@ -17,6 +17,7 @@ from paxos.engine._node_engine import NodeEngine
 from paxos.errors import NotAvailable, PaxosError, UnknownGroup
 from paxos.group.applier import Applier
 from paxos.group.group import Group
+from paxos.group.state import dropped
 from paxos.logs import logger
 from paxos.node.dropped_files import DroppedFiles
 from paxos.node.versions import Versions
@@ -201,17 +202,17 @@ class Groups:
     def _drop(self, id_: int) -> None:
         self._unstarted.pop(id_, None)
         if (group := self.running.get(id_)) is not None:
-            self._close(group, UnknownGroup, f"group {group.name!r} has been dropped")
+            self._close(group, partial(dropped, group.name))
         with self._lock:
             self._failed.pop(id_, None)
         self._engine.drop_group(id_)
         self._files.erase()
 
-    def _close(self, group: Group, error: type[PaxosError], text: str) -> None:
+    def _close(self, group: Group, gone: Callable[[], PaxosError]) -> None:
         with self._lock:
             del self.running[group.id], self.appliers[group.id]
         self._versions.stamps.forget(group)
-        group.close(partial(error, text))
+        group.close(gone)
 
     def free_moved(self) -> None:
         """Frees the groups that have moved away, as soon as a checkpoint has all their values that this node knows.
@@ -234,7 +235,7 @@ class Groups:
                     continue
                 del self._moved[id_]
                 text = f"group {row.name!r} has moved away from this node: propose at another node of the group"
-                self._close(group, NotAvailable, text)
+                self._close(group, partial(NotAvailable, text))
                 group.engine.pause_delivery()
 
     # -- any thread
@@ -253,23 +254,51 @@ class Groups:
                     group.proposals.measure(self._meter)
             return self._meter
 
-    def row(self, name: str) -> GroupRow:
-        """Returns the row of the group with this name. Raises UnknownGroup."""
+    def find(self, name: str, id_: int = 0) -> Group | None:
+        """Like :meth:`get`, but returns None if the answer may change when this node has caught up with the first group."""
         row = self.table.find(name)
-        if row is None:
-            raise UnknownGroup(
-                f"there is no group {name!r} (known here: {len(self.table.rows)} groups). It was not created yet, or was "
-                "dropped, or this node has not caught up"
-            )
-        return row
+        if not self.table.was_dropped(id_):
+            if row is None or id_ not in (0, row.id) or not self.has_followed(name):
+                return None
+            group = self.running.get(row.id)
+            if not id_ and (row.id in self.table.dropping or (group is not None and group.state.sealed)):
+                return None
+        try:
+            return self.get(name, id_)
+        except UnknownGroup:
+            if self.table.was_dropped(id_):
+                raise
+            return None  # the table has just changed on another thread
 
-    def get(self, name: str) -> Group:
-        """Returns a group by its name. Raises UnknownGroup, or NotAvailable if the group does not run on this node."""
-        row = self.row(name)
+    def has_followed(self, name: str) -> bool:
+        """Whether this node has tried to start the group with this name, if it has to."""
+        row = self.table.find(name)
+        if row is None or row.id in self.running or not self._lives_here(row):
+            return True
+        self._start_now(row)
+        return row.id in self.running or row.id in self._failed
+
+    def _start_now(self, row: GroupRow) -> None:
+        """Starts a group before its turn, if this thread may do so."""
         if row.id not in self.running and threading.get_ident() == self._thread and not self.first.applier.applying:
             self._follow_changes()
             if row.id in self._unstarted:
                 self._start(row)
+
+    def get(self, name: str, id_: int = 0) -> Group:
+        """Returns the group that has this name, as far as this node knows. With ``id_``, returns no other group than this one.
+
+        Raises UnknownGroup, or NotAvailable if the group does not run on this node.
+        """
+        if self.table.was_dropped(id_):
+            raise dropped(name)
+        row = self.table.find(name)
+        if row is None or id_ not in (0, row.id):
+            raise UnknownGroup(
+                f"there is no group {name!r} (known here: {len(self.table.rows)} groups). It was not created yet, or was "
+                "dropped, or this node has not caught up"
+            )
+        self._start_now(row)
         with self._lock:
             group, failed = self.running.get(row.id), self._failed.get(row.id)
         if not self._lives_here(row):
@@ -287,11 +316,6 @@ class Groups:
             )
         return group
 
-    def created(self, row: GroupRow) -> Group:
-        """Returns a group that was just created. If only other nodes hold the group, each use raises NotAvailable."""
-        away: Any = _Away(self, row)
-        return self.get(row.name) if self._lives_here(row) else away
-
     def infos(self) -> list[GroupInfo]:
         """Describes all groups of the table, ordered by id."""
         staying = set(self.first.members.now.voters).difference(self.table.leaving.copy())
@@ -304,24 +328,21 @@ class Groups:
         wanted = {node for node in staying if row.everywhere or node in row.hosts}
         joining = tuple(sorted(wanted.difference(row.voters)))
         leaving = tuple(sorted({*row.voters, *self.table.joining.get(row.id, ())} - wanted))
-        return GroupInfo(row.name, row.kind, row.id, row.voters, master, instance, size, joining, leaving)
+        return GroupInfo(
+            row.name,
+            row.kind,
+            row.id,
+            row.voters,
+            master,
+            instance,
+            size,
+            joining,
+            leaving,
+            row.id in self.table.dropping,
+        )
 
 
 def _check_place(group: Group) -> None:
     """Notes whether a named group has left this node. The group may come back, so this is no reason for an alarm."""
     gone = group.members.now.get(group.node_id) is None and group.engine.replaced()
     group.state.set_outside(f"the group has moved away from node {group.node_id}" if gone else None)
-
-
-class _Away:
-    """Takes the place of a group that this node does not hold. If the node gets the group later, it can be used."""
-
-    def __init__(self, groups: Groups, row: GroupRow) -> None:
-        self._groups = groups
-        self._row = row
-
-    def __getattr__(self, what: str) -> Any:
-        name = self._row.name
-        if self._groups.row(name).id != self._row.id:
-            raise UnknownGroup(f"group {name!r} has been dropped, and another group has its name")
-        return getattr(self._groups.get(name), what)

@@ -20,6 +20,7 @@ from paxos.node.checkpoint_turns import CheckpointTurns
 from paxos.node.cluster import Cluster
 from paxos.node.comparisons import Comparisons
 from paxos.node.groups import SLICE, Groups
+from paxos.node.lookups import Lookups
 from paxos.node.platform import Platform
 from paxos.status import NodeStatus
 from paxos.tasks.runner import Tasks
@@ -87,6 +88,7 @@ class NodeRuntime:
         self.tasks = tasks
         self.groups = groups
         self.first = groups.first
+        self.lookups = Lookups(groups, tasks)
         self.cluster = cluster
         self._versions = cluster.versions
         self._turns = turns

@@ -456,8 +456,9 @@ class _Maker:
         skips: dict[ValueId, int] = {}
         for instance, value in values:
             if _SKIPS in value.data:
-                for record in [data for _, machine, data in value.values() if machine == SKIPS]:
-                    skipped = skipped_by(record)
+                for skipped in filter(
+                    None, [skipped_by(data) for _, machine, data in value.values() if machine == SKIPS]
+                ):
                     # If the checkpoint may contain a skipped value, all new nodes keep it.
                     skips.setdefault(skipped, instance if skipped.instance >= first else skipped.instance)
             learned = learn_bytes(instance, chain, value)

@@ -226,7 +226,9 @@ class Recovery:
                 self.table_in_log = True
 
     def _dropped(self, group: int) -> bool:
-        """Returns whether a node has dropped the group. The table may lack the record that has dropped it."""
+        """Returns whether the group is being dropped, or a node has dropped it. The table may lack the records for this."""
+        if group in self.table.dropping:
+            return True
         return any(s.log.has_dropped(group) for s in self.survivors if s.state != "distrusted")
 
     def _other_groups(self) -> Iterator[tuple[GroupRow, Judgement]]:

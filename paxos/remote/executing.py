@@ -6,7 +6,7 @@ import os
 from typing import Any, Final
 
 from paxos.errors import NotAvailable, OutcomeUnknown, Overloaded
-from paxos.remote.link import Call, Link
+from paxos.remote.link import Call, Link, Target
 from paxos.tasks.completion import in_doubt, nanoseconds
 
 __all__ = ["execute"]
@@ -16,7 +16,9 @@ __all__ = ["execute"]
 FIRST: Final = 2.0
 
 
-async def execute(link: Link, group: str, key: bytes | None, timeout: float, words: tuple[int, str, bytes]) -> object:
+async def execute(
+    link: Link, group: Target, key: bytes | None, timeout: float, words: tuple[int, str, bytes]
+) -> object:
     """Sends a value until its outcome is known, and returns its result. ``words`` are the last arguments of EXECUTE.
 
     All attempts must have the same expiry. So this function first asks a node for the expiry, with the call TERM.

@@ -18,7 +18,7 @@ from paxos.remote.addresses import parse_endpoint
 from paxos.remote.replies import VERSION, decode_error
 from paxos.tasks.completion import Completion, complete, complete_with
 
-__all__ = ["GRACE", "Call", "Link"]
+__all__ = ["GRACE", "Call", "Link", "Target"]
 
 #: A call waits this number of seconds longer than its time limit, because the node knows best how the call has ended.
 GRACE: Final = 0.5
@@ -29,11 +29,24 @@ _PAUSE: Final = 0.02, 0.5  # shortest and longest time between two attempts to r
 
 
 @dataclass(slots=True, eq=False)
+class Target:
+    """The group of a handle. After the first result, the calls also name its id, so they never reach a later group."""
+
+    word: str = ""
+    """The name, and perhaps a zero byte and the id. The first group has no name."""
+
+    def bind(self, id_: int) -> None:
+        """Notes the group that has answered. 0: no group has."""
+        if id_ and "\0" not in self.word:
+            self.word += f"\0{id_}"
+
+
+@dataclass(slots=True, eq=False)
 class Call:
     """A call of a node. ``changes`` says whether it may change something if it is executed."""
 
     completion: Completion
-    group: str  # the name of the group; "" is the first one
+    group: Target
     name: str
     timeout: float
     words: tuple[str | bytes | int | float, ...]
@@ -186,7 +199,7 @@ class Link:
                     await self.loop.create_unix_connection(lambda: wire, place)
                 else:
                     await self.loop.create_connection(lambda: wire, *place)
-                wire.send(Call(hello, "", "HELLO", _DIAL, (VERSION,), True), _DIAL)
+                wire.send(Call(hello, Target(), "HELLO", _DIAL, (VERSION,), True), _DIAL)
                 await hello
         except TimeoutError:
             self._reasons[address] = "no answer"
@@ -249,7 +262,7 @@ class _Wire(asyncio.BufferedProtocol):
 
     def send(self, call: Call, timeout: float) -> None:
         self._number += 1
-        words: Any = "CALL", self._number, call.group, call.name, timeout, *call.words
+        words: Any = "CALL", self._number, call.group.word, call.name, timeout, *call.words
         try:
             data: bytes = hiredis.pack_command(words)
         except TypeError as error:
@@ -274,9 +287,11 @@ class _Wire(asyncio.BufferedProtocol):
     def buffer_updated(self, nbytes: int) -> None:
         self._parser.feed(self._buffer, 0, nbytes)
         while self.open and (reply := self._reply()) is not False:
-            if type(reply) is list and len(reply) == 2:
+            if type(reply) is list and 2 <= len(reply) <= 3:
                 call = self.calls.pop(reply[0], None)
                 if call is not None:
+                    if len(reply) == 3:
+                        call.group.bind(reply[2])
                     self._link.answered(self, call, reply[1])
             else:
                 self.why = f"this is no node that was opened with serve=; its answer is {reply!r:.200}"

@@ -319,7 +319,7 @@ async def _upgrade(operator: Operator, words: Words) -> dict[str, object]:
         await _call(node.read_many, (), timeout=LIMIT)
     kinds = {"": ""} | {info.name: info.kind for info in node.groups()}
     if name is not None and name not in kinds:
-        node.group(name)  # raises UnknownGroup, with the possible reasons
+        node.group(name).status()  # raises UnknownGroup, with the possible reasons
     kind = None if name is None else kinds[name]
     before = node.status()
     try:

@@ -4,7 +4,8 @@ A client sends commands of the Redis protocol::
 
     CALL number group name timeout argument...
 
-An empty group stands for the first one. The reply is a list of the number and the result, or the error. The server
+An empty group stands for the first one. The reply is a list of the number and the result, or the error. For a named group,
+the id of the group follows a result. The client sends it in its next calls, after the name and a zero byte. The server
 replies as soon as a result is there. So a read need not wait for a proposal that was sent before it, and the replies may
 come in another order than the calls.
 
@@ -27,12 +28,14 @@ from paxos.group.group import Group
 from paxos.group.tokens import Outcome, Session, Token
 from paxos.logs import logger
 from paxos.node.executing import Executing, Term, Timing
+from paxos.node.lookups import Reference
 from paxos.node.runtime import NodeRuntime
 from paxos.remote._requests import ProtocolError, RequestReader
 from paxos.remote.addresses import Endpoint, give_up
 from paxos.remote.listener import Listener
 from paxos.remote.operators import COMMANDS, Operator, PublicNode
 from paxos.remote.replies import LARGEST, VERSION, encode
+from paxos.tasks.completion import Completion
 
 __all__ = ["Server"]
 
@@ -159,11 +162,30 @@ class _Connection(asyncio.BufferedProtocol):
         reply = _Reply(self, words[1])
         self._under_way += 1
         try:
-            groups = self.server.runtime.groups
-            group = groups.get(words[2].decode()) if words[2] else groups.first
-            _CALLS[words[3]](group, reply, float(words[4]), *words[5:])
+            if words[2]:
+                self._call_named(reply, words)
+            else:
+                _CALLS[words[3]](self.server.runtime.first, reply, float(words[4]), *words[5:])
         except Exception as error:
             reply.set_exception(error)
+
+    def _call_named(self, reply: _Reply, words: list[bytes]) -> None:
+        """Runs a call for a named group; see :mod:`paxos.node.lookups`."""
+        runtime, call, timeout = self.server.runtime, _CALLS[words[3]], float(words[4])
+        name, _, number = words[2].decode().partition("\0")
+        id_ = int(number or 0)
+        if words[3] in _LOCAL or (words[3] == b"READ" and words[7:9] == [b"stale", b""]):
+            local = runtime.groups.get(name, id_)
+            reply.tell(Reference(name, local.id))
+            call(local, reply, timeout, *words[5:])
+        elif id_ and (found := runtime.lookups.find(name, id_)) is not None:
+            call(found, reply, timeout, *words[5:])
+        else:
+
+            def begin(group: Group, completion: Completion, left: float) -> None:
+                call(group, _Attempt(self, words[1], completion), left, *words[5:])
+
+            runtime.lookups.call(reply.tell(Reference(name, id_)), reply, timeout, begin)
 
     def _start_command(self, words: list[bytes]) -> None:
         """Starts a command of an operator. The operator must wait for its reply before sending the next command."""
@@ -217,13 +239,14 @@ class _Connection(asyncio.BufferedProtocol):
 class _Reply:
     """Stands for the future of a call. It sends the result to the client."""
 
-    __slots__ = ("_connection", "_ended", "_form", "_number")
+    __slots__ = ("_connection", "_ended", "_form", "_number", "_reference")
 
     def __init__(self, connection: _Connection, number: bytes) -> None:
         self._connection = connection
         self._number = number
         self._ended = False
         self._form: Callable[[Any], object] | None = None
+        self._reference: Reference | None = None
 
     @property
     def runtime(self) -> NodeRuntime:
@@ -238,6 +261,11 @@ class _Reply:
     def convert_with(self, form: Callable[[Any], object]) -> None:
         """Sends ``form(result)`` instead of the result."""
         self._form = form
+
+    def tell(self, reference: Reference) -> Reference:
+        """Also sends the id of the group that answers the call. Returns ``reference``."""
+        self._reference = reference
+        return reference
 
     def done(self) -> bool:
         return self._ended
@@ -258,7 +286,29 @@ class _Reply:
 
     def _send(self, data: bytes) -> None:
         self._ended = True
-        self._connection.answer(b"*2\r\n:%b\r\n%b" % (self._number, data))
+        if self._reference is None:
+            self._connection.answer(b"*2\r\n:%b\r\n%b" % (self._number, data))
+        else:
+            self._connection.answer(b"*3\r\n:%b\r\n%b:%d\r\n" % (self._number, data, self._reference.id))
+
+
+class _Attempt(_Reply):
+    """Stands for the future of a call whose group may turn out to be dropped. ``completion`` then tries another group."""
+
+    __slots__ = ("_completion",)
+
+    def __init__(self, connection: _Connection, number: bytes, completion: Completion) -> None:
+        super().__init__(connection, number)
+        self._completion = completion
+
+    def done(self) -> bool:
+        return self._completion.done()
+
+    def set_result(self, result: object, /) -> None:
+        self._completion.set_result(result if self._form is None else self._form(result))
+
+    def set_exception(self, error: BaseException, /) -> None:
+        self._completion.set_exception(error)
 
 
 def _flat(pairs: list[tuple[object, object]]) -> list[object]:
@@ -388,6 +438,8 @@ def _hello(group: Group, reply: _Reply, timeout: float, version: bytes) -> None:
     reply.set_result(group.node_id)
 
 
+#: The calls that need no other node.
+_LOCAL: Final = frozenset({b"STATUS", b"MASTER", b"MEMBERS"})
 _CALLS: Final[dict[bytes, Callable[..., None]]] = {
     b"HELLO": _hello,
     b"PROPOSE": _propose,

@@ -68,7 +68,7 @@ class GroupAnswer:
     group: GroupRow | None = None
     refusal: str = ""
     missing: tuple[int, ...] = ()
-    """The nodes that do not know the kind yet, or that are leaving the cluster. The same call may succeed later."""
+    """The nodes that do not know the kind yet, leave the cluster, or must finish a drop. The same call may succeed later."""
 
 
 def checked_name(what: str, name: object) -> str:
@@ -101,6 +101,7 @@ class _Saved(msgspec.Struct):
     versions: dict[int, int]
     joining: dict[int, dict[int, int]]
     rows: list[GroupRow]
+    dropping: list[int]
 
 
 #: Gets a kind without groups, the voters of its first group, and all nodes that know the kind.
@@ -135,6 +136,8 @@ class GroupTable:
         #: By group: the nodes that may have a vote before the master reports it. Each has the version of the members to
         #: which the group may add it.
         self.joining: dict[int, dict[int, int]] = {}
+        #: The ids of the groups that are being dropped, as an ordered set.
+        self.dropping: dict[int, None] = {}
         self._left = -1  # the last instance at which a node has left
 
     def find(self, name: str) -> GroupRow | None:
@@ -167,8 +170,10 @@ class GroupTable:
         match record:
             case r.CreateGroup():
                 return self._create(instance, record, begin_kind)
+            case r.BeginDrop():
+                return self._begin_drop(record.name)
             case r.DropGroup():
-                return self._drop(record.name)
+                return self._drop(record.name, record.group)
             case r.KnownKinds():
                 self.kinds[record.node] = record.kinds
                 return GroupAnswer()
@@ -186,6 +191,9 @@ class GroupTable:
         name, kind, seen = record.name, record.kind, record.seen
         there = self.find(name)
         if there is not None:
+            if there.id in self.dropping:
+                refusal = f"the old group is being dropped, which needs a majority of the nodes {list(there.voters)}"
+                return GroupAnswer(refusal=refusal, missing=there.voters)
             if there.kind == kind:
                 return GroupAnswer(there)
             return GroupAnswer(refusal=f"it exists already, with the kind {there.kind!r}")
@@ -213,18 +221,26 @@ class GroupTable:
         row = GroupRow(self.next_id, name, kind, instance, voters, record.everywhere, ids, ids)
         if begin_kind is not None and not any(other.kind == kind for other in reversed(self.rows.values())):
             begin_kind(kind, voters, [node for node, kinds in self.kinds.items() if kind in kinds])
-        self.next_id += 1
         self.rows[row.id] = row
         self.names[name] = row.id
+        self.next_id += 1  # last, so that `was_dropped` is right on other threads, too
         if self.listener is not None:
             self.listener.made(row)
         return GroupAnswer(row)
 
-    def _drop(self, name: str) -> GroupAnswer:
+    def _begin_drop(self, name: str) -> GroupAnswer:
         row = self.find(name)
         if row is None:
             return GroupAnswer(refusal=f"there is no group {name!r}")
+        self.dropping[row.id] = None
+        return GroupAnswer(row)
+
+    def _drop(self, name: str, group: int) -> GroupAnswer:
+        row = self.find(name)
+        if row is None or group not in (0, row.id):  # each node of a group proposes the record, and some are late
+            return GroupAnswer(refusal=f"there is no group {name!r}")
         del self.rows[row.id], self.names[name]
+        self.dropping.pop(row.id, None)
         self.versions.pop(row.id, None)
         self.joining.pop(row.id, None)
         if self.listener is not None:
@@ -274,7 +290,9 @@ class GroupTable:
     def snapshot(self, writer: SnapshotWriter) -> None:
         """Writes the table to a checkpoint."""
         rows = list(self.rows.values())
-        saved = _Saved(self.next_id, self._left, self.kinds, self.leaving, self.versions, self.joining, rows)
+        saved = _Saved(
+            self.next_id, self._left, self.kinds, self.leaving, self.versions, self.joining, rows, list(self.dropping)
+        )
         writer.write(bytes([VERSION]) + msgspec.json.encode(saved))
 
     def restore(self, reader: SnapshotReader) -> None:
@@ -285,5 +303,6 @@ class GroupTable:
         saved = msgspec.json.decode(data[1:], type=_Saved)
         self.rows = {row.id: row for row in saved.rows}
         self.names = {row.name: row.id for row in saved.rows}
+        self.dropping = dict.fromkeys(saved.dropping)
         self.kinds, self.leaving, self.versions = saved.kinds, saved.leaving, saved.versions
         self.joining, self.next_id, self._left = saved.joining, saved.next_id, saved.left

@@ -1,7 +1,7 @@
 """All records that the library writes into the values of a group, and the one function that decodes them.
 
 The records are values for the reserved id ``SYSTEM``; :mod:`paxos.system.system_machine` applies them. Only :class:`Skip`
-has its own id, because a node whose state machine has failed must read this record without applying anything.
+and :class:`Seal` have their own id, because a node whose state machine has failed must read them without applying anything.
 
 Each record begins with four bytes: 1, its kind, and two zeros. The rest has one of two encodings:
 
@@ -27,6 +27,7 @@ __all__ = [
     "EMPTY",
     "SKIPS",
     "SYSTEM",
+    "BeginDrop",
     "CloseSession",
     "CreateGroup",
     "DropGroup",
@@ -43,6 +44,7 @@ __all__ = [
     "Raise",
     "Record",
     "ReportVoters",
+    "Seal",
     "SessionId",
     "SetHosts",
     "Skip",
@@ -55,7 +57,7 @@ __all__ = [
 
 #: The id of the system state machine. protocol/_stamps.pxd repeats this number.
 SYSTEM: Final = 0xFFFF_FFFC
-#: The id for :class:`Skip` records.
+#: The id for :class:`Skip` and :class:`Seal` records.
 SKIPS: Final = 0xFFFF_FFFE
 
 #: The id of a member, and its incarnation as 32 hexadecimal digits.
@@ -71,7 +73,7 @@ class SessionId(NamedTuple):
     place: int
     """The index of the record that opened the session, among the system records of this instance."""
     mark: int
-    """A part of the cluster's signature, so that a token is not valid in another cluster."""
+    """Made of the cluster's signature and the id of the group, so that a token is not valid in another group or cluster."""
 
 
 def _prefix(kind: int) -> bytes:
@@ -252,6 +254,13 @@ class Skip(_Tagged, frozen=True):
     checksum: Annotated[str, msgspec.Meta(pattern=r"\A[0-9a-f]{8}\Z")]
 
 
+class Seal(_Tagged, frozen=True):
+    """Ends the log of a group that is being dropped (rule 41). No node applies this instance, or a later one."""
+
+    group: int
+    """The id of the group. A group that ``paxos recover`` has kept has a new id, so an old seal does not end its log."""
+
+
 class TableRecord(_Tagged, frozen=True):
     """A record for the table of groups; see :mod:`paxos.system.group_table`. Only the first group has such records."""
 
@@ -267,10 +276,18 @@ class CreateGroup(TableRecord, frozen=True):
     """The last instance that the caller has applied. None: the caller knows all changes of the members."""
 
 
-class DropGroup(TableRecord, frozen=True):
-    """Drops a group."""
+class BeginDrop(TableRecord, frozen=True):
+    """Marks a group as being dropped; see :mod:`paxos.node.drops`."""
 
     name: str
+
+
+class DropGroup(TableRecord, frozen=True):
+    """Removes a group from the table, so that its name is free."""
+
+    name: str
+    group: int = 0
+    """The id of the group. 0: any group with this name."""
 
 
 class KnownKinds(TableRecord, frozen=True):
@@ -315,7 +332,7 @@ class ReportVoters(TableRecord, frozen=True):
 # -- decoding
 
 _Rare = (
-    OpenSession | CloseSession | FenceToken | Knows | Raise | Lifetime | Skip
+    OpenSession | CloseSession | FenceToken | Knows | Raise | Lifetime | Skip | Seal | BeginDrop
     | CreateGroup | DropGroup | KnownKinds | NodeLeaving | SetHosts | NodeJoining | ReportVoters
 )  # fmt: skip
 Record = Stamp | TokenValue | KeyedValue | ValuePart | JoinParts | _Rare

@@ -21,7 +21,7 @@ from paxos.errors import ConfigError, StorageError, UnknownVersion
 from paxos.log._files import Files
 from paxos.logs import logger
 from paxos.system.answers import Runs
-from paxos.system.records import SKIPS, SYSTEM, FenceToken, JoinParts, KeyedValue, Skip, TokenValue, decode
+from paxos.system.records import SKIPS, SYSTEM, FenceToken, JoinParts, KeyedValue, Seal, Skip, TokenValue, decode
 
 __all__ = ["UNDECIDED", "SkipList", "ValueId", "advice", "skipped_by", "value_id"]
 
@@ -57,9 +57,14 @@ def advice(value: ValueId | None, group: str) -> tuple[str, str]:
     )
 
 
-def skipped_by(data: bytes) -> ValueId:
-    """Returns the value that a record for ``SKIPS`` names. Raises UnknownVersion if this build does not know the record."""
-    if not isinstance(record := decode(data), Skip):
+def skipped_by(data: bytes) -> ValueId | None:
+    """Returns the value that a record for ``SKIPS`` names, or None for a seal.
+
+    Raises UnknownVersion if this build does not know the record.
+    """
+    if isinstance(record := decode(data), Seal):
+        return None
+    if not isinstance(record, Skip):
         raise UnknownVersion("a record about a skipped value has an unknown format: install the release that wrote it")
     return ValueId(record.instance, record.place, record.checksum)
 

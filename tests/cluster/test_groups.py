@@ -178,7 +178,7 @@ def test_a_dropped_group_is_gone_and_its_name_is_free(tmp_path: Path) -> None:
         with pytest.raises(paxos.UnknownGroup, match="'a' has been dropped"):
             await group.propose(b"7")
         with pytest.raises(paxos.UnknownGroup, match="'a'"):
-            c.nodes[1].group("a")
+            await c.nodes[1].group("a").read(None, timeout=DEADLINE)
         await c.stop()
         await c.start()
         again = await c.nodes[3].create_group("a", kind="sum", timeout=DEADLINE)

@@ -105,7 +105,7 @@ class HandledAtOnce:
         lambda g, result: g.proposals.submit(result, b"v", 1.0, 0),
         lambda g, result: g.proposals.submit_many(result, [b"v"], 1.0, 0),
         lambda g, result: g.proposals.submit_record(result, OpenSession(1, 1).encode(), 1.0),
-        lambda g, result: g.proposals.propose_skip(result, Skip(*ValueId(5, 0, "00000000")).encode(), 1),
+        lambda g, result: g.proposals.propose_unapplied(result, Skip(*ValueId(5, 0, "00000000")).encode(), 1),
     ],
     ids=["value", "values", "session", "skip"],
 )

@@ -127,7 +127,7 @@ class Fake(StubEngine):
 
     def send(self, node: int, data: bytes) -> None: ...
 
-    def propose_skip(self, *arguments: object) -> None:
+    def propose_unapplied(self, *arguments: object) -> None:
         self.proposed += 1
 
 
@@ -214,7 +214,7 @@ def test_nodes_that_have_agreed_never_apply_the_value(tmp_path: Path, monkeypatc
     async def story(nodes: Nodes) -> None:
         value = await nodes.poisoned()
         with monkeypatch.context() as patch:
-            patch.setattr(Proposals, "propose_skip", lost)
+            patch.setattr(Proposals, "propose_unapplied", lost)
             await nodes.restart()
             await nodes.failed(1, 2, 3)
             with pytest.raises(paxos.OutcomeUnknown, match=r"lost.*may have agreed"):

@@ -44,7 +44,7 @@ WRITTEN: list[tuple[r.Record, bytes]] = [
     (r.Skip(1, 2, "0000abcd"), tagged('{"type":"Skip","instance":1,"place":2,"checksum":"0000abcd"}')),
     (r.CreateGroup("a", "k", [(1, "ab")], True, 4), tagged(
         '{"type":"CreateGroup","name":"a","kind":"k","members":[[1,"ab"]],"everywhere":true,"seen":4}')),
-    (r.DropGroup("a"), tagged('{"type":"DropGroup","name":"a"}')),
+    (r.DropGroup("a", 7), tagged('{"type":"DropGroup","name":"a","group":7}')),
     (r.KnownKinds(1, ("k",)), tagged('{"type":"KnownKinds","node":1,"kinds":["k"]}')),
     (r.NodeLeaving(1, None), tagged('{"type":"NodeLeaving","node":1,"instead":null}')),
     (r.SetHosts(1, [2]), tagged('{"type":"SetHosts","group":1,"hosts":[2]}')),

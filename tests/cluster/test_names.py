@@ -1,0 +1,262 @@
+"""A name never stands for two groups: drops, and calls at nodes whose table of groups is out of date (rules 41 and 42)."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Coroutine
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import paxos
+from paxos.system.group_table import GroupTable
+from paxos.system.records import BeginDrop, CreateGroup, DropGroup, KnownKinds
+from paxos.testing import SimCluster
+from ports import free_ports
+
+
+class Account(paxos.Replicated):
+    total: int = 0
+
+    @paxos.command
+    def add(self, amount: int) -> int:
+        self.total += amount
+        return self.total
+
+    @paxos.query
+    def get(self) -> int:
+        return self.total
+
+
+class ThreadAccount(Account):
+    own_thread = True
+
+
+class Echo(paxos.StateMachine):
+    def apply(self, instance: int, value: bytes) -> bytes:
+        if not value:
+            raise ZeroDivisionError
+        return value
+
+
+KINDS: dict[str, Any] = {"account": Account, "thread": ThreadAccount, "echo": Echo}
+
+
+def simulate(story: Callable[[SimCluster], Coroutine[Any, Any, None]], nodes: int = 3) -> None:
+    with SimCluster(Account, kinds=KINDS, nodes=nodes) as sim:
+        sim.run(story(sim))
+
+
+async def until(sim: SimCluster, condition: Callable[[], object]) -> None:
+    async with asyncio.timeout(30):
+        while not condition():
+            await sim.sleep(0.05)
+
+
+async def shop_on_3_to_5(sim: SimCluster, kind: str = "account") -> paxos.NodeGroup:
+    """Makes a group whose master is node 4, with a lease. Returns its handle there."""
+    shop = await sim.node(4).create_group("shop", kind=kind, voters=[3, 4, 5])
+    await shop.execute(Account.add(100))
+    if (master := shop.master()) and master.node_id != 4:
+        await sim.node(master.node_id).group("shop").transfer(4)
+    await until(sim, shop.is_master)
+    await shop.set_lease(1)
+    return shop
+
+
+async def works(group: paxos.NodeGroup) -> list[object]:
+    """Returns the results of all calls that still succeed."""
+    calls: list[Callable[[], Awaitable[object]]] = [
+        lambda: group.read(Account.get(), consistency="lease"), lambda: group.read(Account.get()),
+        lambda: group.propose(Account.add(0)), lambda: group.execute(Account.add(0), timeout=5),
+    ]  # fmt: skip
+    results = []
+    for call in calls:
+        try:
+            results.append(await call())
+        except (paxos.Refused, paxos.OutcomeUnknown):
+            continue
+    return results
+
+
+def test_a_name_is_not_free_while_cut_off_nodes_can_use_its_group() -> None:
+    async def story(sim: SimCluster) -> None:
+        old = await shop_on_3_to_5(sim)
+        sim.partition([1, 2, 3], [4, 5])
+        await sim.sleep(3)
+        with pytest.raises(
+            paxos.OutcomeUnknown, match=r"nodes \[3, 4, 5\] .* force=True. The risk: .* writes that are lost"
+        ):
+            await sim.node(1).drop_group("shop", timeout=3)
+        with pytest.raises(paxos.GroupRefused, match="being dropped"):
+            await sim.node(1).create_group("shop", kind="account", voters=[1, 2, 3], timeout=2)
+        assert await works(old) == [100] * 4
+        # The mark is in checkpoints, and the drop needs neither its caller nor a node that has seen it begin.
+        for node in (1, 2, 3):
+            await sim.node(node).checkpoint()
+            await sim.crash(node)
+        for node in (2, 3):
+            await sim.start(node)
+        assert [group.dropping for group in sim.node(2).groups()] == [True]
+        sim.heal()
+        await until(sim, lambda: not any(node.groups() for node in sim.nodes))
+        assert await works(old) == []
+
+    simulate(story, 5)
+
+
+@pytest.mark.parametrize("kind", ["account", "thread"])
+def test_nodes_that_do_not_hear_of_a_drop_cannot_use_the_group(kind: str) -> None:
+    """Nodes 4 and 5 are a majority of the group, and hear only of the seal. They do not forget it at a restart."""
+
+    async def story(sim: SimCluster) -> None:
+        old = await shop_on_3_to_5(sim, kind)
+        if not sim.node(1).is_master():
+            await (sim.master() or sim.node(1)).transfer(1)
+        sim.partition([1, 2], [4, 5])
+        await sim.node(1).drop_group("shop")
+        new = await sim.node(1).create_group("shop", kind="account", voters=[1, 2, 3])
+        assert await new.execute(Account.add(1)) == 1
+        sim.partition([1, 2, 3], [4, 5])
+        assert [group.id for group in sim.node(4).groups()] == [1]
+        assert await works(old) == []
+        for node in (4, 5):
+            await sim.crash(node)
+            await sim.start(node)
+        await sim.sleep(3)
+        assert await works(sim.node(5).group("shop")) == []
+
+    simulate(story, 5)
+
+
+def test_a_late_record_does_not_drop_a_new_group() -> None:
+    table, create = GroupTable(), CreateGroup("a", "account", [(1, "01" * 16)], True)
+    for record in (KnownKinds(1, ("account",)), create, BeginDrop("a"), DropGroup("a", 1), create, DropGroup("a", 1)):
+        table.change(0, record)
+    assert (list(table.rows), table.dropping) == ([2], {})
+
+
+def test_a_forced_drop_needs_no_node_of_the_group() -> None:
+    async def story(sim: SimCluster) -> None:
+        await sim.node(3).create_group("shop", kind="account", voters=[3])
+        await sim.crash(3)
+        await sim.sleep(3)
+        with pytest.raises(paxos.OutcomeUnknown):
+            await sim.node(1).drop_group("shop", timeout=1)
+        await sim.node(1).drop_group("shop", force=True)
+        new = await sim.node(2).create_group("shop", kind="account", voters=[1, 2])
+        assert await new.execute(Account.add(1)) == 1
+
+    simulate(story)
+
+
+def test_a_group_that_has_failed_on_all_nodes_is_dropped_without_force() -> None:
+    async def story(sim: SimCluster) -> None:
+        sim.cluster.may_raise = (ZeroDivisionError,)
+        group = await sim.node(1).create_group("a", kind="echo")
+        with pytest.raises(paxos.StateMachineFailed):
+            await group.propose(b"")
+        await until(sim, lambda: all(node.group("a").status().state_machine_error for node in sim.nodes))
+        await sim.node(2).drop_group("a", timeout=20)
+        assert await (await sim.node(1).create_group("a", kind="echo")).propose(b"x") == b"x"
+
+    simulate(story)
+
+
+def test_a_node_that_lags_sees_each_create_and_drop() -> None:
+    async def story(sim: SimCluster) -> None:
+        async def without_node_3(*changes: Callable[[], Awaitable[object]]) -> paxos.NodeGroup:
+            sim.partition([1, 2], [3])
+            await sim.sleep(3)
+            for change in changes:
+                await change()
+            return sim.node(3).group("a")
+
+        def create() -> Awaitable[paxos.NodeGroup]:
+            return sim.node(1).create_group("a", kind="account")
+
+        def drop() -> Awaitable[None]:
+            return sim.node(2).drop_group("a")
+
+        await sim.node(1).create_group("other", kind="account")
+        first = await without_node_3(create)
+        with pytest.raises(paxos.UnknownGroup):
+            await first.read(Account.get(), consistency="stale")
+        with pytest.raises(paxos.NotAvailable, match="must ask the first group"):
+            await first.read(Account.get(), timeout=1)
+        in_order = [first.propose(Account.add(amount), timeout=20) for amount in (1, 10, 100)]
+        sim.heal()
+        assert await asyncio.gather(*in_order) == [1, 11, 111]
+
+        second = await without_node_3(drop, create)
+        of_old, of_new = first.read(Account.get(), timeout=20), second.read(Account.get(), timeout=20)
+        sim.heal()
+        assert await of_new == 0
+        with pytest.raises(paxos.UnknownGroup, match="'a' has been dropped"):
+            await of_old
+
+        third = await without_node_3(drop)
+        of_none = third.read(Account.get(), timeout=20)
+        sim.heal()
+        with pytest.raises(paxos.UnknownGroup):
+            await of_none
+
+        await without_node_3(create)
+        sim.heal()
+        await sim.node(3).drop_group("a")
+
+    simulate(story)
+
+
+def test_a_known_group_works_without_the_first_group() -> None:
+    async def story(sim: SimCluster) -> None:
+        await (await sim.node(1).create_group("a", kind="account", voters=[1])).execute(Account.add(1))
+        sim.partition([1], [2, 3])
+        await sim.sleep(3)
+        assert await sim.node(1).group("a").propose(Account.add(1)) == 2
+        assert await sim.node(1).group("a").read(Account.get()) == 2
+
+    simulate(story)
+
+
+def test_handles_and_tokens_do_not_work_in_a_new_group() -> None:
+    async def story(sim: SimCluster) -> None:
+        node = sim.node(1)
+        old = await node.create_group("a", kind="echo")
+        unused = node.group("a")
+        session = await old.open_session()
+        await node.drop_group("a")
+        new = await node.create_group("a", kind="echo")
+        assert (await new.open_session()).id[:2] == session.id[:2]  # so only the mark tells the sessions apart
+        with pytest.raises(paxos.SessionExpired):
+            await new.propose(b"x", token=session.token())
+        for handle in (old, unused):
+            with pytest.raises(paxos.UnknownGroup, match="'a' has been dropped"):
+                await handle.propose(b"x")
+
+    simulate(story)
+
+
+def test_threads_and_clients_see_creates_and_drops(tmp_path: Path) -> None:
+    cluster = {id_: f"127.0.0.1:{port}" for id_, port in enumerate(free_ports(2), 1)}
+
+    def opened(id_: int) -> paxos.SyncNode:
+        serve = f"unix:{tmp_path}/s{id_}"
+        return paxos.SyncNode.open(tmp_path / str(id_), node_id=id_, cluster=cluster, kinds=KINDS, serve=serve)
+
+    with opened(1) as one, opened(2) as two, paxos.connect_sync(f"unix:{tmp_path}/s2") as client:
+        old: list[paxos.SyncGroup | paxos.SyncClientGroup] = []
+        for _ in range(3):
+            handles: list[paxos.SyncGroup | paxos.SyncClientGroup] = [two.group("a"), client.group("a")]
+            for handle in handles:
+                with pytest.raises(paxos.UnknownGroup, match="no group 'a'"):
+                    handle.read(Account.get(), timeout=60)
+            one.create_group("a", kind="account", timeout=60)
+            assert [handle.execute(Account.add(1), timeout=60) for handle in handles] == [1, 2]
+            for handle in old:
+                with pytest.raises(paxos.UnknownGroup, match="'a' has been dropped"):
+                    handle.propose(Account.add(1), timeout=60)
+            old += [*handles, client.group("a")]
+            assert old[-1].read(Account.get(), consistency="stale") == 2
+            one.drop_group("a", timeout=60)
