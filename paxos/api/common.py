@@ -93,11 +93,6 @@ os.register_at_fork(after_in_child=_after_fork)
 _CALLS: Final = (Command, Query)
 
 
-def _is_dropped(group: Group, reference: Reference) -> bool:
-    """Whether this node has learned of the drop of the group that a handle has found by its name."""
-    return not reference.id and (group.state.sealed or group.closed)
-
-
 class AnyGroup:
     """The methods that groups and nodes share, whether for asyncio or for threads. They never wait. You may call them on
     any thread."""
@@ -113,22 +108,15 @@ class AnyGroup:
         group: object = self._group
         return not isinstance(group, Absent)
 
-    def _refer_to(self, reference: Reference) -> Self:
-        """Makes this new handle stand for a named group."""
-        self._reference = reference
-        return self
-
     def _call(self, future: Completion, timeout: float, begin: Callable[[Completion, float], object]) -> None:
         """Begins a call that must see all earlier creates and drops. ``begin`` gets a completion and the seconds left."""
-        reference, group = self._reference, self._group
-        if (
-            reference is not None
-            and type(group) is Group
-            and (group.id == reference.id or _is_dropped(group, reference))
-        ):
-            # The handle was made for this group, or has used it. So it must never work in a later group.
-            reference.bind(group.id)
-            self._reference = reference = None
+        reference = self._reference
+        if reference is not None and self._has_group:
+            group = self._group
+            if group.id == reference.seen and (group.state.sealed or group.closed):
+                reference.bind(group.id)  # the handle was made for this group, so it must not work in a later one
+            if group.id == reference.id:
+                self._reference = reference = None
         if reference is None:
             begin(future, timeout)
             return
@@ -297,7 +285,12 @@ class AnyNode(AnyGroup):
             if not reference.id:
                 raise
             group = None  # `create_group` has succeeded, so only the calls of its handle fail
-        return cast("Group", Absent(groups, reference)) if group is None else group
+        if group is None:
+            return cast("Group", Absent(groups, reference))
+        # If chosen instances wait to be applied, one of them may drop the group. The caller then means the next group.
+        if not reference.id and not groups.first.closed and groups.first.engine.chosen() <= groups.first.applied + 1:
+            reference.seen = group.id
+        return group
 
     def members(self) -> Members:
         """Returns the members of the cluster that this node knows.

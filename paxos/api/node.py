@@ -299,9 +299,9 @@ class Node(NodeGroup, AnyNode):
         return self._handle(Reference(name))
 
     def _handle(self, reference: Reference) -> NodeGroup:
-        handle = NodeGroup(self._runtime, self._group_for(reference), self._loop, self._iterating)
+        handle = NodeGroup(self._runtime, self._group_for(reference), self._loop, self._iterating, reference)
         self._handles.add(handle)
-        return handle._refer_to(reference)
+        return handle
 
     def groups(self) -> list[GroupInfo]:
         """Returns all groups that this node knows, also those that only other nodes hold."""

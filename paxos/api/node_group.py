@@ -16,6 +16,7 @@ from paxos.group.tokens import LIFETIME, Outcome, Session, Token, close_session,
 from paxos.machine.commands import Command, Query
 from paxos.members.mastership import Master, lease_not_chosen, no_master, not_taken_over
 from paxos.node.executing import set_key_lifetime
+from paxos.node.lookups import Reference
 from paxos.node.runtime import NodeRuntime
 from paxos.system.skip_list import value_id
 from paxos.tasks.completion import Completion
@@ -34,10 +35,16 @@ class NodeGroup(AnyGroup):
     """
 
     def __init__(
-        self, runtime: NodeRuntime, group: Group, loop: asyncio.AbstractEventLoop, iterating: set[asyncio.Event]
+        self,
+        runtime: NodeRuntime,
+        group: Group,
+        loop: asyncio.AbstractEventLoop,
+        iterating: set[asyncio.Event],
+        reference: Reference | None = None,
     ) -> None:
         self._runtime = runtime
         self._group = group
+        self._reference = reference
         self._loop = loop
         self._new_future = future_maker(loop)
         self._iterating = iterating

@@ -132,10 +132,16 @@ class SyncGroup(AnyGroup):
     any thread."""
 
     def __init__(
-        self, runtime: NodeRuntime, group: Group, thread: threading.Thread, iterating: set[threading.Event]
+        self,
+        runtime: NodeRuntime,
+        group: Group,
+        thread: threading.Thread,
+        iterating: set[threading.Event],
+        reference: Reference | None = None,
     ) -> None:
         self._runtime = runtime
         self._group = group
+        self._reference = reference
         self._thread = thread
         self._iterating = iterating
 
@@ -508,9 +514,9 @@ class SyncNode(SyncGroup, AnyNode):
         return self._handle(Reference(name))
 
     def _handle(self, reference: Reference) -> SyncGroup:
-        handle = SyncGroup(self._runtime, self._group_for(reference), self._thread, self._iterating)
+        handle = SyncGroup(self._runtime, self._group_for(reference), self._thread, self._iterating, reference)
         self._handles.add(handle)
-        return handle._refer_to(reference)
+        return handle
 
     def groups(self) -> list[GroupInfo]:
         """Returns all groups that this node knows; see :meth:`paxos.Node.groups`."""

@@ -26,12 +26,14 @@ Begin = Callable[[Group, Completion, float], object]
 class Reference:
     """What a handle refers to. At first, this may be only a name. From the first answer on, it is one group for ever."""
 
-    __slots__ = ("id", "name")
+    __slots__ = ("id", "name", "seen")
 
     def __init__(self, name: str, id_: int = 0) -> None:
         self.name = name
         #: The id of the group. 0: no group has answered yet.
         self.id = id_
+        #: The id of the group that had the name when the handle was made. 0: this node may have been out of date then.
+        self.seen = 0
 
     def bind(self, id_: int) -> None:
         """Notes the group that the handle has used. Only the first call counts."""
@@ -85,6 +87,7 @@ class _Call:
 
     def set_exception(self, error: BaseException, /) -> None:
         if isinstance(error, UnknownGroup) and not self.confirmed and not self.reference.id:
+            self.reference.seen = 0
             self._ask(self)  # the group was dropped, and a new one may have its name
         else:
             complete_with(self._completion, error)

@@ -204,6 +204,9 @@ def test_a_node_that_lags_sees_each_create_and_drop() -> None:
 
         await without_node_3(create)
         sim.heal()
+        assert await third.read(Account.get(), timeout=20) == 0  # this handle has never had a group
+        await without_node_3(drop, create)
+        sim.heal()
         await sim.node(3).drop_group("a")
 
     simulate(story)

@@ -45,6 +45,8 @@ WRITTEN: list[tuple[r.Record, bytes]] = [
     (r.CreateGroup("a", "k", [(1, "ab")], True, 4), tagged(
         '{"type":"CreateGroup","name":"a","kind":"k","members":[[1,"ab"]],"everywhere":true,"seen":4}')),
     (r.DropGroup("a", 7), tagged('{"type":"DropGroup","name":"a","group":7}')),
+    (r.BeginDrop("a"), tagged('{"type":"BeginDrop","name":"a"}')),
+    (r.Seal(7), tagged('{"type":"Seal","group":7}')),
     (r.KnownKinds(1, ("k",)), tagged('{"type":"KnownKinds","node":1,"kinds":["k"]}')),
     (r.NodeLeaving(1, None), tagged('{"type":"NodeLeaving","node":1,"instead":null}')),
     (r.SetHosts(1, [2]), tagged('{"type":"SetHosts","group":1,"hosts":[2]}')),
