@@ -289,7 +289,7 @@ class AnyNode(AnyGroup):
             return cast("Group", Absent(groups, reference))
         # If chosen instances wait to be applied, one of them may drop the group. The caller then means the next group.
         if not reference.id and not groups.first.closed and groups.first.engine.chosen() <= groups.first.applied + 1:
-            reference.seen = group.id
+            reference.see(group.id)
         return group
 
     def members(self) -> Members:

@@ -35,6 +35,10 @@ class Reference:
         #: The id of the group that had the name when the handle was made. 0: this node may have been out of date then.
         self.seen = 0
 
+    def see(self, id_: int) -> None:
+        """Sets ``seen``."""
+        self.seen = id_
+
     def bind(self, id_: int) -> None:
         """Notes the group that the handle has used. Only the first call counts."""
         self.id = self.id or id_
@@ -87,7 +91,7 @@ class _Call:
 
     def set_exception(self, error: BaseException, /) -> None:
         if isinstance(error, UnknownGroup) and not self.confirmed and not self.reference.id:
-            self.reference.seen = 0
+            self.reference.see(0)
             self._ask(self)  # the group was dropped, and a new one may have its name
         else:
             complete_with(self._completion, error)
