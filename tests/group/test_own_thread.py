@@ -363,7 +363,7 @@ def test_a_drop_is_in_force_when_it_returns_although_a_snapshot_of_the_first_gro
 
     class First(gated(saving)):  # type: ignore[misc]
         def apply_batch(self, instance: int, values: list[bytes]) -> list[object]:
-            if armed:
+            if armed and not armed.groups():  # the last record of the drop
                 applying.pass_()
             return [None] * len(values)
 
@@ -373,7 +373,7 @@ def test_a_drop_is_in_force_when_it_returns_although_a_snapshot_of_the_first_gro
         (plain,) = await make(c, "plain")
         await plain.propose(b"x", timeout=DEADLINE)
         await node.propose(b"x", timeout=DEADLINE)
-        armed = True
+        armed = node
         drop = asyncio.create_task(node.drop_group("plain", timeout=DEADLINE))
         await until(applying.reached.is_set, "the first group applies the drop")
         checkpoint = asyncio.create_task(node.checkpoint())
@@ -387,7 +387,7 @@ def test_a_drop_is_in_force_when_it_returns_although_a_snapshot_of_the_first_gro
             saving.open.set()
             await checkpoint
 
-    armed = False
+    armed: paxos.Node | None = None
     run(tmp_path, story, machine=First, count=1, kinds={"plain": Plain}, mirror=False)
 
 
