@@ -8,7 +8,8 @@
 - If the log no longer has the instances that the state machines need, the manager fetches a checkpoint from another
   node. The node need not restart.
 - If a state machine has failed, the manager fetches a checkpoint from another node, so that the log of the other groups
-  can be deleted. The next start uses this checkpoint. If it has failed on all nodes, see ``unapplied``.
+  can be deleted. The group continues with this checkpoint, at once or after the next start: see
+  :mod:`paxos.group.rescue`. If it has failed on all nodes, see ``unapplied``.
 - If a checkpoint is damaged, the manager uses an older checkpoint, or fetches one from another node.
 """
 
@@ -35,6 +36,7 @@ from paxos.errors import (
     DamagedCheckpoint,
     NodeClosed,
     StorageError,
+    UnknownVersion,
     WrongDirectory,
 )
 from paxos.logs import logger
@@ -42,7 +44,7 @@ from paxos.machine.statemachine import has_files, has_snapshot
 from paxos.members.membership import true_from
 from paxos.tasks.messages import AskOffer, Offer
 from paxos.tasks.peers import Peers
-from paxos.tasks.runner import Task, Tasks
+from paxos.tasks.runner import Future, Task, Tasks
 
 __all__ = ["CheckpointManager"]
 
@@ -177,6 +179,8 @@ class CheckpointManager:
                     "other node has the data: restore a backup, or repair the disk"
                 )
             return None
+        if self._state.stopped:
+            return None  # these state machines only stand in for those that could not be made, or restored
         # Restoring a checkpoint is faster than replaying the whole log. But the restore is unnecessary if a state
         # machine stores its own state, and the log has all instances after that state.
         if (
@@ -423,6 +427,13 @@ class CheckpointManager:
         if self._may_fetch() and not self._state.stopped:
             self._catching_up = self._tasks.start(self._fetch_while_needed())
 
+    async def fetch_for_stopped_group(self, needed: int, *, urgent: bool) -> None:
+        """Tries once to fetch a checkpoint of instance ``needed`` or later. If ``urgent``, another node may make one."""
+        if self._may_fetch() and self._state.stopped:
+            ended: Future[bool] = Future()
+            self._catching_up = self._tasks.start(self._fetch(lambda: needed, urgent), ended)
+            await ended
+
     def _may_fetch(self) -> bool:
         return not self._closed and (self._catching_up is None or self._catching_up.done())
 
@@ -453,7 +464,7 @@ class CheckpointManager:
             chosen = self._engine.chosen()
             self._catching_up = self._tasks.start(self._fetch(lambda: chosen))
 
-    async def _fetch(self, needed: Callable[[], int]) -> bool:
+    async def _fetch(self, needed: Callable[[], int], urgent: bool = True) -> bool:
         """Fetches and installs a checkpoint of instance ``needed()`` or later. Returns False if no node has a useful one."""
 
         def free() -> int:
@@ -462,7 +473,7 @@ class CheckpointManager:
         transfer = Fetch(self._peers, self._tasks, self.store, needed, free, self._schedule.policy.fetch_rate)
         self._fetching = True
         try:
-            manifest = await transfer.run(sorted(self._engine.node.peers()), self._in_vain)
+            manifest = await transfer.run(sorted(self._engine.node.peers()), self._in_vain if urgent else None)
         finally:
             self._fetching = False
         if self._state.differs:
@@ -471,6 +482,8 @@ class CheckpointManager:
             logger.warning("refused a checkpoint with the effects of a skipped value (instance %d)", manifest.instance)
             self._kept.discard(manifest)
             manifest = None
+        if manifest is None and not urgent:
+            return False
         if manifest is None:
             self._in_vain += 1
             if self._state.stopped and self._engine.node.log_used() >= self._schedule.budget():
@@ -493,7 +506,8 @@ class CheckpointManager:
         # A state machine that stores its own state may be newer than the checkpoint. Such a state machine keeps its
         # state.
         older = [id_ for id_, instance in self._state.last().items() if instance < manifest.instance - 1]
-        if self._state.stopped:  # the next start restores the checkpoint
+        resumes = self._state.resumes_from is not None and manifest.instance >= self._state.resumes_from
+        if self._state.stopped and not resumes:  # the next start restores the checkpoint
             self._schedule.note_begin()
             self._schedule.note_end()
             self.failures.clear()
@@ -501,7 +515,9 @@ class CheckpointManager:
             try:
                 self._restore(manifest, older)
             except BaseException as error:  # the state machine may be restored only in part
-                self._state.fail(error)
+                self._state.restore_failed(manifest, error)
+                if isinstance(error, UnknownVersion):
+                    self._kept.discard(manifest)  # otherwise the node could not start again with the same code
                 if ends_process(error):
                     raise
                 return
@@ -522,7 +538,7 @@ class CheckpointManager:
         others = master and any(up for peer, up in self._engine.node.peers().items() if peer != node)
         if (
             self._kept.server.newest < question.needed <= self._state.applied + 1
-            and (not others or question.number > MASTER_WAITS)
+            and question.number > (MASTER_WAITS if others else 0)
             and self.able
             and self.may_make()
         ):

@@ -205,18 +205,19 @@ class Fetch:
         self._heard = 0  # time of the last answer of the source, or of the last new request
         self._free_at = 0  # time at which `rate` allows the next request
 
-    async def run(self, others: list[int], asked: int = 0) -> Manifest | None:
+    async def run(self, others: list[int], asked: int | None = 0) -> Manifest | None:
         """Returns the manifest after the checkpoint is durable and verified on this node. Returns None if none of the nodes
         ``others`` has a useful checkpoint.
 
-        ``asked`` is the number of consecutive earlier transfers that found no useful checkpoint. If the task is cancelled,
-        the received pieces are kept, so that a later transfer can continue.
+        ``asked`` is the number of consecutive earlier transfers that found no useful checkpoint. With None, no node
+        makes a checkpoint for this transfer. If the task is cancelled, the received pieces are kept, so that a later
+        transfer can continue.
         """
         failed: set[int] = set()
         while True:
-            asked += 1
+            asked = None if asked is None else asked + 1
             deadline = self._tasks.now() + nanoseconds(ANSWERS_WITHIN)
-            offers = await self._peers.ask(others, AskOffer(asked, self._needed()), Offer, deadline)
+            offers = await self._peers.ask(others, AskOffer(asked or 0, self._needed()), Offer, deadline)
             needed = self._needed()
             useful = {node for node, offer in offers.items() if offer.instance >= needed}
             if not useful:

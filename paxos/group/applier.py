@@ -34,7 +34,10 @@ class Applier(Receiver):
     """
 
     # A node may have thousands of groups. With slots, the attributes share few cache lines.
-    __slots__ = ("_alarms", "_claimed", "_engine", "_last", "_proposals", "machines", "restores", "state", "thread")
+    __slots__ = (
+        "_alarms", "_claimed", "_engine", "_last", "_proposals", "_rewinding", "machines", "restores", "resumes_from", "state",
+        "thread",
+    )  # fmt: skip
 
     def __init__(
         self,
@@ -57,6 +60,9 @@ class Applier(Receiver):
         self.applied = min(last.values())
         #: How often the state machines were restored from a checkpoint.
         self.restores = 0
+        #: After a failure: the lowest instance of a checkpoint with which the group can continue. None: no checkpoint helps.
+        self.resumes_from: int | None = None
+        self._rewinding = False  # whether the engine may still deliver instances from before the order to go back
         #: The other thread on which a method of the state machines runs now, or None.
         self.thread: threading.Thread | None = None
         if len(proposals.machines) == 1 and machines.results is None:
@@ -85,7 +91,7 @@ class Applier(Receiver):
 
     def open_fast_path(self) -> None:
         """Lets the engine apply the next instances itself, if they need no work of the library; see Receiver."""
-        if self.apply_batch is not None and self.state.serves and self.machines.agreed.plain:
+        if self.apply_batch is not None and self.state.serves and self.machines.agreed.plain and not self._rewinding:
             self.since = max(self._last.values())
             self.fast_path = not self.machines.skips.instances
 
@@ -109,6 +115,8 @@ class Applier(Receiver):
             for seq, *_ in settled:
                 self._proposals.settle(seq, UNKNOWN)
             return
+        if self._rewinding and instance > self.applied + 1:
+            return  # the engine delivers this instance again
         self.applying = True
         try:
             if instance != self.applied + 1:
@@ -127,6 +135,7 @@ class Applier(Receiver):
 
     def _applied(self, instance: int, chain: int, results: Sequence[Sequence[object]], settled: Settled) -> None:
         self.applied = instance
+        self._rewinding = False
         self.checksum, self.chained = chain, True
         if not settled:
             return
@@ -139,9 +148,24 @@ class Applier(Receiver):
 
     def _apply_failed(self, instance: int, error: BaseException) -> None:
         # Ctrl-C counts as a failure, too, because only a part of the instance may have been applied.
+        self.resumes_from = None if self._is_too_old(error) else instance + 1
         self._fail(instance, error, self.machines.failed)
         if ends_process(error):
             raise error
+
+    def _is_too_old(self, error: BaseException) -> bool:
+        """Returns whether the code of this node lacks newer rules or formats. Then it can use no later checkpoint either."""
+        agreed = self.machines.agreed
+        return isinstance(error, UnknownVersion) and agreed.in_force >= agreed.known[0]
+
+    def restore_failed(self, manifest: Manifest, error: BaseException) -> None:
+        """Stops applying values, because the state machines could not restore a fetched checkpoint."""
+        retired = isinstance(error, UnknownVersion) and not self._is_too_old(error)
+        self.resumes_from = manifest.instance + 1 if retired else None
+        if self.stopped and isinstance(error, UnknownVersion):
+            logger.warning("the checkpoint of instance %d does not help this node: %s", manifest.instance, error)
+        else:
+            self.fail(error)
 
     def fail(self, error: BaseException) -> None:
         """Stops applying values, because the state machines cannot continue with the next instance."""
@@ -158,7 +182,8 @@ class Applier(Receiver):
             "apply-failed",
             "the state machine raised at instance %d%s. This node stops applying and gives up the mastership, but "
             "still votes. Correct the state machine (or after a MemoryError, give the node more memory), and restart the "
-            "node: it continues with instance %d%s",
+            "node: it continues with instance %d. If another node has a later checkpoint, this node continues with that "
+            "checkpoint by itself%s",
             instance, which, self.applied + 1, way_out, instance=instance, place=value.place if value else None,
             checksum=value.checksum if value else None, error=error,
         )  # fmt: skip
@@ -239,4 +264,10 @@ class Applier(Receiver):
             self.applied, self.checksum, self.chained = last, manifest.chain, True
         self.restores += 1
         self.state.need_checkpoint(False)
+        if self.resumes_from is not None:
+            logger.warning("a checkpoint has replaced the failed state, so this node applies values again")
+            self.resumes_from, self._rewinding = None, True
+            self.machines.forget_failure()
+            self.state.resume()
+            self._engine.deliver_after(self.applied)  # the failed group has dropped the later instances
         self._engine.poke()  # reads may wait for these instances

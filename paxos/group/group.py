@@ -36,6 +36,7 @@ from paxos.group.divergence import Divergence
 from paxos.group.last_resort import LastResort
 from paxos.group.proposals import LATE, Proposals
 from paxos.group.reads import Reads
+from paxos.group.rescue import Rescue
 from paxos.group.skip_vote import Skipping
 from paxos.group.state import GroupState, State, dropped, node_closed
 from paxos.logs import logger
@@ -81,6 +82,7 @@ class Group:
     divergence: Divergence
     skip_vote: Skipping
     last_resort: LastResort
+    rescue: Rescue
     #: The events that the engine has delivered, but that are not handled yet.
     _events: deque[Event] = field(default_factory=deque, init=False)
     #: Notified when a master has taken over, or the group has failed.
@@ -139,12 +141,16 @@ class Group:
             applier.restored(manifest)
         if applier.applied + 1 < log.first_kept:
             for instance, chain, runs in self.checkpoints.unapplied.values(applier.applied + 1):
+                self.skip_vote.learn(instance, runs)
                 self._find_seal(runs)
                 if not applier.stopped:
                     applier.replay(instance, chain, runs)
         self.state.need_checkpoint(applier.applied + 1 < log.first_kept)
         recovered(self)
         applier.started(self.engine.start(applier.applied))
+        if self.state.error is not None and applier.applied + 1 < log.first_kept:
+            self.engine.deliver_after(log.first_kept - 1)  # a failed group must still see the records that skip values
+        self.skip_vote.await_decisions()
         if manifest is not None and log.formed and manifest.instance > log.chosen:
             # An earlier process of this node has installed this checkpoint, but ended before the log recorded the
             # installation.
@@ -250,6 +256,8 @@ class Group:
         elif type(event) is FellBehind:
             if self.state.error is None:
                 self.guard(self.checkpoints.catch_up)
+            else:
+                self.rescue.fell_behind(event.first_kept)
         elif type(event) is ChainsDiffer:
             self.alarms.sound(
                 "values-differ",
@@ -298,6 +306,7 @@ class Group:
         if cause is State.FAILED:
             self.proposals.end_all(self.state.failure)
             self._readiness.notify()
+            self.rescue.begin()
         if cause is State.SEALED:
             self.proposals.end_all(lambda: OutcomeUnknown(f"{dropped(self.name)} while the proposal was under way"))
         if cause in (State.FAILED, State.OUTSIDE, State.SEALED):

@@ -53,6 +53,8 @@ __all__ = ["Skipping"]
 
 #: Seconds until the nodes that have not answered are asked again.
 AGAIN: Final = 0.2
+#: Seconds between two questions of a node that has agreed, but knows no decision.
+ASK_FOR_DECISION: Final = 2.0
 RESTART: Final = "Restart this node: it then builds its state without the value"
 
 
@@ -122,6 +124,31 @@ class Skipping:
     def _is_skipped(self, value: ValueId) -> bool:
         return self._applier.machines.skips.decided(value) not in (None, UNDECIDED)
 
+    @staticmethod
+    def _question(value: ValueId, agree: bool) -> AskSkip:
+        return AskSkip(agree, value.instance, value.place, int(value.checksum, 16))
+
+    def await_decisions(self) -> None:
+        """Call this at the start. Asks for the decision about each value that an earlier process has agreed to skip."""
+        for values in self._applier.machines.skips.instances.values():
+            for value in values:
+                if not self._is_skipped(value):
+                    self._tasks.start(self._ask_for_decision(value))
+
+    async def _ask_for_decision(self, value: ValueId) -> None:
+        """Asks the other nodes, because they may delete the record from their logs before this node has seen it.
+
+        Without the instance of the record, this node would refuse all their checkpoints (rule 34).
+        """
+        while not self._is_skipped(value):
+            deadline = self._engine.now() + nanoseconds(ASK_FOR_DECISION)
+            others = sorted(self._engine.node.peers())
+            answers = await self._peers.ask(others, self._question(value, False), SkipReply, deadline)
+            if decided := [answer.decided for answer in answers.values() if answer.decided]:
+                self._note_decision(value, min(decided))
+            else:
+                await self._tasks.sleep(ASK_FOR_DECISION)
+
     async def _skip(self, value: ValueId, deadline: int) -> None:
         await self._win_majority(value, deadline, agree=False)
         try:
@@ -142,7 +169,7 @@ class Skipping:
 
     async def _win_majority(self, value: ValueId, deadline: int, *, agree: bool) -> None:
         """Asks the voters until a majority has failed at the value, or until the cluster has skipped the value."""
-        question = AskSkip(agree, value.instance, value.place, int(value.checksum, 16))
+        question = self._question(value, agree)
         replies: dict[int, int] = {}
         ask_at = 0
         while not self._is_skipped(value):
@@ -185,6 +212,7 @@ class Skipping:
             try:
                 if skips.decided(value) is None:
                     skips.add(value)
+                    self._tasks.start(self._ask_for_decision(value))
             except OSError as error:
                 logger.error("this node cannot agree to skip a value, because it cannot store this: %s", error)
                 return Reply.ELSEWHERE
@@ -192,7 +220,8 @@ class Skipping:
 
     def _on_question(self, node: int, question: AskSkip) -> None:
         value = ValueId(question.instance, question.place, f"{question.checksum:08x}")
-        self._peers.send(node, SkipReply(question, self._reply(value, question.agree)))
+        decided = self._applier.machines.skips.decided(value) if self._is_skipped(value) else None
+        self._peers.send(node, SkipReply(question, self._reply(value, question.agree), decided or 0))
 
     def learn(self, instance: int, runs: Runs) -> None:
         """Handles the records of an instance that decide to skip a value.
@@ -200,7 +229,6 @@ class Skipping:
         The group calls this as soon as the engine has delivered the instance. So a node that catches up usually learns
         of the record before it reaches the value.
         """
-        skips = self._applier.machines.skips
         for record in [record for id_, records in runs if id_ == SKIPS for record in records]:
             if instance <= self._applier.applied:
                 return  # the state comes from a later checkpoint
@@ -209,21 +237,24 @@ class Skipping:
             except UnknownVersion as error:
                 self._diverged(instance, Diverged(str(error)))
                 return
-            if value is None:
-                continue
-            if not self._is_skipped(value):
-                applied = value.instance <= self._applier.applied
-                skips.decide(value, instance, applied)
-                what = f"the cluster has skipped the value at place {value.place} of instance {value.instance}"
-                if applied:
-                    self._diverged(instance, Diverged(f"{what}, but this node has applied it. {RESTART}"))
-                if self._applier.stopped:
-                    self._alarms.sound(
-                        "value-skipped", "%s. %s", what, RESTART, level=logging.WARNING, instance=value.instance,
-                        place=value.place, checksum=value.checksum,
-                    )  # fmt: skip
-                else:
-                    logger.info("%s", what)
-            for decision, proposed in self._proposed.items():
-                if proposed == value:
-                    decision.set_result(None)
+            if value is not None:
+                self._note_decision(value, instance)
+
+    def _note_decision(self, value: ValueId, instance: int) -> None:
+        """Notes that the record in ``instance`` has decided to skip a value."""
+        if not self._is_skipped(value):
+            applied = value.instance <= self._applier.applied
+            self._applier.machines.skips.decide(value, instance, applied)
+            what = f"the cluster has skipped the value at place {value.place} of instance {value.instance}"
+            if applied:
+                self._diverged(instance, Diverged(f"{what}, but this node has applied it. {RESTART}"))
+            if self._applier.stopped:
+                self._alarms.sound(
+                    "value-skipped", "%s. %s", what, RESTART, level=logging.WARNING, instance=value.instance,
+                    place=value.place, checksum=value.checksum,
+                )  # fmt: skip
+            else:
+                logger.info("%s", what)
+        for decision, proposed in self._proposed.items():
+            if proposed == value:
+                decision.set_result(None)

@@ -22,7 +22,7 @@ class State(enum.Enum):
     NEEDS_CHECKPOINT = "needs a checkpoint"
     """The log lacks the next instance of the state machines. The group takes calls, but does not lead."""
     FAILED = "failed"
-    """The group applies no more values until the node restarts. The node still votes (rule 17)."""
+    """The group applies no more values until it gets a later checkpoint, or the node restarts. The node still votes (rule 17)."""
     OUTSIDE = "outside"
     """This node is no member of the group any more."""
     SEALED = "sealed"
@@ -130,6 +130,13 @@ class GroupState:
         self.differs |= differs
         self._tell_engine()
         self._change(State.FAILED)
+
+    def resume(self) -> None:
+        """Notes that a checkpoint has replaced the failed state, so that the group applies values again."""
+        assert not self.differs
+        self.error = None
+        self._tell_engine()
+        self._change(State.RUNNING)
 
     def set_outside(self, why: str | None) -> None:
         """Notes why this node is no member any more. None: this node is a member again."""

@@ -19,6 +19,7 @@ from paxos.group.last_resort import LastResort
 from paxos.group.own_thread import ThreadApplier
 from paxos.group.proposals import Proposals
 from paxos.group.reads import Reads
+from paxos.group.rescue import Rescue
 from paxos.group.skip_vote import Skipping
 from paxos.group.state import GroupState
 from paxos.machine.statemachine import StateMachineFactory
@@ -146,7 +147,7 @@ class _GroupBuilder:
         last_resort = LastResort(engine, state, mastership, tasks, options.election_timeout)
         return Group(
             id_, kind, engine, state, alarms, guard, tasks, peers, proposals, applier, reads, mastership, members,
-            checkpoints, divergence, skip_vote, last_resort,
+            checkpoints, divergence, skip_vote, last_resort, Rescue(engine, tasks, applier, checkpoints),
         )  # fmt: skip
 
 

@@ -170,7 +170,7 @@ class Versions:
 
     def _update(self, group: Group) -> None:
         agreed = self._first.agreed
-        seen = self.formed, self.starting, agreed.in_force, agreed.kinds, agreed.rows
+        seen = self.formed, self.starting, agreed.in_force, agreed.kinds, agreed.rows, self._first.error is None
         if seen == self._seen:
             self.stamps.update(group)
             return

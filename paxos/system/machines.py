@@ -91,6 +91,10 @@ class Machines:
         """Notes the value that a state machine could not apply."""
         self.failed = ValueId(instance, place, f"{checksum(value):08x}")
 
+    def forget_failure(self) -> None:
+        """Call this after a checkpoint has replaced the state in which a value has failed."""
+        self.failed = self._failed_at = None
+
     def _apply_runs(self, instance: int, runs: Runs) -> list[Sequence[object]]:
         """Calls ``apply_batch`` once per state machine. Returns the results for each entry of ``runs``."""
         values: dict[int, list[bytes]] = {id_: [] for id_ in self._machines}

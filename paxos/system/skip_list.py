@@ -173,6 +173,17 @@ class SkipList:
         """
         return any([i < instance <= at for i, values in self.instances.items() for at in values.values()])
 
+    def first_without_skipped(self, instance: int) -> int | None:
+        """Returns the first instance from ``instance`` on for which ``contains_skipped`` is false.
+
+        Returns None if that depends on a value that is not decided yet.
+        """
+        while ends := [at for i, values in self.instances.items() for at in values.values() if i < instance <= at]:
+            if UNDECIDED in ends:
+                return None
+            instance = max(ends) + 1
+        return instance
+
     def begin(self, last: Mapping[int, int]) -> None:
         """Makes sure that the node starts from a state without the effects of skipped values (rule 34).
 

@@ -40,7 +40,7 @@ class Answer(Message, frozen=True):
 class AskOffer(Message, frozen=True):
     """Asks for the newest checkpoint of a node."""
 
-    number: U32  # how often the sender has asked in a row, from 1 on
+    number: U32  # how often the sender has asked in a row, from 1 on; 0: the receiver shall not make a checkpoint
     needed: U64  # the lowest instance of a checkpoint that the sender can use
 
 
@@ -111,6 +111,7 @@ class AskSkip(Message, frozen=True):
 class SkipReply(Answer, frozen=True):
     question: AskSkip
     reply: U32  # a ``skip_vote.Reply``
+    decided: U64 = 0  # the instance of the record that has decided to skip the value; 0: the sender knows none
 
 
 # -- members: members/

@@ -6,6 +6,7 @@ import contextlib
 import itertools
 from collections.abc import Iterator, Sequence
 from typing import Any, ClassVar
+from unittest.mock import Mock
 
 import pytest
 
@@ -425,8 +426,10 @@ def test_a_group_that_failed_everywhere_does_not_stop_the_others(small: Cluster,
         assert not any("unapplied" in name for name in replica.handle.group(0).files().names())  # type: ignore[union-attr]
 
 
-def test_nodes_that_gave_up_their_log_do_not_agree_to_skip_a_value(small: Cluster) -> None:
-    """Rule 33. Two nodes have failed at the value, and have fetched the checkpoint of the third since then."""
+def test_nodes_that_gave_up_their_log_do_not_agree_to_skip_a_value(
+    small: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Rule 33. Two nodes have failed at the value, and have fetched the checkpoint of the third, but cannot restore it."""
     Fussy.ill = {2, 3}
     group = make(small)
     small.master(group).submit(Callback(), b"set:poison:1:", group=group)  # type: ignore[union-attr]
@@ -434,6 +437,8 @@ def test_nodes_that_gave_up_their_log_do_not_agree_to_skip_a_value(small: Cluste
     assert small.run_until(lambda: all(side.error is not None for side in ill), 10)
     value = ill[0].applier.machines.failed
     assert value is not None
+    for side in ill:
+        monkeypatch.setattr(side.applier.by_id[0], "restore", Mock(side_effect=side.error))
     fill(small, 6)
     assert small.run_until(lambda: all(side.checkpoints.newest > value.instance for side in ill), 10)
     errors: list[PaxosError] = []

@@ -111,6 +111,12 @@ def run(path: Path, story: Any, count: int = 3) -> None:
     asyncio.run(main())
 
 
+@pytest.fixture(autouse=True)
+def operator_comes_first(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Otherwise failed nodes could take the checkpoint of a node that has applied the value, before it is skipped."""
+    monkeypatch.setattr("paxos.group.rescue.FIRST_PAUSE", 1e6)
+
+
 class Fake(StubEngine):
     """Stands for the group, the engine and the applier of node 1, whose state machine has failed."""
 
@@ -121,6 +127,9 @@ class Fake(StubEngine):
         self.now = lambda: time.now
         self.voters = (1, 2, 3, 4, 5)
         self.proposed, self.closed = 0, False
+
+    def peers(self) -> dict[int, bool]:
+        return {}
 
     def present(self) -> Fake:
         return self

@@ -9,6 +9,7 @@ from proof.mutant import Mutant
 __all__ = ["SKIPS"]
 
 FAILED: Final = "test cluster/test_failed_groups.py::"
+RESCUE: Final = "test cluster/test_rescue.py::"
 
 SKIPS: Final[tuple[Mutant, ...]] = (
     Mutant(
@@ -34,6 +35,46 @@ SKIPS: Final[tuple[Mutant, ...]] = (
         "self._stays(0, self._patience)",
         "self._stays(0, 0)",
         hunt=FAILED + "test_a_failed_node_leads_only_while_no_other_node_can",
+    ),
+    Mutant(
+        "failed-node-takes-no-checkpoint",
+        "17: a failed node does not look for a later checkpoint",
+        "group/group.py:_follow_state",
+        "self.rescue.begin()",
+        "pass",
+        hunt=RESCUE + "test_a_wiped_node_joins_after_the_old_rules_were_removed",
+    ),
+    Mutant(
+        "dropped-instances-stay-away",
+        "17: after a restore, a failed node does not get the instances that it has dropped",
+        "group/applier.py:restored",
+        "self._engine.deliver_after(self.applied)",
+        "pass",
+        hunt=RESCUE + "test_a_failed_node_continues_under_writes_with_a_checkpoint_of_another_node",
+    ),
+    Mutant(
+        "differing-node-takes-a-checkpoint",
+        "17: a failed node takes a checkpoint although its results differ",
+        "group/state.py:fail",
+        "self.differs |= differs",
+        "self.differs |= differs and self.error is error",
+        hunt=RESCUE + "test_a_failed_node_takes_no_checkpoint_that_it_must_not_use",
+    ),
+    Mutant(
+        "record-hidden-by-the-cut-log",
+        "34: a failed node whose log was cut does not see the record that skips a value",
+        "group/group.py:start",
+        "self.engine.deliver_after(log.first_kept - 1)",
+        "pass",
+        hunt=RESCUE + "test_a_value_is_skipped_after_the_log_was_cut_and_the_nodes_were_restarted",
+    ),
+    Mutant(
+        "decision-not-asked-for",
+        "34: a node that has missed the record refuses all checkpoints",
+        "group/group.py:start",
+        "self.skip_vote.await_decisions()",
+        "pass",
+        hunt=RESCUE + "test_a_node_that_was_down_during_a_skip_takes_a_checkpoint",
     ),
     Mutant(
         "skipped-without-a-majority",

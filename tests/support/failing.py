@@ -98,8 +98,13 @@ class Failing(SimCluster):
                         return
                 await asyncio.sleep(0.1)
 
-    async def make(self, name: str) -> None:
-        """Makes a group of the kind "shop", unless it is the first group. Its sum is 100 afterwards."""
+    async def make(self, name: str, *, busy: bool = False) -> None:
+        """Makes a group of the kind "shop", unless it is the first group. Its sum is 100 afterwards.
+
+        With ``busy``, also makes the group that ``cut_log`` needs.
+        """
+        if busy:
+            await self.node(1).create_group("busy", kind="sum")
         if name:
             await self.node(1).create_group(name, kind="shop")
         await self.at(1, name).propose(b"100")
@@ -115,6 +120,14 @@ class Failing(SimCluster):
         alarm = [alarm for alarm in self.alarms if alarm.kind == "apply-failed"][-1]
         assert alarm.instance is not None
         return alarm.instance, alarm.place, alarm.checksum
+
+    async def cut_log(self, name: str, instance: int, *nodes: int) -> None:
+        """Writes to another group until these nodes have deleted an instance of this group from their logs."""
+        async with asyncio.timeout(100):
+            while any(self.at(node, name).status().first_kept <= instance for node in nodes):
+                with contextlib.suppress(paxos.PaxosError):
+                    await self.at(nodes[0], "busy").propose(b"0 " + b"x" * 30_000)
+                await asyncio.sleep(0.1)
 
     async def total(self, node: int, name: str) -> Any:
         """Waits until a node answers a read, and returns the answer."""

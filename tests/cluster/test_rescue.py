@@ -1,0 +1,183 @@
+"""The ways out for a node that cannot apply an instance: a skip, and a later checkpoint of another node."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+import paxos
+from paxos.group.proposals import Proposals
+from support.failing import Failing, Fussy, Sum, ThreadFussy, no_machine
+
+#: The first group, a named group, and a named group on its own thread.
+GROUPS = pytest.mark.parametrize(("name", "code"), [("", Fussy), ("g", Fussy), ("g", ThreadFussy)])
+
+
+def knowing(*known: int) -> type[Sum]:
+    class Versioned(Sum):
+        versions = known
+
+    return Versioned
+
+
+async def move_on(sim: Failing, name: str, *nodes: int) -> int:
+    """Adds 1, and makes checkpoints on these nodes. Returns the instance of the checkpoints."""
+    await sim.total(nodes[0], name)
+    await sim.at(nodes[0], name).execute(b"1")
+    for node in nodes:
+        await sim.total(node, name)
+        instance: int = await sim.at(node, name).checkpoint()
+    return instance
+
+
+@GROUPS
+def test_a_value_is_skipped_after_the_log_was_cut_and_the_nodes_were_restarted(name: str, code: Any) -> None:
+    async def story() -> None:
+        await sim.make(name, busy=True)
+        value = await sim.poison(name, 1, 2, 3)
+        await sim.cut_log(name, value[0], 1, 2, 3)
+        await sim.restart(1, 2, 3)
+        await sim.until(lambda: all(sim.failed(node, name) for node in (1, 2, 3)))
+        await sim.at(1, name).skip(*value, timeout=20)
+        await sim.until(lambda: sum(alarm.kind == "value-skipped" for alarm in sim.alarms) == 3)
+        await sim.restart(1, 2, 3)
+        assert [await sim.total(node, name) for node in (1, 2, 3)] == [100] * 3
+
+    with Failing(code) as sim:
+        sim.run(story())
+
+
+@GROUPS
+@pytest.mark.parametrize("agreed", [False, True])
+def test_a_node_that_was_down_during_a_skip_takes_a_checkpoint(
+    name: str, code: Any, agreed: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Rules 17 and 34. The others have deleted the record. A node that has ``agreed`` must ask them for its instance."""
+
+    def lost(*arguments: object) -> None:
+        raise paxos.NotAvailable("lost")
+
+    async def story() -> None:
+        await sim.make(name, busy=True)
+        value = await sim.poison(name, 1, 2, 3)
+        if agreed:
+            with monkeypatch.context() as patch:
+                patch.setattr(Proposals, "propose_unapplied", lost)
+                with pytest.raises(paxos.OutcomeUnknown, match="lost"):
+                    await sim.at(3, name).skip(*value)
+        await sim.crash(3)
+        await sim.at(1, name).skip(*value, timeout=20)
+        await sim.sleep(1)
+        await sim.restart(1, 2)
+        await sim.cut_log(name, await move_on(sim, name, 1, 2) - 1, 1, 2)
+        await sim.at(1, name).execute(b"1")
+        await sim.start(3)
+        assert await sim.total(3, name) == 102
+        assert await sim.at(3, name).execute(b"1") == 103
+        await sim.restart(3)
+        assert await sim.total(3, name) == 103
+
+    with Failing(code) as sim:
+        sim.run(story())
+
+
+@pytest.mark.parametrize("name", ["", "g"])
+def test_a_wiped_node_joins_after_the_old_rules_were_removed(name: str) -> None:
+    """Rules 17 and 38. The logs of the others still have the instances of version 1."""
+
+    async def story() -> None:
+        await sim.make(name)
+        for node in (1, 2, 3):
+            await sim.install(node, knowing(1, 2))
+        await sim.node(1).wait_ready()
+        assert await sim.node(1).upgrade(timeout=30) == 2
+        await move_on(sim, name, 1, 2, 3)
+        await move_on(sim, "", 1, 2, 3)
+        await sim.sleep(2)  # a node cuts its log at the start if the log has not noted the instances of its checkpoint
+        for node in (1, 2, 3):
+            await sim.install(node, knowing(2))
+        total = await sim.total(1, name)
+        await sim.wipe(3)
+        await sim.start(3)
+        assert await sim.total(3, name) == total
+        assert "unknown-version" in sim.node(3).status().alarms
+        await sim.until(lambda: sim.at(3, name).status().votes and not sim.node(1).status().held_back_by)
+
+    with Failing(Sum, log_hold=1000) as sim:
+        sim.run(story())
+
+
+@GROUPS
+def test_a_failed_node_continues_under_writes_with_a_checkpoint_of_another_node(name: str, code: Any) -> None:
+    """Rule 17. The node has dropped the instances after the checkpoint, so the engine must deliver them again."""
+
+    async def story() -> None:
+        await sim.make(name)
+        for node in (1, 2):
+            await sim.install(node, Sum)
+        await sim.total(3, name)
+        await sim.poison(name, 3)
+        await sim.sleep(10)
+        assert sim.failed(3, name), "no node makes a checkpoint only for this"
+        await move_on(sim, name, 1)
+        while sim.failed(3, name):
+            await sim.at(1, name).execute(b"1")
+            await sim.sleep(0.05)
+        assert await sim.total(3, name) == await sim.total(1, name)
+        assert sim.node(3).status().alarms == {"apply-failed": 1}
+
+    with Failing(code, log_hold=1000) as sim:
+        sim.run(story(), limit=100)
+
+
+@pytest.mark.parametrize("why", ["agreed", "version", "results"])
+def test_a_failed_node_takes_no_checkpoint_that_it_must_not_use(why: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Rules 19, 34 and 38. The node has agreed to skip the value, does not know the version, or has given other results."""
+
+    async def story() -> None:
+        await sim.make("")
+        for node in (1, 2):
+            await sim.install(node, knowing(1, 2))
+        await sim.install(3, knowing(1, 2) if why == "version" else Fussy)
+        await sim.total(3, "")
+        if why == "version":
+            await sim.node(1).execute(b"13")
+            await sim.node(1).upgrade(timeout=30)
+            await sim.install(3, Fussy)
+            await sim.until(lambda: sim.failed(3, ""))
+        else:
+            await sim.poison("", 3)
+        group = sim.cluster.replicas[2].group
+        assert group is not None
+        value = group.applier.machines.failed
+        if why == "agreed":
+            assert value is not None
+            group.applier.machines.skips.add(value)
+        elif why == "results":
+            group.divergence._stop(group.applied, paxos.Diverged("other results"))
+        await move_on(sim, "", 1, 2)
+        await sim.sleep(10)
+        assert sim.failed(3, "")
+        assert sim.node(3).status().installed == 0
+        await sim.restart(3)  # no refused checkpoint keeps the node from starting
+
+    with Failing(log_hold=1000) as sim:
+        sim.run(story())
+
+
+def test_a_node_whose_kind_has_failed_keeps_voting_after_it_fell_behind() -> None:
+    """Rule 17. Its own checkpoint has a version that the state machine that stands in does not know."""
+
+    async def story() -> None:
+        await sim.make("g", busy=True)
+        await move_on(sim, "g", 3)
+        await sim.crash(3)
+        await sim.cut_log("g", await move_on(sim, "g", 1, 2) - 1, 1, 2)
+        await sim.install(3, no_machine, knowing(1, 2))
+        await sim.until(lambda: (side := sim.cluster.replicas[2].side(2)) and side.checkpoints.installed)
+        await sim.install(3, knowing(1, 2))
+        assert await sim.total(3, "g") == 102
+
+    with Failing(knowing(1, 2)) as sim:
+        sim.run(story())
