@@ -163,6 +163,8 @@ class NodeStatus:
     """Number of keys of ``execute`` that the group keeps."""
     key_lifetime: float = 0.0
     """The time in seconds for which the group keeps a new key."""
+    epoch: int = 0
+    """The epoch of the group at the last applied instance; see :attr:`paxos.Context.epoch`."""
     certificate_expires: float = 0.0
     """The time when the certificate of this node or of its authority expires, in seconds since the epoch. 0: the node has
     no certificate. Only the status of the node has this time."""

@@ -46,6 +46,8 @@ class AppliedState(Protocol):
     @property
     def by_id(self) -> Mapping[int, StateMachine]: ...
     @property
+    def first_epoch(self) -> int: ...
+    @property
     def chain(self) -> int | None: ...
     @property
     def stopped(self) -> bool: ...
@@ -129,6 +131,7 @@ class Maker:
             MirrorJob(
                 str(self._directory.parent if self._engine.id else self._directory), status.node_id,
                 status.incarnation, cut, self._factory, self._rate, self._engine.id, self._code,
+                self._applied.first_epoch,
             )
         )  # fmt: skip
         self._mirrored.add(self._engine.id)

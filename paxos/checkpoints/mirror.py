@@ -100,6 +100,8 @@ class MirrorJob:
     """The id of the group."""
     code: Code | None = None
     """The code of the node, which the child must run, too. None: it is not checked."""
+    first_epoch: int = 0
+    """The epoch of the group at instance 0."""
 
     @property
     def work(self) -> Path:
@@ -395,7 +397,7 @@ def _new_machines(job: MirrorJob, skips: SkipList) -> Machines:
                 "itself. A second copy would overwrite the state of the first. Make its checkpoints in the node's own "
                 "process"
             )
-    return Machines(machines, {}, skips, table=None if job.group else GroupTable())
+    return Machines(machines, {}, skips, table=None if job.group else GroupTable(), first_epoch=job.first_epoch)
 
 
 def _replay(log: LogReader, state: Machines, end: int) -> None:

@@ -228,6 +228,11 @@ class Applier(Receiver):
         return self.machines.machines
 
     @property
+    def first_epoch(self) -> int:
+        """The epoch at instance 0, for a mirror that has no checkpoint to begin with."""
+        return self.machines.first_epoch
+
+    @property
     def chain(self) -> int | None:
         """The chain checksum after the last applied instance. None: the checksum is not known."""
         return self.checksum if self.chained else None

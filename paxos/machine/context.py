@@ -3,10 +3,14 @@
 from __future__ import annotations
 
 import weakref
+from typing import Final
 
 from paxos.machine.inspection import known_versions
 
-__all__ = ["Context", "attach", "context_of"]
+__all__ = ["COUNTER_BITS", "Context", "attach", "context_of"]
+
+#: The numbers of an epoch begin at ``epoch << COUNTER_BITS``. No group gives out so many numbers in a millisecond.
+COUNTER_BITS: Final = 22
 
 
 class Context:
@@ -16,17 +20,29 @@ class Context:
     changes them. In a unit test without a node, set them yourself: ``seats.paxos.now = 100.0``.
     """
 
-    __slots__ = ("now", "version")
+    __slots__ = ("epoch", "now", "version")
 
     now: float
     """The agreed time, in seconds since 1970."""
     version: int
     """The version of the rules that is in force. In ``restore`` it is the version of the snapshot. Without a node it is the
     newest version that the class knows."""
+    epoch: int
+    """A number below 2**41 that rises when the group is restored, recovered, or made again after a drop. It follows the wall
+    clock in milliseconds, so two restores of one backup differ. The first group of a new cluster has the epoch 0."""
 
     def __init__(self, version: int = 1) -> None:
         self.now = 0.0
         self.version = version
+        self.epoch = 0
+
+    def next_number(self, last: int) -> int:
+        """Returns the number after ``last``, for a fencing token, an id or a cursor. Keep it as the next ``last``.
+
+        In a new epoch, the result jumps above all numbers of earlier epochs, also above those that a restore has lost. It fits
+        a signed 64-bit integer.
+        """
+        return max(last, self.epoch << COUNTER_BITS) + 1
 
 
 # The contexts by the id of their state machine. A context is no part of the state, so it must not be in ``vars(machine)``:

@@ -62,7 +62,7 @@ def assemble(platform: Platform, options: Options, kinds: Kinds, alarms: Alarms)
     )  # fmt: skip
     files = DroppedFiles(engine, table, first.tasks, None if platform.simulated else platform.directory)
     groups = Groups(engine, running, table, changes, builder, versions, files)
-    cluster = Cluster(groups, versions, tasks, tuple(sorted(kinds.versions)), platform.addresses)
+    cluster = Cluster(groups, versions, tasks, tuple(sorted(kinds.versions)), platform.addresses, platform.wall_clock)
     scrub = Scrub(
         first.engine, first.tasks, first.checkpoints, options.scrub_rate, alarms,
         pause=platform.scrub_pause, oldest_log_user=turns.oldest_log_user,
@@ -98,14 +98,20 @@ class _GroupBuilder:
 
     def named(self, row: GroupRow) -> Group:
         """Returns a group of the table. Raises each exception of the user's factory."""
-        return self._build(row.id, row.name, row.kind, self._kinds.factory(row.kind))
+        return self._build(row.id, row.name, row.kind, self._kinds.factory(row.kind), first_epoch=row.first_epoch)
 
     def stand_in(self, row: GroupRow) -> Group:
         """Returns a group of the table whose state machines do nothing."""
         return self._build(row.id, row.name, row.kind, self._kinds.stand_in(row.kind))
 
     def _build(
-        self, id_: int, name: str, kind: str, factory: StateMachineFactory, table: GroupTable | None = None
+        self,
+        id_: int,
+        name: str,
+        kind: str,
+        factory: StateMachineFactory,
+        table: GroupTable | None = None,
+        first_epoch: int = 0,
     ) -> Group:
         platform, options = self._platform, self._options
         engine = platform.engine.group(id_)
@@ -114,7 +120,7 @@ class _GroupBuilder:
         own = self._kinds.make(id_, kind, factory)
         last = {number: machine.last_applied() for number, machine in own.items()}
         results = Results(own) if options.check_results else None
-        machines = Machines(own, last, SkipList(engine.files()), results, table)
+        machines = Machines(own, last, SkipList(engine.files()), results, table, first_epoch)
 
         # Time limits must hold during a slow `apply`. So proposals and reads use the background of the node.
         state = GroupState(engine, self._own[0], name, own)

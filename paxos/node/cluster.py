@@ -5,7 +5,7 @@ The cluster keeps these facts in the first group, and uses that group as any pro
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from typing import Final
 
@@ -19,6 +19,7 @@ from paxos.node.drops import Drops
 from paxos.node.groups import Groups
 from paxos.node.member_steps import MemberSteps
 from paxos.node.versions import Versions
+from paxos.system.epochs import epoch_at
 from paxos.system.group_table import GroupAnswer, GroupRow, checked_name
 from paxos.system.records import CreateGroup, KnownKinds
 from paxos.tasks.completion import Completion, nanoseconds
@@ -37,11 +38,17 @@ class Cluster:
     """The cluster, as one node sees it. Use it on the applying thread only, except where a method says otherwise.
 
     ``tasks`` are those of the node. ``kinds`` are the kinds of groups that this node knows, in sorted order. ``addresses``
-    are those in ``cluster=``.
+    are those in ``cluster=``. ``wall`` returns the wall clock in ns.
     """
 
     def __init__(
-        self, groups: Groups, versions: Versions, tasks: Tasks, kinds: tuple[str, ...], addresses: Mapping[int, str]
+        self,
+        groups: Groups,
+        versions: Versions,
+        tasks: Tasks,
+        kinds: tuple[str, ...],
+        addresses: Mapping[int, str],
+        wall: Callable[[], int],
     ) -> None:
         self._groups = groups
         self._first = first = groups.first
@@ -49,6 +56,7 @@ class Cluster:
         self.versions = versions
         self._tasks = tasks
         self.kinds = kinds
+        self._wall = wall
         self.steps = MemberSteps(first, groups.table, groups.running)
         self.place = place = OwnPlace(
             first.engine, first.alarms, first.members, first.mastership, first.state.set_outside
@@ -156,7 +164,9 @@ class Cluster:
                     # Until the master has reported its kinds, it may begin such a change at any moment.
                     obstacle = NotAvailable("no master has answered in time")
                 else:
-                    record = CreateGroup(name, kind, members, voters is None, seen).encode()
+                    record = CreateGroup(
+                        name, kind, members, voters is None, seen, epoch=epoch_at(self._wall())
+                    ).encode()
                     answer = await self._commit(record, deadline)
                     if not answer.refusal:
                         return answer.group

@@ -238,7 +238,7 @@ class NodeRuntime:
             kind_versions={} if group.kind else self._versions.of_kinds(),
             held_back_by=tuple(self._versions.held_back([group.kind] if group.kind else self._versions.known)),
             time=agreed.time / 1e9, keys=len(agreed.keys), key_lifetime=agreed.keys.lifetime / 1e9,
-            certificate_expires=s.certificate_expires,
+            epoch=agreed.epoch, certificate_expires=s.certificate_expires,
         )  # fmt: skip
 
     # -- the end: `refuse_calls`, then `stop`, then the owner stops the engine, then `close`

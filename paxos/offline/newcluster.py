@@ -17,6 +17,7 @@ import json
 import os
 import secrets
 import shutil
+import time
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
@@ -53,8 +54,9 @@ from paxos.offline.recover import Recovery
 from paxos.offline.survivors import Checkpoint
 from paxos.offline.verify import verify
 from paxos.protocol._codec import checksum
+from paxos.system.epochs import epoch_at
 from paxos.system.group_table import GroupRow, GroupTable, files_of_group
-from paxos.system.records import SKIPS, SYSTEM, CreateGroup, DropGroup, KnownKinds, NodeLeaving, TableRecord
+from paxos.system.records import SKIPS, SYSTEM, CreateGroup, DropGroup, KnownKinds, NewEpoch, NodeLeaving, TableRecord
 from paxos.system.skip_list import SkipList, ValueId, skipped_by
 
 __all__ = ["Kept", "NewCluster", "Origin", "building", "check_place", "free_place", "make_cluster", "write_nodes"]
@@ -285,9 +287,9 @@ def _write_report(recovery: Recovery, made: NewCluster, folder: Path, place: Pat
 
 
 def renewed_groups(
-    origin: Origin, incarnations: Incarnations
+    origin: Origin, incarnations: Incarnations, epoch: int
 ) -> tuple[list[bytes], GroupTable, list[tuple[GroupRow, Kept]]]:
-    """Gives each group a new id and new members in the table of groups.
+    """Gives each group a new id, new members and an epoch from ``epoch`` on, in the table of groups.
 
     Returns the records that do this, the table after them, and the new rows of the groups that are kept.
     """
@@ -316,14 +318,16 @@ def renewed_groups(
             hosts = cluster.voters if row.everywhere else wanted_hosts(cluster, (), row.hosts, load)
             load.update(hosts)
             members = [(node, incarnation_text(*incarnations[node])) for node in sorted(hosts)]
-            new = add(CreateGroup(row.name, row.kind, members, row.everywhere))
+            new = add(
+                CreateGroup(row.name, row.kind, members, row.everywhere, epoch=epoch, first_epoch=row.first_epoch)
+            )
             assert new is not None
             groups.append((new, kept))
     return records, table, groups
 
 
 def group_values(records: list[bytes]) -> list[Value]:
-    """Returns values that contain these records for the table of groups."""
+    """Returns values that contain these records for the system state machine."""
     return [batch_value(SYSTEM, records[at : at + RECORDS]) for at in range(0, len(records), RECORDS)]
 
 
@@ -367,19 +371,23 @@ class _Maker:
                 log.flush()
             self.incarnations = {node: (log.incarnation_hi, log.incarnation_lo) for node, log in logs.items()}
             before = self.origin.table.newest
-            records, table, groups = renewed_groups(self.origin, self.incarnations)
+            epoch = epoch_at(time.time_ns())
+            records, table, groups = renewed_groups(self.origin, self.incarnations, epoch)
+            raised = [NewEpoch(epoch).encode()]
             kept = self.origin.first
             if records and not self.origin.table_in_log:
                 # With the old table in the checkpoint, a node would hand out the old groups until it applies the records.
-                self._write_group(0, kept, logs, self._membership(), [], table)
+                self._write_group(0, kept, logs, self._membership(), group_values(raised), table)
             else:
-                self._write_group(0, kept, logs, self._membership(), group_values(records))
+                self._write_group(0, kept, logs, self._membership(), group_values(raised + records))
             if before:
                 for log in logs.values():
                     log.append(DROPPED, 0, 0, dropped_bytes(1, before))
             for row, kept in groups:
                 there = {node: logs[node] for node in row.hosts}
-                self._write_group(row.id, kept, there, self._members_of(row, kept), [])
+                self._write_group(
+                    row.id, kept, there, self._members_of(row, kept), group_values([NewEpoch(row.epoch).encode()])
+                )
             self._write_formation(logs)
         for node in self.nodes:
             self._remove_spares(self.folder / str(node))

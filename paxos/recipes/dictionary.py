@@ -60,8 +60,10 @@ class Dict(Replicated):
     _deleted: dict[str, int]
     _newest: int
     _forgotten: int  # the number of the newest deletion that is not in `_deleted` any more
+    _gaps: list[tuple[int, int]]  # numbers between these two belong to changes that a restore or a drop has lost
 
     def __init__(self) -> None:
+        self._gaps = []
         self._entries = {}
         self._deleted = {}
         self._newest = self._forgotten = 0
@@ -88,7 +90,9 @@ class Dict(Replicated):
         there = self._entries.pop(key, None) is not None
         if value is None and not there:
             return False
-        self._newest += 1
+        last, self._newest = self._newest, self.paxos.next_number(self._newest)
+        if self._newest > last + 1:
+            self._gaps.append((last, self._newest))
         self._deleted.pop(key, None)
         if value is not None:
             self._entries[key] = self._newest, msgspec.msgpack.encode(value)
@@ -112,7 +116,7 @@ class Dict(Replicated):
     @query
     def changes(self, prefix: str, after: int) -> Changes:
         """Returns the newest change of each key that has changed since the change ``after``. 0: of each present key."""
-        if 0 < after < self._forgotten:
+        if 0 < after < self._forgotten or any(before < after < behind for before, behind in self._gaps):
             return Changes(self._newest, None)
         found = []
         for key, (number, value) in reversed(self._entries.items()):
@@ -168,7 +172,8 @@ class AsyncDict(Handle):
         If a key changes several times in a short time, you may get only its newest value. To continue an earlier
         ``watch``, also at another node, give the number of the last :class:`Change` that you have got as ``after``.
 
-        :raises HistoryLost: since ``after``, more than 10,000 keys were deleted, or there was no such change.
+        :raises HistoryLost: since ``after``, more than 10,000 keys were deleted, or there was no such change, or a
+            restore, a recovery or a drop has lost it.
         """
         news = await self._read(Dict.changes(prefix, after))
         if after > news.newest:

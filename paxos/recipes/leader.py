@@ -8,6 +8,7 @@ from collections.abc import Callable, Coroutine
 from typing import Any, TypeVar
 
 from paxos import ConfigError, Master, NodeClosed, NodeGroup, Refused
+from paxos.machine.context import COUNTER_BITS
 
 __all__ = ["run_on_master"]
 
@@ -30,7 +31,8 @@ async def run_on_master(
     Returns what the job returns, or None after the node was closed. If the job raises an exception, so does this function.
     Then the job does not run on any other node until there is another master.
 
-    :param job: an ``async def`` function. Its argument is a fencing token: a number that is higher for each new master.
+    :param job: an ``async def`` function. Its argument is a fencing token: a number that is higher for each new master, also
+        after a restore, and in a new group with the same name.
     :param lease: a time in seconds, which must be the same on all nodes.
     """
     if not isinstance(node, NodeGroup):
@@ -85,8 +87,10 @@ async def _lead(
     confirmed_at = await _confirm(node, master, lease / 8)
     if confirmed_at is None:
         return None
+    # After the confirmation, this node knows the epoch. Versions of the mastership begin again in a new group.
+    token = (node.status().epoch << COUNTER_BITS) + master.version
     loop = asyncio.get_running_loop()
-    task = loop.create_task(job(master.version))
+    task = loop.create_task(job(token))
     cancelled = False
 
     def cancel() -> None:

@@ -50,7 +50,7 @@ class Lock(Replicated):
         # The time is 0 under a master that does not have this state machine yet. Such a lease would end at once.
         if self.holder(name) is not None or not self.paxos.now:
             return None
-        self._token += 1
+        self._token = self.paxos.next_number(self._token)
         self._hold(name, self._token, self.paxos.now + lease)
         return self._token
 

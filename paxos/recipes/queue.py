@@ -54,7 +54,7 @@ class Queue(Replicated):
     @command
     def put(self, name: str, item: Any) -> int:
         """Adds an item to a queue, and returns its id."""
-        self._newest += 1
+        self._newest = self.paxos.next_number(self._newest)
         self._entries[self._newest] = _Entry(name, msgspec.msgpack.encode(item))
         self._ready.setdefault(name, []).append(self._newest)
         return self._newest

@@ -39,6 +39,7 @@ class _Saved(msgspec.Struct):
     keyed: bool
     rows: dict[int, Knows]
     kinds: dict[str, int]
+    epoch: int
 
 
 def _wake_at(machine: StateMachine) -> float:
@@ -92,6 +93,15 @@ class Agreed:
         self._context.now = self.time / 1e9
         #: Whether instances without records for this object need neither ``begin`` nor ``end``.
         self.plain = not self.timed and self.known[0] <= self.in_force
+
+    @property
+    def epoch(self) -> int:
+        """The epoch of the last applied instance (rule 43)."""
+        return self._context.epoch
+
+    def raise_epoch(self, least: int) -> None:
+        """Begins a new epoch. A named group also gets its first epoch in this way, before its first instance."""
+        self._context.epoch = max(least, self.epoch + 1)
 
     def clear_news(self) -> None:
         """Call this when the node has noticed all changes so far."""
@@ -219,7 +229,9 @@ class Agreed:
 
     def snapshot(self, write: Callable[[bytes], object]) -> None:
         """Writes the state to a checkpoint."""
-        text = msgspec.json.encode(_Saved(self.format, self.in_force, self.time, self.keyed, self.rows, self.kinds))
+        text = msgspec.json.encode(
+            _Saved(self.format, self.in_force, self.time, self.keyed, self.rows, self.kinds, self.epoch)
+        )
         write(_SIZE.pack(len(text)) + text)
         self.keys.snapshot(write)
 
@@ -232,6 +244,7 @@ class Agreed:
         self._raise_format(saved.format)
         self.in_force = self._next = saved.in_force
         self.time, self.keyed, self.rows, self.kinds = saved.time, saved.keyed, saved.rows, saved.kinds
+        self._context.epoch = saved.epoch
         self.keys = KeyTable.restored(take)
         self.news = True
         self._update_machines()

@@ -50,6 +50,10 @@ class GroupRow:
     """The nodes that hold the group, if it is not on all of them."""
     voters: tuple[int, ...]
     """The voters as the master of the group has last reported them."""
+    epoch: int = 0
+    """The present epoch of the group (rule 43)."""
+    first_epoch: int = 0
+    """The epoch at instance 0. After a restore or a recovery, a record in the log of the group raises it to ``epoch``."""
 
     def awaits(self, node: int) -> bool:
         """Whether this voter of the cluster should vote in the group, but is not among its reported voters."""
@@ -102,6 +106,7 @@ class _Saved(msgspec.Struct):
     joining: dict[int, dict[int, int]]
     rows: list[GroupRow]
     dropping: list[int]
+    dropped_epoch: int
 
 
 #: Gets a kind without groups, the voters of its first group, and all nodes that know the kind.
@@ -138,6 +143,7 @@ class GroupTable:
         self.joining: dict[int, dict[int, int]] = {}
         #: The ids of the groups that are being dropped, as an ordered set.
         self.dropping: dict[int, None] = {}
+        self._dropped_epoch = 0  # the highest epoch of all dropped groups
         self._left = -1  # the last instance at which a node has left
 
     def find(self, name: str) -> GroupRow | None:
@@ -219,6 +225,8 @@ class GroupTable:
             return GroupAnswer(refusal=f"there are {MAX_GROUPS} groups already, which is the limit")
         ids = tuple(node for node, _ in voters)
         row = GroupRow(self.next_id, name, kind, instance, voters, record.everywhere, ids, ids)
+        epoch = max(record.epoch, self._dropped_epoch + 1)
+        row = replace(row, epoch=epoch, first_epoch=epoch if record.first_epoch is None else record.first_epoch)
         if begin_kind is not None and not any(other.kind == kind for other in reversed(self.rows.values())):
             begin_kind(kind, voters, [node for node, kinds in self.kinds.items() if kind in kinds])
         self.rows[row.id] = row
@@ -241,6 +249,7 @@ class GroupTable:
             return GroupAnswer(refusal=f"there is no group {name!r}")
         del self.rows[row.id], self.names[name]
         self.dropping.pop(row.id, None)
+        self._dropped_epoch = max(self._dropped_epoch, row.epoch)
         self.versions.pop(row.id, None)
         self.joining.pop(row.id, None)
         if self.listener is not None:
@@ -291,7 +300,15 @@ class GroupTable:
         """Writes the table to a checkpoint."""
         rows = list(self.rows.values())
         saved = _Saved(
-            self.next_id, self._left, self.kinds, self.leaving, self.versions, self.joining, rows, list(self.dropping)
+            self.next_id,
+            self._left,
+            self.kinds,
+            self.leaving,
+            self.versions,
+            self.joining,
+            rows,
+            list(self.dropping),
+            self._dropped_epoch,
         )
         writer.write(bytes([VERSION]) + msgspec.json.encode(saved))
 
@@ -303,6 +320,6 @@ class GroupTable:
         saved = msgspec.json.decode(data[1:], type=_Saved)
         self.rows = {row.id: row for row in saved.rows}
         self.names = {row.name: row.id for row in saved.rows}
-        self.dropping = dict.fromkeys(saved.dropping)
+        self.dropping, self._dropped_epoch = dict.fromkeys(saved.dropping), saved.dropped_epoch
         self.kinds, self.leaving, self.versions = saved.kinds, saved.leaving, saved.versions
         self.joining, self.next_id, self._left = saved.joining, saved.next_id, saved.left

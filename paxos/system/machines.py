@@ -35,6 +35,7 @@ class Machines:
         skips: SkipList,
         results: Results | None = None,
         table: GroupTable | None = None,
+        first_epoch: int = 0,
     ) -> None:
         self._machines = machines
         #: The id of the state machine, if there is only one.
@@ -44,6 +45,10 @@ class Machines:
         self.results = results
         self.system = SystemMachine(machines, last, table)
         self.agreed = self.system.agreed
+        #: The epoch at instance 0.
+        self.first_epoch = first_epoch
+        if first_epoch:
+            self.agreed.raise_epoch(first_epoch)
         for id_ in self.machines:
             last.setdefault(id_, -1)
         #: The values to leave out (rule 33).

@@ -38,6 +38,7 @@ __all__ = [
     "KnownKinds",
     "Knows",
     "Lifetime",
+    "NewEpoch",
     "NodeJoining",
     "NodeLeaving",
     "OpenSession",
@@ -64,6 +65,7 @@ SKIPS: Final = 0xFFFF_FFFE
 Incarnation = tuple[int, str]
 
 _Unsigned32 = Annotated[int, msgspec.Meta(ge=0, lt=1 << 32)]
+_Epoch = Annotated[int, msgspec.Meta(ge=0, lt=1 << 41)]
 
 
 class SessionId(NamedTuple):
@@ -246,6 +248,12 @@ class Lifetime(_Tagged, frozen=True):
     ns: Annotated[int, msgspec.Meta(ge=0, lt=1 << 62)]
 
 
+class NewEpoch(_Tagged, frozen=True):
+    """Raises the epoch of a group that was restored or recovered, at least to this number (rule 43)."""
+
+    least: _Epoch
+
+
 class Skip(_Tagged, frozen=True):
     """Decides that all nodes skip a value (rule 33). The fields are those of :class:`paxos.system.skip_list.ValueId`."""
 
@@ -274,6 +282,10 @@ class CreateGroup(TableRecord, frozen=True):
     everywhere: bool
     seen: int | None = None
     """The last instance that the caller has applied. None: the caller knows all changes of the members."""
+    epoch: _Epoch = 0
+    """The lowest epoch that the group may get."""
+    first_epoch: _Epoch | None = None
+    """The epoch at instance 0 of a group that keeps its old log. None: the log is new."""
 
 
 class BeginDrop(TableRecord, frozen=True):
@@ -332,7 +344,7 @@ class ReportVoters(TableRecord, frozen=True):
 # -- decoding
 
 _Rare = (
-    OpenSession | CloseSession | FenceToken | Knows | Raise | Lifetime | Skip | Seal | BeginDrop
+    OpenSession | CloseSession | FenceToken | Knows | Raise | Lifetime | Skip | Seal | BeginDrop | NewEpoch
     | CreateGroup | DropGroup | KnownKinds | NodeLeaving | SetHosts | NodeJoining | ReportVoters
 )  # fmt: skip
 Record = Stamp | TokenValue | KeyedValue | ValuePart | JoinParts | _Rare

@@ -81,6 +81,9 @@ class SystemMachine(StateMachine):
             case r.Knows() | r.Raise() | r.Lifetime():
                 self.agreed.change(record)
                 return DONE
+            case r.NewEpoch():
+                self.agreed.raise_epoch(record.least)
+                return DONE
             case r.TableRecord() if self.table is not None:
                 return self.table.change(instance, record, self.agreed.begin_kind)
         return MALFORMED

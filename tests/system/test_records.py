@@ -43,9 +43,11 @@ WRITTEN: list[tuple[r.Record, bytes]] = [
     (r.Lifetime(5), tagged('{"type":"Lifetime","ns":5}')),
     (r.Skip(1, 2, "0000abcd"), tagged('{"type":"Skip","instance":1,"place":2,"checksum":"0000abcd"}')),
     (r.CreateGroup("a", "k", [(1, "ab")], True, 4), tagged(
-        '{"type":"CreateGroup","name":"a","kind":"k","members":[[1,"ab"]],"everywhere":true,"seen":4}')),
+        '{"type":"CreateGroup","name":"a","kind":"k","members":[[1,"ab"]],"everywhere":true,"seen":4,'
+        '"epoch":0,"first_epoch":null}')),
     (r.DropGroup("a", 7), tagged('{"type":"DropGroup","name":"a","group":7}')),
     (r.BeginDrop("a"), tagged('{"type":"BeginDrop","name":"a"}')),
+    (r.NewEpoch(7), tagged('{"type":"NewEpoch","least":7}')),
     (r.Seal(7), tagged('{"type":"Seal","group":7}')),
     (r.KnownKinds(1, ("k",)), tagged('{"type":"KnownKinds","node":1,"kinds":["k"]}')),
     (r.NodeLeaving(1, None), tagged('{"type":"NodeLeaving","node":1,"instead":null}')),

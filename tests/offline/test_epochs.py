@@ -1,0 +1,137 @@
+"""Tokens, ids and cursors never repeat: after a restore, a recovery, or in a new group with an old name (rule 43)."""
+
+from __future__ import annotations
+
+import contextlib
+import shutil
+import time
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import paxos
+from backups import SMALL
+from paxos.offline import Recovery, make_cluster, restore
+from paxos.recipes import Dict, HistoryLost, Lock, Queue, run_on_master
+from paxos.system.epochs import epoch_at
+from paxos.testing import SimCluster
+from ports import free_port
+
+LIMIT = 60.0
+
+
+class Epochs(paxos.Replicated):
+    """Remembers the epoch of each command."""
+
+    seen: list[int]
+    padding: bytes
+
+    def __init__(self) -> None:
+        self.seen, self.padding = [], b""
+
+    @paxos.command
+    def note(self, padding: int = 0) -> list[int]:
+        self.seen.append(self.paxos.epoch)
+        self.padding += bytes(padding)
+        return self.seen[:]
+
+
+MACHINES: dict[int, Any] = {0: Epochs, 1: Lock, 2: Queue, 3: Dict}
+
+
+def opened(path: Path, **options: Any) -> paxos.SyncNode:
+    cluster = {1: f"127.0.0.1:{free_port()}"}
+    return paxos.SyncNode.open(
+        path, node_id=1, cluster=cluster, state_machine=MACHINES, kinds={"all": MACHINES}, **SMALL | options
+    )
+
+
+def use(node: paxos.SyncNode) -> list[tuple[list[int], list[int]]]:
+    """Returns for the first group and a named one: the epochs of all its uses, and a new number of each recipe."""
+    found = []
+    for group in (node, node.create_group("a", kind="all", timeout=LIMIT)):
+        epochs = group.execute(Epochs.note(), timeout=LIMIT)
+        token = group.execute(Lock.acquire(f"lock {time.time_ns()}", 60), machine=1, timeout=LIMIT)
+        assert token is not None
+        job = group.execute(Queue.put("q", 0), machine=2, timeout=LIMIT)
+        group.execute(Dict.set("k", 0), machine=3, timeout=LIMIT)
+        assert group.status().epoch == epochs[-1]
+        found.append((epochs, [token, job, group.read(Dict.changes("", 0), machine=3, timeout=LIMIT).newest]))
+    return found
+
+
+@pytest.mark.parametrize("how", ["restore", "recover", "restore with a clock that is behind"])
+def test_numbers_do_not_repeat_in_a_new_cluster(how: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    with opened(tmp_path / "old") as node:
+        kept = use(node)
+        if how != "recover":  # a recovery must replay the log from instance 0, without a checkpoint
+            node.backup(tmp_path / "backup")
+    shutil.copytree(tmp_path / "old", tmp_path / "copy")
+    with opened(tmp_path / "old") as node:
+        lost = use(node)
+    for to in ("one",) if "behind" in how else ("one", "two"):
+        with monkeypatch.context() as patch:
+            if "behind" in how:
+                patch.setattr(time, "time_ns", lambda: 0)
+            if how == "recover":
+                with Recovery([tmp_path / "copy"], copies=True) as recovery:
+                    make_cluster(recovery, tmp_path / to, [1])
+            else:
+                restore(tmp_path / "backup", to=tmp_path / to, nodes=[1])
+        with opened(tmp_path / to / "1") as node:
+            new = use(node)
+            for group, (_, numbers) in zip((node, node.group("a")), lost, strict=True):
+                assert group.read(Dict.changes("", numbers[2]), machine=3, timeout=LIMIT).since is None
+                group.checkpoint()
+        for (first, _), (before, old), (epochs, numbers) in zip(kept, lost, new, strict=True):
+            assert epochs[:-1] == first
+            assert epochs[-1] > before[-1]
+            assert all(earlier < later < 1 << 63 for earlier, later in zip(old, numbers, strict=True))
+        lost = new
+    with opened(tmp_path / to / "1") as node:  # the checkpoint has the epoch
+        assert [epochs[-1] for epochs, _ in use(node)] == [epochs[-1] for epochs, _ in new]
+
+
+def test_numbers_do_not_repeat_in_a_new_group_although_clocks_are_wrong() -> None:
+    async def job(token: int) -> int:
+        return token
+
+    async def story(sim: SimCluster) -> None:
+        node, old = sim.node(1), [0, 0, 0]
+        for ahead in (0, -3600, 1e10, 0):
+            sim.set_clock(1, ahead)
+            group = await node.create_group("a", kind="all", voters=[1])
+            token = await group.execute(Lock.acquire("db", 60), machine=1)
+            await group.execute(Dict.set("k", 0), machine=3)
+            async with contextlib.aclosing(Dict.on(group, machine=3).watch()) as changes:  # type: ignore[type-var]
+                change = await anext(changes)
+            new = [token or 0, change.number, await run_on_master(group, job) or 0]
+            assert all(earlier < later < 1 << 63 for earlier, later in zip(old, new, strict=True))
+            if old[1]:
+                with pytest.raises(HistoryLost):
+                    await anext(Dict.on(group, machine=3).watch(after=old[1]))
+            old = new
+            await node.drop_group("a")
+            await node.checkpoint()
+            await sim.crash(1)
+            node = await sim.start(1)
+
+    with SimCluster(Epochs, kinds={"all": MACHINES}) as sim:
+        sim.run(story(sim))
+
+
+def test_an_epoch_counts_milliseconds() -> None:
+    assert epoch_at(1_800_000_000_001_000_000) - epoch_at(1_800_000_000_000_000_000) == 1
+
+
+@pytest.mark.proof
+def test_a_mirror_begins_with_the_first_epoch_of_its_group(tmp_path: Path) -> None:
+    with opened(tmp_path / "node", mirror=True) as node:
+        group = node.create_group("a", kind="all", timeout=LIMIT)
+        (epoch,) = group.execute(Epochs.note(4 << 20), timeout=LIMIT)  # only a large state gets a mirror
+        group.propose_many([Queue.put("q", 0)] * 2000, machine=2, timeout=LIMIT)
+        node.backup(tmp_path / "backup")
+    restore(tmp_path / "backup", to=tmp_path / "new", nodes=[1])
+    with opened(tmp_path / "new" / "1") as node:
+        assert node.group("a").execute(Epochs.note(), timeout=LIMIT)[0] == epoch > 0
