@@ -31,10 +31,10 @@ class Context:
     """A number below 2**41 that rises when the group is restored, recovered, or made again after a drop. It follows the wall
     clock in milliseconds, so two restores of one backup differ. The first group of a new cluster has the epoch 0."""
 
-    def __init__(self, version: int = 1) -> None:
+    def __init__(self, version: int = 1, epoch: int = 0) -> None:
         self.now = 0.0
         self.version = version
-        self.epoch = 0
+        self.epoch = epoch
 
     def next_number(self, last: int) -> int:
         """Returns the number after ``last``, for a fencing token, an id or a cursor. Keep it as the next ``last``.

@@ -7,8 +7,7 @@ import inspect
 from collections.abc import Callable, Coroutine
 from typing import Any, TypeVar
 
-from paxos import ConfigError, Master, NodeClosed, NodeGroup, Refused
-from paxos.machine.context import COUNTER_BITS
+from paxos import ConfigError, Context, Master, NodeClosed, NodeGroup, Refused
 
 __all__ = ["run_on_master"]
 
@@ -88,7 +87,7 @@ async def _lead(
     if confirmed_at is None:
         return None
     # After the confirmation, this node knows the epoch. Versions of the mastership begin again in a new group.
-    token = (node.status().epoch << COUNTER_BITS) + master.version
+    token = Context(epoch=node.status().epoch).next_number(0) + master.version - 1
     loop = asyncio.get_running_loop()
     task = loop.create_task(job(token))
     cancelled = False

@@ -31,6 +31,7 @@ from paxos.testing.cluster import EPOCH, SECOND, Violation
 from paxos.testing.faults import Fault
 from paxos.testing.many_groups import Majorities
 from paxos.testing.member_changes import ASKED_FOR
+from paxos.testing.reused_names import WITNESS, ReusedNames, Witness
 from paxos.testing.simcluster import SimCluster
 
 __all__ = ["Answers", "Entry", "Ledger", "NewLedger", "Service", "ServiceCluster", "judge"]
@@ -170,7 +171,7 @@ class ServiceCluster(SimCluster):
         self._first = first
         self._first_has_thread = dice.random() < 0.25
         super().__init__(
-            ThreadLedger if self._first_has_thread else Ledger, kinds={KIND: Ledger, THREAD_KIND: ThreadLedger},
+            ThreadLedger if self._first_has_thread else Ledger, kinds={KIND: Ledger, THREAD_KIND: ThreadLedger, WITNESS: Witness},
             nodes=nodes, seed=seed, seconds=seconds, schedule=schedule, check_results=dice.random() < 0.3,
             on_alarm=self._reopen_if_asked, log_budget=1 << 20, segment_bytes=1 << 17, max_value=1 << 15,
             batch_bytes=dice.choice([1 << 10, 1 << 14]),
@@ -181,7 +182,7 @@ class ServiceCluster(SimCluster):
         """Gives a node other code, for its next start."""
         self.code[node] = code
         self._factories[node] = _WITH_THREAD[code] if self._first_has_thread else code
-        self._kinds[node] = {KIND: code, THREAD_KIND: _WITH_THREAD[code]}
+        self._kinds[node] = {KIND: code, THREAD_KIND: _WITH_THREAD[code], WITNESS: Witness}
 
     def _reopen_if_asked(self, alarm: Alarm) -> None:
         """Opens a node again if its alarm asks for it, as ``paxos serve`` does."""
@@ -217,7 +218,7 @@ class Service:
         """Runs the workload until the faults end, and judges all groups. Raises Violation."""
         clients = self._dice.choice([2, 3, 5])
         await asyncio.gather(
-            self._end_faults(), self._change_tenants(), self._roll_out(), self._set_clocks(),
+            self._end_faults(), self._change_tenants(), self._roll_out(), self._set_clocks(), self._reuse_names(),
             *(self._client(clients / self._rate) for _ in range(clients)),
         )  # fmt: skip
         if self._changing:
@@ -384,6 +385,11 @@ class Service:
                     self.hits["groups dropped"] += 1
             if len(self._groups) > self._tenants:
                 await asyncio.sleep(min(self._dice.expovariate(0.3), max(self._sim.seconds - self._sim.now, 0)))
+
+    async def _reuse_names(self) -> None:
+        """In half of the runs with tenants, drops a group and makes it again."""
+        if self._tenants and self._dice.random() < 0.5:
+            await ReusedNames(self._sim, self._voters_for_tenant, self._leased, self.hits).run()
 
     def _voters_for_tenant(self, node: Node) -> tuple[int, ...] | None:
         """Returns the voters of a new group. None: all voters of the cluster."""

@@ -42,7 +42,7 @@ def changed(index: int, old: bytes, new: bytes, **given: Any) -> bytes:
     return framed(records)
 
 
-TABLE = b'\2{"next_id":1,"left":-1,"kinds":{},"leaving":{},"versions":{},"joining":{},"rows":[]}'
+TABLE = b'\2{"next_id":1,"left":-1,"kinds":{},"leaving":{},"versions":{},"joining":{},"rows":[],"dropping":[],"dropped_epoch":0}'
 IN_TABLE: dict[str, Any] = {"machine": SYSTEM, "path": "groups"}
 HOSTILE = {
     "announces 4294967295 bytes": MAGIC + b"\xff" * 8,

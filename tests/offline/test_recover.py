@@ -33,6 +33,8 @@ from paxos.log._data_dir import DataDir, damage
 from paxos.log._segments import LogStore
 from paxos.log.quarantine_mark import mark
 from paxos.offline import Recovery, StoppedNode, make_cluster, verify
+from paxos.offline.records import batch_value
+from paxos.system.records import SYSTEM, NewEpoch
 
 LATER = (2, 2)
 
@@ -280,7 +282,9 @@ def test_a_gap_is_reported_as_lost_and_must_be_accepted(tmp_path: Path) -> None:
             make_cluster(recovery, tmp_path / "new", [1])
         assert not (tmp_path / "new").exists()
         made = make_cluster(recovery, tmp_path / "new", [1], accept_loss=True)
-    assert made.chosen == 4 + 2, "the version of the mastership and the length of leases follow the kept values"
+    assert made.chosen == 4 + 3, (
+        "the version of the mastership, the length of leases and the epoch follow the kept values"
+    )
 
 
 def test_no_new_cluster_is_made_without_values(tmp_path: Path) -> None:
@@ -463,14 +467,18 @@ def test_an_unreadable_log_is_reported_as_damaged(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("nodes", [[1, 2, 3], [7], [2, 9]])
-def test_new_logs_belong_to_a_new_cluster_and_hold_all_values(tmp_path: Path, nodes: list[int]) -> None:
+def test_new_logs_belong_to_a_new_cluster_and_hold_all_values(
+    tmp_path: Path, nodes: list[int], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("paxos.offline.newcluster.epoch_at", lambda wall: 77)
     old = with_checkpoints(tmp_path)
     with Recovery(old.dirs(2, 3)) as recovery:
         made = make_cluster(recovery, tmp_path / "new", nodes)
         report = recovery.report
     assert sorted(path.name for path in (tmp_path / "new").iterdir()) == sorted(["recovered.json", *map(str, nodes)])
     last = {10: (3, 0, takeover(0, above=1 << 32)), 11: (3, 0, lasting(0, 0))}
-    assert made.chain == chain_behind({**old.chosen, **last}, 12)
+    epoch = batch_value(SYSTEM, [NewEpoch(77).encode()])
+    assert made.chain == epoch.chained(chain_behind({**old.chosen, **last}, 12), 12)
     assert made.directories == {node: str(tmp_path / "new" / str(node)) for node in nodes}
     told = json.loads((tmp_path / "new" / "recovered.json").read_text())
     assert (told["new_signature"], told["certain"]) == (made.signature, 10)
@@ -485,8 +493,8 @@ def test_new_logs_belong_to_a_new_cluster_and_hold_all_values(tmp_path: Path, no
         assert manifest.signature.hex() == made.signature
         assert body.endswith(manifest.membership), "the new members are in it, otherwise no other node could install it"
         assert len(manifest.membership) > 30 * len(nodes)
-        assert types == ["identity", "starts", "promise", "base", *["learn"] * 5, "formation", "formed", "watermark"]
-        assert (system.signature, system.formed, system.chosen, system.first_kept) == (made.signature, True, 12, 7)
+        assert types == ["identity", "starts", "promise", "base", *["learn"] * 6, "formation", "formed", "watermark"]
+        assert (system.signature, system.formed, system.chosen, system.first_kept) == (made.signature, True, 13, 7)
         assert made.signature != report.signature
         assert [member["node"] for member in system.members] == nodes
         assert (system.incarnation, node) in [(member["incarnation"], member["node"]) for member in system.members]

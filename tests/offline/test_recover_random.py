@@ -167,7 +167,7 @@ def check(story: Story, path: Path, seen: Counter[str]) -> None:
             made = make_cluster(recovery, path / "new", [1, 2][: dice.randint(1, 2)])
             with StoppedNode(made.directories[1]) as node:
                 system = node.system()
-                assert (system.chosen, system.chain) == (report.kept + 2, made.chain)
+                assert (system.chosen, system.chain) == (report.kept + 3, made.chain)
             seen["made"] += 1
     assert list(kept) == list(range(report.kept))
     assert report.lost == [node for node in story.nodes if node not in whole]

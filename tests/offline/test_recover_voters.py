@@ -232,7 +232,7 @@ def test_a_new_cluster_has_only_voters_and_ignores_old_changes(
     assert json.loads((new / "recovered.json").read_text())["membership"] == 4
     with StoppedNode(new / "1") as stopped:
         system = stopped.system()
-    assert (system.membership_version, system.chosen, system.in_force, system.as_of) == (4, 7, 4, 5)
+    assert (system.membership_version, system.chosen, system.in_force, system.as_of) == (4, 8, 4, 5)
     assert [(m["node"], m["role"], m["since"], m["address"]) for m in system.members] == [
         (node, "voter", 0, "") for node in (1, 2, 3)
     ]

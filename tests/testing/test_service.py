@@ -12,7 +12,8 @@ NOW = EPOCH / SECOND
 #: A campaign in which one of these never happens has not tested it.
 FEATURES = (
     "answered under version 1", "answered under version 2", "too early", "keys repeated", "keys reused", "timers",
-    "values in parts", "groups made", "groups dropped", "read", "unknown",
+    "values in parts", "groups made", "groups dropped", "read", "unknown", "answers under a reused name",
+    "calls of dropped groups",
 )  # fmt: skip
 
 
@@ -39,6 +40,17 @@ def test_all_features_together_keep_their_promises_under_faults(spares: int, fir
         assert total.operations["memberships"] > seeds
     else:
         assert [name for name in FEATURES if not total.operations[name]] == []
+
+
+@pytest.mark.proof
+def test_names_are_used_again_during_partitions() -> None:
+    total = Outcome()
+    for seed in range(30):
+        outcome = run(Plan(nodes=5, seconds=6, groups=1, rate=2, workload="service"), seed)
+        assert outcome.violation is None, f"seed {seed}: {outcome.violation}"
+        total.add(outcome)
+    assert total.operations["drops during a partition"]
+    assert total.operations["drops left to the cluster"]
 
 
 def test_a_seed_of_the_service_gives_the_same_run_twice() -> None:
