@@ -244,6 +244,6 @@ def test_a_new_cluster_has_only_voters_and_ignores_old_changes(
     core = Core(1, body[40:], incarnation=(5, 5))
     core.start(0)
     data = b"".join(VALUE.pack(len(v.data), v.count, v.number, 0) + v.data for v in values if v)
-    core.receive(1, frame(LEARNED, 2, chosen=7, first=0, count=7, data=data))
-    assert (core.state()["chosen"], core.state()["version"]) == (7, 4)
+    core.receive(1, frame(LEARNED, 2, chosen=8, first=0, count=8, data=data))
+    assert (core.state()["chosen"], core.state()["version"]) == (8, 4)
     assert membership_fields(core.membership())["members"] == membership_fields(body[40:])["members"]
