@@ -302,15 +302,21 @@ class Group:
         """Closes the fast paths after a change of the state. Ends the calls that cannot succeed any more."""
         self.applier.close_fast_path()
         self.proposals.follow_state()
-        self.last_resort.follow_changes()
+        if cause in (State.FAILED, State.RUNNING):
+            self.tasks.background.soon(self._follow_failure)
         if cause is State.FAILED:
             self.proposals.end_all(self.state.failure)
             self._readiness.notify()
-            self.rescue.begin()
         if cause is State.SEALED:
             self.proposals.end_all(lambda: OutcomeUnknown(f"{dropped(self.name)} while the proposal was under way"))
         if cause in (State.FAILED, State.OUTSIDE, State.SEALED):
             self.reads.end()
+
+    def _follow_failure(self) -> None:
+        """Tells the parts that work for a failed group. The group may have failed on the thread that opens the node."""
+        self.last_resort.follow_changes()
+        if self.state.error is not None:
+            self.rescue.begin()
 
     # -- calls of the program
 

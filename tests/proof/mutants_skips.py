@@ -39,7 +39,7 @@ SKIPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "failed-node-takes-no-checkpoint",
         "17: a failed node does not look for a later checkpoint",
-        "group/group.py:_follow_state",
+        "group/group.py:_follow_failure",
         "self.rescue.begin()",
         "pass",
         hunt=RESCUE + "test_a_wiped_node_joins_after_the_old_rules_were_removed",
