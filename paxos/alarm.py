@@ -25,6 +25,7 @@ Kind = Literal[
     "code-differs",
     "disk-full",
     "diverged",
+    "few-voters",
     "group-failed",
     "heal-failed",
     "insecure",

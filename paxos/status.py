@@ -42,6 +42,8 @@ class GroupInfo:
     """The nodes that are to leave the group."""
     dropping: bool = False
     """Whether a drop of the group has begun. The drop ends when a majority of ``voters`` answers."""
+    wanted: int = 0
+    """The number of voters that the group wants. It has fewer ``voters`` while the cluster has too few nodes."""
 
 
 @dataclass(frozen=True, slots=True)

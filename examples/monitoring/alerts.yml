@@ -79,6 +79,13 @@ groups:
         annotations:
           summary: "Node {{ $labels.node_id }} cannot make checkpoints, so its log grows."
 
+      - alert: PaxosMissingVoters
+        expr: paxos_groups_missing_voters > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "Node {{ $labels.node_id }} knows {{ $value }} groups with fewer voters than they want."
+
       - alert: PaxosLagging
         expr: paxos_max_lag_instances > 1000
         for: 10m

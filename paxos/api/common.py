@@ -321,5 +321,7 @@ class AnyNode(AnyGroup):
         node_id: int,
         other: int = 0,
         address: str = "",
+        give_up: Sequence[str] = (),
     ) -> None:
-        self._runtime.cluster.changes.request(future, MembershipChange.checked(kind, node_id, other, address), timeout)
+        change = MembershipChange.checked(kind, node_id, other, address, give_up)
+        self._runtime.cluster.changes.request(future, change, timeout)

@@ -199,20 +199,27 @@ class Node(NodeGroup, AnyNode):
         kind = ChangeKind.ADD_FOLLOWER if follower else ChangeKind.ADD
         return await self._start(lambda future: self._change(future, timeout, kind, node_id, address=address))
 
-    async def remove(self, node_id: int, *, force: bool = False, timeout: float = 10.0) -> Members:
+    async def remove(
+        self, node_id: int, *, force: bool = False, give_up: Sequence[str] = (), timeout: float = 10.0
+    ) -> Members:
         """Removes a member. Returns the new members after the removal has taken effect. Call it at any node.
 
         A removed voter continues to vote until 64 more instances are chosen, which takes milliseconds. If the member is
         the master, it first hands the mastership over to another node. The removed node raises the alarm ``removed``,
         and then stays open, but refuses all work. For other errors, see :meth:`add`.
 
+        The removal waits until each named group does without the node, also with ``force``. If a group cannot, the error at
+        the time limit names it. The node then stays a member with the role ``leaving``, and still votes in that group.
+
+        :param give_up: the names of groups for which the removal does not wait. They may lose their majority, or all
+            their data.
         :param force: remove the node even if the master has no connection to a majority of the remaining voters. If
             these voters never return, the cluster cannot choose values any more.
         :raises MembershipRefused: the node is no member, or it is the only voter, or the master has no connection to a
             majority of the remaining voters (then the message names the missing nodes).
         """
         kind = ChangeKind.REMOVE_FORCED if force else ChangeKind.REMOVE
-        return await self._start(lambda future: self._change(future, timeout, kind, node_id))
+        return await self._start(lambda future: self._change(future, timeout, kind, node_id, give_up=give_up))
 
     async def replace(self, old: int, new: int, address: str, *, timeout: float = 10.0) -> Members:
         """Replaces the voter ``old``, which may be dead, by the node ``new``. Call it at any node.
@@ -220,6 +227,8 @@ class Node(NodeGroup, AnyNode):
         This method returns the members as soon as ``new`` is a learner. After ``new`` has caught up, a single change
         makes it a voter and removes ``old``. So the cluster tolerates as many failures during the replacement as
         before. To wait for this change, use :meth:`memberships`. For other errors, see :meth:`add`.
+
+        With named groups, ``old`` stays a member until it is replaced in each of them. Keep its data until then.
 
         :param address: ``HOST:PORT`` at which the other nodes reach ``new``.
         :raises MembershipRefused: ``old`` is no voter, ``new`` is a voter already, or another member has the address.
@@ -229,7 +238,7 @@ class Node(NodeGroup, AnyNode):
         )
 
     async def promote(self, node_id: int, *, timeout: float = 10.0) -> Members:
-        """Makes a follower a voter. Call it at any node.
+        """Makes a follower a voter, or keeps a member that groups have kept from leaving. Call it at any node.
 
         The follower first becomes a learner, and then a voter after it has caught up. This method returns the members
         as soon as the node is a learner. For other errors, see :meth:`add`.
@@ -276,8 +285,9 @@ class Node(NodeGroup, AnyNode):
         :param name: the name of the group: up to 128 bytes of printable text.
         :param kind: the state machine of the group: a name in ``kinds`` of :meth:`open`. All nodes that will hold the
             group must know this kind.
-        :param voters: the nodes that hold the group. None: all voters of the cluster, also later ones. If this node is
-            not among them, the methods of the returned group raise ``NotAvailable``. The error names the right nodes.
+        :param voters: the nodes that hold the group. None: all voters of the cluster, also later ones. The cluster keeps
+            the number of these voters, as far as it has nodes. If this node is not among them, the methods of the
+            returned group raise ``NotAvailable``. The error names the right nodes.
         :raises ConfigError: the name, the kind or the voters are not valid.
         :raises GroupRefused: the group exists with another kind or is still being dropped, or some nodes do not know the kind.
         :raises OutcomeUnknown, NotAvailable: the group may or may not exist. Call this method again.
@@ -306,6 +316,21 @@ class Node(NodeGroup, AnyNode):
     def groups(self) -> list[GroupInfo]:
         """Returns all groups that this node knows, also those that only other nodes hold."""
         return self._runtime.groups.infos()
+
+    async def set_voters(self, name: str, voters: Sequence[int] | None, *, timeout: float = 30.0) -> GroupInfo:
+        """Moves a group to other nodes, or changes the number of its voters. Call it at any node.
+
+        Returns the group as soon as it has these voters. The group takes writes meanwhile, and new voters come before old
+        ones go. From now on the cluster keeps this number of voters, as far as it has nodes. You may repeat the call.
+
+        :param voters: voters of the cluster that know the kind of the group. None: all voters, also later ones.
+        :raises ConfigError: the voters are not valid.
+        :raises UnknownGroup: there is no group with this name.
+        :raises GroupRefused: some nodes do not know the kind, the group was dropped, or it was given other voters meanwhile.
+        :raises OutcomeUnknown, NotAvailable: the group does not have these voters yet. The message says what it waits for.
+            The change may still happen.
+        """
+        return await self._start(lambda future: self._runtime.cluster.set_voters(future, name, voters, timeout))
 
     async def transfer_all(self, node_id: int = 0, *, timeout: float = 30.0) -> None:
         """Hands over the masterships of all groups that this node leads, also that of the first group.

@@ -475,10 +475,12 @@ class SyncNode(SyncGroup, AnyNode):
         kind = ChangeKind.ADD_FOLLOWER if follower else ChangeKind.ADD
         return self._ask(lambda future: self._change(future, timeout, kind, node_id, address=address), timeout)
 
-    def remove(self, node_id: int, *, force: bool = False, timeout: float = 10.0) -> Members:
+    def remove(
+        self, node_id: int, *, force: bool = False, give_up: Sequence[str] = (), timeout: float = 10.0
+    ) -> Members:
         """Removes a member. Returns the new members when the removal is in force; see :meth:`paxos.Node.remove`."""
         kind = ChangeKind.REMOVE_FORCED if force else ChangeKind.REMOVE
-        return self._ask(lambda future: self._change(future, timeout, kind, node_id), timeout)
+        return self._ask(lambda future: self._change(future, timeout, kind, node_id, give_up=give_up), timeout)
 
     def replace(self, old: int, new: int, address: str, *, timeout: float = 10.0) -> Members:
         """Replaces the voter ``old`` by ``new``, and returns the new members; see :meth:`paxos.Node.replace`."""
@@ -521,6 +523,10 @@ class SyncNode(SyncGroup, AnyNode):
     def groups(self) -> list[GroupInfo]:
         """Returns all groups that this node knows; see :meth:`paxos.Node.groups`."""
         return self._runtime.groups.infos()
+
+    def set_voters(self, name: str, voters: Sequence[int] | None, *, timeout: float = 30.0) -> GroupInfo:
+        """Moves a group to other nodes, or changes the number of its voters; see :meth:`paxos.Node.set_voters`."""
+        return self._ask(lambda future: self._runtime.cluster.set_voters(future, name, voters, timeout), timeout)
 
     def transfer_all(self, node_id: int = 0, *, timeout: float = 30.0) -> None:
         """Hands over the masterships of all groups that this node leads; see :meth:`paxos.Node.transfer_all`."""

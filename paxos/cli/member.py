@@ -11,11 +11,13 @@ import click
 
 from paxos.cli.members import print_members
 from paxos.cli.params import check_address, json_option, node_id, parsed
-from paxos.cli.resp_client import request
+from paxos.cli.resp_client import RequestFailed, as_dict, request
 from paxos.cli.target import Target, at_option
 
 #: The node ends a request after a time limit. The command waits this number of seconds longer for the answer.
 GRACE: Final = 5.0
+#: Seconds between two questions what a change waits for.
+ASK_EVERY: Final = 3.0
 _MAYBE: Final = "The change may still happen"
 
 EXAMPLES: Final = """\
@@ -24,8 +26,11 @@ paxos member add 6 10.0.0.6:7101 --follower --at 10.0.0.1:6379
 paxos member replace 2 5 10.0.0.5:7101 --at 10.0.0.1:6379      # the machine of node 2 is lost
 paxos member remove 1 --at 10.0.0.3:6379
 paxos member remove 1 --force --at 10.0.0.3:6379               # even if no majority of the others is up
+paxos member remove 1 --give-up shop --at 10.0.0.3:6379        # even if the group shop loses its data
 paxos member promote 6 --at 10.0.0.1:6379
 paxos member move 4 10.0.1.4:7101 --at 10.0.0.1:6379
+paxos member voters shop 1,2,5 --at 10.0.0.1:6379
+paxos member voters shop all --at 10.0.0.1:6379
 """
 
 
@@ -38,6 +43,7 @@ def _examples(command: str) -> str:
 async def _run(at: Target, words: tuple[str, ...], timeout: float, as_json: bool) -> None:
     """Makes a change, and prints the members. ``words`` are the arguments of ``PAXOS.MEMBER``."""
     change = ("PAXOS.MEMBER", *words, "TIMEOUT", f"{timeout:g}")
+    progress = asyncio.create_task(_show_waiting(at))
     try:
         fields, reply = await request(
             at, *change, timeout=timeout + GRACE, late=f". {_MAYBE}: check with paxos members"
@@ -45,9 +51,27 @@ async def _run(at: Target, words: tuple[str, ...], timeout: float, as_json: bool
     except asyncio.CancelledError:
         click.echo(f"interrupted. {_MAYBE}", err=True)
         raise
+    finally:
+        progress.cancel()
     told = print_members(fields, reply, as_json)
     for line in () if as_json else _advice(told, words):
         click.echo(line)
+
+
+async def _show_waiting(at: Target) -> None:
+    """Prints what the changes of the members wait for, each sentence once."""
+    shown: set[bytes] = set()
+    while True:
+        await asyncio.sleep(ASK_EVERY)
+        try:
+            _, reply = await request(at, "PAXOS.MEMBERS")
+        except RequestFailed as error:
+            click.echo(f"cannot ask what the change waits for: {error}", err=True)
+            return
+        for sentence in as_dict(reply).get("waiting", ()):
+            if sentence not in shown:
+                shown.add(sentence)
+                click.echo(f"waiting: {sentence.decode()}", err=True)
 
 
 def _advice(told: dict[str, Any], words: tuple[str, ...]) -> list[str]:
@@ -106,9 +130,14 @@ def add(id_: int, address: str, follower: bool) -> tuple[object, ...]:
 @click.option("--force", is_flag=True,
               help="Remove the node even if no majority of the remaining voters is connected. If that majority never "
               "returns, the cluster stops for good.")  # fmt: skip
-def remove(id_: int, force: bool) -> tuple[object, ...]:
-    """Remove a member, and wait until the removal is in force. If the member is the master, it hands over first."""
-    return "REMOVE", id_, *(["FORCE"] if force else [])
+@click.option("--give-up", "groups", metavar="GROUP", multiple=True,
+              help="Do not wait for this group. It may lose its majority, or all its data. May be repeated.")  # fmt: skip
+def remove(id_: int, force: bool, groups: tuple[str, ...]) -> tuple[object, ...]:
+    """Remove a member, and wait until the removal is in force. If the member is the master, it hands over first.
+
+    The removal waits until each group does without the member, also with --force.
+    """
+    return "REMOVE", id_, *(["FORCE"] if force else []), *(word for name in groups for word in ("GIVEUP", name))
 
 
 @_change
@@ -119,7 +148,7 @@ def replace(old: int, new: int, address: str) -> tuple[object, ...]:
     """Replace the voter OLD, which may be dead, by the new node NEW.
 
     The command ends when NEW is a member. Start NEW with an empty directory. As soon as it has caught up, it gets the
-    vote, and OLD is removed.
+    vote, and OLD is removed. Keep the data of OLD as long as `paxos members` lists it.
     """
     return "REPLACE", old, new, address
 
@@ -137,3 +166,14 @@ def promote(id_: int) -> tuple[object, ...]:
 def move(id_: int, address: str) -> tuple[object, ...]:
     """Change the address at which the other nodes find a member. The member must listen at the new address."""
     return "MOVE", id_, address
+
+
+@_change
+@click.argument("group", metavar="GROUP")
+@click.argument("ids", metavar="ID,ID,...")
+def voters(group: str, ids: str) -> tuple[object, ...]:
+    """Give a group other voters, and wait until it has them. The word all means all voters of the cluster.
+
+    From now on the cluster keeps this number of voters for the group, as far as it has nodes.
+    """
+    return "VOTERS", group, ids

@@ -27,6 +27,8 @@ def print_members(fields: dict[str, str], reply: list[Any], as_json: bool, every
     told["pending"] = bool(told["pending"])
     told["members"] = [as_dict(row) for row in told["members"]]
     told["groups"] = [{**group, "here": bool(group["here"])} for group in map(as_dict, told.get("groups", ()))]
+    if "waiting" in told:
+        told["waiting"] = [sentence.decode() for sentence in told["waiting"]]
     node = int(fields["paxos_node_id"])
     if not told["members"]:
         raise RequestFailed(f"node {node} has not joined a cluster yet")
@@ -42,7 +44,8 @@ def _lines(told: dict[str, Any], node: int, every: bool) -> list[str]:
         rows.append((str(member["node_id"]), role, member["address"] or "as in --cluster", known))
     pending = "; a change of the voters is not in force yet" if told["pending"] else ""
     head = f"members, version {told['version']}, as node {node} knows them{pending}"
-    return [head, *_columns(rows), *_groups(told["groups"], every)]
+    waiting = [f"waiting: {sentence}" for sentence in told.get("waiting", ())]
+    return [head, *_columns(rows), *waiting, *_groups(told["groups"], every)]
 
 
 def _columns(rows: Sequence[Sequence[str]]) -> list[str]:
@@ -67,6 +70,8 @@ def _groups(groups: list[dict[str, Any]], every: bool) -> Iterator[str]:
 
 def _group(group: dict[str, Any]) -> tuple[str, ...]:
     work = [f"node {node} joins" for node in group["joining"]] + [f"node {node} leaves" for node in group["leaving"]]
+    if (missing := group["wanted"] - len(group["voters"])) > len(group["joining"]):
+        work.append(f"misses {missing} of {group['wanted']} voters")
     if group["here"] and not group["master"]:
         work.append("waits for a master")
     master = str(group["master"] or "none") if group["here"] else "ask a voter"
@@ -92,13 +97,13 @@ def command(at: Target, every: bool, as_json: bool) -> None:
     The command fails until this node has joined a cluster.
 
     If the cluster has groups, the command also shows their masters and voters. Groups that change their voters or have
-    no master come first.
+    no master come first. Lines that begin with "waiting" say what a change waits for.
 
     \b
     Roles:
       voter     votes, and may become the master
       learner   becomes a voter as soon as it has caught up
       follower  learns and answers reads, but never votes
-      leaving   is being removed, and votes until the removal is in force
+      leaving   is being removed, and may still vote in groups: keep it until it is no member
     """
     print_members(*asyncio.run(request(at, "PAXOS.MEMBERS")), as_json, every)

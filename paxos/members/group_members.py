@@ -14,26 +14,54 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from typing import Final
 
-from paxos.members.membership import FOLLOWER, LEARNER, VOTER, Row, Table
+from paxos.members.membership import FOLLOWER, LEARNER, VOTER, Members, Row, Table
 
-__all__ = ["dispensable", "followers", "next_members", "wanted_hosts", "wanted_voters"]
+__all__ = [
+    "dispensable",
+    "followers",
+    "next_members",
+    "staying_voters",
+    "wanted_everywhere",
+    "wanted_hosts",
+    "wanted_voters",
+]
 
 #: The smallest number of voters with which a group survives the loss of one of them.
 ENOUGH: Final = 3
 
 
-def wanted_hosts(
-    cluster: Table, leaving: Collection[int], hosts: Collection[int], load: dict[int, int], down: Collection[int] = ()
-) -> frozenset[int]:
-    """Returns the nodes that should hold a group that is not on all nodes.
+def staying_voters(cluster: Members, leaving: Mapping[int, int]) -> frozenset[int]:
+    """Returns the voters of the cluster that may hold groups.
 
-    The group keeps the number of its ``hosts``. If a host leaves the cluster, the node with the lowest ``load`` takes its
-    place. Nodes that are ``down`` come last, because the group would wait for them.
+    ``leaving`` names for each node that leaves the node that takes its place (0: none). The old node keeps its groups until
+    the new one votes in the cluster. A replacement that began before there were groups does not wait for any group.
     """
-    there = cluster.voters - frozenset(leaving)
-    stay = there & frozenset(hosts)
-    free = sorted(there - stay, key=lambda node: (node in down, load.get(node, 0), node))
-    return stay | frozenset(free[: max(len(hosts) - len(stay), 0)])
+    voters = frozenset(cluster.voters)
+    gone = {node for node, instead in leaving.items() if instead == 0 or instead in voters}
+    return voters - gone - {member.replaces for member in cluster.members}
+
+
+def wanted_everywhere(cluster: Members, leaving: Mapping[int, int]) -> int:
+    """Returns the number of voters that a group on all nodes wants."""
+    return len(staying_voters(cluster, leaving)) + sum(member.replaces is not None for member in cluster.members)
+
+
+def wanted_hosts(
+    staying: Collection[int],
+    hosts: Collection[int],
+    count: int,
+    load: Mapping[int, int],
+    down: Collection[int] = (),
+    successors: Collection[int] = (),
+) -> frozenset[int]:
+    """Returns the nodes that should hold a group that wants ``count`` voters, as far as there are ``staying`` nodes.
+
+    The group keeps those of its ``hosts`` that stay. For each free place, it takes one of the ``successors`` of the other
+    hosts, or else the node with the lowest ``load``. Nodes that are ``down`` come last, because the group would wait for them.
+    """
+    stay = frozenset(staying).intersection(hosts)
+    free = sorted(set(staying) - stay, key=lambda node: (node in down, node not in successors, load.get(node, 0), node))
+    return stay | frozenset(free[: max(count - len(stay), 0)])
 
 
 def wanted_voters(group: Table, cluster: Table, leaving: Mapping[int, int]) -> frozenset[int]:
@@ -42,7 +70,7 @@ def wanted_voters(group: Table, cluster: Table, leaving: Mapping[int, int]) -> f
     ``leaving`` names for each of them the node that takes its place (0: none). It stays until that node votes here.
     """
     gone = {node for node, instead in leaving.items() if instead == 0 or instead in group.voters}
-    return cluster.voters - gone
+    return cluster.voters - gone - {row.instead for row in cluster.rows}
 
 
 def dispensable(voters: Collection[int], leaving: Mapping[int, int], down: Collection[int]) -> int:
@@ -58,37 +86,47 @@ def dispensable(voters: Collection[int], leaving: Mapping[int, int], down: Colle
 
 def followers(table: Table) -> frozenset[int]:
     """Returns the ids of the followers that have joined."""
-    return frozenset(row.node for row in table.rows if row.node and row.role == FOLLOWER and (row.inc_hi or row.inc_lo))
+    return frozenset(row.node for row in table.rows if row.public_role == "follower" and (row.inc_hi or row.inc_lo))
 
 
-def _keeps_majority(group: Table, cluster: Table, gone: int) -> bool:
-    """Whether a majority of the voters have their logs after ``gone`` has left the group.
+def _keeps_majority(group: Table, cluster: Table, gone: int, down: Collection[int]) -> bool:
+    """Whether a majority of the voters are up and have their logs after ``gone`` has left the group (rule 44).
 
     A voter has lost its log if the cluster knows another incarnation of it. Its vote comes back when the group has taken
     the new incarnation in. Until then, the group may need the vote of the node that leaves.
     """
     left = [row for row in group.rows if row.node in group.voters and row.node != gone]
-    lost = [
+    able = [
         row
         for row in left
-        if (known := cluster.find(row.node)) is not None and (known.inc_hi, known.inc_lo) != (row.inc_hi, row.inc_lo)
+        if row.node not in down
+        and (known := cluster.find(row.node)) is not None
+        and (known.inc_hi, known.inc_lo) == (row.inc_hi, row.inc_lo)
     ]
-    return bool(left) and (not lost or 2 * (len(left) - len(lost)) > len(left))
+    return 2 * len(able) > len(left)
 
 
 def next_members(
-    group: Table, cluster: Table, wanted: Collection[int], following: Collection[int] = (), spare: int = 0
+    group: Table,
+    cluster: Table,
+    wanted: Collection[int],
+    following: Collection[int] | None = (),
+    spare: int = 0,
+    down: Collection[int] = (),
 ) -> Table | None:
     """Returns the next table of members of a group, or None if the group has the ``wanted`` voters and the followers
-    ``following``.
+    ``following``. If ``following`` is None, the group must have no followers.
 
     New voters come first, each in place of a voter that must go. So the group never has fewer voters than before.
-    Only the voter ``spare`` does not wait for the learners: see :func:`dispensable`.
+    Only the voter ``spare`` does not wait for the learners: see :func:`dispensable`. A voter stays as long as the others
+    are no majority without the nodes that are ``down``.
     """
     # Nodes without a vote that have left the cluster go before all others come, because the table may be full. A follower
     # that is being promoted has another role in the cluster for a while. It stays until the group promotes it.
     for row in group.rows:
         if row.node and row.role in (FOLLOWER, LEARNER) and cluster.find(row.node) is None:
+            return group.without(row.node)
+        if row.role == FOLLOWER and following is None and row.node not in wanted:
             return group.without(row.node)
     unwanted = [row for row in group.rows if row.node and row.role in (VOTER, LEARNER) and row.node not in wanted]
     replaced = {row.instead for row in group.rows if row.instead}
@@ -100,13 +138,13 @@ def next_members(
     if needless := group.learners.difference(wanted):  # their removal must not wait for a learner that is down
         return group.without(min(needless))
     if group.learners:
-        if spare and _keeps_majority(group, cluster, spare):
+        if spare and _keeps_majority(group, cluster, spare, down):
             return group.without(spare)
         return None  # the next step comes after the learner has caught up, and has become a voter
     for row in unwanted:
-        if _keeps_majority(group, cluster, row.node):
+        if _keeps_majority(group, cluster, row.node, down):
             return group.without(row.node)
-    for node in sorted(set(following) - {row.node for row in group.rows}):
+    for node in sorted(set(following or ()) - {row.node for row in group.rows}):
         if (known := cluster.find(node)) is not None:
             return group.put(Row(node, FOLLOWER, known.inc_hi, known.inc_lo))
     return None

@@ -10,7 +10,7 @@ from __future__ import annotations
 import dataclasses
 import enum
 import struct
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
 from typing import Final, Literal
 
@@ -19,6 +19,7 @@ from paxos.errors import ConfigError, MembershipRefused
 
 __all__ = [
     "ALPHA",
+    "MAX_NAME",
     "ChangeKind",
     "ClusterView",
     "Member",
@@ -29,6 +30,7 @@ __all__ = [
     "called",
     "judge",
     "member_address",
+    "node_names",
     "true_from",
 ]
 
@@ -40,6 +42,10 @@ VOTER, LEARNER, FOLLOWER, LEAVING = range(4)
 
 #: A change of the voters is in force after this many instances (rule 7).
 ALPHA: Final = 64
+#: The longest name of a group or kind, in bytes of UTF-8.
+MAX_NAME: Final = 128
+#: One removal gives up at most this many groups, so that its request fits into a message.
+MOST_GIVEN_UP: Final = 4096
 
 #: The fields of an encoded membership that come before its rows: version, number of places, alpha (0: ALPHA),
 #: mastership, mastered, lease, in force, as of, master, before.
@@ -61,7 +67,8 @@ class Member:
     - ``voter``: the member votes.
     - ``learner``: the member becomes a voter as soon as it has caught up.
     - ``follower``: the member learns all values, but never votes.
-    - ``leaving``: the member is a voter that is being removed. It votes until the removal is in force.
+    - ``leaving``: the member is being removed. It votes in each group until that group does without it, so keep the node
+      and its data until it is no member any more.
     """
     address: str
     """The address for connections from other nodes, ``HOST:PORT``, if ``add``, ``replace`` or ``move`` has named it.
@@ -114,7 +121,7 @@ class Members:
 
     @property
     def leaving(self) -> tuple[int, ...]:
-        """The ids of the voters that are being removed."""
+        """The ids of the members that are being removed."""
         return self._of("leaving")
 
 
@@ -129,6 +136,16 @@ class Row:
     since: int = 0
     instead: int = 0
     address: str = ""
+
+    @property
+    def departing(self) -> bool:
+        """Whether the member has given up its vote here, and stays only for other groups in which it still votes."""
+        return self.role == FOLLOWER and self.instead == self.node
+
+    @property
+    def public_role(self) -> Role:
+        """The role that programs see."""
+        return "leaving" if self.departing else ROLES[self.role]
 
 
 NOBODY: Final = Row()
@@ -194,6 +211,11 @@ class Table:
         """The ids of the nodes that become voters as soon as they have caught up."""
         return frozenset(row.node for row in self.rows if row.node and row.role == LEARNER)
 
+    @property
+    def departing(self) -> frozenset[int]:
+        """The ids of the members that stay only for other groups; see :meth:`with_departing`."""
+        return frozenset(row.node for row in self.rows if row.departing)
+
     def pending(self, chosen: int) -> bool:
         """Returns whether the newest change is not in force yet. If so, the next change must wait.
 
@@ -206,10 +228,10 @@ class Table:
         found = [
             Member(
                 row.node,
-                ROLES[row.role],
+                row.public_role,
                 row.address,
                 f"{row.inc_hi:016x}{row.inc_lo:016x}" if row.inc_hi or row.inc_lo else "",
-                row.instead or None,
+                None if row.departing else row.instead or None,
             )
             for row in self.rows
             if row.node
@@ -244,6 +266,13 @@ class Table:
             rows.append(row)
         return dataclasses.replace(self, rows=tuple(rows))
 
+    def with_departing(self, row: Row) -> Table:
+        """Returns the table in which a member has no vote, but stays connected, because other groups still need it.
+
+        For the engine, the member is a follower. Its own id in ``instead`` marks that it is to be removed.
+        """
+        return self.put(dataclasses.replace(row, role=FOLLOWER, instead=row.node))
+
 
 def true_from(data: bytes) -> int:
     """Returns the lowest watermark for which the engine's membership is correct.
@@ -271,19 +300,25 @@ class ChangeKind(enum.IntEnum):
 
 @dataclass(frozen=True, slots=True)
 class MembershipChange:
-    """A requested change. ``other`` is the node that ``node_id`` replaces, or 0."""
+    """A requested change. ``other`` is the node that ``node_id`` replaces, or 0.
+
+    A removal does not wait for the groups with the names ``given_up``.
+    """
 
     kind: ChangeKind
     node_id: int
     other: int = 0
     address: str = ""
+    given_up: frozenset[str] = frozenset()
 
     @classmethod
-    def checked(cls, kind: ChangeKind, node_id: int, other: int, address: str) -> MembershipChange:
-        """Creates a change. Raises ConfigError if an id or the address is not valid."""
+    def checked(
+        cls, kind: ChangeKind, node_id: int, other: int, address: str, give_up: Iterable[str] = ()
+    ) -> MembershipChange:
+        """Creates a change. Raises ConfigError if an id, the address or the list of groups is not valid."""
         other = member_id(other) if kind is ChangeKind.REPLACE else 0
         located = kind in (ChangeKind.ADD, ChangeKind.ADD_FOLLOWER, ChangeKind.REPLACE, ChangeKind.MOVE)
-        return cls(kind, member_id(node_id), other, member_address(address) if located else "")
+        return cls(kind, member_id(node_id), other, member_address(address) if located else "", _group_names(give_up))
 
     def __str__(self) -> str:
         if self.kind is ChangeKind.REPLACE:
@@ -312,6 +347,17 @@ class MembershipChange:
         A removal is complete after the node has left the table. Until then, a removed voter has the role ``leaving``.
         """
         return not self.removes or table.find(self.node_id) is None
+
+
+def _group_names(give_up: Iterable[str]) -> frozenset[str]:
+    names = list(give_up) if isinstance(give_up, Iterable) else [give_up]
+    if isinstance(give_up, str) or not all(isinstance(name, str) and name and name.isprintable() for name in names):
+        raise ConfigError(f"give_up={give_up!r:.200}: give a list with the names of groups")
+    if len(names) > MOST_GIVEN_UP or any(len(name.encode()) > MAX_NAME for name in names):
+        raise ConfigError(
+            f"give_up= takes at most {MOST_GIVEN_UP} names of at most {MAX_NAME} bytes. Drop the other groups first"
+        )
+    return frozenset(names)
 
 
 def member_address(address: str) -> str:
@@ -364,12 +410,13 @@ def called(role: str) -> str:
     return role if role == "leaving" else f"a {role}"
 
 
-def _names(nodes: Collection[int]) -> str:
+def node_names(nodes: Collection[int]) -> str:
+    """Returns the words for some nodes in messages, such as "nodes 1, 2"."""
     return f"node {min(nodes)}" if len(nodes) == 1 else f"nodes {', '.join(map(str, sorted(nodes)))}"
 
 
 def _unknown(table: Table, node: int) -> MembershipRefused:
-    there = _names([row.node for row in table.rows if row.node])
+    there = node_names([row.node for row in table.rows if row.node])
     return MembershipRefused(f"node {node} is no member; there are {there}")
 
 
@@ -417,6 +464,11 @@ def _add(table: Table, change: MembershipChange, situation: ClusterView) -> Tabl
     if row is None:
         _room(table)
         return table.put(Row(change.node_id, FOLLOWER if follower else LEARNER, address=change.address))
+    if row.departing:
+        raise MembershipRefused(
+            f"node {row.node} is leaving, but still votes in other groups: keep its data directory, and use promote to "
+            "keep the node"
+        )
     _at_the_address(row, change.address, situation)
     if row.role == LEAVING:
         return table  # the request waits until the node has left the table; then the node can be added again
@@ -448,8 +500,8 @@ def _remove(table: Table, change: MembershipChange, situation: ClusterView) -> T
         missing = left - frozenset(situation.reached)
         if change.kind is not ChangeKind.REMOVE_FORCED and 2 * (len(left) - len(missing)) <= len(left):
             raise MembershipRefused(
-                f"without node {row.node}, a majority of {_names(left)} must be up, but the master has no connection "
-                f"to {_names(missing)}: nothing could be chosen any more. Start the missing nodes, or remove them "
+                f"without node {row.node}, a majority of {node_names(left)} must be up, but the master has no connection "
+                f"to {node_names(missing)}: nothing could be chosen any more. Start the missing nodes, or remove them "
                 f"first. Node {row.node} can be removed now only with force"
             )
     return table.without(row.node)
@@ -459,7 +511,7 @@ def _replace(table: Table, change: MembershipChange, situation: ClusterView) -> 
     new, old = table.find(change.node_id), table.find(change.other)
     if new is not None:
         _at_the_address(new, change.address, situation)
-        gone = old.role == LEAVING if old is not None else situation.seen
+        gone = old.public_role == "leaving" if old is not None else situation.seen
         if new.instead == change.other or (gone and new.role in (VOTER, LEARNER)):
             return None
         if gone and new.role == FOLLOWER:
@@ -471,7 +523,7 @@ def _replace(table: Table, change: MembershipChange, situation: ClusterView) -> 
         raise _unknown(table, change.other)
     if old.role != VOTER:
         raise MembershipRefused(
-            f"node {old.node} is {called(ROLES[old.role])}, no voter, so it has no vote to pass on: "
+            f"node {old.node} is {called(old.public_role)}, no voter, so it has no vote to pass on: "
             f"add node {change.node_id}, and remove node {old.node}"
         )
     if new is None:
@@ -479,6 +531,8 @@ def _replace(table: Table, change: MembershipChange, situation: ClusterView) -> 
         return table.put(Row(change.node_id, LEARNER, instead=old.node, address=change.address))
     if new.role == LEAVING:
         return table
+    if new.departing:
+        raise MembershipRefused(f"node {new.node} is leaving: use promote to keep it, and then remove node {old.node}")
     if new.role == VOTER:
         raise MembershipRefused(f"node {new.node} is a voter already: remove node {old.node}")
     if new.instead:
@@ -495,7 +549,7 @@ def _promote(table: Table, change: MembershipChange) -> Table | None:
             f"node {row.node} is being removed: after it has left, add it again with a new directory, and keep the old "
             "one until the node votes"
         )
-    return table.put(dataclasses.replace(row, role=LEARNER)) if row.role == FOLLOWER else None
+    return table.put(dataclasses.replace(row, role=LEARNER, instead=0)) if row.role == FOLLOWER else None
 
 
 def _move(table: Table, change: MembershipChange, situation: ClusterView) -> Table | None:

@@ -16,7 +16,7 @@ from __future__ import annotations
 import dataclasses
 import itertools
 import threading
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 from typing import Final, Protocol
 
@@ -88,11 +88,14 @@ class OtherGroups(Protocol):
     def any(self) -> bool:
         """Whether there are other groups, or may be soon."""
 
-    def held(self, node: int) -> list[str]:
-        """Returns the names of the groups in which a node votes, or may have got a vote."""
+    def waits_for(self, node: int) -> list[str]:
+        """Returns sentences that say what the changes of the members wait for. ``node`` is to leave; 0: none."""
 
-    def hold(self, node: int) -> bool:
-        """Whether a node votes in other groups. If so, asks these groups to do without it."""
+    def hold(self, node: int, given_up: Collection[str]) -> bool:
+        """Whether a node votes in other groups than those ``given_up``. If so, asks the groups to do without it."""
+
+    def overdue(self, node: int) -> bool:
+        """Whether the first group has waited long enough for the other groups to do without a node."""
 
     def leave(self, node: int, instead: int) -> bool:
         """Notes that ``instead`` takes the place of ``node`` in all groups. Returns whether this is chosen."""
@@ -214,8 +217,9 @@ class MembershipChanges:
                 elif master is not None:
                     left = (request.deadline - now) // 1_000_000
                     message = RequestChange(
-                        number, left, change.kind, seen, change.node_id, change.other, change.address
-                    )
+                        number, left, change.kind, seen, change.node_id, change.other, change.address,
+                        sorted(change.given_up),
+                    )  # fmt: skip
                     self._peers.send(master.node_id, message)
             await request.news.wait(min(ask_at, request.deadline))
 
@@ -248,13 +252,10 @@ class MembershipChanges:
     def _timeout_error(self, request: _OwnRequest) -> OutcomeUnknown:
         change, master = request.change, self._mastership.now
         where = "no master is known" if master is None else f"the master is node {master.node_id}"
-        if self._members.now.pending:
-            where += ", and a change is chosen but not in force yet"
-        if change.removes and (names := self._groups.held(change.node_id)):
-            where += f", and the node still votes in {len(names)} groups, such as {', '.join(map(repr, names[:10]))}"
+        reasons = "; ".join([where, *self._groups.waits_for(change.goes)])
         return OutcomeUnknown(
-            f"{change} was not finished within {request.timeout:g} s, but may still happen ({where}). Check that a "
-            "majority of the voters is up, and look at the members before you ask again"
+            f"{change} was not finished within {request.timeout:g} s, but may still happen: {reasons}. Look at the "
+            "members before you ask again"
         )
 
     # -- the work of the master
@@ -271,7 +272,9 @@ class MembershipChanges:
 
     def _on_request(self, node: int, request: RequestChange) -> None:
         try:
-            change = MembershipChange.checked(ChangeKind(request.kind), request.node, request.other, request.address)
+            change = MembershipChange.checked(
+                ChangeKind(request.kind), request.node, request.other, request.address, request.given_up
+            )
         except ValueError as error:  # ConfigError is a ValueError, too
             logger.warning(
                 "node %d asks for a change of the members that this node does not understand: %s", node, error
@@ -313,12 +316,13 @@ class MembershipChanges:
                 continue
             request.seen = request.seen or table.find(request.change.goes) is not None
             change = request.change
-            comes = change.kind is not ChangeKind.REMOVE and table.find(change.node_id) is None
+            row = table.find(change.node_id)
+            comes = not change.removes if row is None else row.departing and change.kind is ChangeKind.PROMOTE
             if comes and not self._groups.forgotten(change.node_id):
                 continue  # otherwise the groups would also let the new member go
             if change.kind is ChangeKind.REPLACE and change.other in table.voters and self._groups.any():
                 # The old node still votes in the other groups. So the new one is added, and the old one goes later.
-                if table.find(change.node_id) is not None:
+                if row is not None and not row.departing:
                     if self._groups.leave(change.other, change.node_id):
                         self._answer(node, ChangeDone(number, chosen, data))
                     continue
@@ -331,9 +335,13 @@ class MembershipChanges:
             if wanted is None:
                 if request.change.done(table):
                     self._answer(node, ChangeDone(number, chosen, data))
-            elif change.kind is ChangeKind.REMOVE and self._groups.hold(change.node_id):
                 continue
-            elif not busy:
+            if change.removes and self._groups.hold(change.node_id, change.given_up):  # rule 44
+                assert row is not None
+                if change.kind is ChangeKind.REMOVE_FORCED or row.departing or not self._groups.overdue(row.node):
+                    continue
+                wanted = table.with_departing(row)  # a group that cannot go on must hold up only itself
+            if not busy:
                 busy = True
                 self._order(wanted, change, now)
 

@@ -33,6 +33,7 @@ OF_NODE: Final = {
     "certificate_expiry_time_seconds": "End of the certificate in the option tls, in seconds since the epoch. 0: none.",
     "groups": "Groups on this node, with the first one, by `state`: failed, no_master, behind, checkpoint_failed or ok. "
     "Each group counts for the first state that applies.",
+    "groups_missing_voters": "Groups of the cluster that have fewer voters than they want.",
     "led_groups": "Groups whose master is this node.",
     "omitted_groups": "Groups that have no series of their own, because the node has too many.",
     "max_lag_instances": "The largest lag of any group on this node.",
@@ -45,6 +46,7 @@ OF_GROUP: Final = {
     "ballot_round": "Round of the ballot of the master.",
     "mastership": "Version of the mastership. It rises each time a master takes over.",
     "votes": "1 if this node has a vote.",
+    "missing_voters": "Voters that the group wants, but does not have.",
     "chosen_instances": "Instances that this node knows to be chosen.",
     "applied_instances": "Instances that this node has applied.",
     "lag_instances": "Instances that any node has reported as chosen, and that this node has not applied.",

@@ -74,7 +74,7 @@ class Collector:
             if snapshot is not None:
                 samples.add(start_time_seconds=self._begun)
                 _add_node(samples, snapshot, meter)
-                _add_groups(samples, snapshot.groups, self._max_groups)
+                _add_groups(samples, snapshot.groups, snapshot.missing_voters, self._max_groups)
         yield from (family for family in families.values() if family.samples)
 
 
@@ -130,17 +130,19 @@ def _add_node(samples: _Samples, snapshot: NodeSnapshot, meter: Meter) -> None:
         samples.histogram(f"{name}_duration_seconds", histogram)
 
 
-def _add_groups(samples: _Samples, groups: dict[int, GroupSnapshot], most: int) -> None:
+def _add_groups(samples: _Samples, groups: dict[int, GroupSnapshot], missing: dict[int, int], most: int) -> None:
     """Adds figures over all groups, and the series of a few. Series for thousands of groups would overload Prometheus."""
     states: dict[str, list[int]] = {state: [] for state in _STATES}
     for id_, group in groups.items():
         states[_state(group)].append(id_)
     oldest = set(sorted(groups)[: 1 + most])
     troubled = [id_ for state in _STATES if state != "ok" for id_ in states[state] if id_ not in oldest]
+    troubled += [id_ for id_ in states["ok"] if id_ in missing and id_ not in oldest]
     shown = sorted([*oldest, *troubled[:most]])
     samples.add(
         pending_proposals=sum(group.pending for group in groups.values()),
         pending_bytes=sum(group.pending_bytes for group in groups.values()),
+        groups_missing_voters=len(missing),
         led_groups=sum(group.leads for group in groups.values()),
         omitted_groups=len(groups) - len(shown),
         max_lag_instances=max(group.lag for group in groups.values()),
@@ -148,7 +150,7 @@ def _add_groups(samples: _Samples, groups: dict[int, GroupSnapshot], most: int) 
     for state, ids in states.items():
         samples.where(state=state).add(groups=len(ids))
     for id_ in shown:
-        _add_group(samples.where(group=groups[id_].name), groups[id_])
+        _add_group(samples.where(group=groups[id_].name), groups[id_], missing.get(id_, 0))
 
 
 def _state(group: GroupSnapshot) -> str:
@@ -161,7 +163,7 @@ def _state(group: GroupSnapshot) -> str:
     return "checkpoint_failed" if group.checkpoint_failed else "ok"
 
 
-def _add_group(samples: _Samples, group: GroupSnapshot) -> None:
+def _add_group(samples: _Samples, group: GroupSnapshot, missing_voters: int) -> None:
     try:
         status = group.engine_status()
     except NodeClosed:
@@ -173,6 +175,7 @@ def _add_group(samples: _Samples, group: GroupSnapshot) -> None:
         ballot_round=status.master_round,
         mastership=status.mastership[1],
         votes=status.votes,
+        missing_voters=missing_voters,
         chosen_instances=status.chosen,
         applied_instances=group.applied,
         lag_instances=group.lag,

@@ -9,19 +9,24 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from typing import Final
 
-from paxos.errors import ConfigError, GroupRefused, NotAvailable, OutcomeUnknown, PaxosError
+from paxos.config import member_id
+from paxos.errors import ConfigError, GroupRefused, NotAvailable, OutcomeUnknown, PaxosError, UnknownGroup
 from paxos.group.group import Group
 from paxos.group.state import State
+from paxos.members.group_members import staying_voters
 from paxos.members.members_copy import keep_copy
 from paxos.members.membership_changes import MembershipChanges
 from paxos.members.own_place import OwnPlace
+from paxos.members.waiting import group_waits_for
 from paxos.node.drops import Drops
 from paxos.node.groups import Groups
 from paxos.node.member_steps import MemberSteps
+from paxos.node.missing_voters import MissingVoters
 from paxos.node.versions import Versions
+from paxos.status import GroupInfo
 from paxos.system.epochs import epoch_at
 from paxos.system.group_table import GroupAnswer, GroupRow, checked_name
-from paxos.system.records import CreateGroup, KnownKinds
+from paxos.system.records import EMPTY, CreateGroup, KnownKinds, SetVoters
 from paxos.tasks.completion import Completion, nanoseconds
 from paxos.tasks.runner import Task, Tasks
 
@@ -57,7 +62,8 @@ class Cluster:
         self._tasks = tasks
         self.kinds = kinds
         self._wall = wall
-        self.steps = MemberSteps(first, groups.table, groups.running)
+        self.steps = MemberSteps(first, groups.table, groups.running, groups.infos)
+        self.missing_voters = MissingVoters(first, groups.table)
         self.place = place = OwnPlace(
             first.engine, first.alarms, first.members, first.mastership, first.state.set_outside
         )
@@ -104,7 +110,10 @@ class Cluster:
         self.steps.find_members()
         self._groups.free_moved()
         self._drops.follow_table()  # a group may have started since the last events of the first group
-        if self._table.rows or self._table.leaving:
+        self.versions.admit_learner()
+        if not self.versions.starting:  # until then, the table is out of date
+            self.missing_voters.check()
+        if self._table.rows or self._table.leaving or self._first.members.now.leaving:
             for node in self.steps.follow_cluster(active):
                 self.changes.remove_as_master(node)
 
@@ -145,6 +154,42 @@ class Cluster:
         deadline = self._tasks.now() + nanoseconds(timeout)
         self._tasks.start(self._drop(name, force, deadline), completion)
 
+    def set_voters(self, completion: Completion, name: str, voters: Iterable[int] | None, timeout: float) -> None:
+        """Gives a group other voters. None: all voters of the cluster. ``completion`` gets the group after it has them."""
+        checked_name("group", name)
+        deadline = self._tasks.now() + nanoseconds(timeout)
+        wanted = None if voters is None else [member_id(node) for node in voters]
+        self._tasks.start(self._set_voters(name, wanted, deadline), completion)
+
+    async def _set_voters(self, name: str, voters: list[int] | None, deadline: int) -> GroupInfo:
+        first = self._first
+        with _about_group(name):
+            await first.proposals.commit(EMPTY, deadline)  # afterwards this node knows the newest members and groups
+            if (row := self._table.find(name)) is None:
+                raise UnknownGroup(f"there is no group {name!r}")
+            staying = staying_voters(first.members.present(), dict.fromkeys(self._table.leaving.copy(), 0))
+            if voters is not None and not 0 < len(staying.intersection(voters)) == len(voters):
+                raise ConfigError(
+                    f"group {name!r}: voters={voters!r} must name different voters of the cluster that are not leaving; "
+                    f"there are {sorted(staying)}"
+                )
+            answer = await self._commit(SetVoters(row.id, voters).encode(), deadline)
+            if answer.group is None:
+                raise GroupRefused(f"group {name!r}: {answer.refusal}")
+            (info,) = self._groups.describe([asked := answer.group])
+            async for _ in self._tasks.attempts(deadline, first=0.02):
+                if (now := self._table.rows.get(row.id)) is None:
+                    raise GroupRefused(f"group {name!r}: it has been dropped")
+                if (now.everywhere, now.hosts) != (asked.everywhere, asked.hosts):
+                    raise GroupRefused(f"group {name!r}: it was given other voters meanwhile. Look at the groups")
+                (info,) = self._groups.describe([now])
+                if not info.joining and not info.leaving:
+                    return info
+            reached = {first.node_id, *(node for node, up in first.engine.node.peers().items() if up)}
+            raise OutcomeUnknown(
+                f"it still has the voters {list(info.voters)}, and the change goes on: {group_waits_for(info, reached)}"
+            )
+
     async def _create(self, name: str, kind: str, voters: tuple[int, ...] | None, deadline: int) -> GroupRow | None:
         first, table = self._first, self._table
         repeat_until = deadline - min(LAST_ATTEMPT, (deadline - self._tasks.now()) // 2)
@@ -156,16 +201,18 @@ class Cluster:
                     continue
                 seen = first.applied
                 early = table.newest == 0 and first.mastership.master_id not in table.kinds
-                members = self._first_voters(name, voters)
-                if leaving := self._leaving(members):
-                    # This change began before there were groups, so the new group would not follow it.
+                asked = self._first_voters(name, voters)
+                leaving = self._leaving(asked, kind)
+                members = [member for member in asked if member[0] not in leaving]
+                removed = {*first.members.present().leaving, *(n for n, new in table.leaving.items() if not new)}
+                if not members or removed.intersection(voters or ()):
                     obstacle = GroupRefused(f"group {name!r}: the nodes {leaving} are leaving the cluster")
                 elif early:
                     # Until the master has reported its kinds, it may begin such a change at any moment.
                     obstacle = NotAvailable("no master has answered in time")
                 else:
                     record = CreateGroup(
-                        name, kind, members, voters is None, seen, epoch=epoch_at(self._wall())
+                        name, kind, members, voters is None, seen, len(asked), epoch=epoch_at(self._wall())
                     ).encode()
                     answer = await self._commit(record, deadline)
                     if not answer.refusal:
@@ -202,11 +249,17 @@ class Cluster:
             )
         return found
 
-    def _leaving(self, members: Iterable[tuple[int, str]]) -> list[int]:
-        """Returns those of the members that are being removed, or whose place in the cluster another node is taking."""
-        present = self._first.members.present()
-        leaving = {*present.leaving, *(member.replaces for member in present.members)}
-        return [node for node, _ in members if node in leaving]
+    def _leaving(self, members: Iterable[tuple[int, str]], kind: str) -> list[int]:
+        """Returns those of the members that a new group must do without, because they leave the cluster.
+
+        A node that waits for its successor is a voter as any other, unless it has died before it could report the kind.
+        """
+        present, leaving = self._first.members.present(), self._table.leaving.copy()
+        gone = {*present.leaving, *(member.replaces for member in present.members)}
+        gone |= {
+            node for node, instead in leaving.items() if not instead or kind not in self._table.kinds.get(node, ())
+        }
+        return [node for node, _ in members if node in gone]
 
 
 @contextmanager

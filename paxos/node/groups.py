@@ -19,6 +19,7 @@ from paxos.group.applier import Applier
 from paxos.group.group import Group
 from paxos.group.state import dropped
 from paxos.logs import logger
+from paxos.members.group_members import staying_voters, wanted_everywhere
 from paxos.node.dropped_files import DroppedFiles
 from paxos.node.versions import Versions
 from paxos.status import GroupInfo
@@ -318,27 +319,24 @@ class Groups:
 
     def infos(self) -> list[GroupInfo]:
         """Describes all groups of the table, ordered by id."""
-        staying = set(self.first.members.now.voters).difference(self.table.leaving.copy())
-        return [self._info(row, staying) for _, row in sorted(self.table.rows.copy().items())]
+        return self.describe(row for _, row in sorted(self.table.rows.copy().items()))
 
-    def _info(self, row: GroupRow, staying: Iterable[int]) -> GroupInfo:
+    def describe(self, rows: Iterable[GroupRow]) -> list[GroupInfo]:
+        """Describes the groups with these rows."""
+        members, leaving = self.first.members.now, self.table.leaving.copy()
+        staying, everywhere = staying_voters(members, leaving).difference(leaving), wanted_everywhere(members, leaving)
+        return [self._info(row, staying, everywhere if row.everywhere else row.wanted) for row in rows]
+
+    def _info(self, row: GroupRow, staying: Iterable[int], count: int) -> GroupInfo:
         master = instance = size = None
         if (group := self.running.get(row.id)) is not None:
             master, instance, size = group.mastership.now, group.applied + 1, group.checkpoints.size
         wanted = {node for node in staying if row.everywhere or node in row.hosts}
         joining = tuple(sorted(wanted.difference(row.voters)))
         leaving = tuple(sorted({*row.voters, *self.table.joining.get(row.id, ())} - wanted))
+        dropping = row.id in self.table.dropping
         return GroupInfo(
-            row.name,
-            row.kind,
-            row.id,
-            row.voters,
-            master,
-            instance,
-            size,
-            joining,
-            leaving,
-            row.id in self.table.dropping,
+            row.name, row.kind, row.id, row.voters, master, instance, size, joining, leaving, dropping, count
         )
 
 

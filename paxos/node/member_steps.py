@@ -4,13 +4,22 @@ from __future__ import annotations
 
 import contextlib
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Callable, Collection, Mapping
 from typing import Final
 
 from paxos.errors import PaxosError
 from paxos.group.group import Group
-from paxos.members.group_members import dispensable, followers, next_members, wanted_hosts, wanted_voters
-from paxos.members.membership import VOTER, Table
+from paxos.members.group_members import (
+    dispensable,
+    followers,
+    next_members,
+    staying_voters,
+    wanted_hosts,
+    wanted_voters,
+)
+from paxos.members.membership import LEAVING, VOTER, Table, node_names
+from paxos.members.waiting import waits_for
+from paxos.status import GroupInfo
 from paxos.system.group_table import GroupRow, GroupTable
 from paxos.system.records import NodeJoining, NodeLeaving, ReportVoters, SetHosts
 from paxos.tasks.completion import NOBODY
@@ -23,15 +32,22 @@ ASK_AGAIN: Final = 2
 MOST: Final = 50
 #: The largest number of groups whose members a node checks in one second.
 MOST_CHECKED: Final = 500
+#: The groups have this many ns to do without a node that leaves. Then the first group does not wait for them any more.
+PATIENCE: Final = 5 * 10**9
+#: A group that needs a voter takes another node if its new host has been down for this many ns.
+HOST_DOWN: Final = 10 * 10**9
 
 
 class MemberSteps:
     """Changes the members of the ``running`` groups that this node leads, and tells the ``table`` about them.
 
-    Use it on the applying thread, while the ``first`` group is not applying.
+    Use it on the applying thread, while the ``first`` group is not applying. ``infos`` describes all groups.
     """
 
-    def __init__(self, first: Group, table: GroupTable, running: Mapping[int, Group]) -> None:
+    def __init__(
+        self, first: Group, table: GroupTable, running: Mapping[int, Group], infos: Callable[[], list[GroupInfo]]
+    ) -> None:
+        self._infos = infos
         self._first = first
         self._table = table
         self._running = running
@@ -40,6 +56,8 @@ class MemberSteps:
         self._asked: dict[tuple[bytes, ...], int] = {}  # the time at which records were last proposed
         self._questions = 0  # counts the questions for the members of groups
         self._expected = False  # whether the program has asked this node for a group
+        self._down_since: dict[int, int] = {}  # the members without a connection, and since when
+        self._leaves_since: dict[int, int] = {}  # on the master: the node whose turn it is to leave, and since when
 
     def expect_groups(self) -> None:
         """Notes that the program asks for a group. May be called on any thread."""
@@ -69,7 +87,10 @@ class MemberSteps:
         self._unfit |= active if state == self._fitted else dict.fromkeys(self._running)
         self._unfit |= dict.fromkeys(self._table.joining)
         self._fitted = state
-        changes, down = 0, self._down()
+        changes, down, now = 0, self._down(), self._first.engine.now()
+        self._down_since = {node: self._down_since.get(node, now) for node in down}
+        leaving = dict.fromkeys(cluster.departing, 0) | self._table.leaving
+        staying = staying_voters(cluster.members(0), leaving)
         rows, groups = self._table.rows, self._running
         # When this node becomes the master of another group, an event will say so. While a group applies, events wait.
         there = [id_ for id_ in self._unfit if id_ in rows and id_ in groups]
@@ -81,12 +102,12 @@ class MemberSteps:
             del self._unfit[id_]
             self._unfit[id_] = None  # the others come first the next time
             members, chosen = group.members.read()
-            wanted = self._wanted(row, members, cluster)
+            wanted = wanted_voters(members, cluster, leaving) if row.everywhere else self._hosts(row, members, staying)
             if wanted is None:
                 changes += 1
                 continue
-            spare = dispensable(members.voters, self._table.leaving, down) if members.learners <= down else 0
-            after = next_members(members, cluster, wanted, followers(cluster) if row.everywhere else (), spare)
+            spare = dispensable(members.voters, leaving, down) if members.learners <= down else 0
+            after = next_members(members, cluster, wanted, followers(cluster) if row.everywhere else None, spare, down)
             if members.pending(chosen):
                 continue
             joining = self._table.joining.get(id_, {})
@@ -105,8 +126,7 @@ class MemberSteps:
                 )
             elif members.voters == wanted:
                 del self._unfit[id_]
-        leaving = list(self._table.leaving.items()) if self._first.leads() else []
-        return [node for node, instead in leaving if self._let_go(cluster, node, instead)]
+        return self._removable(cluster, now)
 
     def _down(self) -> set[int]:
         """Returns the members to which this node has no connection."""
@@ -120,31 +140,58 @@ class MemberSteps:
                 return False
         return True
 
-    def _wanted(self, row: GroupRow, members: Table, cluster: Table) -> frozenset[int] | None:
-        """Returns the voters that a group should have. None: first, the table must name a new host."""
-        if row.everywhere:
-            return wanted_voters(members, cluster, self._table.leaving)
-        if cluster.voters - self._table.leaving.keys() >= (hosts := frozenset(row.hosts)):
+    def _hosts(self, row: GroupRow, members: Table, staying: frozenset[int]) -> frozenset[int] | None:
+        """Returns the voters that a group on some nodes should have. None: first, the table must name other hosts."""
+        hosts = keep = frozenset(row.hosts)
+        if len(members.voters & staying) < row.wanted:
+            now = self._first.engine.now()
+            dead = {node for node, since in self._down_since.items() if now - since >= HOST_DOWN} - members.voters
+            if staying - hosts - self._down_since.keys():
+                keep -= dead
+        if keep == hosts <= staying and len(hosts) >= min(row.wanted, len(staying)):
             return hosts
         load = Counter(node for each in self._table.rows.values() for node in each.hosts)
-        wanted = wanted_hosts(cluster, self._table.leaving, row.hosts, load, self._down())
+        unable = {node for node in staying if row.kind not in self._table.kinds.get(node, (row.kind,))}
+        successors = [self._table.leaving.get(node, 0) for node in hosts]
+        wanted = wanted_hosts(staying, keep, row.wanted, load, unable | self._down_since.keys(), successors)
         if wanted == hosts:
             return hosts
-        self.propose_once(
-            SetHosts(row.id, sorted(wanted)).encode()
-        )  # the new host makes the group before it becomes a member
+        # The new host makes the group before it becomes a member.
+        self.propose_once(SetHosts(row.id, sorted(wanted), row.placement).encode())
         return None
 
+    def _removable(self, cluster: Table, now: int) -> list[int]:
+        """Does the next step for the nodes that leave. Returns the node that this node, as the master, must now remove."""
+        leaving = self._table.leaving if self._first.leads() else {}
+        ready = [node for node, instead in leaving.items() if not instead or instead in cluster.voters]
+        self._leaves_since = {node: self._leaves_since.get(node, now) for node in ready}
+        if leaving or not self._first.leads():
+            return [node for node, instead in leaving.items() if self._let_go(cluster, node, instead)]
+        return [node for node in sorted(cluster.departing) if not self.held(node)][:1]
+
     def _let_go(self, cluster: Table, node: int, instead: int) -> bool:
-        """Does the next step for a node that leaves. Returns whether the node may go, because no other group needs it."""
-        successor = cluster.find(instead)
-        if cluster.find(node) is None or (instead and successor is None):  # it has left, or it stays
+        """Does the next step for the node whose turn it is to leave. Returns whether the first group must do without it."""
+        row, successor, down = cluster.find(node), cluster.find(instead), self._down_since
+        if row is None or (instead and successor is None):  # it has left, or it stays
             self.propose_once(NodeLeaving(node, None).encode())
-        elif instead and not self.held(node) and successor is not None and successor.role == VOTER:
-            self.propose_once(NodeLeaving(node, 0).encode())  # from now on the other groups are not asked again
+        elif instead:
+            waits = self.held(node) and not (self.overdue(node) and (node in down or instead not in down))
+            if successor is not None and successor.role == VOTER and not waits:
+                self.propose_once(NodeLeaving(node, 0).encode())  # from now on no group adds the node
+        elif not self.overdue(node):
+            return not self.held(node)
+        elif row.departing or (
+            row.role == VOTER and 2 * len((left := cluster.voters - {node}) - down.keys()) <= len(left)
+        ):
+            # The removal cannot go on now, so another node may leave. A departing node stays marked, and a voter stays.
+            self.propose_once(NodeLeaving(node, None).encode())
         else:
-            return not instead and not self.held(node)
+            return row.role != LEAVING
         return False
+
+    def overdue(self, node: int) -> bool:
+        """Whether the first group has waited long enough for the other groups to do without a node."""
+        return node in self._leaves_since and self._first.engine.now() - self._leaves_since[node] >= PATIENCE
 
     def propose_once(self, *records: bytes) -> None:
         """Proposes records in this order, but not again within some seconds."""
@@ -163,23 +210,34 @@ class MemberSteps:
         """
         return self._expected or not self._table.unused
 
-    def held(self, node: int) -> list[str]:
-        """Returns the names of the groups in which a node votes, or may have got a vote."""
+    def held(self, node: int, given_up: Collection[str] = ()) -> list[str]:
+        """Returns the names of the groups in which a node votes, or may have got a vote, except those ``given_up``."""
         rows, joining = self._table.rows.copy(), self._table.joining
-        return [row.name for row in rows.values() if node in row.voters or node in joining.get(row.id, ())]
+        names = (row.name for row in rows.values() if node in row.voters or node in joining.get(row.id, ()))
+        return [name for name in names if name not in given_up]
 
-    def hold(self, node: int) -> bool:
+    def waits_for(self, node: int) -> list[str]:
+        """Returns sentences that say what the changes of the members wait for. ``node`` is to leave; 0: none."""
+        reached = {self._first.node_id, *(peer for peer, up in self._first.engine.node.peers().items() if up)}
+        found = waits_for(self._first.members.now, self._infos(), reached)
+        if node and (others := self._table.leaving.copy().keys() - {node}):
+            found.insert(0, f"nodes leave one at a time, and {node_names(others)} leaves first")
+        return found
+
+    def hold(self, node: int, given_up: Collection[str]) -> bool:
         """Whether a node votes in other groups, or may get a vote there. If so, asks the groups to do without it."""
         if not self.any():
             return False
+        if node in self._first.members.present().leaving and self.held(node, given_up):
+            return True  # the groups know that the node leaves, so it need not keep other nodes from leaving
         if node in self._table.leaving.values() and node not in self._first.members.present().voters:
             # Nodes leave one at a time, but this node is to replace the one that is leaving. Each would wait for the other.
-            return bool(self.held(node))
+            return bool(self.held(node, given_up))
         if other := self._waiting_for(node):
             # The records go together, so that a request to remove the other node cannot take the turn between them.
             self.propose_once(NodeLeaving(other, None).encode(), NodeLeaving(node, 0).encode())
             return True
-        return not self.leave(node, 0) or bool(self.held(node))
+        return not self.leave(node, 0) or bool(self.held(node, given_up))
 
     def _waiting_for(self, node: int) -> int:
         """Returns the leaving node that a group keeps until ``node`` votes there, or 0."""

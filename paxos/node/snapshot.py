@@ -59,6 +59,8 @@ class NodeSnapshot:
     groups_starting: bool
     #: By id. The first group has id 0.
     groups: dict[int, GroupSnapshot]
+    #: The number of voters that groups miss, by id. It has only such groups, also those on other nodes.
+    missing_voters: dict[int, int]
 
 
 def take_snapshot(runtime: NodeRuntime, *, named: bool = True) -> NodeSnapshot | None:
@@ -76,4 +78,7 @@ def take_snapshot(runtime: NodeRuntime, *, named: bool = True) -> NodeSnapshot |
         has_kinds=bool(runtime.cluster.kinds),
         groups_starting=starting,
         groups={0: first} | others,
+        missing_voters={
+            id_: wanted - present for id_, (present, wanted) in runtime.cluster.missing_voters.groups.items()
+        },
     )

@@ -78,7 +78,7 @@ class Versions:
         self.stamps = Stamps(first, running, tasks, self, wall)
         first.peers.on(AskReport, self._receive)
         first.peers.on(Report, self._receive)
-        first.members.watch(lambda members: self._admit())
+        first.members.watch(lambda members: self.admit_learner())
 
     # -- any thread
 
@@ -176,7 +176,7 @@ class Versions:
             return
         self._seen = seen
         self.stamps.update_all()  # first: a row promises that this node stamps its batches
-        self._admit()
+        self.admit_learner()
         if (self._reporting is None or self._reporting.done()) and self._must_report():
             self._reporting = self._tasks.start(self._report())
 
@@ -199,8 +199,11 @@ class Versions:
                 self._first.proposals.submit_record(NOBODY, row.encode(), AGAIN)
             await self._tasks.sleep(AGAIN)
 
-    def _admit(self) -> None:
-        """Lets a learner become a voter only if it knows the versions in force."""
+    def admit_learner(self) -> None:
+        """Lets a learner become a voter only if it knows the versions in force. Call this every second.
+
+        The engine takes one id. So the learners take turns, and a dead or slow learner holds up no other one.
+        """
         agreed, admitted = self._first.agreed, 0
         if agreed.in_force > 1 or agreed.kinds:
             learners = [(m.node_id, m.incarnation) for m in self._first.members.now.members if m.role == "learner"]
@@ -210,7 +213,8 @@ class Versions:
                 for node, (low, high) in agreed.spans(kind, learners).items()
                 if not low <= agreed.version_of(kind) <= high
             }
-            admitted = next((node for node, _ in learners if node not in unable), NO_NODE)
+            able = [node for node, _ in learners if node not in unable]
+            admitted = next((node for node in able if node > self._admitted), min(able, default=NO_NODE))
         if admitted != self._admitted and self.formed:
             self._admitted = admitted
             self._engine.promote_only(admitted)

@@ -315,11 +315,19 @@ def renewed_groups(
         add(DropGroup(row.name))
     for row in old:
         if (kept := origin.groups.get(row.id)) is not None:
-            hosts = cluster.voters if row.everywhere else wanted_hosts(cluster, (), row.hosts, load)
+            hosts = cluster.voters if row.everywhere else wanted_hosts(cluster.voters, row.hosts, row.wanted, load)
             load.update(hosts)
             members = [(node, incarnation_text(*incarnations[node])) for node in sorted(hosts)]
             new = add(
-                CreateGroup(row.name, row.kind, members, row.everywhere, epoch=epoch, first_epoch=row.first_epoch)
+                CreateGroup(
+                    row.name,
+                    row.kind,
+                    members,
+                    row.everywhere,
+                    wanted=row.wanted,
+                    epoch=epoch,
+                    first_epoch=row.first_epoch,
+                )
             )
             assert new is not None
             groups.append((new, kept))

@@ -9,10 +9,11 @@ The command line ``paxos`` sends these commands, and so can any Redis client::
     PAXOS.UPGRADE [GROUP name]
     PAXOS.MEMBERS
     PAXOS.MEMBER ADD id HOST:PORT [FOLLOWER] [TIMEOUT seconds]
-    PAXOS.MEMBER REMOVE id [FORCE] [TIMEOUT seconds]
+    PAXOS.MEMBER REMOVE id [FORCE] [GIVEUP name]... [TIMEOUT seconds]
     PAXOS.MEMBER REPLACE old new HOST:PORT [TIMEOUT seconds]
     PAXOS.MEMBER PROMOTE id [TIMEOUT seconds]
     PAXOS.MEMBER MOVE id HOST:PORT [TIMEOUT seconds]
+    PAXOS.MEMBER VOTERS name id,id,...|ALL [TIMEOUT seconds]
 
 The name of the first group is empty. Each command uses only the public methods of a node, and replies when these methods
 have returned.
@@ -25,11 +26,13 @@ import concurrent.futures
 import contextlib
 import inspect
 import io
+import itertools
 import threading
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from typing import Any, Final, NamedTuple, Protocol, TypeAlias
 
+from paxos.config import MAX_MEMBERS
 from paxos.errors import (
     CheckpointFailed,
     ConfigError,
@@ -43,6 +46,7 @@ from paxos.errors import (
     listed,
 )
 from paxos.members.membership import Members
+from paxos.members.waiting import waits_for
 from paxos.remote.backups import BackupSender
 from paxos.status import GroupInfo, NodeStatus
 
@@ -74,6 +78,7 @@ class PublicNode(PublicGroup, Protocol):
     def group(self, name: str) -> PublicGroup: ...
     def groups(self) -> list[GroupInfo]: ...
     def members(self) -> Members: ...
+    def set_voters(self, name: str, voters: Sequence[int] | None, *, timeout: float) -> object: ...
     def read_many(self, queries: Sequence[Any], *, timeout: float) -> object: ...
     def upgrade(self, *, kind: str | None, timeout: float) -> object: ...
     def open_backup(self, *, partial: bool) -> io.RawIOBase: ...
@@ -144,6 +149,10 @@ def _id(word: bytes) -> int:
     if not _is_number(word):
         raise ConfigError(f"'{_text(word)}' is not a node id: node ids are numbers from 1 on")
     return int(word)
+
+
+def _voters(word: bytes) -> list[int] | None:
+    return None if word.upper() == b"ALL" else [_id(each) for each in word.split(b",", MAX_MEMBERS)]
 
 
 def _seconds(word: bytes) -> float:
@@ -351,18 +360,19 @@ def _version(status: NodeStatus, kind: str) -> int:
 
 # ---- PAXOS.MEMBERS and PAXOS.MEMBER ----
 
-#: The methods of a node that change the members: the parsers of their arguments, and the name of their flag.
+#: The subcommands that change the members: the parsers of their arguments, and the name of their flag.
 _CHANGES: Final[dict[str, tuple[list[Callable[[bytes], object]], str]]] = {
     "add": ([_id, _text], "follower"),
     "remove": ([_id], "force"),
     "replace": ([_id, _id, _text], ""),
     "promote": ([_id], ""),
     "move": ([_id, _text], ""),
+    "voters": ([_text, _voters], ""),
 }
 
 
 async def _members(operator: Operator, words: Words) -> dict[str, object]:
-    return _members_reply(operator.node.members(), operator.node.groups())
+    return _members_reply(operator.node, operator.node.members())
 
 
 async def _change_members(operator: Operator, words: Words) -> dict[str, object]:
@@ -375,16 +385,24 @@ async def _change_members(operator: Operator, words: Words) -> dict[str, object]
     if flag and rest and rest[0].lower() == flag.encode():
         options[flag] = True
         rest = rest[1:]
+    if method == "remove":
+        pairs = itertools.takewhile(lambda pair: pair[0].upper() == b"GIVEUP", zip(rest[::2], rest[1::2], strict=False))
+        if names := [_text(name) for _, name in pairs]:
+            options["give_up"], rest = names, rest[2 * len(names) :]
     if len(rest) == 2 and rest[0].upper() == b"TIMEOUT":
         options["timeout"] = _seconds(rest[1])
     elif rest or len(given) < len(parsers):
         raise _wrong_arguments(f"paxos.member|{method}")
     arguments = [parse(word) for parse, word in zip(parsers, given, strict=True)]
-    members = await _call(getattr(operator.node, method), *arguments, **options)
-    return _members_reply(members, operator.node.groups())
+    node = operator.node
+    if method == "voters":
+        await _call(node.set_voters, *arguments, **options)
+        return _members_reply(node, node.members())
+    return _members_reply(node, await _call(getattr(node, method), *arguments, **options))
 
 
-def _members_reply(members: Members, groups: Sequence[GroupInfo]) -> dict[str, object]:
+def _members_reply(node: PublicNode, members: Members) -> dict[str, object]:
+    groups, status = node.groups(), node.status()
     rows = [
         {name: getattr(member, name) for name in ("node_id", "role", "address", "incarnation", "replaces")}
         for member in members.members
@@ -392,6 +410,8 @@ def _members_reply(members: Members, groups: Sequence[GroupInfo]) -> dict[str, o
     reply: dict[str, object] = {"version": members.version, "pending": int(members.pending), "members": rows}
     if groups:
         reply["groups"] = [_group_reply(group) for group in groups]
+    if waiting := waits_for(members, groups, {status.node_id, *(peer for peer, up in status.peers.items() if up)}):
+        reply["waiting"] = waiting
     return reply
 
 
@@ -403,6 +423,7 @@ def _group_reply(group: GroupInfo) -> dict[str, object]:
         "here": int(group.instance is not None),
         "master": None if group.master is None else group.master.node_id,
         "voters": group.voters,
+        "wanted": group.wanted,
         "joining": group.joining,
         "leaving": group.leaving,
     }

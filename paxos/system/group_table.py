@@ -20,15 +20,22 @@ import msgspec
 from paxos.errors import ConfigError
 from paxos.log._files import Files
 from paxos.machine.statemachine import SnapshotReader, SnapshotWriter
-from paxos.members.membership import VOTER, Row, Table
+from paxos.members.membership import MAX_NAME, VOTER, Row, Table
 from paxos.system import records as r
 
-__all__ = ["GroupAnswer", "GroupRow", "GroupTable", "TableListener", "checked_name", "files_of_group", "group_of_file"]
+__all__ = [
+    "MAX_NAME",
+    "GroupAnswer",
+    "GroupRow",
+    "GroupTable",
+    "TableListener",
+    "checked_name",
+    "files_of_group",
+    "group_of_file",
+]
 
 #: The version of the snapshot.
 VERSION: Final = 2
-#: The longest name of a group or kind, in bytes of UTF-8.
-MAX_NAME: Final = 128
 #: The largest number of groups of a cluster.
 MAX_GROUPS: Final = 65_536
 
@@ -45,7 +52,7 @@ class GroupRow:
     members: tuple[tuple[int, str], ...]
     """The first voters of the group: node id and incarnation (32 hexadecimal digits), ordered by id."""
     everywhere: bool
-    """Whether the group follows the voters of the cluster. If not, it keeps the number of its voters."""
+    """Whether the group follows the voters of the cluster. If not, it works towards ``wanted`` voters."""
     hosts: tuple[int, ...]
     """The nodes that hold the group, if it is not on all of them."""
     voters: tuple[int, ...]
@@ -54,6 +61,10 @@ class GroupRow:
     """The present epoch of the group (rule 43)."""
     first_epoch: int = 0
     """The epoch at instance 0. After a restore or a recovery, a record in the log of the group raises it to ``epoch``."""
+    wanted: int = 0
+    """The number of voters that the group wants, if it is not on all nodes. It has fewer hosts while nodes are missing."""
+    placement: int = 0
+    """Counts the changes of the hosts, so that a late proposal of a master cannot undo the choice of an operator."""
 
     def awaits(self, node: int) -> bool:
         """Whether this voter of the cluster should vote in the group, but is not among its reported voters."""
@@ -143,6 +154,8 @@ class GroupTable:
         self.joining: dict[int, dict[int, int]] = {}
         #: The ids of the groups that are being dropped, as an ordered set.
         self.dropping: dict[int, None] = {}
+        #: Rises with each record and each restore in this process. While it is the same, the table is the same.
+        self.revision = 0
         self._dropped_epoch = 0  # the highest epoch of all dropped groups
         self._left = -1  # the last instance at which a node has left
 
@@ -173,6 +186,7 @@ class GroupTable:
 
     def change(self, instance: int, record: r.TableRecord, begin_kind: BeginKind | None = None) -> GroupAnswer:
         """Applies a record. Calls ``begin_kind`` before a kind without groups gets one."""
+        self.revision += 1
         match record:
             case r.CreateGroup():
                 return self._create(instance, record, begin_kind)
@@ -186,7 +200,9 @@ class GroupTable:
             case r.NodeLeaving():
                 return self._note_leaving(instance, record.node, record.instead)
             case r.SetHosts():
-                return self._set_hosts(record.group, record.hosts)
+                return self._set_hosts(record.group, record.hosts, record.placement)
+            case r.SetVoters():
+                return self._want_voters(record.group, record.voters)
             case r.NodeJoining():
                 return self._note_joining(record.group, record.version, record.node)
             case r.ReportVoters():
@@ -211,12 +227,10 @@ class GroupTable:
             checked_name("kind", kind)
         except ConfigError as error:
             return GroupAnswer(refusal=str(error))
-        if missing := tuple(node for node, _ in voters if kind not in self.kinds.get(node, ())):
-            refusal = (
-                f"the nodes {list(missing)} do not know the kind {kind!r}: add it to their kinds=, and restart them"
-            )
-            return GroupAnswer(refusal=refusal, missing=missing)
-        if leaving := tuple(node for node, _ in voters if node in self.leaving):
+        if (refusal := self._check_kind(kind, [node for node, _ in voters])) is not None:
+            return refusal
+        if leaving := tuple(node for node, _ in voters if self.leaving.get(node) == 0):
+            # A node that waits for its successor may get the group: its removal has not begun, and will wait for this group.
             return GroupAnswer(refusal=f"the nodes {list(leaving)} are leaving the cluster", missing=leaving)
         if seen is not None and seen < self._left:
             # A voter may have left, and come back with another disk. The old incarnation of that voter would never vote.
@@ -227,6 +241,7 @@ class GroupTable:
         row = GroupRow(self.next_id, name, kind, instance, voters, record.everywhere, ids, ids)
         epoch = max(record.epoch, self._dropped_epoch + 1)
         row = replace(row, epoch=epoch, first_epoch=epoch if record.first_epoch is None else record.first_epoch)
+        row = replace(row, wanted=record.wanted or len(ids))
         if begin_kind is not None and not any(other.kind == kind for other in reversed(self.rows.values())):
             begin_kind(kind, voters, [node for node, kinds in self.kinds.items() if kind in kinds])
         self.rows[row.id] = row
@@ -268,12 +283,35 @@ class GroupTable:
             self.leaving[node] = instead
         return GroupAnswer()
 
-    def _set_hosts(self, group: int, hosts: Sequence[int]) -> GroupAnswer:
+    def _check_kind(self, kind: str, nodes: Sequence[int]) -> GroupAnswer | None:
+        """Returns a refusal if some of the nodes do not know the kind."""
+        if missing := [node for node in nodes if kind not in self.kinds.get(node, ())]:
+            refusal = f"the nodes {missing} do not know the kind {kind!r}: add it to their kinds=, and restart them"
+            return GroupAnswer(refusal=refusal, missing=tuple(missing))
+        return None
+
+    def _set_hosts(self, group: int, hosts: Sequence[int], placement: int) -> GroupAnswer:
         row = self.rows.get(group)
-        if row is not None:
-            row = self.rows[group] = replace(row, hosts=tuple(hosts))
-            if self.listener is not None:
-                self.listener.made(row)
+        if row is None or row.placement != placement:
+            return GroupAnswer(row)
+        return self._place(replace(row, hosts=tuple(hosts)))
+
+    def _want_voters(self, group: int, voters: Sequence[int] | None) -> GroupAnswer:
+        row = self.rows.get(group)
+        if row is None:
+            return GroupAnswer(refusal="it has been dropped")
+        if voters is None:
+            return self._place(replace(row, everywhere=True))
+        if not (hosts := tuple(sorted(set(voters)))):
+            return GroupAnswer(refusal="it needs at least one voter")
+        if (refusal := self._check_kind(row.kind, hosts)) is not None:
+            return refusal
+        return self._place(replace(row, everywhere=False, hosts=hosts, wanted=len(hosts)))
+
+    def _place(self, row: GroupRow) -> GroupAnswer:
+        row = self.rows[row.id] = replace(row, placement=row.placement + 1)
+        if self.listener is not None:
+            self.listener.made(row)
         return GroupAnswer(row)
 
     def _note_joining(self, group: int, version: int, node: int) -> GroupAnswer:
@@ -318,6 +356,7 @@ class GroupTable:
         if data[:1] != bytes([VERSION]):
             raise ValueError(f"the table of groups has format {data[:1].hex()}; this release knows {VERSION}")
         saved = msgspec.json.decode(data[1:], type=_Saved)
+        self.revision += 1
         self.rows = {row.id: row for row in saved.rows}
         self.names = {row.name: row.id for row in saved.rows}
         self.dropping, self._dropped_epoch = dict.fromkeys(saved.dropping), saved.dropped_epoch

@@ -48,6 +48,7 @@ __all__ = [
     "Seal",
     "SessionId",
     "SetHosts",
+    "SetVoters",
     "Skip",
     "Stamp",
     "TableRecord",
@@ -282,6 +283,8 @@ class CreateGroup(TableRecord, frozen=True):
     everywhere: bool
     seen: int | None = None
     """The last instance that the caller has applied. None: the caller knows all changes of the members."""
+    wanted: _Unsigned32 = 0
+    """0: as many voters as there are ``members``."""
     epoch: _Epoch = 0
     """The lowest epoch that the group may get."""
     first_epoch: _Epoch | None = None
@@ -322,6 +325,16 @@ class SetHosts(TableRecord, frozen=True):
 
     group: int
     hosts: list[int]
+    placement: int = 0
+    """The ``placement`` of the row from which the hosts were derived. If the row has another one, nothing changes."""
+
+
+class SetVoters(TableRecord, frozen=True):
+    """An operator names the voters of a group, and with them their number."""
+
+    group: int
+    voters: list[int] | None
+    """None: all voters of the cluster."""
 
 
 class NodeJoining(TableRecord, frozen=True):
@@ -345,7 +358,7 @@ class ReportVoters(TableRecord, frozen=True):
 
 _Rare = (
     OpenSession | CloseSession | FenceToken | Knows | Raise | Lifetime | Skip | Seal | BeginDrop | NewEpoch
-    | CreateGroup | DropGroup | KnownKinds | NodeLeaving | SetHosts | NodeJoining | ReportVoters
+    | CreateGroup | DropGroup | KnownKinds | NodeLeaving | SetHosts | SetVoters | NodeJoining | ReportVoters
 )  # fmt: skip
 Record = Stamp | TokenValue | KeyedValue | ValuePart | JoinParts | _Rare
 

@@ -127,6 +127,7 @@ class RequestChange(Message, frozen=True):
     node: U32
     other: U32  # the node to replace, or 0
     address: Text
+    given_up: Annotated[list[Text], Meta(max_length=1 << 12)] = []  # the groups for which a removal does not wait
 
 
 class ChangeDone(Message, frozen=True):

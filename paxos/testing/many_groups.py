@@ -183,14 +183,17 @@ class ManyGroups:
     # -- after the last fault
 
     def follow(self) -> None:
-        """Waits until the members of all groups have followed those of the cluster."""
+        """Waits until the members of all groups have followed those of the cluster, and no group misses a voter."""
 
         def fitting() -> bool:
             newest = self.cluster.newest()
-            return newest is not None and not newest.groups.table.leaving and all(
+            if newest is None or newest.groups.table.leaving or (members := newest.groups.first.members.now).leaving:
+                return False
+            return all(
                 set(row.voters) == {host.id for host in self._hosts(id_, self.cluster.replicas)}
+                and (row.everywhere or len(row.members) <= len(row.voters) or row.voters == members.voters)
                 for id_, row in newest.groups.table.rows.items()
-            )  # fmt: skip
+            )
 
         self.cluster.run(ASKED_FOR + 1)  # until then, the last requests may still change the members
         for _ in range(FITTING_WITHIN):

@@ -268,8 +268,17 @@ class Operator(Moves):
         table, newest = self._newest(), self.cluster.newest()
         for replica in self.cluster.replicas:
             row = table.find(replica.id)
-            awaited = replica.up and newest is not None and replica.id in newest.groups.table.leaving.values()
-            if awaited and row is not None and not self._here(row) and replica.runtime.cluster.place.removed:
+            # A replacement waits for its new node, and an upgrade waits for all members.
+            awaited = newest is not None and (
+                replica.id in newest.groups.table.leaving.values() or bool(newest.groups.first.agreed.rows)
+            )
+            if (
+                replica.up
+                and awaited
+                and row is not None
+                and not self._here(row)
+                and replica.runtime.cluster.place.removed
+            ):
                 self.cluster.world.configured = [row.node for row in table.rows if row.node]
                 self._destroy(replica)
 

@@ -213,12 +213,15 @@ class Service:
         self._groups = [FIRST]  # the groups that were made, and that no client has tried to drop
         self._answers: defaultdict[str, Answers] = defaultdict(Answers)
         self._requests = itertools.count()
+        #: The numbers of voters that each tenant may want. None: all. A call without an answer leaves several.
+        self._wanted: dict[str, set[int | None]] = {}
 
     async def run(self) -> None:
         """Runs the workload until the faults end, and judges all groups. Raises Violation."""
         clients = self._dice.choice([2, 3, 5])
         await asyncio.gather(
             self._end_faults(), self._change_tenants(), self._roll_out(), self._set_clocks(), self._reuse_names(),
+            self._move_tenants(),
             *(self._client(clients / self._rate) for _ in range(clients)),
         )  # fmt: skip
         if self._changing:
@@ -372,11 +375,13 @@ class Service:
             try:
                 node = self._sim.node(self._any_node())
                 kind = self._dice.choice([KIND, KIND, THREAD_KIND])
-                await node.create_group(name, kind=kind, voters=self._voters_for_tenant(node), timeout=1)
+                voters = self._voters_for_tenant(node)
+                await node.create_group(name, kind=kind, voters=voters, timeout=1)
             except PaxosError:
                 await asyncio.sleep(0.1)
                 continue
             self._groups.append(name)
+            self._wanted[name] = {None if voters is None else len(voters)}
             self.hits["groups made"] += 1
             if len(self._groups) > self._tenants + 1:
                 self._groups.remove(name := self._dice.choice(self._groups[1:]))
@@ -391,10 +396,25 @@ class Service:
         if self._tenants and self._dice.random() < 0.5:
             await ReusedNames(self._sim, self._voters_for_tenant, self._leased, self.hits).run()
 
+    async def _move_tenants(self) -> None:
+        """Gives a tenant other voters from time to time."""
+        while self._sim.now + (pause := self._dice.expovariate(0.2)) < self._sim.seconds:
+            await asyncio.sleep(pause)
+            if (name := self._dice.choice(self._groups)) == FIRST:
+                continue
+            with suppress(PaxosError):
+                node = self._sim.node(self._any_node())
+                voters = self._voters_for_tenant(node)
+                self._wanted[name].add(None if voters is None else len(voters))
+                await node.set_voters(name, voters, timeout=self._dice.choice([0.1, 5]))
+                self.hits["groups moved"] += 1
+
     def _voters_for_tenant(self, node: Node) -> tuple[int, ...] | None:
-        """Returns the voters of a new group. None: all voters of the cluster."""
+        """Returns the voters for a group. None: all voters of the cluster."""
         sound = sorted(set(node.members().voters).difference(self._sim.faults.rotten))
-        voters = tuple(self._dice.sample(sound, 3)) if len(sound) > 3 and self._dice.random() < 0.5 else None
+        voters = None
+        if len(sound) >= 3 and self._dice.random() < 0.6:
+            voters = tuple(self._dice.sample(sound, self._dice.choice([3, 3, len(sound)])))
         self._majorities.note_new_group(voters)
         return voters
 
@@ -445,6 +465,16 @@ class Service:
             raise NotAvailable(f"node {newest.id} does not know the voters of the group")
         return [id_ for id_ in found[0] if self._sim.cluster.replicas[id_ - 1].damaged is None]
 
+    async def _check_voters(self, group: str) -> None:
+        """Raises NotAvailable unless a tenant has the voters that it wants, as far as there are nodes."""
+        members, voters = set(self._hosts(FIRST)), set(self._hosts(group))
+        if any(replica.damaged is not None for replica in self._sim.cluster.replicas):
+            return  # a node that cannot start may hold up a change, until its operator acts
+        counts = {min(count or len(members), len(members)) for count in self._wanted[group]}
+        info = [each for each in self._sim.node(self._any_node()).groups() if each.name == group]
+        if len(voters) not in counts or not voters <= members or not info or info[0].joining or info[0].leaving:
+            raise NotAvailable(f"the group must have {counts} of the voters {members}, but it is {info}")
+
     async def _judge(self, group: str) -> None:
         """Checks that each voter of a group serves the new rules, and that all voters have the same correct state."""
 
@@ -462,6 +492,8 @@ class Service:
                     raise NotAvailable(f"node {node} still has the timers {timers}")
             return states
 
+        if group != FIRST:
+            await self._repeat(group, "the check of the voters", lambda: self._check_voters(group))
         await self._repeat(group, "a command of version 2", execute_everywhere)
         states = await self._repeat(group, "the last read", read_everywhere)
         assert states

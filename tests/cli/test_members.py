@@ -210,6 +210,8 @@ MEMBERS = [
         [b"node_id", 1, b"role", b"voter", b"address", b"10.0.0.1:7101", b"incarnation", b"ab" * 16, b"replaces", None],
         [b"node_id", 4, b"role", b"learner", b"address", b"10.0.0.4:7101", b"incarnation", b"", b"replaces", 1],
     ],
+    b"waiting",
+    [b"a change is chosen but not in force yet", b"node 4 cannot get its vote, because there is no connection to it: start it"],
 ]  # fmt: skip
 
 
@@ -240,7 +242,7 @@ def test_the_service_checks_and_runs_member_commands() -> None:
             "PAXOS.MEMBER MOVE 4 h:1 TIMEOUT soon": "TIMEOUT 'soon': give seconds, up to 86400",
             "PAXOS.MEMBER MOVE 4 h:1 TIMEOUT nan": "TIMEOUT 'nan': give seconds, up to 86400",
             "PAXOS.MEMBER RENAME 4": "unknown subcommand 'RENAME'. "
-            "Known subcommands: ADD, REMOVE, REPLACE, PROMOTE, MOVE",
+            "Known subcommands: ADD, REMOVE, REPLACE, PROMOTE, MOVE, VOTERS",
         }
         wire.send(*bad)
         assert await wire.replies(len(bad)) == [("error", f"ERR {words}") for words in bad.values()]
@@ -282,6 +284,8 @@ def test_the_command_line_prints_the_members_of_the_service(capsys: pytest.Captu
         "node  role            address        data directory",
         "1     voter           10.0.0.1:7101  abababab",
         "4     learner, for 1  10.0.0.4:7101  not joined yet",
+        "waiting: a change is chosen but not in force yet",
+        "waiting: node 4 cannot get its vote, because there is no connection to it: start it",
     ]
     advice = (
         "now start node 4, with an empty directory: paxos serve --id 4 --cluster 1=10.0.0.1:7101,4=10.0.0.4:7101 "

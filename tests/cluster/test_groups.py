@@ -484,7 +484,7 @@ def test_the_list_of_groups_shows_what_this_node_knows(tmp_path: Path) -> None:
         assert (first.name, first.voters, first.master) == ("here", (1, 2, 3), here.master())
         assert (first.instance or 0) >= covered
         assert first.size
-        assert second == paxos.GroupInfo("away", "sum", 2, (2,))
+        assert second == paxos.GroupInfo("away", "sum", 2, (2,), wanted=1)
 
     run(tmp_path, story, kinds=KINDS)
 

@@ -114,7 +114,7 @@ def test_the_first_group_gets_no_voter_that_is_leaving(cluster: Cluster) -> None
     gone = cluster.replicas[master.index - 1].id
     changes.request(Callback(), MembershipChange.checked(ChangeKind.REMOVE, gone, 0, ""), 10)
     assert cluster.run_until(lambda: gone in master.group.members.present().leaving, 10)
-    assert master.runtime.cluster._leaving([(gone, ""), (master.id, "")]) == [gone]
+    assert master.runtime.cluster._leaving([(gone, ""), (master.id, "")], "registers") == [gone]
     results: list[Any] = []
     master.runtime.cluster.create_group(
         Callback(results.append, results.append), "one", "registers", (gone, master.id), 5

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from paxos.config import MAX_MEMBERS
-from paxos.members.group_members import followers, next_members, wanted_hosts, wanted_voters
+from paxos.members.group_members import followers, next_members, staying_voters, wanted_hosts, wanted_voters
 from paxos.members.membership import FOLLOWER, LEARNER, LEAVING, VOTER, Row, Table
 
 
@@ -97,8 +97,8 @@ def test_a_node_that_has_not_joined_the_cluster_joins_no_group() -> None:
 
 def test_a_group_on_some_nodes_keeps_its_size_when_a_node_leaves() -> None:
     cluster = table(n1=VOTER, n2=VOTER, n3=VOTER, n4=VOTER, n5=VOTER, n6=FOLLOWER)
-    assert wanted_hosts(cluster, [3], (1, 2, 3), {4: 9, 5: 2}) == {1, 2, 5}
-    assert wanted_hosts(THREE, [3], (1, 2, 3), {}) == {1, 2}
+    assert wanted_hosts(staying_voters(cluster.members(0), {3: 0}), (1, 2, 3), 3, {4: 9, 5: 2}) == {1, 2, 5}
+    assert wanted_hosts({1, 2}, (1, 2, 3), 3, {}) == {1, 2}
 
 
 def test_a_replaced_node_votes_until_the_new_one_does() -> None:

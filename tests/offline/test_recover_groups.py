@@ -101,6 +101,26 @@ def test_a_new_cluster_has_all_groups_with_their_values(tmp_path: Path) -> None:
     asyncio.run(again())
 
 
+def test_a_group_in_a_smaller_cluster_still_wants_its_voters(tmp_path: Path) -> None:
+    async def live(c: Cluster) -> None:
+        await c.nodes[1].create_group("shop", kind="journal", voters=[1, 2, 3], timeout=DEADLINE)
+        await write(c, "shop", b"value")
+        await everywhere(c, "shop", [b"value"], [3])
+
+    run(tmp_path / "old", live, **OPTIONS)
+    with Recovery([tmp_path / "old" / "3"]) as recovery:
+        make_cluster(recovery, tmp_path / "new", [3], accept_loss=True)
+
+    async def again() -> None:
+        cluster = Cluster(tmp_path / "new", **OPTIONS)
+        cluster.addresses = {3: cluster.addresses[3]}
+        async with cluster as c:
+            await everywhere(c, "shop", [b"value"], [3])
+            assert [(row.voters, row.wanted) for row in c.nodes[3].groups()] == [((3,), 3)]
+
+    asyncio.run(again())
+
+
 def test_groups_whose_values_are_all_lost_must_be_accepted(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     async def live(c: Cluster) -> None:
         for name, voters in (("far", [1, 2]), ("here", [3])):

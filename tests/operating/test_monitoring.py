@@ -38,6 +38,7 @@ CASES = {
     "PaxosCertificateExpires": {"paxos_certificate_expiry_time_seconds": ("0x20", "86400x20")},
     "PaxosDiskFull": {"paxos_disk_full": ("0x20", "1x20")},
     "PaxosCheckpointsFail": {'paxos_groups{state="checkpoint_failed"}': ("0x20", "1x20")},
+    "PaxosMissingVoters": {"paxos_groups_missing_voters": ("0x20", "1x20")},
     "PaxosLagging": {"paxos_max_lag_instances": ("9x20", "5000x20")},
     "PaxosProposalsFail": {
         'paxos_proposals_total{outcome="applied"}': ("0+100x20", "0+100x20"),

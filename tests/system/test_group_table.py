@@ -11,7 +11,16 @@ import pytest
 from paxos.errors import ConfigError
 from paxos.members.membership import Table
 from paxos.system.group_table import MAX_NAME, GroupTable, checked_name
-from paxos.system.records import CreateGroup, DropGroup, KnownKinds, NodeJoining, NodeLeaving, ReportVoters
+from paxos.system.records import (
+    CreateGroup,
+    DropGroup,
+    KnownKinds,
+    NodeJoining,
+    NodeLeaving,
+    ReportVoters,
+    SetHosts,
+    SetVoters,
+)
 
 MEMBERS = [(node, f"{node:032x}") for node in (1, 2, 3)]
 
@@ -139,3 +148,13 @@ def test_a_node_is_joining_until_newer_members_do_not_have_it_as_a_learner() -> 
     ):
         table.change(11, record)
         assert copy_of(table).joining == joining, record
+
+
+def test_a_late_proposal_of_hosts_does_not_undo_the_choice_of_an_operator() -> None:
+    table = table_with("ledger")
+    row = table.change(10, CreateGroup("a", "ledger", MEMBERS, False)).group
+    assert row is not None
+    assert table.change(11, SetVoters(1, [1, 9])).missing == (9,)
+    table.change(12, SetVoters(1, [2]))
+    table.change(13, SetHosts(1, [1, 2], row.placement))
+    assert [(each.hosts, each.wanted) for each in copy_of(table).rows.values()] == [((2,), 1)]

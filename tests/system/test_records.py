@@ -43,7 +43,7 @@ WRITTEN: list[tuple[r.Record, bytes]] = [
     (r.Lifetime(5), tagged('{"type":"Lifetime","ns":5}')),
     (r.Skip(1, 2, "0000abcd"), tagged('{"type":"Skip","instance":1,"place":2,"checksum":"0000abcd"}')),
     (r.CreateGroup("a", "k", [(1, "ab")], True, 4), tagged(
-        '{"type":"CreateGroup","name":"a","kind":"k","members":[[1,"ab"]],"everywhere":true,"seen":4,'
+        '{"type":"CreateGroup","name":"a","kind":"k","members":[[1,"ab"]],"everywhere":true,"seen":4,"wanted":0,'
         '"epoch":0,"first_epoch":null}')),
     (r.DropGroup("a", 7), tagged('{"type":"DropGroup","name":"a","group":7}')),
     (r.BeginDrop("a"), tagged('{"type":"BeginDrop","name":"a"}')),
@@ -51,7 +51,8 @@ WRITTEN: list[tuple[r.Record, bytes]] = [
     (r.Seal(7), tagged('{"type":"Seal","group":7}')),
     (r.KnownKinds(1, ("k",)), tagged('{"type":"KnownKinds","node":1,"kinds":["k"]}')),
     (r.NodeLeaving(1, None), tagged('{"type":"NodeLeaving","node":1,"instead":null}')),
-    (r.SetHosts(1, [2]), tagged('{"type":"SetHosts","group":1,"hosts":[2]}')),
+    (r.SetHosts(1, [2]), tagged('{"type":"SetHosts","group":1,"hosts":[2],"placement":0}')),
+    (r.SetVoters(1, None), tagged('{"type":"SetVoters","group":1,"voters":null}')),
     (r.NodeJoining(1, 2, 3), tagged('{"type":"NodeJoining","group":1,"version":2,"node":3}')),
     (r.ReportVoters(1, 2, [3], [4]), tagged('{"type":"ReportVoters","group":1,"version":2,"voters":[3],"learners":[4]}')),
 ]  # fmt: skip

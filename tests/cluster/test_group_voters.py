@@ -1,0 +1,297 @@
+"""Groups keep the number of voters that they want, and no change of the members harms one group or waits for it."""
+
+from __future__ import annotations
+
+import asyncio
+import functools
+import inspect
+from collections.abc import Awaitable, Callable
+from typing import Any
+
+import pytest
+
+import paxos
+from paxos.config import NodeOptions
+from paxos.node.snapshot import take_snapshot
+from paxos.testing import SimCluster
+
+
+class Account(paxos.Replicated):
+    total: int = 0
+
+    @paxos.command
+    def add(self, amount: int) -> int:
+        self.total += amount
+        return self.total
+
+
+class Versioned(Account):
+    versions = (1, 2)
+
+
+class Sim(SimCluster):
+    """The ``first`` nodes form the cluster. The others are down until the test starts them."""
+
+    def __init__(self, first: int, nodes: int, code: type[Account]) -> None:
+        self.first = first
+        self.alarms: list[paxos.Alarm] = []
+        super().__init__(code, kinds={"account": code}, nodes=nodes, seed=1, on_alarm=self.alarms.append)
+
+    def _below(self, nodes: int, options: NodeOptions) -> tuple[list[bool], list[int], dict[str, Any]]:
+        direct, drifts, below = super()._below(nodes, options)
+        return direct, drifts, below | {"first": self.first}
+
+    async def until(self, condition: Callable[[], object], seconds: float = 30) -> None:
+        async with asyncio.timeout(seconds):
+            while not condition():
+                await asyncio.sleep(0.1)
+
+    async def make(self, name: str, voters: list[int] | None) -> None:
+        """Makes a group with the total 7."""
+        group = await self.node(voters[0] if voters else 1).create_group(name, kind="account", voters=voters)
+        await group.execute(Account.add(7))
+
+    async def total(self, node: int, name: str) -> int:
+        return await self.node(node).group(name).execute(Account.add(0))
+
+    def voters(self, name: str) -> tuple[int, ...]:
+        return next(info.voters for info in self.node(1).groups() if info.name == name)
+
+    def missing(self) -> dict[int, int]:
+        """Returns the figures for the metrics of node 1."""
+        snapshot = take_snapshot(self.cluster.replicas[0].runtime)
+        assert snapshot is not None
+        return snapshot.missing_voters
+
+    def warned(self) -> list[str | None]:
+        return [alarm.group for alarm in self.alarms if alarm.kind == "few-voters" and alarm.node_id == 1]
+
+
+def simulated(first: int, nodes: int, code: type[Account] = Account) -> Callable[..., Callable[..., None]]:
+    """Makes a test of a coroutine function. The first argument of that function is the cluster."""
+
+    def decorate(story: Callable[..., Awaitable[None]]) -> Callable[..., None]:
+        @functools.wraps(story)
+        def test(**arguments: object) -> None:
+            async def run() -> None:
+                for spare in range(first + 1, nodes + 1):
+                    await sim.crash(spare)
+                await story(sim, **arguments)
+
+            with Sim(first, nodes, code) as sim:
+                sim.run(run())
+
+        test.__signature__ = inspect.Signature(list(inspect.signature(story).parameters.values())[1:])  # type: ignore[attr-defined]
+        return test
+
+    return decorate
+
+
+# ---- the wanted number ----
+
+
+@pytest.mark.parametrize("voters", [[1, 2, 3], None])
+@simulated(3, 4)
+async def test_a_group_keeps_its_voters_through_a_replacement_with_a_late_node(sim: Sim, voters: Any) -> None:
+    await sim.make("shop", voters)
+    await sim.crash(3)
+    await sim.node(1).replace(3, 4, "node4:7101")
+    await asyncio.sleep(7)
+    assert sim.voters("shop") == (1, 2, 3)
+    await sim.start(4)
+    await sim.until(lambda: sim.node(1).members().ids == sim.voters("shop") == (1, 2, 4))
+    assert sim.warned() == []
+
+
+@simulated(4, 5)
+async def test_the_successor_takes_the_groups_of_a_replaced_node(sim: Sim) -> None:
+    await sim.make("shop", [1, 2, 3])
+    await sim.node(1).replace(3, 5, "node5:7101")
+    await sim.start(5)
+    await sim.until(lambda: 3 not in sim.node(1).members().ids)
+    assert sim.voters("shop") == (1, 2, 5)
+
+
+@simulated(3, 4)
+async def test_a_group_warns_of_missing_voters_and_takes_the_next_node(sim: Sim) -> None:
+    await sim.make("shop", [1, 2, 3])
+    await sim.make("all", None)
+    await sim.node(1).remove(3, timeout=30)
+    await sim.until(sim.warned)
+    await asyncio.sleep(5)
+    assert (sim.warned(), sim.missing()) == (["shop"], {1: 1})
+    assert [(info.voters, info.wanted) for info in sim.node(1).groups()] == [((1, 2), 3), ((1, 2), 2)]
+    for node in (1, 2):  # the wanted number is in the checkpoint
+        await sim.node(node).checkpoint()
+        await sim.crash(node)
+        await sim.start(node)
+    await sim.node(1).add(4, "node4:7101")
+    await sim.start(4)
+    await sim.until(lambda: sim.voters("shop") == (1, 2, 4) and not sim.missing())
+
+
+@simulated(5, 5)
+async def test_a_group_does_not_wait_for_a_dead_new_host_if_another_node_runs(sim: Sim) -> None:
+    await sim.make("shop", [1, 2, 3])
+    removal = asyncio.create_task(sim.node(1).remove(3, timeout=60))
+    await sim.until(lambda: sim.node(1).groups()[0].joining == (4,))
+    await sim.crash(4)
+    await removal
+    assert sim.voters("shop") == (1, 2, 5)
+
+
+# ---- an operator changes the voters ----
+
+
+@simulated(4, 5)
+async def test_an_operator_moves_grows_and_shrinks_a_group(sim: Sim) -> None:
+    await sim.make("shop", None)
+    await sim.node(1).add(5, "node5:7101", follower=True)
+    await sim.start(5)
+    await sim.until(lambda: 5 in sim.cluster.replicas[0].sides[1].members.now.followers)
+    for voters in ([1], [2, 3, 4], [1, 2], None):
+        info = await sim.node(1).set_voters("shop", voters)
+        assert (list(info.voters), info.wanted) == (voters or [1, 2, 3, 4], len(voters or "1234"))
+        assert [await sim.total(node, "shop") for node in info.voters] == [7] * info.wanted
+        assert voters is None or sim.cluster.replicas[voters[0] - 1].sides[1].members.now.ids == info.voters
+        await asyncio.sleep(3)  # the other nodes free the group
+    assert sim.warned() == []
+    for wrong in ([], [1, 1], [1, 5], [9], "12"):
+        with pytest.raises(paxos.ConfigError):
+            await sim.node(1).set_voters("shop", wrong)  # type: ignore[arg-type]
+
+
+@simulated(4, 4)
+async def test_a_move_to_a_dead_node_says_what_it_waits_for_and_goes_on_later(sim: Sim) -> None:
+    await sim.make("shop", [1, 2])
+    await asyncio.sleep(1)
+    await sim.crash(4)
+    with pytest.raises(paxos.OutcomeUnknown, match=r"'shop'.*waiting for node 4, to which there is no connection"):
+        await sim.node(1).set_voters("shop", [1, 4], timeout=13)
+    await sim.start(4)
+    await sim.until(lambda: sim.voters("shop") == (1, 4))
+
+
+# ---- removals (rule 44) ----
+
+
+@simulated(3, 3)
+async def test_a_forced_removal_moves_the_groups_first(sim: Sim) -> None:
+    await sim.make("all", None)
+    await sim.make("on 3", [3])
+    for node in (3, 2):
+        await sim.node(1).remove(node, force=True, timeout=30)
+        await sim.crash(node)
+    assert [await sim.total(1, name) for name in ("all", "on 3")] == [7, 7]
+
+
+@simulated(3, 3)
+async def test_a_forced_removal_takes_no_majority_and_does_not_block_the_right_one(sim: Sim) -> None:
+    await sim.make("shop", None)
+    await sim.crash(2)
+    await asyncio.sleep(2)
+    with pytest.raises(paxos.OutcomeUnknown, match="'shop': the other voters are no majority without node 2"):
+        await sim.node(1).remove(3, force=True, timeout=4)
+    assert await sim.total(1, "shop") == 7
+    await sim.node(1).remove(2, timeout=30)
+    assert sim.node(1).members().ids == sim.voters("shop") == (1, 3)
+
+
+@pytest.mark.parametrize("force", [False, True])
+@simulated(3, 3)
+async def test_only_a_group_that_is_given_up_loses_its_last_copy(sim: Sim, force: bool) -> None:
+    await sim.make("a", [3])
+    await sim.make("b", [3])
+    await sim.crash(3)
+    with pytest.raises(paxos.OutcomeUnknown, match=r"keep it and its data directory \('a', 'b': no majority"):
+        await sim.node(1).remove(3, force=force, give_up=["a"], timeout=9)
+    with pytest.raises(paxos.ConfigError, match="give a list"):
+        await sim.node(1).remove(3, give_up="ab")
+    for node in (1, 2):  # one of them sends the request to the master
+        removal = asyncio.create_task(sim.node(node).remove(3, force=force, give_up=["a", "b"]))
+        if not sim.cluster.replicas[node - 1].groups.first.leads():
+            break
+        removal.cancel()
+    assert (await removal).ids == (1, 2)
+    await sim.until(lambda: sim.warned() == ["a", "b"], 70)
+
+
+# ---- one group holds up only itself ----
+
+
+@simulated(5, 6)
+async def test_a_group_without_a_majority_holds_up_only_itself(sim: Sim) -> None:
+    for name, voters in (("stuck", [3, 4]), ("shop", [1, 2, 3]), ("all", None)):
+        await sim.make(name, voters)
+    await sim.crash(4)
+    await sim.node(1).replace(3, 6, "node6:7101")
+    await sim.start(6)
+    await sim.until(lambda: sim.node(1).members().voters == sim.voters("all") == (1, 2, 4, 5, 6))
+    assert (sim.node(1).members().leaving, sim.voters("shop")) == ((3,), (1, 2, 6))
+    await sim.node(1).replace(3, 6, "node6:7101")  # may be repeated
+    waiting = asyncio.create_task(sim.node(1).remove(3, timeout=15))
+    await sim.make("new", None)
+    await sim.node(1).remove(5, timeout=12)
+    with pytest.raises(paxos.OutcomeUnknown, match=r"node 3 still votes.*'stuck': no majority without node 4"):
+        await waiting
+    await sim.crash(3)
+    await sim.start(3)
+    await sim.start(4)  # the group needs the vote of node 3, and then moves on
+    await sim.until(lambda: any(alarm.kind == "removed" and alarm.node_id == 3 for alarm in sim.alarms))
+    assert sim.node(1).members().ids == (1, 2, 4, 6)
+    assert len(sim.voters("stuck")) == 2
+    assert await sim.total(4, "stuck") == 7
+
+
+@simulated(4, 4)
+async def test_a_node_that_a_group_has_kept_from_leaving_can_stay(sim: Sim) -> None:
+    await sim.make("stuck", [3, 4])
+    await sim.crash(4)
+    await sim.node(1).remove(2, timeout=30)
+    await sim.start(4)
+    await sim.make("all", None)
+    await sim.crash(3)
+    with pytest.raises(paxos.OutcomeUnknown):
+        await sim.node(1).remove(3, timeout=9)
+    assert sim.node(1).members().leaving == (3,)
+    with pytest.raises(paxos.MembershipRefused, match="use promote"):
+        await sim.node(1).add(3, "node3:7101")
+    await sim.node(1).promote(3)
+    await sim.start(3)
+    await sim.until(lambda: sim.node(1).members().voters == sim.voters("all") == (1, 3, 4))
+
+
+@pytest.mark.parametrize("earlier_group", [False, True])
+@simulated(3, 4)
+async def test_groups_are_made_while_a_replacement_waits(sim: Sim, earlier_group: bool) -> None:
+    if earlier_group:
+        await sim.make("earlier", None)
+    await sim.crash(3)
+    await sim.node(1).replace(3, 4, "node4:7101")
+    await sim.make("all", None)
+    await sim.make("shop", [1, 2, 3])
+    await asyncio.sleep(3)
+    await sim.start(4)
+    await sim.until(lambda: sim.node(1).members().ids == sim.voters("all") == sim.voters("shop") == (1, 2, 4))
+
+
+@simulated(3, 5, Versioned)
+async def test_a_dead_learner_does_not_keep_another_from_its_vote(sim: Sim) -> None:
+    """With versions, the engine promotes only one learner at a time. The first one has reported its code, and has died."""
+    await sim.node(1).add(4, "node4:7101", follower=True)
+    await sim.start(4)
+    await sim.until(lambda: 4 in sim.cluster.replicas[0].groups.first.agreed.rows)
+    await sim.crash(4)
+    await asyncio.sleep(3)
+    await sim.node(1).promote(4)
+    await sim.node(1).add(5, "node5:7101")
+    await sim.start(5)
+    await sim.until(lambda: sim.node(1).members().voters == (1, 2, 3, 5))
+
+
+@simulated(3, 4)
+async def test_a_change_says_which_change_it_waits_for(sim: Sim) -> None:
+    await sim.make("shop", None)
+    await sim.node(1).replace(3, 4, "node4:7101")
+    with pytest.raises(paxos.OutcomeUnknown, match=r"node 3 leaves first; node 4 cannot get its vote.*start it"):
+        await sim.node(1).remove(2, timeout=2)
