@@ -32,6 +32,7 @@ Kind = Literal[
     "log-damaged",
     "log-lost",
     "log-set-aside",
+    "log-too-long",
     "newer-members",
     "old-copy",
     "place-taken",

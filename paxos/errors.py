@@ -81,6 +81,8 @@ class DiskFull(Refused):
 
     After you have freed disk space, the nodes continue by themselves. If only the disk of this node is full, propose at
     another node.
+
+    A group whose checkpoints fail gets this error after it has used up its share of the disk. The message says the ways out.
     """
 
 

@@ -78,6 +78,12 @@ def ctrl_c() -> None:
     signal.signal(signal.SIGINT, signal.default_int_handler)
 
 
+@pytest.fixture
+def large_states(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Every state counts as large, so that a mirror makes its checkpoints."""
+    monkeypatch.setattr("paxos.checkpoints.maker.SMALL_IN_MEMORY", 0)
+
+
 @pytest.fixture(autouse=True)
 def same_signals() -> Iterator[None]:
     """Fails the test that leaves a signal handler behind. Otherwise some later test of the same worker would fail."""

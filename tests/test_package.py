@@ -92,6 +92,8 @@ print("same")
 MIRROR = """
 import asyncio, os, paxos
 from counter import Counter
+from paxos.checkpoints import maker
+maker.SMALL_IN_MEMORY = 0
 
 async def main():
     cluster = {1: "127.0.0.1:%d"}

@@ -82,13 +82,8 @@ class KeptCheckpoints:
         """Registers a new checkpoint that is durable and verified. Deletes old checkpoints, and the part of the log
         that is no longer needed."""
         self._offer(manifest)
-        # Another node may be fetching an older checkpoint. That node will also need the instances after the older
-        # checkpoint. So these instances stay in the log while the log is smaller than its budget.
+        self.trim_log(manifest.instance)
         fetched = self.server.under_way(self._engine.now())
-        if fetched and self._engine.node.log_used() < self._schedule.budget():
-            self._engine.trim_log_below(min(*fetched, manifest.instance))
-        else:
-            self._engine.trim_log_below(manifest.instance)
         # The new checkpoint may come from another node, and replace a damaged checkpoint of the same instance.
         damaged, self.damaged = [instance for instance in self.damaged if instance != manifest.instance], []
         gone: list[int] = []
@@ -105,6 +100,15 @@ class KeptCheckpoints:
                 logger.error("an old checkpoint could not be removed: %s", error)
 
         self._tasks.background.run(remove, removed)
+
+    def trim_log(self, instance: int) -> None:
+        """Lets the engine delete the log below ``instance``. Verified files must have all earlier instances (rule 26)."""
+        # Another node may be fetching an older checkpoint. That node will also need the instances after the older
+        # checkpoint. So these instances stay in the log while the log is smaller than its budget.
+        fetched = self.server.under_way(self._engine.now())
+        if fetched and self._engine.node.log_used() < self._schedule.budget():
+            instance = min(*fetched, instance)
+        self._engine.trim_log_below(instance)
 
     def discard(self, manifest: Manifest) -> None:
         """Deletes a fetched checkpoint that this node refuses."""

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import gc
 import logging
-from collections.abc import Callable, Mapping
+import sys
+from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path
+from types import BuiltinFunctionType, FunctionType, MethodType, ModuleType
 from typing import Final, Protocol, TypeVar
 
 from paxos.alarm import ends_process
@@ -13,6 +16,7 @@ from paxos.checkpoints.manifest import Manifest
 from paxos.checkpoints.mirror import Mirror, MirrorJob, OtherCode, obstacle
 from paxos.checkpoints.same_code import Code
 from paxos.checkpoints.snapshot import Cut, Writing
+from paxos.checkpoints.unapplied import reach, unapplied_in
 from paxos.engine._node_engine import GroupEngine
 from paxos.errors import CheckpointFailed
 from paxos.logs import logger
@@ -26,11 +30,13 @@ __all__ = ["AppliedState", "Made", "Maker"]
 #: is durable and verified. After a failure, the function gets None and the error.
 Made = Callable[[Manifest | None, BaseException | None], object]
 
-#: If the state in the last checkpoint had at most this number of bytes, the node makes the next checkpoint itself. This
-#: takes less time than starting a process.
+#: The node makes the checkpoint of a small state itself, because this takes less time than starting a process. A small state
+#: had at most this number of bytes in its last checkpoint,
 SMALL: Final = 1 << 20
-#: The same if a group has no checkpoint yet, and has at most this number of values. There may be thousands of groups.
-FEW: Final = 1000
+#: and takes at most this number of bytes of memory now. One value may make a state large.
+SMALL_IN_MEMORY = 2 << 20
+#: Objects of these types are no state, and lead to the whole program.
+_NO_STATE: Final = (type, ModuleType, FunctionType, BuiltinFunctionType, MethodType, logging.Logger)
 
 
 T = TypeVar("T")
@@ -61,6 +67,22 @@ class AppliedState(Protocol):
     def fail(self, error: BaseException) -> None: ...
 
 
+def _exceeds(objects: Iterable[object], limit: int) -> bool:
+    """Returns whether objects, with all that they refer to, take more than ``limit`` bytes. The time depends on ``limit``."""
+    seen: set[int] = set()
+    waiting = list(objects)
+    while waiting:
+        each = waiting.pop()
+        if id(each) not in seen and not issubclass(type(each), _NO_STATE):
+            seen.add(id(each))
+            if (limit := limit - sys.getsizeof(each, 0)) < 0:
+                return True
+            waiting += gc.get_referents(each)
+            if type(each) is dict:
+                waiting += each  # the garbage collector leaves out keys that are strings
+    return False
+
+
 class Maker:
     """Makes the checkpoints of one group.
 
@@ -71,9 +93,6 @@ class Maker:
     ``factory`` creates the state machines of the mirror. None: no mirror. A mirror is also impossible if the state
     machines keep their state in files, or if another process cannot create them. ``rate`` limits the bytes per second
     that the mirror writes.
-
-    ``mirrored`` has the ids of the groups of this node that have a mirror now. A mirror takes much memory and time, so a
-    group other than the first one uses none while another one runs.
 
     If the files of ``code`` have changed, the checkpoint fails with OtherCode, and later ones are made without a mirror.
     """
@@ -87,7 +106,6 @@ class Maker:
         directory: Path,
         factory: StateMachineFactory | None = None,
         rate: float | None = None,
-        mirrored: set[int] | None = None,
         code: Code | None = None,
     ) -> None:
         self._engine = engine
@@ -97,7 +115,7 @@ class Maker:
         self._directory = directory
         self._rate = rate
         self._code = code
-        self._mirrored = set() if mirrored is None else mirrored
+        self._large = False  # whether the state was found to be large since the last checkpoint began
         self._mirror: Mirror | None = None
         self._verified = 0  # number of verified pieces
         if any(has_files(machine) or machine.last_applied() >= 0 for machine in applied.by_id.values()):
@@ -110,23 +128,34 @@ class Maker:
             )  # fmt: skip
         self._factory = factory
 
+    def needs_mirror(self, newest: Manifest | None) -> bool:
+        """Returns whether a mirror should make the next checkpoint. ``newest`` is the newest checkpoint of this node.
+
+        No method of the state machines may run meanwhile.
+        """
+        if self._factory is None:
+            return False
+        # A mirror restores the newest checkpoint, and then needs all later instances.
+        first, first_kept = newest.instance if newest is not None else 0, self._engine.first_kept()
+        if first < first_kept:
+            there, _ = unapplied_in(self._store.files, self._engine.node.incarnation)
+            if first < reach(there, first_kept):
+                return False
+        if newest is not None and sum(entry.plain for entry in newest.entries) > SMALL:
+            return True
+        self._large = self._large or _exceeds(self._applied.by_id.values(), SMALL_IN_MEMORY)
+        return self._large
+
     def make(self, cut: Cut, done: Made, newest: Manifest | None, *, here: bool) -> None:
         """Begins a checkpoint of the present state. Calls ``done`` after the checkpoint was made or has failed.
 
-        ``newest`` is the newest checkpoint of this node. If ``here`` is True, no mirror is used, because the data on
-        the disk may be damaged.
+        ``newest`` is the newest checkpoint of this node. If ``here`` is True, no mirror is used.
         """
-        status = self._engine.status()
-        if newest is not None:
-            small = sum(entry.plain for entry in newest.entries) <= SMALL
-        else:
-            small = self._engine.id != 0 and status.commits <= FEW
-        # A mirror restores the newest checkpoint, and then applies all later instances from the log. This is impossible
-        # if some of these instances were deleted from the log.
-        cut_off = (newest.instance if newest is not None else 0) < status.first_kept
-        if self._factory is None or here or small or cut_off or (self._engine.id and self._mirrored):
+        self._large = False
+        if here or self._factory is None:
             self._make_here(cut, done)
             return
+        status = self._engine.status()
         mirror = self._mirror = Mirror(
             MirrorJob(
                 str(self._directory.parent if self._engine.id else self._directory), status.node_id,
@@ -134,28 +163,24 @@ class Maker:
                 self._applied.first_epoch,
             )
         )  # fmt: skip
-        self._mirrored.add(self._engine.id)
 
         def work() -> Manifest:
             try:
-                try:
-                    manifest = mirror.run()
-                except CheckpointFailed as error:
-                    # With other code, the child may fail before it can check its files.
-                    file = str(error) if isinstance(error, OtherCode) else self._code and self._code.replaced()
-                    if not file:
-                        raise
-                    self._factory = None
-                    logger.warning(
-                        "%s has changed since this process began, so a child process might run other rules. Until its restart, "
-                        "this node makes checkpoints itself, and applies nothing meanwhile", file,
-                    )  # fmt: skip
-                    raise OtherCode(file) from error
-                finally:
-                    self._store.files.relist()  # another process has written the files
-                return self._store.prove(manifest, self._verify)
+                manifest = mirror.run()
+            except CheckpointFailed as error:
+                # With other code, the child may fail before it can check its files.
+                file = str(error) if isinstance(error, OtherCode) else self._code and self._code.replaced()
+                if not file:
+                    raise
+                self._factory = None
+                logger.warning(
+                    "%s has changed since this process began, so a child process might run other rules. Until its restart, "
+                    "this node makes checkpoints itself, and applies nothing meanwhile", file,
+                )  # fmt: skip
+                raise OtherCode(file) from error
             finally:
-                self._mirrored.discard(self._engine.id)
+                self._store.files.relist()  # another process has written the files
+            return self._store.prove(manifest, self._verify)
 
         self._background.run(work, done)
 

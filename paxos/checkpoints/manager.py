@@ -10,6 +10,7 @@
 - If a state machine has failed, the manager fetches a checkpoint from another node, so that the log of the other groups
   can be deleted. The group continues with this checkpoint, at once or after the next start: see
   :mod:`paxos.group.rescue`. If it has failed on all nodes, see ``unapplied``.
+- The same happens if the group cannot make a checkpoint for another reason, for example because ``snapshot`` raises.
 - If a checkpoint is damaged, the manager uses an older checkpoint, or fetches one from another node.
 """
 
@@ -75,8 +76,8 @@ class CheckpointManager:
     """Manages the checkpoints of one group. Use the manager only on the thread that applies values. Slow work runs in
     the background.
 
-    ``may_begin()`` says whether a checkpoint may begin now. If not, the checkpoint waits for those of other groups, until
-    ``start_postponed``. ``free()`` returns the free bytes on the volume.
+    ``may_begin(mirror)`` says whether a checkpoint with or without a mirror may begin now. If not, the checkpoint waits for
+    those of other groups, until ``start_postponed``. ``free()`` returns the free bytes on the volume.
     """
 
     def __init__(
@@ -90,7 +91,7 @@ class CheckpointManager:
         maker: Maker,
         directory: Path,
         alarms: Alarms,
-        may_begin: Callable[[], bool],
+        may_begin: Callable[[bool], bool],
         free: Callable[[], int],
     ) -> None:
         self._engine = engine
@@ -105,7 +106,7 @@ class CheckpointManager:
         self._directory = directory
         server = Server(peers, tasks.background, store, engine.now, self.on_damage)
         self._kept = KeptCheckpoints(engine, store, server, tasks, self._schedule, alarms)
-        #: The values that no checkpoint covers, because the state machine has failed.
+        #: The values that are neither in a checkpoint nor in the log, because no checkpoint was possible.
         self.unapplied = Unapplied(engine, store.files, tasks.background, alarms)
         self._foreign: Manifest | None = None  # checkpoint that was restored before the cluster was formed
         self._progress = Progress()  # of the checkpoint that is being made
@@ -138,6 +139,11 @@ class CheckpointManager:
         return bool(self._schedule.policy.instances or self._schedule.policy.seconds)
 
     @property
+    def running(self) -> bool:
+        """Whether a checkpoint is being made."""
+        return self._progress.running
+
+    @property
     def under_way(self) -> bool:
         """Whether ``start_if_due`` must be called, because a checkpoint is being made or has to wait."""
         return self._progress.running or self._postponed is not None
@@ -157,6 +163,18 @@ class CheckpointManager:
         """The bytes of this node's newest checkpoint on the disk, or 0 if the node has no checkpoint."""
         return self._kept.newest.stored if self._kept.newest is not None else 0
 
+    def budget(self) -> int:
+        """Returns the largest desired size of the log of this node, in bytes."""
+        return self._schedule.budget()
+
+    def obstacle(self) -> str | None:
+        """Returns why this group cannot make a checkpoint. None: the group can, perhaps after other groups."""
+        if (why := self._refusal() or self.failures.last or (None if self.able else UNABLE)) is not None:
+            return why
+        if self._postponed is not None and true_from(self._engine.membership()) > self._state.applied + 1:
+            return "the checkpoint waits for a change of the members, which needs a majority of the group"
+        return None
+
     # -- at the start
 
     def open(self, last: Mapping[int, int]) -> Manifest | None:
@@ -172,7 +190,7 @@ class CheckpointManager:
         self._kept.open(log.signature if log.formed else None)
         chosen, damaged = self._kept.newest, self._kept.damaged
         if chosen is None or chosen.instance < first_kept:
-            if needed and self._engine.alone:
+            if needed and self._engine.alone and not self._state.stopped:
                 raise DamagedCheckpoint(
                     f"the log begins at instance {first_kept}, but no checkpoint with the earlier instances verifies "
                     f"({'damaged: ' + ', '.join(map(str, damaged)) if damaged else 'none is damaged'}). No "
@@ -232,11 +250,10 @@ class CheckpointManager:
             self._progress.measure(now / 1e9, self._maker.progress())
             self._give_up_if_hanging()
         self.start_postponed()
-        if self._state.stopped:
-            self._free_log_of_stopped_group()
-            return False
+        if long_log := self._schedule.must_free_log():
+            self._free_log_without_checkpoint()
         new = self._state.applied + 1 - self.newest
-        if new <= 0 or not self._schedule.is_due(new) or not self.may_make():
+        if new <= 0 or not (long_log or self.unapplied.size or self._schedule.timed_is_due(new)) or not self.may_make():
             return False
         if self.able:
             self.make(lambda manifest, error: None)
@@ -307,7 +324,8 @@ class CheckpointManager:
             # send these instances.
             self._postponed = here
             return
-        if not self._may_begin():
+        mirror = not here and self._maker.needs_mirror(self._kept.newest)
+        if not self._may_begin(mirror):
             self._postponed = here
             return
         self._schedule.note_begin()
@@ -317,7 +335,7 @@ class CheckpointManager:
         try:
             self._tell_engine()
             cut = Cut(applied + 1, chain, bytes.fromhex(self._engine.node.signature()), membership)
-            self._maker.make(cut, self._is_made, self._kept.newest, here=here)
+            self._maker.make(cut, self._is_made, self._kept.newest, here=not mirror)
         except BaseException as error:  # snapshot() of the state machine may raise any exception
             self._is_made(None, error)
             if ends_process(error):
@@ -347,7 +365,7 @@ class CheckpointManager:
 
     def _is_made(self, manifest: Manifest | None, error: BaseException | None) -> None:
         self._progress.end()
-        self._schedule.note_end()
+        self._schedule.note_end(manifest is not None)
         if self._closed:
             return
         if isinstance(error, OtherCode):
@@ -451,18 +469,35 @@ class CheckpointManager:
         """Returns whether the next instance that the state machines need is missing in the log of this node."""
         return self._state.applied + 1 < self._engine.first_kept()
 
-    def _free_log_of_stopped_group(self) -> None:
-        """Fetches a checkpoint if the old log of this group takes the room that other groups need."""
-        # If the group differs from other nodes, its log may be needed to find out who is right.
-        if (
-            self._engine.node.oldest_log_user() == self._engine.id
-            and not (self._schedule.paused or self._state.differs)
-            and self._may_fetch()
-            and self._schedule.is_due(0)
-        ):
-            self._schedule.pause(FETCH_AGAIN)
-            chosen = self._engine.chosen()
-            self._catching_up = self._tasks.start(self._fetch(lambda: chosen))
+    def _free_log_without_checkpoint(self) -> None:
+        """Lets the engine delete old log if no new checkpoint of this node is needed for that, or none is possible."""
+        engine, state = self._engine, self._state
+        if state.differs or (self._progress.running and not self._progress.given_up):
+            return  # if the group differs from other nodes, its log may be needed to find out who is right
+        first_kept = engine.first_kept()
+        covered = self.unapplied.end(max(self.newest, first_kept))
+        complete = covered >= engine.chosen()
+        if first_kept < covered and (complete or covered > self.newest):
+            # The engine forgets this at a restart. It may also have kept these instances for other nodes.
+            self._kept.trim_log(covered)
+        if complete:
+            self._schedule.note_freed()
+        elif engine.node.oldest_log_user() is not None and self.obstacle() is not None:
+            # The engine names no group if the node has only one. Such a group holds up nobody, and keeps its log.
+            fetches = state.stopped or (self.able and self.failures.last is not None)
+            if fetches and self._may_fetch():
+                self._catching_up = self._tasks.start(self._fetch_instead_of_making())
+            if (self._in_vain or not fetches) and engine.node.log_used() >= self._schedule.budget():
+                # The values that a running group has not applied yet are not old. They may also take the fast path.
+                self.unapplied.begin(self.newest, None if state.stopped else state.applied + 1)
+
+    async def _fetch_instead_of_making(self) -> None:
+        # Another node makes a checkpoint when it is asked. Under writes, it could never meet a demand that rises each time.
+        needed = self._engine.chosen() if self._state.stopped else self._state.applied + 1
+        for _ in range(MASTER_WAITS + 2):
+            if self.newest >= needed or await self._fetch(lambda: needed):
+                break
+            await self._tasks.sleep(FETCH_AGAIN)
 
     async def _fetch(self, needed: Callable[[], int], urgent: bool = True) -> bool:
         """Fetches and installs a checkpoint of instance ``needed()`` or later. Returns False if no node has a useful one."""
@@ -486,8 +521,6 @@ class CheckpointManager:
             return False
         if manifest is None:
             self._in_vain += 1
-            if self._state.stopped and self._engine.node.log_used() >= self._schedule.budget():
-                self.unapplied.begin(self.newest)
             return False
         self._in_vain = 0
         self._install(manifest)
@@ -508,8 +541,6 @@ class CheckpointManager:
         older = [id_ for id_, instance in self._state.last().items() if instance < manifest.instance - 1]
         resumes = self._state.resumes_from is not None and manifest.instance >= self._state.resumes_from
         if self._state.stopped and not resumes:  # the next start restores the checkpoint
-            self._schedule.note_begin()
-            self._schedule.note_end()
             self.failures.clear()
         elif older:
             try:
@@ -523,6 +554,7 @@ class CheckpointManager:
                 return
             self._state.restored(manifest)
         self.installed += 1
+        self._schedule.note_freed()
         self._engine.install(manifest.instance, manifest.chain, manifest.membership)
         self._keep(manifest)
         logger.warning("installed the checkpoint of instance %d", manifest.instance)

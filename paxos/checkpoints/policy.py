@@ -4,13 +4,16 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Self
+from typing import Final, Self
 
 from paxos.config import DEFAULTS, Options
 from paxos.engine._node_engine import GroupEngine
 from paxos.logs import logger
 
 __all__ = ["CheckpointPolicy", "Schedule"]
+
+#: While the log exceeds its budget, the group that holds it acts again after this many ns, even if the log does not grow.
+OVERDUE: Final = 2_000_000_000
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,24 +46,43 @@ class CheckpointPolicy:
 class Schedule:
     """Applies a ``policy`` to one group at one node. Use it on the applying thread only."""
 
-    __slots__ = ("_directory", "_ended_at", "_engine", "_log_bytes", "_paused_until", "_told_small", "policy")
+    __slots__ = (
+        "_begun_bytes",
+        "_directory",
+        "_ended_at",
+        "_engine",
+        "_freed_at",
+        "_log_bytes",
+        "_paused_until",
+        "_told_small",
+        "policy",
+    )
 
     def __init__(self, engine: GroupEngine, policy: CheckpointPolicy, directory: Path) -> None:
         self._engine = engine
         self.policy = policy
         self._directory = directory
         self._ended_at = engine.now()  # time when the last checkpoint ended
-        self._log_bytes = 0  # total bytes written to the log when the last checkpoint began
+        self._freed_at = self._ended_at  # time when this group last let the engine delete log
+        self._begun_bytes = 0  # total bytes written to the log when the last checkpoint began
+        # This group needs no log from before this number of bytes was written. None: it may need the log of earlier processes.
+        self._log_bytes: int | None = None
         self._paused_until = 0
         self._told_small = False
 
     def note_begin(self) -> None:
         """Call this when a checkpoint begins."""
-        self._log_bytes = self._engine.node.log_written()
+        self._begun_bytes = self._engine.node.log_written()
 
-    def note_end(self) -> None:
+    def note_end(self, made: bool) -> None:
         """Call this when a checkpoint was made, or has failed."""
         self._ended_at = self._engine.now()
+        if made:
+            self._log_bytes, self._freed_at = self._begun_bytes, self._ended_at
+
+    def note_freed(self) -> None:
+        """Call this if the group gives up its log without making a checkpoint."""
+        self._log_bytes, self._freed_at = self._engine.node.log_written(), self._engine.now()
 
     def pause(self, seconds: float) -> None:
         """Makes ``paused`` true for ``seconds``, for example after a failure."""
@@ -89,25 +111,45 @@ class Schedule:
             )  # fmt: skip
         return min(self.policy.budget, max(room, 1))
 
-    def is_due(self, new: int) -> bool:
-        """Returns whether a checkpoint is due on this node. The limits differ slightly between the nodes.
+    def _lateness(self) -> float:
+        """Returns the factor for the limits of this node.
+
+        The nodes make their checkpoints one after another, so that not all nodes are busy at once. The master is the
+        last, because a busy master delays all nodes.
+        """
+        node = self._engine.node
+        nodes = sorted([node.node_id, *node.peers()])
+        rank = len(nodes) if self._engine.master_id() == node.node_id else nodes.index(node.node_id)
+        return 1 + rank / (2 * len(nodes))
+
+    def must_free_log(self) -> bool:
+        """Returns whether the log is long, and this group may need an old part of it. All groups of a node share the log."""
+        node, budget = self._engine.node, self.budget()
+        used, oldest = node.log_used(), node.oldest_log_user()
+        if used * 2 < budget or used * 2 < budget * self._lateness():
+            return False
+        # A node that has heard nobody may have an old copy of its log. Such a log must not grow by itself (rule 31).
+        heard = oldest is not None or self._engine.master_id() != 0
+        grown = node.log_written() - (self._log_bytes or 0)
+        if self._log_bytes is None and heard:
+            grown = max(grown, used)
+        if oldest not in (None, self._engine.id):
+            return grown * 2 >= budget  # the engine names only one group at a time, but there may be thousands
+        # The log must have grown. Otherwise a large log that is kept for other nodes would cause one checkpoint after the
+        # other. A log above its budget keeps nothing for them.
+        return grown * 8 >= budget or (
+            heard and used > self.policy.budget and self._engine.now() - self._freed_at >= OVERDUE
+        )
+
+    def timed_is_due(self, new: int) -> bool:
+        """Returns whether a checkpoint is due although the log is short.
 
         ``new`` is the number of instances that were applied after the last checkpoint.
         """
-        policy, node = self.policy, self._engine.node
-        # The nodes make their checkpoints one after another, so that not all nodes are busy at once. The master is the
-        # last, because a busy master delays all nodes.
-        nodes = sorted([node.node_id, *node.peers()])
-        rank = len(nodes) if self._engine.master_id() == node.node_id else nodes.index(node.node_id)
-        late = 1 + rank / (2 * len(nodes))
-        # The size of the log matters only if the log has grown since the last checkpoint. Otherwise a large log that is
-        # kept for other nodes would cause one checkpoint after the other.
-        grown = node.log_written() - self._log_bytes
-        budget = self.budget()
-        # All groups of a node share the log. The one that needs the oldest part of it makes its checkpoint next.
-        needs_oldest_log = node.oldest_log_user() in (None, self._engine.id)
-        return (
-            (needs_oldest_log and node.log_used() * 2 >= budget * late and grown * 8 >= budget)
-            or 0 < policy.instances * late <= new
-            or 0 < policy.seconds * late * 1e9 <= self._engine.now() - self._ended_at
+        policy = self.policy
+        if not (policy.instances or policy.seconds):
+            return False
+        late = self._lateness()
+        return 0 < policy.instances * late <= new or (
+            0 < policy.seconds * late * 1e9 <= self._engine.now() - self._ended_at
         )

@@ -1,8 +1,9 @@
-"""Copies the values that a failed state machine has not applied, so that the log can be deleted.
+"""Copies the values of a group that cannot make a checkpoint, so that the log can be deleted.
 
-All groups of a node share its log. If the state machine of a group has failed on all nodes, nobody can make a checkpoint
+All groups of a node share its log. If ``apply`` or ``snapshot`` of a group fails on all nodes, nobody can make a checkpoint
 with its newest values. The log could then not get shorter until the disk is full, and all groups would stop. So the node
-copies these values to a file beside its checkpoints. After the state machine was corrected, the next start applies them.
+copies these values to a file beside its checkpoints. The next start applies them, and so does a mirror. They are *unapplied*
+as far as the newest checkpoint is concerned.
 
 The name of a file is ``unapplied-`` and its first instance, as 16 hexadecimal digits. A file consists of blocks, each with
 its size and its checksum. The first block names the instances and the incarnation of the node. If a log was set aside, the
@@ -12,7 +13,6 @@ next one belongs to another incarnation, and does not fit the file. Each other b
 from __future__ import annotations
 
 import itertools
-import logging
 import re
 import struct
 from collections.abc import Iterator, Mapping
@@ -27,7 +27,7 @@ from paxos.protocol._codec import checksum
 from paxos.system.answers import Runs
 from paxos.tasks.background import Background
 
-__all__ = ["FILE", "Unapplied", "reach", "unapplied_in"]
+__all__ = ["FILE", "Unapplied", "reach", "unapplied_in", "values_in"]
 
 
 _BLOCK: Final = struct.Struct("<II")  # size and checksum of the rest
@@ -38,12 +38,6 @@ _SIZE: Final = struct.Struct("<I")
 FILE: Final = "unapplied-"
 #: Bytes that are collected before they are written.
 PIECE: Final = 1 << 20
-
-KEPT: Final = (
-    "the state machine of this group has stopped, and no other node has a newer checkpoint. The instances %d to %d hold back "
-    "the deletion of the log of all groups, so this node has copied them to the file %s. Correct the state machine, and "
-    "restart the nodes: they apply these instances then. If you do not need the group any more, drop it"
-)
 
 
 def _block(data: bytes) -> bytes:
@@ -110,11 +104,38 @@ def reach(there: Mapping[int, int], first_kept: int) -> int:
     return first_kept
 
 
+def values_in(files: Files, there: Mapping[int, int], first: int) -> Iterator[tuple[int, int, Runs]]:
+    """Yields the instances from ``first`` on that the files have without a gap, each as (instance, chain checksum, values).
+
+    ``there`` comes from :func:`unapplied_in`. Raises DamagedCheckpoint or OSError if a file cannot be read.
+    """
+    for start, end in sorted(there.items()):
+        if start <= first < end:
+            for data in itertools.islice(_blocks(files, _name(start)), 1, None):
+                instance, chain, runs = _unpack(data)
+                if instance == first:
+                    yield instance, chain, runs
+                    first += 1
+
+
+def _name(first: int) -> str:
+    return f"{FILE}{first:016x}"
+
+
+def _verified_size(files: Files, name: str, instances: int) -> int:
+    """Reads a whole file, and returns its size. Raises DamagedCheckpoint if the file is damaged."""
+    sizes = [_BLOCK.size + len(data) for data in _blocks(files, name)]
+    if len(sizes) != instances + 1:
+        raise DamagedCheckpoint(f"{name}: the file does not have the instances that were written")
+    return sum(sizes)
+
+
 class Unapplied:
     """The values of one group that are in such files. Use it on the applying thread only."""
 
     __slots__ = (
-        "_alarms", "_background", "_end", "_engine", "_file", "_files", "_first", "_moves", "_next", "_parts", "_there",
+        "_alarms", "_background", "_covered", "_end", "_engine", "_file", "_files", "_finishing", "_first", "_moves", "_next",
+        "_parts", "_sizes", "_there", "_unwritten", "size",
     )  # fmt: skip
 
     def __init__(self, engine: GroupEngine, files: Files, background: Background, alarms: Alarms) -> None:
@@ -123,86 +144,101 @@ class Unapplied:
         self._background = background
         self._alarms = alarms
         self._there: dict[int, int] = {}  # for the first instance of each file: its end
+        self._sizes: dict[int, int] = {}  # for the first instance of each file: its bytes
+        #: The bytes of all files.
+        self.size = 0
+        self._covered = 0  # the instance of the newest checkpoint since the start
         self._file: File | None = None  # the file that is being written
         self._first = self._next = self._end = 0  # its first instance, the next one, and its end
         self._parts: list[bytes] = []  # what the file gets next
+        self._unwritten = 0  # the bytes of these parts
         self._moves = False  # whether the file has got longer since the last call of `begin`
+        self._finishing = False  # whether a complete file is being verified
 
-    def _name(self, first: int) -> str:
-        return f"{FILE}{first:016x}"
+    def _add(self, first: int, end: int, size: int) -> None:
+        self._there[first], self._sizes[first] = end, size
+        self.size = sum(self._sizes.values())
 
     # -- at the start
 
     def open(self, first_kept: int) -> int:
-        """Finds the files. Returns the first instance that the files or the log have. The log begins with
+        """Finds and verifies the files. Returns the first instance that the files or the log have. The log begins with
         ``first_kept``."""
         if any([name.startswith(FILE) for name in self._files.names()]):
-            self._there, damaged = unapplied_in(self._files, self._engine.node.incarnation)
-            for name, error in damaged.items():
-                self._damaged(name, error)
+            there, damaged = unapplied_in(self._files, self._engine.node.incarnation)
+            for first, end in there.items():
+                try:
+                    self._add(first, end, _verified_size(self._files, _name(first), end - first))
+                except (OSError, DamagedCheckpoint, struct.error) as error:
+                    damaged[_name(first)] = error
+            for name, why in damaged.items():
+                self._damaged(f"the file {name}", why)
         return reach(self._there, first_kept)
 
-    def _damaged(self, name: str, error: Exception) -> None:
+    def _damaged(self, which: str, error: Exception) -> None:
         self._alarms.sound(
             "checkpoint-damaged",
-            "the file %s with values that were not applied is damaged: %s",
-            name,
+            "%s with values that no checkpoint has is damaged: %s",
+            which,
             error,
             error=error,
         )
 
     def values(self, first: int) -> Iterator[tuple[int, int, Runs]]:
         """Yields the instances from ``first`` on that are in the files, each as (instance, chain checksum, values)."""
-        for start, end in sorted(self._there.items()):
-            if start <= first < end:
-                try:
-                    for data in itertools.islice(_blocks(self._files, self._name(start)), 1, None):
-                        instance, chain, runs = _unpack(data)
-                        if instance == first:
-                            yield instance, chain, runs
-                            first += 1
-                except (OSError, DamagedCheckpoint, struct.error) as error:
-                    self._damaged(self._name(start), error)
-                    return
+        try:
+            yield from values_in(self._files, self._there, first)
+        except (OSError, DamagedCheckpoint, struct.error) as error:
+            self._damaged("a file", error)
 
     # -- while the node runs
 
-    def begin(self, newest: int) -> None:
-        """Copies all chosen values from instance ``newest`` on that are in no file yet. Then the log can be deleted.
+    def end(self, first: int) -> int:
+        """Returns the first instance from ``first`` on that is in no file."""
+        while ends := [end for start, end in self._there.items() if start <= first < end]:
+            first = max(ends)
+        return first
 
-        ``newest`` is the instance of the newest checkpoint. Call this repeatedly.
+    def begin(self, newest: int, end: int | None = None) -> None:
+        """Copies the values from instance ``newest`` on that are in no file yet. Then the log can be deleted.
+
+        ``newest`` is the instance of the newest checkpoint. The copy ends before the instance ``end``; None: after all chosen
+        instances. Call this repeatedly.
         """
-        if self._file is not None and self._moves:
+        if self._finishing or (self._file is not None and self._moves):
             self._moves = False
             return
-        while ends := [end for first, end in self._there.items() if first <= newest < end]:
-            newest = max(ends)
-        chosen = self._engine.chosen()
-        if not self._engine.first_kept() <= newest < chosen:
+        self._give_up()
+        first = self.end(max(newest, self._engine.first_kept()))
+        end = self._engine.chosen() if end is None else end
+        if first >= end:
             return
-        self._first = self._next = newest
-        self._end = chosen
+        self._first = self._next = first
+        self._end = end
+        self._moves = True  # the engine gets some time for the first value
         incarnation = bytes.fromhex(self._engine.node.incarnation)
-        self._parts = [_block(_HEAD.pack(self._first, self._end, incarnation))]
+        self._parts, self._unwritten = [_block(_HEAD.pack(first, end, incarnation))], 0
         try:
-            if self._name(newest) + ".new" in self._files.names():
-                self._files.remove(self._name(newest) + ".new")
-            self._file = self._files.create(self._name(newest) + ".new")
+            for name in self._files.names():
+                if name.startswith(FILE) and name.endswith(".new"):
+                    self._files.remove(name)
+            self._file = self._files.create(_name(first) + ".new")
         except OSError as error:
             self._failed(error)
             return
-        self._engine.deliver_after(newest - 1)  # the engine delivers these values again
+        self._engine.deliver_after(first - 1)  # the engine delivers these values again
 
     def take(self, instance: int, chain: int, runs: Runs) -> None:
-        """Takes an instance that the state machine cannot apply."""
+        """Takes an instance that the engine has delivered."""
         if self._file is None or instance != self._next:
             return
         self._moves = True
         self._next += 1
         self._parts.append(_pack(instance, chain, runs))
-        if self._next < self._end and sum(map(len, self._parts)) < PIECE:
+        self._unwritten += len(self._parts[-1])
+        if self._next < self._end and self._unwritten < PIECE:
             return
-        data, self._parts = b"".join(self._parts), []
+        data, self._parts, self._unwritten = b"".join(self._parts), [], 0
         try:
             self._file.append(data)
         except OSError as error:
@@ -212,39 +248,56 @@ class Unapplied:
             self._finish(self._file)
 
     def _finish(self, file: File) -> None:
-        first, end, name = self._first, self._end, self._name(self._first)
-        self._file = None
+        first, end, name = self._first, self._end, _name(self._first)
+        self._file, self._finishing = None, True
 
-        def work() -> None:
+        def work() -> int:
             with file:
                 file.sync()
-            if sum(1 for _ in _blocks(self._files, name + ".new")) != end - first + 1:
-                raise DamagedCheckpoint(f"{name}.new: the file does not have the instances that were written")
+            size = _verified_size(self._files, name + ".new", end - first)
             self._files.rename(name + ".new", name)
             self._files.sync_directory()
+            return size
 
-        def done(_: None, error: BaseException | None) -> None:
-            if error is not None:
+        def done(size: int | None, error: BaseException | None) -> None:
+            self._finishing = False
+            if size is None:
                 self._failed(error)
                 return
-            self._there[first] = end
+            self._add(first, end, size)
             where = self._files.path + ("" if self._files.path.endswith("-") else "/") + name
-            self._alarms.sound("checkpoint-failed", KEPT, first, end - 1, where, level=logging.ERROR)
+            logger.warning(
+                "no checkpoint has the instances %d to %d of a group. This node has copied them to the file %s, so that it can "
+                "delete its log", first, end - 1, where,
+            )  # fmt: skip
             self._engine.trim_log_below(end)  # rule 26: only now
+            self.covered(self._covered)
 
         self._background.run(work, done)
 
-    def _failed(self, error: BaseException) -> None:
-        if self._file is not None:
-            self._file.close()
-            self._file = None
-        logger.error("values that were not applied could not be copied, so the log cannot be deleted: %s", error)
+    def _give_up(self) -> None:
+        """Closes an unfinished file. The next copy removes the file."""
+        file, self._file, self._parts = self._file, None, []
+        if file is not None:
+            file.close()
+
+    def _failed(self, error: BaseException | None) -> None:
+        self._give_up()
+        logger.error("the values of a group could not be copied, so the log cannot be deleted: %s", error)
 
     def covered(self, instance: int) -> None:
         """Removes the files that are not needed any more, because a checkpoint of ``instance`` is durable."""
-        for first in [first for first, end in self._there.items() if end <= instance]:
+        self._covered = max(self._covered, instance)
+        gone = [first for first, end in self._there.items() if end <= instance]
+        names = [_name(first) for first in gone]
+        if self._file is not None and self._first < instance:
+            self._give_up()
+            names.append(_name(self._first) + ".new")
+        for first in gone:
             del self._there[first]
+            self.size -= self._sizes.pop(first)
+        for name in names:
             try:
-                self._files.remove(self._name(first))
+                self._files.remove(name)
             except OSError as error:
-                logger.warning("the file %s could not be removed: %s", self._name(first), error)
+                logger.warning("the file %s could not be removed: %s", name, error)

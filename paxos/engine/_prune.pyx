@@ -174,7 +174,9 @@ cdef void prune_idle_groups(Host *h) noexcept nogil:
     if not h.pruning or oldest == segment:
         return
     # A node that has heard nobody yet may have an old copy of its log. Such a log must not grow by itself (rule 31).
-    if not is_majority(h.formation.members.voters, h.greeted_by | bit(h.formation.self)):
+    # But named groups may go on without a majority of the cluster. Their values have then made the log grow already.
+    if (not is_majority(h.formation.members.voters, h.greeted_by | bit(h.formation.self))
+            and h.store.bytes < h.budget // 4):
         return
     h.log_pinned = False
     for i in range(h.group_count):

@@ -89,6 +89,8 @@ class Group:
     _readiness: Signal = field(default_factory=Signal, init=False)
     #: The time of the next search for proposals that are late.
     _late_at: int = field(default=0, init=False)
+    #: The bytes of copied values when the program last asked for a checkpoint in vain; see :mod:`paxos.node.log_budget`.
+    excused_bytes: int = field(default=0, init=False)
 
     def __post_init__(self) -> None:
         self.state.watch(self._follow_state)
@@ -216,10 +218,9 @@ class Group:
             # Take one event at a time. If an exception such as Ctrl-C ends this method, later events must not be lost.
             event = events.popleft()
             if type(event) is Chosen:
+                self.checkpoints.unapplied.take(event.instance, event.chain, event.runs)
                 if not applier.stopped:
                     applier.apply(event.instance, event.chain, event.runs, event.settled)
-                else:
-                    self.checkpoints.unapplied.take(event.instance, event.chain, event.runs)
             elif type(event) is ChunkFailed:
                 self.proposals.settle(event.number, event.code)
             else:
@@ -336,11 +337,17 @@ class Group:
         else:
             self.tasks.start(wait(), completion)
 
-    def checkpoint(self, completion: Completion) -> None:
-        """Makes a checkpoint. ``completion`` receives the number of instances that the checkpoint holds."""
+    def checkpoint(self, completion: Completion, *, for_backup: bool = False) -> None:
+        """Makes a checkpoint. ``completion`` receives the number of instances that the checkpoint holds.
+
+        Unless a backup has asked, the group takes values again afterwards, so that a value can correct its state.
+        """
         ended: Future[None] = Future()
 
         def done(manifest: Manifest | None, error: BaseException | None) -> None:
+            if not for_backup:
+                self.excused_bytes = self.checkpoints.unapplied.size
+                self.proposals.refuse_values(None)
             # The error may be a Ctrl-C from `snapshot`. If the task raised that error, the program would get it twice.
             if manifest is not None:
                 complete(completion, manifest.instance)

@@ -45,7 +45,18 @@ class Proposals(Callers):
     """
 
     # A node may have thousands of groups. With slots, the attributes share few cache lines.
-    __slots__ = ("_engine", "_numbers", "_options", "_start", "_state", "_validating", "large", "machines", "max_value")
+    __slots__ = (
+        "_engine",
+        "_no_room",
+        "_numbers",
+        "_options",
+        "_start",
+        "_state",
+        "_validating",
+        "large",
+        "machines",
+        "max_value",
+    )
 
     def __init__(
         self,
@@ -61,6 +72,7 @@ class Proposals(Callers):
         self._state = state
         self.machines = machines
         self._options = options
+        self._no_room: str | None = None  # why this node takes no values for the user's state machines
         self.max_value = options.max_value
         self._start, self._numbers = start, itertools.count()
         self._validating = frozenset(id_ for id_, machine in machines.items() if validates(machine))
@@ -76,8 +88,20 @@ class Proposals(Callers):
 
     def follow_state(self) -> None:
         """Opens or closes the fast path, which does not ask for the state of the group."""
-        fast = self._state.serves and self.machine not in self._validating
+        fast = self._state.serves and self.machine not in self._validating and self._no_room is None
         self.fast_limit = min(self.max_value, self.large.above) if fast else -1
+
+    def refuse_values(self, why: str | None) -> None:
+        """Makes new values fail with DiskFull, but not the records of the library. None: takes values again."""
+        self._no_room = why
+        self.follow_state()
+
+    def _refusal(self, machine: int | None) -> PaxosError | None:
+        """Returns the error for a new value of ``machine``, or for a record of the library, or None."""
+        refusal, why = self._state.refusal(machine), self._no_room
+        if refusal is None and machine is not None and why is not None:
+            return self._state.explain(DiskFull(why))
+        return refusal
 
     def measure(self, meter: Meter | None) -> None:
         """Counts proposals and applied values with this meter from now on."""
@@ -108,7 +132,7 @@ class Proposals(Callers):
             raise self._too_large(value)
         if machine in self._validating:
             self.validate((value,), machine)
-        if (refusal := self._state.refusal(machine)) is not None:
+        if (refusal := self._refusal(machine)) is not None:
             raise self.counted(refusal)
         if len(value) > self.large.above:
             self.large.add(completion, bytes(value), engine.now() + nanoseconds(timeout), machine)
@@ -120,7 +144,7 @@ class Proposals(Callers):
 
         ``completion`` gets its result when the outcome of every value is known. ``timeout`` is in seconds.
         """
-        if (refusal := self._state.refusal(machine)) is not None:
+        if (refusal := self._refusal(machine)) is not None:
             raise self.counted(refusal)
         if values:
             try:
@@ -175,7 +199,7 @@ class Proposals(Callers):
 
         If the record contains a value, ``machine`` is the state machine for this value. ``timeout`` is in seconds.
         """
-        if (refusal := self._state.refusal(machine)) is not None:
+        if (refusal := self._refusal(machine)) is not None:
             raise self.counted(refusal)
         deadline = self._engine.now() + nanoseconds(timeout)
         if machine is not None and len(record) > self.large.above:

@@ -186,7 +186,7 @@ class _Taking:
         with store.pinned(range(needed, 1 << 64)):
             while instance < needed:  # a checkpoint that was already under way may be too old
                 try:
-                    instance = self._ask(group.checkpoint)
+                    instance = self._ask(partial(group.checkpoint, for_backup=True))
                 except NodeClosed:
                     raise group.state.gone() from None  # perhaps only the group has ended
                 except Exception as error:  # snapshot() may raise any exception

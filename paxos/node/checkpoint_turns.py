@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import itertools
+from collections import deque
 from collections.abc import Mapping
 from typing import Final
 
@@ -16,6 +17,10 @@ __all__ = ["CheckpointTurns"]
 TIMED: Final = 20
 #: The largest number of groups that make a checkpoint at the same time.
 AT_ONCE: Final = 4
+#: While the log is long, all groups are checked for old log with this many ns between two passes.
+PASS_EVERY: Final = 200_000_000
+#: The largest number of groups that one call checks.
+CHECKED_AT_ONCE: Final = 64
 
 
 class CheckpointTurns:
@@ -26,8 +31,11 @@ class CheckpointTurns:
         self._running = running
         self._untimed: list[int] = []  # groups that have their turn for a timed checkpoint before all others
         self._busy: list[Group] = []  # groups that make a checkpoint
-        #: The ids of the groups whose checkpoint waits until others are made.
-        self.waiting: dict[int, None] = {}
+        self._mirrored: Group | None = None  # the group that was the last to begin a checkpoint with a mirror
+        self._unchecked: deque[int] = deque()  # the groups that the present pass has not checked for old log yet
+        self._pass_at = 0  # the earliest time of the next pass
+        #: The ids of the groups whose checkpoint waits until others are made, and whether it needs a mirror.
+        self.waiting: dict[int, bool] = {}
 
     def oldest_log_user(self) -> CheckpointManager:
         """Returns the checkpoints of the group that needs the oldest part of the log."""
@@ -35,9 +43,17 @@ class CheckpointTurns:
 
     def start_if_due(self) -> None:
         """Begins the checkpoints that cannot wait for ``start_timed``. Call this often while values arrive."""
-        self._running[0].checkpoints.start_if_due()
-        if len(self._running) > 1:
-            self.oldest_log_user().start_if_due()
+        oldest = self.oldest_log_user()
+        oldest.start_if_due()
+        if (
+            not self._unchecked
+            and self._engine.oldest_log_user() is not None
+            and self._engine.now() >= self._pass_at
+            and self._engine.log_used() * 2 >= oldest.budget()
+        ):
+            # The engine names only one group at a time. To wait for it after each checkpoint would take far too long.
+            self._unchecked.extend(self._running)
+            self.start_waiting()
 
     def start_timed(self) -> None:
         """Begins some of the checkpoints that are due although the log is short. Call this every second."""
@@ -54,25 +70,52 @@ class CheckpointTurns:
 
         If one of these checkpoints hangs, the others would probably hang, too. Then no caller waits longer for them.
         """
-        self._busy = [group for group in self._busy if group.checkpoints.under_way and not group.closed]
+        self._busy = [group for group in self._busy if group.checkpoints.running and not group.closed]
         return len(self._busy) >= AT_ONCE and not any([group.checkpoints.hangs for group in self._busy])
 
-    def may_begin(self, id_: int) -> bool:
+    def _mirror_runs(self) -> bool:
+        """Whether a mirror works. A mirror takes much memory, so a node has only one at a time."""
+        if (group := self._mirrored) is not None and (group.closed or not group.checkpoints.running):
+            group = self._mirrored = None
+        return group is not None and not group.checkpoints.hangs
+
+    def may_begin(self, id_: int, mirror: bool) -> bool:
         """Returns whether a group may make a checkpoint now. If not, ``start_waiting`` begins the checkpoint later."""
         group = self._running[id_]
-        if self._crowded() and group.checkpoints is not self.oldest_log_user():
-            self.waiting[id_] = None
+        mirror_runs = self._mirror_runs()
+        if (mirror and mirror_runs) or (self._crowded() and group.checkpoints is not self.oldest_log_user()):
+            self.waiting[id_] = mirror
             return False
+        self.waiting.pop(id_, None)
         self._busy.append(group)
+        if mirror:
+            self._mirrored = group
         return True
 
     def start_waiting(self) -> None:
-        """Begins checkpoints that have waited for others."""
-        for id_ in list(itertools.islice(self.waiting, AT_ONCE)):
+        """Begins checkpoints that have waited for others. Then checks further groups for old log."""
+        if not (self.waiting or self._unchecked):
+            return
+        for id_ in self._ready(AT_ONCE):
             if self._crowded():
                 return
-            del self.waiting[id_]
+            self.waiting.pop(id_, None)
             if (group := self._running.get(id_)) is not None:
                 group.checkpoints.start_postponed()
-        if self.waiting and not self._crowded():
+        begun = 0
+        for _ in range(min(len(self._unchecked), CHECKED_AT_ONCE)):
+            if self._crowded() or begun == AT_ONCE:
+                break
+            group = self._running.get(self._unchecked.popleft())
+            begun += group is not None and group.checkpoints.start_if_due()
+            # A pass over thousands of groups takes time even if it finds nothing. So the pause grows with their number.
+            self._pass_at = self._engine.now() + PASS_EVERY * (1 + len(self._running) // 1000)
+        if (self._unchecked or self._ready(1)) and not self._crowded():
             self._engine.group(0).poke()
+
+    def _ready(self, most: int) -> list[int]:
+        """Returns the first waiting groups, without those that must wait for the running mirror."""
+        mirror_runs = self._mirror_runs()
+        return list(
+            itertools.islice((id_ for id_, mirror in self.waiting.items() if not (mirror and mirror_runs)), most)
+        )

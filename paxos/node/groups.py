@@ -86,7 +86,7 @@ class Groups:
         self._failed: dict[int, BaseException] = {}  # why a group could not be made, by id
         self._lock = threading.Lock()  # protects `running`, `_failed` and `_meter`, which other threads use
         self._thread = threading.get_ident()  # the applying thread
-        self._logged = frozenset(engine.group_ids())  # the log may still need a checkpoint of these groups
+        self._logged = set(engine.group_ids())  # the log may still need a checkpoint of these groups
         self._moved: dict[int, None] = {}  # groups that have moved away, or never were here
         self._changed: dict[int, None] = {}  # groups whose rows have changed since `take_changed`
         self._early = False  # whether the table has groups that must wait until this node has joined the cluster
@@ -220,6 +220,9 @@ class Groups:
 
         If such a group returns, this node continues with the checkpoint.
         """
+        oldest = self.table.rows.get(self._engine.oldest_log_user() or 0)
+        if oldest is not None and oldest.id not in self.running and oldest.id not in self._failed:
+            self._start(oldest)  # the engine has learned values of the group after the group was freed
         for id_ in list(self._moved):
             row, group = self.table.rows.get(id_), self.running.get(id_)
             if row is None or group is None or self._lives_here(row):
@@ -234,7 +237,11 @@ class Groups:
                 if group.checkpoints.newest <= group.applied:
                     group.checkpoints.make(lambda manifest, error: None)
                     continue
+                if group.applied + 1 < group.engine.chosen():
+                    continue
                 del self._moved[id_]
+                group.engine.trim_log_below(group.checkpoints.newest)  # the checkpoint may be older than this process
+                self._logged.add(id_)
                 text = f"group {row.name!r} has moved away from this node: propose at another node of the group"
                 self._close(group, partial(NotAvailable, text))
                 group.engine.pause_delivery()

@@ -65,7 +65,6 @@ def open_node(
     )  # fmt: skip
     threads = Threads(engine.group(0).poke)
     directory = Path(path).absolute()
-    mirrored: set[int] = set()
 
     def new_maker(
         view: GroupEngine,
@@ -77,7 +76,7 @@ def open_node(
     ) -> Maker:
         return Maker(
             view, store, background, applied, place, factory if options.mirror else None,
-            rate=options.checkpoint_rate or None, mirrored=mirrored, code=code,
+            rate=options.checkpoint_rate or None, code=code,
         )  # fmt: skip
 
     platform = Platform(

@@ -20,6 +20,7 @@ from paxos.node.checkpoint_turns import CheckpointTurns
 from paxos.node.cluster import Cluster
 from paxos.node.comparisons import Comparisons
 from paxos.node.groups import SLICE, Groups
+from paxos.node.log_budget import LogBudget
 from paxos.node.lookups import Lookups
 from paxos.node.platform import Platform
 from paxos.status import NodeStatus
@@ -80,6 +81,7 @@ class NodeRuntime:
         turns: CheckpointTurns,
         balancer: Balancer,
         scrub: Scrub,
+        log_budget: LogBudget,
     ) -> None:
         self.engine = platform.engine
         self._background = platform.background
@@ -94,6 +96,7 @@ class NodeRuntime:
         self._turns = turns
         self.balancer = balancer
         self._scrub = scrub
+        self._log_budget = log_budget
         self._comparisons = Comparisons(groups.running)
         self._appliers = groups.appliers
         # The events that their groups have not handled yet. None: the group has no event, but must watch its time limits.
@@ -183,7 +186,7 @@ class NodeRuntime:
 
     def do_regular_work(self) -> None:
         """Does the regular work. Groups without events may have calls that are late, for example because the disk hangs."""
-        # This is the only loop over all groups. It takes about 2 ms for 10,000 idle groups.
+        # This loop over all groups takes about 2 ms for 10,000 idle groups.
         late: list[tuple[int, None]] = [
             (id_, None)
             for id_, group in self.groups.running.items()
@@ -194,6 +197,8 @@ class NodeRuntime:
         self._handle_events()
         if not self.first.closed:
             self._turns.start_timed()
+            self.first.guard(self._turns.start_if_due)  # the log may be long although no values arrive
+            self.first.guard(self._log_budget.check)
             self.first.applier.when_idle(self._tend_groups)  # the table of groups is a state machine of the first group
 
     def _tend_groups(self) -> None:

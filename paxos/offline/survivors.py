@@ -315,8 +315,8 @@ class Survivor:
             return
         if kept := [name for name in files.names() if name.startswith(FILE)]:
             raise RecoveryRefused(
-                f"{self.path}: the file checkpoints/{f'g{self.group}-' if self.group else ''}{kept[0]} has values that a failed "
-                "state machine has not applied. They would be lost. Correct the state machine, start the node, call "
+                f"{self.path}: the file checkpoints/{f'g{self.group}-' if self.group else ''}{kept[0]} has values that no "
+                "checkpoint has, because a state machine has failed. They would be lost. Correct the state machine, start the node, call "
                 "checkpoint() of the group, and stop the node. If you do not need these values, move the file away"
             )
         store = CheckpointStore(files)

@@ -310,7 +310,7 @@ class _CheckpointsCheck:
             self.first_kept = reach(ends, self.first_kept)
             for name in sorted(files.names()):
                 if name.startswith(FILE):
-                    what = "values that a failed state machine has not applied"
+                    what = "values that no checkpoint has"
                     state = "damage" if name in damaged else "good"
                     self.report.check(f"{self.place}{name}", self._size(files, name), state, what)
 

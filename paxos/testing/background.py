@@ -130,10 +130,13 @@ class SimMaker(Maker):
         if not self.hanging:
             self.hangs_since = None
 
+    def needs_mirror(self, newest: Manifest | None) -> bool:
+        calm = not (self.takes or self.dies or self._paced_rate) and self.hangs_since is None
+        return self._in_child and not calm
+
     def make(self, cut: Cut, done: Made, newest: Manifest | None, *, here: bool) -> None:
         rate = self._paced_rate
-        calm = not (self.takes or self.dies or rate) and self.hangs_since is None
-        if here or calm or not self._in_child:
+        if here:
             super().make(cut, done, newest, here=here)
             return
         writing = Writing(self._store, cut, self._directory / "snapshot")

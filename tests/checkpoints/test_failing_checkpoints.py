@@ -96,6 +96,7 @@ def stuck(tmp_path: Path) -> functools.partial[machines.Stuck]:
     return functools.partial(machines.Stuck, str(tmp_path / "stuck"), os.getpid())
 
 
+@pytest.mark.usefixtures("large_states")
 def test_the_mastership_moves_while_the_masters_checkpoint_hangs(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -120,9 +121,9 @@ def test_the_mastership_moves_while_the_masters_checkpoint_hangs(
         await until(lambda: c.master() in (2, 3), "another node leads")
         with pytest.raises(paxos.CheckpointFailed, match="no progress"):
             await begun
-        assert [(alarm.kind, alarm.node_id) for alarm in heard if alarm.kind != "code-differs"] == [
-            ("checkpoint-failed", 1)
-        ]
+        assert [
+            (alarm.kind, alarm.node_id) for alarm in heard if alarm.kind not in ("code-differs", "log-too-long")
+        ] == [("checkpoint-failed", 1)]
 
     async def main() -> None:
         c = Cluster(tmp_path, on_alarm=heard.append)
@@ -135,6 +136,7 @@ def test_the_mastership_moves_while_the_masters_checkpoint_hangs(
 
 
 @pytest.mark.parametrize(("room", "stalls"), [(1 << 40, 3600.0), (0, 1.0)], ids=["room", "hangs"])
+@pytest.mark.usefixtures("large_states")
 def test_the_log_exceeds_its_budget_rather_than_stop_the_only_node(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, room: int, stalls: float
 ) -> None:

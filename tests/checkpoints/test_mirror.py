@@ -177,13 +177,22 @@ def test_a_mirror_makes_a_checkpoint_of_the_nodes_state(tmp_path: Path) -> None:
 
 def test_a_large_group_has_one_mirror_at_a_time(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Without a mirror, a checkpoint of a large group would stop all groups of the node."""
-    monkeypatch.setattr("paxos.checkpoints.maker.FEW", 0)
+    monkeypatch.setattr("paxos.checkpoints.maker.SMALL_IN_MEMORY", 0)
     jobs: list[int] = []
+    running: list[int] = []
 
     class Noted(Mirror):
         def __init__(self, job: MirrorJob) -> None:
+            assert not running
+            running.append(job.group)
             jobs.append(job.group)
             super().__init__(job)
+
+        def run(self) -> Manifest:
+            try:
+                return super().run()
+            finally:
+                running.clear()
 
     monkeypatch.setattr("paxos.checkpoints.maker.Mirror", Noted)
 
@@ -193,8 +202,8 @@ def test_a_large_group_has_one_mirror_at_a_time(tmp_path: Path, monkeypatch: pyt
             groups = [await nodes[1].create_group(name, kind="journal") for name in ("a", "b")]
             for number in range(20):
                 await asyncio.gather(*(group.propose(b"%d" % number) for group in groups), nodes[1].propose(b"other"))
-            made = await asyncio.gather(*(group.checkpoint() for group in groups))
-            assert jobs == [1], "the other group has made its checkpoint in this process"
+            made = await asyncio.gather(*(group.checkpoint() for group in (*groups, nodes[1])))
+            assert jobs == [1, 2, 0], "each group has waited for the mirror"
             own = nodes[1]._runtime.groups.get("a").checkpoints.store.list()
             assert [each.instance for each in own] == made[:1], "the node can delete the checkpoint later"
             folder = DataDir(tmp_path / "1")
@@ -207,8 +216,65 @@ def test_a_large_group_has_one_mirror_at_a_time(tmp_path: Path, monkeypatch: pyt
                 assert copy[0].values == [b"%d" % number for number in range(20)]
             folder.close()
             await groups[1].propose(b"more")
+            monkeypatch.setattr("paxos.checkpoints.maker.SMALL_IN_MEMORY", 1 << 20)
+            await groups[1].propose_many([b""] * 2000)
             await groups[1].checkpoint()
-            assert jobs == [1], "its last checkpoint was small"
+            assert jobs == [1, 2, 0], "its state is small, although it had many values"
+            await groups[1].propose_many([bytes([n]) * 60_000 for n in range(20)])
+            await groups[1].checkpoint()
+            assert jobs == [1, 2, 0, 2], "its last checkpoint was small, but a few values have made it large"
+
+    run(story())
+
+
+@pytest.mark.usefixtures("large_states")
+def test_a_mirror_reads_the_values_that_were_copied_out_of_the_log(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Otherwise each new attempt of a large group with a failing ``snapshot`` would stop all groups of the node."""
+
+    async def story() -> None:
+        kinds: Any = {"journal": machines.Journal}
+        async with cluster(tmp_path, 1, machine=machines.Journal, kinds=kinds, log_hold=0) as nodes:
+            group = await nodes[1].create_group("a", kind="journal")
+            await group.propose(b"copied")
+            checkpoints = nodes[1]._runtime.groups.get("a").checkpoints
+            checkpoints._schedule.pause(3600)
+            checkpoints.unapplied.begin(0)
+            await until(lambda: group.status().first_kept, "the log has given up the value")
+            await group.propose(b"logged")
+            monkeypatch.delattr("paxos.checkpoints.maker.Maker._make_here")
+            await group.checkpoint()
+            copy: Any = Machines({0: machines.Journal()}, {}, SkipList()).machines
+            restore_machines(checkpoints.store, checkpoints.store.list()[0], copy, tmp_path)
+            assert copy[0].values == [b"copied", b"logged"]
+            assert not checkpoints.unapplied.size
+
+    run(story())
+
+
+def test_a_mirror_continues_after_a_segment_of_other_groups_was_deleted(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    parts, oldest = mirror._parts, [1]
+
+    def interrupted(log: LogReader, end: int) -> Any:
+        for part in parts(log, end):
+            yield part
+            if oldest[0] == 1:
+                oldest[0] = 2
+                raise StorageError("the segment was deleted")
+
+    monkeypatch.setattr(mirror, "_parts", interrupted)
+    monkeypatch.setattr(mirror, "_oldest_segment", lambda job: oldest[0])
+
+    async def story() -> None:
+        async with cluster(tmp_path, 1, machine=machines.Journal) as nodes:
+            await written(nodes, 5)
+            job = job_of(nodes[1], tmp_path / "1", machines.Journal)
+            state: Any = mirror._new_machines(job, SkipList())
+            mirror._replay(job, nodes[1]._group.checkpoints.store.files, state, 0, 0)
+            assert state.machines[0].values == machine_of(nodes[1]).values
 
     run(story())
 
@@ -231,6 +297,7 @@ def test_a_mirror_ignores_the_values_of_other_groups(tmp_path: Path) -> None:
     run(story())
 
 
+@pytest.mark.usefixtures("large_states")
 def test_a_checkpoint_needs_no_free_descriptors(tmp_path: Path) -> None:
     """The program that the node runs in has used them up, for example for its clients."""
 
@@ -584,7 +651,7 @@ def test_a_mirror_gives_up_if_the_log_does_not_grow(tmp_path: Path, monkeypatch:
                 ) as log,
                 pytest.raises(StorageError, match=r"no complete write at segment 1, offset .* its disk hangs"),
             ):
-                mirror._replay(log, mirror._new_machines(job, SkipList()), job.cut.instance + 5)
+                list(mirror._parts(log, job.cut.instance + 5))
 
     run(story())
 

@@ -94,6 +94,7 @@ def test_a_token_stays_valid_after_a_change_of_master(tmp_path: Path, machine: t
     assert sorted(made.values for made in machine.made)[-1] == [b"a", b"b"]
 
 
+@pytest.mark.usefixtures("large_states")
 @pytest.mark.parametrize("how", ["log", "inline", "mirror"])
 def test_a_token_stays_valid_after_a_restart_of_all_nodes(tmp_path: Path, how: str) -> None:
     """The nodes return with a replay of the log, with a checkpoint of their own, or with one that a mirror made."""
@@ -133,6 +134,7 @@ def test_a_token_stays_valid_after_a_restart_of_all_nodes(tmp_path: Path, how: s
     asyncio.run(after(*map(paxos.Token.parse, texts)))
 
 
+@pytest.mark.usefixtures("large_states")
 def test_a_mirror_continues_from_a_checkpoint_with_sessions(tmp_path: Path) -> None:
     addresses = book(1)
     kind = mirror_machines.Counted

@@ -137,6 +137,7 @@ async def test_values_wait_for_the_clock_of_a_new_master(world: SimCluster) -> N
     assert await call > before + 100
 
 
+@pytest.mark.usefixtures("large_states")
 def test_real_nodes_keep_the_times_in_groups_and_in_checkpoints_of_a_mirror(tmp_path: Path) -> None:
     async def story(c: Cluster) -> None:
         group = await c.nodes[1].create_group("timer", kind="timer", timeout=DEADLINE)

@@ -55,6 +55,7 @@ def mock_group(row: GroupRow) -> Any:
     side.applier.when_idle = lambda call: call()
     side.checkpoints.start_if_due.return_value = True
     side.checkpoints.under_way = False
+    side.checkpoints.unapplied.size = 0
     side.members.read.return_value = (Table.decode(table((1, 0))), 5)
     return side
 
@@ -281,7 +282,7 @@ def test_a_checkpoint_that_had_to_wait_goes_on() -> None:
     state = Mock(by_id={}, applied=-1, stopped=False, applying=True)
     side.checkpoints = CheckpointManager(
         cast("Any", engine), Mock(), Mock(), Mock(), state, policy, Mock(), Path(), Alarms(1),
-        lambda: True, lambda: 1 << 40,
+        lambda mirror: True, lambda: 1 << 40,
     )  # fmt: skip
     side.guard = lambda call: call()
     side.checkpoints.make(done)

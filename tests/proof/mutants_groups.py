@@ -20,8 +20,8 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "unapplied-values-deleted",
         "26: the log is deleted although no checkpoint and no file has the values that a failed group has not applied",
-        "checkpoints/manager.py:_fetch",
-        "self.unapplied.begin(self.newest)",
+        "checkpoints/manager.py:_free_log_without_checkpoint",
+        "self.unapplied.begin(self.newest, None if state.stopped else state.applied + 1)",
         "self._engine.trim_log_below(self._engine.chosen())",
         hunt="test cluster/test_groups_simulated.py::test_a_group_that_failed_everywhere_does_not_stop_the_others",
     ),
@@ -226,8 +226,8 @@ GROUPS: Final[tuple[Mutant, ...]] = (
         "failed-group-holds-the-log-back",
         "liveness: a group whose state machine has failed keeps the log of all groups from getting shorter",
         "checkpoints/manager.py:start_if_due",
-        "            self._free_log_of_stopped_group()\n",
-        "",
+        "            self._free_log_without_checkpoint()\n",
+        "            pass\n",
         hunt="test cluster/test_groups_simulated.py::test_a_group_that_failed_on_one_node_does_not_hold_its_log_back",
     ),
     Mutant(

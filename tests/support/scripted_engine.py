@@ -131,7 +131,7 @@ class NoThreads:
 
 
 def no_checkpoints(*parts: object) -> Mock:
-    return Mock(under_way=False, timed=False, **{"open.return_value": None})
+    return Mock(under_way=False, timed=False, unapplied=Mock(size=0), **{"open.return_value": None})
 
 
 def node(

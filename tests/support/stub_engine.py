@@ -26,6 +26,12 @@ class StubEngine:
     def oldest_log_user(self) -> int | None:
         return None
 
+    def log_used(self) -> int:
+        return 0
+
+    def log_room(self) -> int:
+        return 1 << 40
+
     def chosen(self) -> int:
         return 0
 

@@ -1,0 +1,203 @@
+"""No group keeps the shared log from being deleted, and no group takes more than its share of the disk."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import Any
+
+import pytest
+
+import paxos
+from failing import Bug, Failing, Sum
+from paxos.system.records import SetHosts
+from paxos.testing.cluster import Callback
+
+BUDGET = 1 << 20
+LARGE = b"0 " + b"x" * 30_000
+
+
+class Unsavable(Sum):
+    """Cannot make a snapshot while its sum is odd."""
+
+    def snapshot(self, writer: paxos.SnapshotWriter) -> None:
+        if self.total % 2:
+            raise Bug("odd")
+        super().snapshot(writer)
+
+
+class ThreadUnsavable(Unsavable):
+    own_thread = True
+
+
+class Unrestorable(Sum):
+    def restore(self, reader: paxos.SnapshotReader) -> None:
+        raise Bug
+
+
+def play(story: Callable[[Failing], Awaitable[None]], code: Any = Sum, **options: Any) -> None:
+    async def run() -> None:
+        await story(sim)
+
+    with Failing(code, **{"window": 8, "direct_io": True} | options) as sim:
+        sim.run(run())
+
+
+def longest(sim: Failing) -> int:
+    return max(replica.status().log_size for replica in sim.cluster.replicas if replica.up)
+
+
+def copied(sim: Failing, node: int) -> int:
+    """Returns the bytes of the values that a node has copied out of its log."""
+    return sum(group.checkpoints.unapplied.size for group in sim.cluster.replicas[node - 1].groups.running.values())
+
+
+async def fill(sim: Failing, name: str, budgets: float, node: int = 1) -> None:
+    """Writes to a group. No log may reach twice its budget meanwhile."""
+    for _ in range(int(budgets * BUDGET / len(LARGE))):
+        await sim.at(node, name).propose(LARGE, timeout=20)
+        await asyncio.sleep(0.1)
+        assert longest(sim) < 2 * BUDGET
+
+
+async def start_busy(sim: Failing) -> None:
+    await sim.node(1).create_group("busy", kind="sum")
+
+
+@pytest.mark.parametrize("name", ["", "idle"])
+@pytest.mark.parametrize("code", [Sum, Unrestorable])
+def test_a_start_knows_the_checkpoint_of_an_idle_group(name: str, code: Any) -> None:
+    """The log has kept the last instances of the checkpoint for other nodes. So it does not show the checkpoint."""
+
+    async def story(sim: Failing) -> None:
+        await start_busy(sim)
+        await sim.make(name)
+        await sim.at(1, name).checkpoint()
+        await sim.crash(1)
+        await sim.deploy(1, kinds={"shop": code, "sum": Sum})
+        await sim.total(1, "busy")
+        await fill(sim, "busy", 2.5)
+
+    play(story, log_hold=1000)
+
+
+@pytest.mark.parametrize("restart", [False, True])
+def test_a_group_that_has_moved_away_holds_no_log(restart: bool) -> None:
+    async def story(sim: Failing) -> None:
+        await sim.node(1).create_group("moves", kind="sum", voters=[1, 2, 3])
+        await sim.at(1, "moves").propose(b"1")
+        first = sim.cluster.replicas[0].runtime.first
+        (id_,) = sim.cluster.rows()
+        first.proposals.submit_record(Callback(), SetHosts(id_, [2, 3]).encode(), 5)
+        await sim.until(lambda: sim.cluster.replicas[0].side(id_) is None)
+        if restart:
+            await sim.restart(1)
+            await sim.total(1, "")
+        await fill(sim, "", 2.5)
+
+    play(story, log_hold=1000)
+
+
+@pytest.mark.parametrize(("name", "code"), [("", Unsavable), ("shop", Unsavable), ("shop", ThreadUnsavable)])
+def test_a_failing_snapshot_costs_only_its_group(name: str, code: Any) -> None:
+    """Rule 26. The values must survive in the files, and the group must stay within its share."""
+
+    async def story(sim: Failing) -> None:
+        await start_busy(sim)
+        await sim.make(name)
+        await sim.at(1, name).propose(b"1")
+        await fill(sim, "busy", 2.2)
+        assert await sim.at(1, name).propose(b"2") == 103, "the group is within its share"
+        with pytest.raises(paxos.DiskFull, match=r"odd.*share.*drop.*checkpoint\(\)"):
+            await fill(sim, name, 3)
+        assert BUDGET < copied(sim, 1) < 2.5 * BUDGET
+        for node in (1, 2, 3):
+            await sim.crash(node, power=True)
+        await sim.restart(1, 2, 3)
+        assert [await sim.total(node, name) for node in (1, 2, 3)] == [103] * 3
+        await asyncio.sleep(3)
+        group = sim.at(1, name)
+        for refused in (group.propose, lambda value: group.propose_many([value]), partial(group.execute, timeout=0.5)):
+            with pytest.raises(paxos.DiskFull, match="share"):
+                await refused(b"2")
+        await sim.node(1).drop_group("busy")
+        with pytest.raises(Bug):
+            await group.checkpoint()
+        await asyncio.sleep(3)
+        assert await group.propose(b"1") == 104
+        await sim.until(lambda: not any(copied(sim, node) for node in (1, 2, 3)), 70)
+        await asyncio.sleep(2)
+        assert [await sim.at(node, name).propose(b"0") for node in (1, 2, 3)] == [104] * 3
+
+    play(story, code)
+
+
+def test_a_node_whose_snapshot_fails_takes_the_checkpoints_of_others() -> None:
+    """The group has writes all the time, so no checkpoint of another node is ever as new as the log."""
+
+    class Never(Sum):
+        def snapshot(self, writer: paxos.SnapshotWriter) -> None:
+            raise Bug
+
+    async def story(sim: Failing) -> None:
+        await sim.make("shop")
+        await sim.deploy(3, kinds={"shop": Never, "sum": Sum})
+        await sim.total(3, "shop")
+        await fill(sim, "shop", 4)
+        assert copied(sim, 3) < BUDGET
+        assert await sim.at(3, "shop").propose(b"1") == 101
+
+    play(story)
+
+
+def test_a_group_without_a_majority_holds_no_log() -> None:
+    """Not even the first group, of which a restarted node has never heard a majority."""
+
+    async def story(sim: Failing) -> None:
+        await sim.node(1).create_group("alone", kind="sum", voters=[1])
+        await sim.make("shop")
+        await asyncio.sleep(1)
+        for node in (1, 2, 3):
+            await sim.crash(node)
+        await sim.start(1)
+        await sim.total(1, "alone")
+        await fill(sim, "alone", 2.5)
+        await sim.restart(2, 3)
+        assert await sim.total(1, "shop") == 100
+
+    play(story)
+
+
+def test_a_long_log_is_an_alarm_that_names_the_group(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def story(sim: Failing) -> None:
+        await sim.make("shop")
+        await sim.at(1, "shop").propose(b"1")
+        with monkeypatch.context() as patch:
+            patch.setattr("paxos.checkpoints.unapplied.Unapplied.begin", lambda *arguments: None)
+            for _ in range(80):
+                await sim.node(1).propose(LARGE)
+            await asyncio.sleep(20)
+            (alarm,) = [alarm for alarm in sim.alarms if alarm.kind == "log-too-long"]
+            assert alarm.group == "shop"
+            assert "group 'shop' needs it: odd" in alarm.text
+            await sim.restart(1)
+        await sim.until(lambda: longest(sim) <= BUDGET)  # although nobody writes
+
+    play(story, Unsavable, nodes=1, first=1)
+
+
+@pytest.mark.parametrize("groups", [100, pytest.param(1000, marks=pytest.mark.proof)])
+def test_many_groups_under_writes_keep_the_log_within_twice_its_budget(groups: int) -> None:
+    """The writes fill the budget in one second."""
+
+    async def story(sim: Failing) -> None:
+        node = sim.node(1)
+        made = await asyncio.gather(*(node.create_group(str(n), kind="sum", timeout=60) for n in range(groups)))
+        for _ in range(12):
+            await asyncio.gather(*(group.propose(b"1 " + b"x" * 2500, timeout=60) for group in made))
+            await asyncio.sleep(0.25)
+            assert longest(sim) <= 2 * budget
+
+    budget = BUDGET * groups // 100
+    play(story, nodes=1, first=1, log_budget=budget, log_hold=1000)
