@@ -80,7 +80,7 @@ class Failures:
         self._causes.add(cause)
         self._alarms.sound(
             "checkpoint-failed",
-            "no checkpoint could be made: %s. This node continues, but it must keep all values since the last checkpoint, so its disk fills up",
+            "no checkpoint could be made: %s. This node continues, but its disk fills up with the values since the last one",
             why, level=logging.ERROR, error=error,
         )  # fmt: skip
 

@@ -316,8 +316,8 @@ class Survivor:
         if kept := [name for name in files.names() if name.startswith(FILE)]:
             raise RecoveryRefused(
                 f"{self.path}: the file checkpoints/{f'g{self.group}-' if self.group else ''}{kept[0]} has values that no "
-                "checkpoint has, because a state machine has failed. They would be lost. Correct the state machine, start the node, call "
-                "checkpoint() of the group, and stop the node. If you do not need these values, move the file away"
+                "checkpoint has, because a state machine has failed. They would be lost. Correct the state machine, start the "
+                "node, call checkpoint() of the group, and stop the node. If you do not need these values, move the file away"
             )
         store = CheckpointStore(files)
         self.checkpoints = [Checkpoint(self.path, files, manifest) for manifest in store.list()]

@@ -24,6 +24,7 @@ import mirror_machines as machines
 import paxos
 from descriptors import no_free_descriptors, use_up
 from nodes import cluster, until
+from paxos.checkpoints import mirror
 from paxos.checkpoints.checkpoint import CheckpointStore, Manifest
 from paxos.checkpoints.mirror import Mirror, MirrorJob, obstacle
 from paxos.checkpoints.snapshot import Cut, Writing, has_checkpoints, restore_machines
@@ -638,8 +639,6 @@ def test_a_main_module_without_a_file_cannot_be_mirrored(monkeypatch: pytest.Mon
 
 
 def test_a_mirror_gives_up_if_the_log_does_not_grow(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    from paxos.checkpoints import mirror
-
     async def story() -> None:
         async with cluster(tmp_path, 1, machine=machines.Journal) as nodes:
             await written(nodes, 5)
