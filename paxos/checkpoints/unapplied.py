@@ -267,8 +267,8 @@ class Unapplied:
             self._add(first, end, size)
             where = self._files.path + ("" if self._files.path.endswith("-") else "/") + name
             logger.warning(
-                "no checkpoint has the instances %d to %d of a group. This node has copied them to the file %s, so that it can "
-                "delete its log", first, end - 1, where,
+                "no checkpoint has the instances %d to %d of a group. This node has copied them to the file %s, so that the "
+                "log can get shorter", first, end - 1, where,
             )  # fmt: skip
             self._engine.trim_log_below(end)  # rule 26: only now
             self.covered(self._covered)

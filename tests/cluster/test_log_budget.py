@@ -11,8 +11,6 @@ import pytest
 
 import paxos
 from failing import Bug, Failing, Sum
-from paxos.system.records import SetHosts
-from paxos.testing.cluster import Callback
 
 BUDGET = 1 << 20
 LARGE = b"0 " + b"x" * 30_000
@@ -87,9 +85,8 @@ def test_a_group_that_has_moved_away_holds_no_log(restart: bool) -> None:
     async def story(sim: Failing) -> None:
         await sim.node(1).create_group("moves", kind="sum", voters=[1, 2, 3])
         await sim.at(1, "moves").propose(b"1")
-        first = sim.cluster.replicas[0].runtime.first
         (id_,) = sim.cluster.rows()
-        first.proposals.submit_record(Callback(), SetHosts(id_, [2, 3]).encode(), 5)
+        await sim.node(2).set_voters("moves", [2, 3])
         await sim.until(lambda: sim.cluster.replicas[0].side(id_) is None)
         if restart:
             await sim.restart(1)
