@@ -118,8 +118,8 @@ def next_members(
     ``following``. If ``following`` is None, the group must have no followers.
 
     New voters come first, each in place of a voter that must go. So the group never has fewer voters than before.
-    Only the voter ``spare`` does not wait for the learners: see :func:`dispensable`. A voter stays as long as the others
-    are no majority without the nodes that are ``down``.
+    The voter ``spare`` does not wait for its successor: see :func:`dispensable`. A voter stays as long as the others are no
+    majority without the nodes that are ``down``.
     """
     # Nodes without a vote that have left the cluster go before all others come, because the table may be full. A follower
     # that is being promoted has another role in the cluster for a while. It stays until the group promotes it.
@@ -140,7 +140,9 @@ def next_members(
     if group.learners:
         if spare and _keeps_majority(group, cluster, spare, down):
             return group.without(spare)
-        return None  # the next step comes after the learner has caught up, and has become a voter
+        if not (group.learners.issubset(down) and len(group.voters) > ENOUGH):
+            return None  # the next step comes after the learner has caught up, and has become a voter
+        unwanted = [row for row in unwanted if row.node not in replaced]  # only these need not wait for a dead learner
     for row in unwanted:
         if _keeps_majority(group, cluster, row.node, down):
             return group.without(row.node)

@@ -143,17 +143,18 @@ class MemberSteps:
     def _hosts(self, row: GroupRow, members: Table, staying: frozenset[int]) -> frozenset[int] | None:
         """Returns the voters that a group on some nodes should have. None: first, the table must name other hosts."""
         hosts = keep = frozenset(row.hosts)
+        unable = {node for node in staying if row.kind not in self._table.kinds.get(node, (row.kind,))}
+        unable |= self._down_since.keys()
         if len(members.voters & staying) < row.wanted:
             now = self._first.engine.now()
             dead = {node for node, since in self._down_since.items() if now - since >= HOST_DOWN} - members.voters
-            if staying - hosts - self._down_since.keys():
+            if staying - hosts - unable:
                 keep -= dead
         if keep == hosts <= staying and len(hosts) >= min(row.wanted, len(staying)):
             return hosts
         load = Counter(node for each in self._table.rows.values() for node in each.hosts)
-        unable = {node for node in staying if row.kind not in self._table.kinds.get(node, (row.kind,))}
         successors = [self._table.leaving.get(node, 0) for node in hosts]
-        wanted = wanted_hosts(staying, keep, row.wanted, load, unable | self._down_since.keys(), successors)
+        wanted = wanted_hosts(staying, keep, row.wanted, load, unable, successors)
         if wanted == hosts:
             return hosts
         # The new host makes the group before it becomes a member.

@@ -67,6 +67,14 @@ def test_two_nodes_die_while_one_takes_the_place_of_the_other(cluster: Cluster, 
     remove_both(cluster, removal)
 
 
+def test_a_dead_voter_does_not_wait_for_a_dead_successor(cluster: Cluster) -> None:
+    make(cluster, "1234")
+    for replica in cluster.replicas[3:]:
+        cluster.crash(replica)
+    finish(cluster, ask(cluster, ChangeKind.REMOVE, 4))
+    assert inside(cluster, 1).voters == (1, 2, 3)
+
+
 def test_a_running_voter_stays_until_its_successor_votes(cluster: Cluster) -> None:
     make(cluster, "1234")
     cluster.crash(cluster.replicas[4])

@@ -120,3 +120,10 @@ def test_a_voter_stays_while_the_group_needs_it_for_one_that_lost_its_log() -> N
 def test_an_unwanted_learner_does_not_wait_for_another_learner() -> None:
     group, cluster = table(n1=VOTER, n2=LEARNER, n3=LEARNER), THREE
     assert next_members(group, cluster, {1, 3}) == group.without(2)
+
+
+def test_a_replaced_voter_does_not_wait_for_a_dead_learner_that_is_not_its_successor() -> None:
+    group = table(n1=VOTER, n2=VOTER, n3=VOTER, n4=LEARNER, n5=VOTER)
+    assert next_members(group, group, {1, 2, 4, 5}, down={4}) == group.without(3)
+    assert next_members(group, group, {1, 2, 4, 5}) is None
+    assert next_members(group.put(Row(4, LEARNER, inc_lo=4, instead=3)), group, {1, 2, 4, 5}, down={4}) is None

@@ -348,6 +348,6 @@ GROUPS: Final[tuple[Mutant, ...]] = (
         "members/group_members.py:next_members",
         "if spare and ",
         "if False and ",
-        hunt="test cluster/test_groups_dead_nodes.py::test_two_dead_nodes_are_removed",
+        hunt="test cluster/test_groups_dead_nodes.py::test_a_dead_voter_does_not_wait_for_a_dead_successor",
     ),
 )
