@@ -38,6 +38,7 @@ Kind = Literal[
     "place-taken",
     "removed",
     "replaced",
+    "stuck",
     "unknown-version",
     "value-skipped",
     "value-too-large",

@@ -14,7 +14,7 @@ from typing import Any, Final, Self, TypeVar, overload
 import msgspec
 
 from paxos.api.opening import Opening
-from paxos.errors import NodeClosed, PartialOutcome, ValueTooLarge
+from paxos.errors import NodeClosed, PartialOutcome, PaxosError, ValueTooLarge
 from paxos.group.reads import Consistency
 from paxos.group.tokens import LIFETIME, Outcome, Session, Token
 from paxos.machine.commands import Command, Query, method_for, typed, typed_many
@@ -37,6 +37,7 @@ R = TypeVar("R")
 
 _MOST: Final = 90_000  # values in one call
 _FOREVER: Final = 1e7  # seconds
+_EXPLAIN_WITHIN: Final = 0.5  # seconds for which a late wait_ready() asks the node for the reason
 
 _status: Final = msgspec.json.Decoder(NodeStatus).decode
 _master: Final = msgspec.json.Decoder(Master | None).decode
@@ -315,7 +316,11 @@ class ClientGroup(_Calls):
             async with asyncio.timeout(timeout):
                 await self._start(lambda future: self._ready(future, timeout))
         except TimeoutError:
-            raise no_master(timeout) from None
+            try:
+                status = await self.status(timeout=_EXPLAIN_WITHIN)
+            except PaxosError as error:
+                raise no_master(timeout) from error
+            raise no_master(timeout, status.formed, status.peers) from None
 
     async def status(self, *, timeout: float = 5.0) -> NodeStatus:
         """Returns the present state and the counters of the node."""
@@ -580,7 +585,11 @@ class SyncClientGroup(_Calls):
         try:
             future.result(timeout)
         except TimeoutError:
-            raise no_master(timeout) from None
+            try:
+                status = self.status(timeout=_EXPLAIN_WITHIN)
+            except PaxosError as error:
+                raise no_master(timeout) from error
+            raise no_master(timeout, status.formed, status.peers) from None
 
     def status(self, *, timeout: float = 5.0) -> NodeStatus:
         """Returns the present state and the counters of the node."""

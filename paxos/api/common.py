@@ -18,7 +18,7 @@ from paxos.group.group import Group
 from paxos.group.tokens import Token, propose
 from paxos.machine.commands import Command, Query, typed, typed_many
 from paxos.machine.statemachine import StateMachine
-from paxos.members.mastership import Master
+from paxos.members.mastership import Master, no_master
 from paxos.members.membership import ChangeKind, Members, MembershipChange
 from paxos.network._engine import Engine
 from paxos.node.backup import CATCH_UP, BackupStream
@@ -157,6 +157,11 @@ class AnyGroup:
         self._call(
             future, math.inf if timeout is None else timeout, lambda completion, _: self._group.ready(completion)
         )
+
+    def _no_master(self, timeout: float | None) -> PaxosError:
+        """Returns the error of ``wait_ready``, with what the node knows now."""
+        engine = self._runtime.engine
+        return no_master(timeout, engine.formed(), engine.peers())
 
     def _explained(self, late: PaxosError) -> PaxosError:
         """Adds what is known about the group to the error of a call that has not ended in time."""

@@ -265,7 +265,7 @@ class Node(NodeGroup, AnyNode):
         of this library has a new one. Afterwards no node can go back to the old code. You may repeat the call.
 
         :param kind: raise only the version of this kind, which all groups of the kind share. ``""``: only that of the first
-            group. ``status().kind_versions`` has the versions of the kinds.
+            group. The call then returns the version of this kind. ``status().kind_versions`` has the versions of all kinds.
         :raises ConfigError: the kind is not known.
         :raises VersionRefused: some members do not know the newest version or format. The message names them. Versions that
             all members know were put in force nevertheless.

@@ -14,7 +14,7 @@ from paxos.group.master_calls import hand_over, set_lease
 from paxos.group.reads import Consistency
 from paxos.group.tokens import LIFETIME, Outcome, Session, Token, close_session, open_session, outcome
 from paxos.machine.commands import Command, Query
-from paxos.members.mastership import Master, lease_not_chosen, no_master, not_taken_over
+from paxos.members.mastership import Master, lease_not_chosen, not_taken_over
 from paxos.node.executing import set_key_lifetime
 from paxos.node.lookups import Reference
 from paxos.node.runtime import NodeRuntime
@@ -279,21 +279,24 @@ class NodeGroup(AnyGroup):
         """Like ``_start``, for a call that must see all earlier creates and drops; see ``_call``."""
         return self._start(lambda future: self._call(future, timeout, begin))
 
-    async def _within(self, future: asyncio.Future[T], timeout: float | None, late: PaxosError) -> T:
+    async def _within(self, future: asyncio.Future[T], timeout: float | None, late: Callable[[], PaxosError]) -> T:
         try:
             return await asyncio.wait_for(future, timeout)
         except TimeoutError:
-            raise self._explained(late) from None
+            raise self._explained(late()) from None
 
     async def wait_ready(self, timeout: float | None = None) -> None:
         """Waits until this node knows a master that has taken over. Returns at once if the state machine of this node
         has failed.
 
         :param timeout: the longest time to wait. None: no limit.
-        :raises NotAvailable: no master has taken over within ``timeout``.
+        :raises NotAvailable: no master has taken over within ``timeout``. The message names the nodes to which this node
+            has no connection. A new cluster waits for all its nodes.
         :raises NodeClosed: the node was closed.
         """
-        await self._within(self._start(lambda future: self._ready(future, timeout)), timeout, no_master(timeout))
+        await self._within(
+            self._start(lambda future: self._ready(future, timeout)), timeout, lambda: self._no_master(timeout)
+        )
 
     def masters(self) -> AsyncIterator[Master | None]:
         """Yields the present master, and then each new master that this node learns of. ``None`` means that no master
@@ -315,7 +318,7 @@ class NodeGroup(AnyGroup):
         :raises ConfigError: the other node has no vote, or is this node.
         """
         future: asyncio.Future[Master] = self._start(lambda future: hand_over(self._group, node_id, future))
-        return await self._within(future, timeout, not_taken_over(node_id, timeout))
+        return await self._within(future, timeout, lambda: not_taken_over(node_id, timeout))
 
     async def resign(self, timeout: float = 5.0) -> Master:
         """Hands the mastership over to the node with the highest priority; see :meth:`transfer`.
@@ -343,7 +346,7 @@ class NodeGroup(AnyGroup):
             was closed. The new length may still be chosen later. To be sure, call this method again on the master.
         """
         future: asyncio.Future[None] = self._start(lambda future: set_lease(self._group, seconds, future))
-        await self._within(future, timeout, lease_not_chosen(timeout))
+        await self._within(future, timeout, lambda: lease_not_chosen(timeout))
 
     async def _each(
         self, watch: Callable[[Callable[[T], object]], Callable[[], None]], now: Callable[[], T]

@@ -26,7 +26,7 @@ from paxos.group.tokens import LIFETIME, Outcome, Session, Token, close_session,
 from paxos.logs import logs_as
 from paxos.machine.commands import Command, Query
 from paxos.machine.statemachine import StateMachineFactory
-from paxos.members.mastership import Master, lease_not_chosen, no_master, not_taken_over
+from paxos.members.mastership import Master, lease_not_chosen, not_taken_over
 from paxos.members.membership import ChangeKind, Members
 from paxos.network._engine import Engine
 from paxos.node.backup import CATCH_UP
@@ -302,7 +302,7 @@ class SyncGroup(AnyGroup):
 
     def wait_ready(self, timeout: float | None = None) -> None:
         """Waits until this node knows a master that has taken over; see :meth:`paxos.Node.wait_ready`."""
-        self._wait(lambda future: self._ready(future, timeout), timeout, no_master(timeout))
+        self._wait(lambda future: self._ready(future, timeout), timeout, lambda: self._no_master(timeout))
 
     def _finding(self, begin: Callable[[Completion, float], object], timeout: float) -> Callable[[Completion], None]:
         """Returns the beginning of a call that must see all earlier creates and drops; see ``_call``."""
@@ -319,9 +319,9 @@ class SyncGroup(AnyGroup):
         self,
         begin: Callable[[concurrent.futures.Future[T]], object],
         timeout: float | None = None,
-        late: PaxosError | None = None,
+        late: Callable[[], PaxosError] | None = None,
     ) -> T:
-        """Calls ``begin`` with a new future, and waits for the future. Raises ``late`` after ``timeout`` seconds."""
+        """Calls ``begin`` with a new future, and waits for the future. Raises ``late()`` after ``timeout`` seconds."""
         self._not_here()
         future: concurrent.futures.Future[T] = concurrent.futures.Future()
         begin(future)
@@ -331,7 +331,7 @@ class SyncGroup(AnyGroup):
             if late is None:
                 raise  # this call has no time limit, so the state machine raised the error
             future.cancel()
-            raise self._explained(late) from None
+            raise self._explained(late()) from None
 
     def _not_here(self) -> None:
         own = self._group.applier.thread if self._has_group else None
@@ -344,7 +344,7 @@ class SyncGroup(AnyGroup):
     def transfer(self, node_id: int, timeout: float = 5.0) -> Master:
         """Hands the mastership over to another node, and returns the new master; see :meth:`paxos.Node.transfer`."""
         return self._wait(
-            lambda future: hand_over(self._group, node_id, future), timeout, not_taken_over(node_id, timeout)
+            lambda future: hand_over(self._group, node_id, future), timeout, lambda: not_taken_over(node_id, timeout)
         )
 
     def resign(self, timeout: float = 5.0) -> Master:
@@ -353,7 +353,7 @@ class SyncGroup(AnyGroup):
 
     def set_lease(self, seconds: float, timeout: float = 5.0) -> None:
         """Sets the length of leases for the whole cluster; see :meth:`paxos.Node.set_lease`."""
-        self._wait(lambda future: set_lease(self._group, seconds, future), timeout, lease_not_chosen(timeout))
+        self._wait(lambda future: set_lease(self._group, seconds, future), timeout, lambda: lease_not_chosen(timeout))
 
     def masters(self) -> Iterator[Master | None]:
         """Yields the present master, and then each new master; see :meth:`paxos.Node.masters`."""

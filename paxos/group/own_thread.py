@@ -220,9 +220,10 @@ class ThreadApplier(Applier):
         waited = self._engine.now() - self._begun
         if waited > self._stuck_ns and not self._stuck:
             self._stuck = True
-            logger.error(
-                "%s: a method of the state machine has not returned for %.1f s (stuck_limit): this node gives up the "
-                "mastership of the group until it returns", self._group(), waited / 1e9,
+            self._alarms.sound(
+                "stuck",
+                "a method of the state machine has not returned for %.1f s (stuck_limit): this node gives up the "
+                "mastership of the group until it returns. Other groups go on", waited / 1e9,
             )  # fmt: skip
             self.state.set_hanging(True)
 

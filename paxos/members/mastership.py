@@ -7,7 +7,7 @@ this node.
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Final
 
@@ -141,8 +141,18 @@ def lease_not_chosen(timeout: float) -> OutcomeUnknown:
     )
 
 
-def no_master(timeout: float | None) -> NotAvailable:
-    """Returns the error that ``wait_ready()`` raises after its timeout."""
-    return NotAvailable(
-        f"no master within {timeout} s. Check that a majority of the nodes is running, and that they reach each other"
-    )
+def no_master(timeout: float | None, formed: bool = True, peers: Mapping[int, bool] | None = None) -> NotAvailable:
+    """Returns the error that ``wait_ready()`` raises after its timeout.
+
+    ``formed`` says whether the node has formed or joined a cluster. ``peers`` says which other nodes are connected.
+    """
+    missing = sorted(node for node, up in (peers or {}).items() if not up)
+    if formed:
+        advice = "Check that a majority of the nodes is running, and that they reach each other"
+    else:
+        advice = (
+            "This node has not formed or joined a cluster yet. A new cluster waits for all its nodes, not only for a "
+            "majority: start each node that cluster= names, with the same cluster="
+        )
+    who = f". This node has no connection to the nodes {missing}" if missing else ""
+    return NotAvailable(f"no master within {timeout} s. {advice}{who}")

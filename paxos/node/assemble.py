@@ -30,6 +30,7 @@ from paxos.node.checkpoint_turns import CheckpointTurns
 from paxos.node.cluster import Cluster
 from paxos.node.dropped_files import DroppedFiles
 from paxos.node.groups import Groups, TableChanges
+from paxos.node.hangs import Hangs
 from paxos.node.kinds import Kinds
 from paxos.node.log_budget import LogBudget
 from paxos.node.platform import Platform
@@ -68,9 +69,10 @@ def assemble(platform: Platform, options: Options, kinds: Kinds, alarms: Alarms)
         first.engine, first.tasks, first.checkpoints, options.scrub_rate, alarms,
         pause=platform.scrub_pause, oldest_log_user=turns.oldest_log_user,
     )  # fmt: skip
+    hangs = Hangs(engine, groups, background, options.stuck_limit)
     log_budget = LogBudget(engine, running, table, platform.policy.budget)
     return NodeRuntime(
-        platform, tasks, groups, cluster, turns, Balancer(first, table, running, tasks), scrub, log_budget
+        platform, tasks, groups, cluster, turns, Balancer(first, table, running, tasks), scrub, log_budget, hangs
     )
 
 

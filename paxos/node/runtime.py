@@ -20,6 +20,7 @@ from paxos.node.checkpoint_turns import CheckpointTurns
 from paxos.node.cluster import Cluster
 from paxos.node.comparisons import Comparisons
 from paxos.node.groups import SLICE, Groups
+from paxos.node.hangs import Hangs
 from paxos.node.log_budget import LogBudget
 from paxos.node.lookups import Lookups
 from paxos.node.platform import Platform
@@ -82,6 +83,7 @@ class NodeRuntime:
         balancer: Balancer,
         scrub: Scrub,
         log_budget: LogBudget,
+        hangs: Hangs,
     ) -> None:
         self.engine = platform.engine
         self._background = platform.background
@@ -97,6 +99,7 @@ class NodeRuntime:
         self.balancer = balancer
         self._scrub = scrub
         self._log_budget = log_budget
+        self._hangs = hangs
         self._comparisons = Comparisons(groups.running)
         self._appliers = groups.appliers
         # The events that their groups have not handled yet. None: the group has no event, but must watch its time limits.
@@ -186,6 +189,7 @@ class NodeRuntime:
 
     def do_regular_work(self) -> None:
         """Does the regular work. Groups without events may have calls that are late, for example because the disk hangs."""
+        self._hangs.note_progress()
         # This loop over all groups takes about 2 ms for 10,000 idle groups.
         late: list[tuple[int, None]] = [
             (id_, None)

@@ -93,14 +93,18 @@ class Versions:
         """Returns the agreed version of each kind, except that of the first group."""
         return {kind: self._first.agreed.version_of(kind) for kind in sorted(self._all_kinds() - {FIRST})}
 
-    def held_back(self, kinds: Iterable[str]) -> list[int]:
-        """Returns the members that do not know the highest version that another member knows, for one of these kinds."""
+    def held_back(self, kinds: Iterable[str], reports: Mapping[int, Report] | None = None) -> list[int]:
+        """Returns the members that do not know the highest version that another member knows, for one of these kinds.
+
+        ``reports`` show the code of members whose new rows are not chosen yet.
+        """
         found: set[int] = set()
         for kind in kinds:
-            own = self.known.get(kind, UNVERSIONED)[1]
-            if self._first.agreed.rows or own > 1:
+            told = [report.code[kind][0][1] for report in (reports or {}).values() if kind in report.code]
+            wanted = max([self.known.get(kind, UNVERSIONED)[1], *told])
+            if self._first.agreed.rows or wanted > 1:
                 highs = {node: high for node, (_, high) in self._first.agreed.spans(kind, self.members()).items()}
-                found |= {node for node, high in highs.items() if high < max(own, *highs.values())}
+                found |= {node for node, high in highs.items() if high < max(wanted, *highs.values())}
         return sorted(found)
 
     # -- the start
@@ -224,7 +228,7 @@ class Versions:
     def upgrade(self, completion: Completion, timeout: float, kind: str | None) -> None:
         """Raises the format of the cluster, and then the versions of the rules. May be called on any thread.
 
-        With ``kind``, raises only the version of this kind. ``completion`` gets the version of the first group, or an error.
+        With ``kind``, raises only the version of this kind. ``completion`` gets this version, or that of the first group.
         """
         self._tasks.start(self._upgrade(self._tasks.now() + nanoseconds(timeout), kind), completion)
 
@@ -248,7 +252,7 @@ class Versions:
             if self._tasks.closed:
                 raise OutcomeUnknown(f"{error}. Call upgrade() again at another node") from error
             raise
-        return self._first.agreed.in_force
+        return self._first.agreed.version_of(FIRST if only is None else only)
 
     async def _raise_format(self, deadline: int) -> None:
         if not await self._poll(lambda: not self.starting, deadline):
@@ -273,21 +277,26 @@ class Versions:
             )
 
     async def _raise_versions(self, deadline: int, only: str | None) -> None:
-        agreed = self._first.agreed
+        agreed, begun = self._first.agreed, self._tasks.now()
 
         def held_back() -> list[int]:
-            return self.held_back(self._all_kinds() if only is None else [only])
+            reports = {node: report for node, report in self._reports.items() if report.asked >= begun}
+            return self.held_back(self._all_kinds() if only is None else [only], reports)
 
+        await self._await_reports(lambda report: report.asked >= begun, deadline)
         await self._poll(lambda: self.reported and not held_back(), self._patience(deadline))
-        kinds = agreed.kinds
-        if raised := agreed.possible(members := self.members(), only):
+        # Rows and members may change while a record is under way. So only a check that finds nothing to raise ends the call.
+        while True:
+            nodes, kinds = held_back(), agreed.kinds
+            if not (raised := agreed.possible(members := self.members(), only)):
+                break
             await self._commit(Raise(members, kind=only).encode(), deadline)
-            for kind in raised:
+            for kind in [kind for kind, version in raised.items() if agreed.version_of(kind) >= version]:
                 where = f" for the kind {kind!r}" if kind else ""
                 logger.warning("version %d of the rules is in force%s", agreed.version_of(kind), where)
-        if agreed.kinds != kinds:
-            await self._wait_for_masters(deadline)
-        if nodes := held_back():
+            if agreed.kinds != kinds:
+                await self._wait_for_masters(deadline)
+        if nodes:
             held = [kind for kind in sorted(self._all_kinds()) if only in (None, kind) and self.held_back([kind])]
             raise VersionRefused(
                 f"the nodes {nodes} hold the newest version back for {listed([*map(kind_title, held)])}: their code does not "
@@ -298,12 +307,16 @@ class Versions:
     async def _wait_for_masters(self, deadline: int) -> None:
         """Waits until the other nodes know the new versions. Their stamps bring the versions to the groups that they lead."""
         applied = self._first.applied
+        await self._await_reports(lambda report: report.applied >= applied, deadline)
 
-        def all_informed() -> bool:
-            informed = {node for node, report in self._reports.items() if report.applied >= applied}
-            return all(node in informed for node, up in self._engine.node.peers().items() if up)
+    async def _await_reports(self, suffices: Callable[[Report], bool], deadline: int) -> None:
+        """Asks the connected members until each has sent such a report, but not for long."""
 
-        await self._poll(all_informed, self._patience(deadline), asking=True)
+        def all_heard() -> bool:
+            heard = {node for node, report in self._reports.items() if suffices(report)}
+            return all(node in heard for node, up in self._engine.node.peers().items() if up)
+
+        await self._poll(all_heard, self._patience(deadline), asking=True)
 
     async def _commit(self, record: bytes, deadline: int) -> None:
         """Proposes a record until it is applied. It does no harm if the record is applied twice."""

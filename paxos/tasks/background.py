@@ -16,6 +16,7 @@ from functools import partial
 from typing import Protocol, TypeVar
 
 from paxos.alarm import Alarms, ends_process
+from paxos.logs import logger
 
 __all__ = ["Background", "Guard", "NodeBackground", "Serial", "Shared", "Threads"]
 
@@ -75,6 +76,25 @@ class Guard:
         self._alarms.sound("bug", "a bug, please report it: %s raised %r", source, error, error=error)
 
 
+class _Watch:
+    """A timer that does not wait for the applying thread. Most watches are cancelled, so only a due one gets a thread."""
+
+    def __init__(self, call: Callable[[], object]) -> None:
+        self._call: Callable[[], object] | None = call
+
+    def cancel(self) -> None:
+        self._call = None
+
+    def __call__(self) -> None:
+        if (call := self._call) is not None:
+            try:
+                threading.Thread(target=call, name="paxos-watch", daemon=True).start()
+            except RuntimeError as error:  # the thread for timers must go on
+                logger.error(
+                    "the applying thread is blocked, and no thread could be started to report where: %s", error
+                )
+
+
 class Threads:
     """The worker threads of one node: two for work, and one for timers. ``poke`` makes the applying thread call
     ``deliver`` soon."""
@@ -128,14 +148,18 @@ class Threads:
                     self._changed.wait(left)
                     continue
                 while self._timers and self._timers[0][0] <= now:
-                    self._due.append(heapq.heappop(self._timers)[2])
-            self._poke()
+                    call = heapq.heappop(self._timers)[2]
+                    if isinstance(call, _Watch):
+                        call()
+                    else:
+                        self._due.append(call)
+            if self._due:
+                self._poke()
 
     def watch(self, seconds: float, call: Callable[[], object]) -> Callable[[], object]:
-        timer = threading.Timer(seconds, copy_context().run, (call,))
-        timer.daemon = True
-        timer.start()
-        return timer.cancel
+        watch = _Watch(partial(copy_context().run, call))
+        self.later(seconds, watch)
+        return watch.cancel
 
     def soon(self, call: Callable[[], object]) -> None:
         with self._changed:

@@ -8,17 +8,10 @@ import pytest
 
 import paxos
 from paxos.group.proposals import Proposals
-from support.failing import Failing, Fussy, Sum, ThreadFussy, no_machine
+from support.failing import Failing, Fussy, Sum, ThreadFussy, knowing, no_machine
 
 #: The first group, a named group, and a named group on its own thread.
 GROUPS = pytest.mark.parametrize(("name", "code"), [("", Fussy), ("g", Fussy), ("g", ThreadFussy)])
-
-
-def knowing(*known: int) -> type[Sum]:
-    class Versioned(Sum):
-        versions = known
-
-    return Versioned
 
 
 async def move_on(sim: Failing, name: str, *nodes: int) -> int:

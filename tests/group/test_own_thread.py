@@ -249,6 +249,7 @@ def test_a_node_gives_up_a_group_whose_apply_hangs(tmp_path: Path) -> None:
 
         await until(moved, "another node leads the group")
         assert await other.propose(b"x", timeout=DEADLINE) == 2
+        assert "stuck" in groups[stuck].status().alarms
         gate.open.set()
         assert await call == 1
         assert await groups[stuck].read(None, timeout=DEADLINE) == [b"stop", b"x"]

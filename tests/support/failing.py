@@ -52,6 +52,15 @@ class ThreadFussy(Fussy):
     own_thread = True
 
 
+def knowing(*known: int) -> type[Sum]:
+    """Returns code that knows these versions."""
+
+    class Versioned(Sum):
+        versions = known
+
+    return Versioned
+
+
 def no_machine() -> paxos.StateMachine:
     raise Bug
 

@@ -1,0 +1,74 @@
+"""Names the group whose code blocks the applying thread.
+
+The engine notices that Python is stuck, and gives up all masterships. But only Python knows which code runs. The code is
+never interrupted.
+"""
+
+from __future__ import annotations
+
+import sys
+import threading
+import traceback
+from collections.abc import Callable
+from functools import partial
+from types import FrameType
+from typing import Final
+
+from paxos.engine._node_engine import NodeEngine
+from paxos.group.group import Group
+from paxos.node.groups import Groups
+from paxos.tasks.background import Background
+
+__all__ = ["Hangs"]
+
+#: The regular work of a healthy node may pause for this many seconds.
+USUAL_PAUSE: Final = 1.5
+#: Seconds between two checks while the regular work is late, but the engine does not find Python stuck.
+AGAIN: Final = 0.5
+
+
+class Hangs:
+    """Raises the alarm ``stuck`` from another thread, once for each time that the applying thread stands still."""
+
+    def __init__(self, engine: NodeEngine, groups: Groups, background: Background, stuck_limit: float) -> None:
+        self._engine = engine
+        self._groups = groups
+        self._background = background
+        self._limit = stuck_limit
+        self._round = 0  # counts the calls of `note_progress`
+        self._end_watch: Callable[[], object] = lambda: None
+
+    def note_progress(self) -> None:
+        """Call this once in a second, on the applying thread."""
+        self._round += 1
+        self._end_watch()
+        check = partial(self._check, self._round, threading.get_ident())
+        self._end_watch = self._background.watch(self._limit + USUAL_PAUSE, check)
+
+    def _check(self, round_: int, thread: int) -> None:
+        frame = sys._current_frames().get(thread)
+        if round_ != self._round or frame is None or self._groups.first.closed:
+            return
+        if not self._engine.stuck()[1]:  # the whole process may have been paused, or the thread is only very busy
+            self._background.watch(AGAIN, partial(self._check, round_, thread))
+            return
+        group = self._group_in(frame)
+        (self._groups.first if group is None else group).alarms.sound(
+            "stuck",
+            "%s has blocked the thread that applies values for more than %g s (stuck_limit), in %s, line %d. This node has "
+            "given up all its masterships, and serves no group until that code returns. %s",
+            "code of this program" if group is None else "the state machine" if group.name else "the first state machine",
+            self._limit, frame.f_code.co_filename, frame.f_lineno,
+            "Move slow work to another thread" if group is None else
+            "Correct the state machine. With own_thread = True, a slow apply() or snapshot() holds up only its own group",
+        )  # fmt: skip
+
+    def _group_in(self, frame: FrameType) -> Group | None:
+        """Returns the group of the state machine whose method runs in ``frame``, or in one of its callers."""
+        groups = self._groups.snapshot().values()
+        owners = {id(machine): group for group in groups for machine in group.applier.by_id.values()}
+        for caller, _ in traceback.walk_stack(frame):
+            if caller.f_code.co_varnames[:1] == ("self",) and (group := owners.get(id(caller.f_locals.get("self")))):
+                return group
+        # A compiled method has no frame.
+        return next((group for group in groups if group.applier.applying and group.applier.apply_batch), None)

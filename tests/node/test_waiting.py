@@ -1,0 +1,68 @@
+"""A node says what it waits for: the other nodes of a new cluster, or a state machine that hangs."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from pathlib import Path
+
+import pytest
+
+import paxos
+from support.failing import Sum
+from support.nodes import DEADLINE, book, until
+
+
+def test_wait_ready_names_the_nodes_that_a_new_cluster_lacks(tmp_path: Path) -> None:
+    cluster, address = book(3), f"unix:{tmp_path}/node.sock"
+    said = r"A new cluster waits for all its nodes.*no connection to the nodes \[3\]"
+
+    async def main() -> None:
+        async with (
+            paxos.Node.open(tmp_path / "1", node_id=1, cluster=cluster, state_machine=Sum, serve=address) as node,
+            paxos.connect(address) as client,
+        ):
+            await until(lambda: node.status().peers.get(2), "nodes 1 and 2 are connected")
+            await until(lambda: other.status().peers.get(1), "node 2 knows this, too")
+            with await asyncio.to_thread(paxos.connect_sync, address) as sync_client:
+                for call in (
+                    node.wait_ready,
+                    client.wait_ready,
+                    lambda timeout: asyncio.to_thread(other.wait_ready, timeout),
+                    lambda timeout: asyncio.to_thread(sync_client.wait_ready, timeout),
+                ):
+                    with pytest.raises(paxos.NotAvailable, match=said):
+                        await call(0.01)
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("paxos.api.client._EXPLAIN_WITHIN", DEADLINE)
+        with paxos.SyncNode.open(tmp_path / "2", node_id=2, cluster=cluster, state_machine=Sum) as other:
+            asyncio.run(main())
+
+
+@pytest.mark.parametrize("method", ["apply", "read"])
+def test_an_alarm_names_the_group_that_blocks_the_applying_thread(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, method: str
+) -> None:
+    """The method is not interrupted: it returns after the alarm, and its caller gets the result."""
+    named = threading.Event()
+
+    class Hanging(Sum):
+        pass
+
+    def hang(self: Hanging, *arguments: object) -> bool:
+        return named.wait(DEADLINE)
+
+    def on_alarm(alarm: paxos.Alarm) -> None:
+        if (alarm.kind, alarm.group) == ("stuck", "slow"):
+            named.set()
+
+    setattr(Hanging, method, hang)
+    monkeypatch.setattr("paxos.node.hangs.USUAL_PAUSE", 0)
+    kinds = {"sum": Sum, "hanging": Hanging}
+    with paxos.SyncNode.open(
+        tmp_path, node_id=1, cluster=book(1), kinds=kinds, stuck_limit=0.2, on_alarm=on_alarm
+    ) as node:
+        node.create_group("other", kind="sum", timeout=DEADLINE)
+        group = node.create_group("slow", kind="hanging", timeout=DEADLINE)
+        assert (group.propose if method == "apply" else group.read)(b"1", timeout=DEADLINE) is True
