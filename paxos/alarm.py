@@ -39,6 +39,7 @@ Kind = Literal[
     "removed",
     "replaced",
     "stuck",
+    "time-ahead",
     "unknown-version",
     "value-skipped",
     "value-too-large",

@@ -160,7 +160,9 @@ class NodeStatus:
     format: int = 1
     """The format of the cluster. It says which records of the library the log may contain. ``upgrade()`` raises it."""
     time: float = 0.0
-    """The agreed time of the last applied instance, in seconds since the epoch. 0: the group does not use the time."""
+    """The agreed time of the last applied instance, in seconds since the epoch."""
+    steady_time: float = 0.0
+    """The steady time of the last applied instance, in seconds; see :class:`paxos.Context`."""
     keys: int = 0
     """Number of keys of ``execute`` that the group keeps."""
     key_lifetime: float = 0.0

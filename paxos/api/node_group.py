@@ -15,7 +15,7 @@ from paxos.group.reads import Consistency
 from paxos.group.tokens import LIFETIME, Outcome, Session, Token, close_session, open_session, outcome
 from paxos.machine.commands import Command, Query
 from paxos.members.mastership import Master, lease_not_chosen, not_taken_over
-from paxos.node.executing import set_key_lifetime
+from paxos.node.executing import reset_time, set_key_lifetime
 from paxos.node.lookups import Reference
 from paxos.node.runtime import NodeRuntime
 from paxos.system.skip_list import value_id
@@ -151,6 +151,14 @@ class NodeGroup(AnyGroup):
         await self._start_call(
             lambda future, left: set_key_lifetime(self._runtime, self._group, future, seconds, left), timeout
         )
+
+    async def reset_time(self, *, timeout: float = 5.0) -> None:
+        """Sets the agreed time of this group back to the wall clocks of a majority, after the alarm ``time-ahead``.
+
+        Only this call makes ``self.paxos.now`` go back. It does not change the steady time, so leases, timers and keys stay as
+        they are. The errors are those of :meth:`propose`. You may repeat the call.
+        """
+        await self._start_call(lambda future, left: reset_time(self._group, future, left), timeout)
 
     async def open_session(self, *, lifetime: int = LIFETIME, timeout: float = 5.0) -> Session:
         """Opens a session, which gives out tokens for proposals. Its tokens can be used at any node.

@@ -30,7 +30,7 @@ from paxos.members.mastership import Master, lease_not_chosen, not_taken_over
 from paxos.members.membership import ChangeKind, Members
 from paxos.network._engine import Engine
 from paxos.node.backup import CATCH_UP
-from paxos.node.executing import set_key_lifetime
+from paxos.node.executing import reset_time, set_key_lifetime
 from paxos.node.kinds import Kinds
 from paxos.node.lookups import Reference
 from paxos.node.real import open_node
@@ -218,6 +218,10 @@ class SyncGroup(AnyGroup):
         return self._ask(
             self._finding(lambda future, left: self._execute(future, value, key, left, machine), timeout), timeout
         )
+
+    def reset_time(self, *, timeout: float = 5.0) -> None:
+        """Sets the agreed time of this group back to the wall clocks; see :meth:`paxos.Node.reset_time`."""
+        self._ask(self._finding(lambda future, left: reset_time(self._group, future, left), timeout), timeout)
 
     def set_key_lifetime(self, seconds: float, *, timeout: float = 5.0) -> None:
         """Sets for how long this group keeps new keys; see :meth:`paxos.Node.set_key_lifetime`."""

@@ -28,6 +28,9 @@ from paxos.offline import (
 
 #: Without ``--hex``, the command prints at most this number of bytes of each value.
 SHOWN: Final = 60
+#: The version and the time in a stamp; see docs/reference/log-format.md.
+STAMP: Final = struct.Struct("<4xIq32x")
+STAMP_PREFIX: Final = bytes([1, 16, 0, 0])
 
 
 @dataclass(frozen=True)
@@ -288,11 +291,9 @@ def _instance(node: StoppedNode, options: LogOptions, instance: int) -> bool:
         if "master" in fields:
             click.echo(f"  {fields['master']}")
         for at, (origin, machine, data) in enumerate(values):
-            if origin == 0 and len(data) == 16 and not options.as_hex:
-                version, time = struct.unpack("<4xIq", data)
-                click.echo(
-                    f"  place {at}: stamp of the master, time {time / 1e9 or 'unchanged'}, version {version or 'unchanged'}"
-                )
+            if origin == 0 and len(data) == STAMP.size and data.startswith(STAMP_PREFIX) and not options.as_hex:
+                version, time = STAMP.unpack(data)
+                click.echo(f"  place {at}: stamp of the master, time {time / 1e9}, version {version or 'unchanged'}")
                 continue
             shown = data.hex() if options.as_hex else _printable(data)
             click.echo(

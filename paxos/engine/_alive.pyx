@@ -9,6 +9,9 @@ has led elects a new master.
 ALIVE only says that the process lives, and not that it still leads a certain group. If another node has taken over a
 group, that node sends heartbeats, and these heartbeats end the sleep of the group.
 
+ALIVE also carries the wall clock of its sender; see _walls. For this purpose, a node with only one group sends ALIVE, too,
+but only once in a second.
+
 **Long log writes.** On a slow disk, the log write of a large value takes longer than an election timeout. During the
 write, the engine's thread neither reads nor handles frames. The other nodes would elect another master, and the new
 master would have to write the same value again.
@@ -23,39 +26,62 @@ from libc.stdint cimport INT64_MAX, int64_t, uint8_t, uint32_t, uint64_t
 from libc.string cimport memcpy, memset
 
 from paxos._core cimport replica_peer, replica_show
+from paxos.engine._busy cimport busy_wake
 from paxos.engine._chosen_cache cimport frame_head
 from paxos.engine._effects cimport execute_effects, group_place, node_places
 from paxos.engine._queues cimport clock_now
 from paxos.engine._state cimport Group, Host
+from paxos.engine._walls cimport walls_check_own, walls_note
 from paxos.protocol._codec cimport crc32c, out_free
 from paxos.protocol._election cimport election_deaf
 from paxos.protocol._formation cimport formation_admits
 from paxos.protocol._membership cimport membership_place
 from paxos.protocol._types cimport Alive, EFFECT_SEND, Effect, FRAME_ALIVE, HEARTBEAT_MAX, NOWHERE, Outbox, bit
 
-
-cdef void alive_heard(Host *h, const Frame *frame) noexcept nogil:
-    cdef Alive body
-    if formation_admits(&h.formation, frame):
-        memcpy(&body, frame + 1, sizeof(Alive))
-        # The sender may have other options than this node.
-        h.alive[membership_place(&h.formation.members, frame.sender)] = h.now + max(
-            h.options.election_min, 3 * <int64_t>min(body.every, <uint64_t>HEARTBEAT_MAX))
+cdef int64_t WALL_EVERY = 1000000000    # ns between two ALIVE frames of a node with only one group
 
 
-cdef void alive_tell(Host *h) noexcept nogil:
-    cdef uint8_t out[72]
+cdef inline int64_t _period(const Host *h) noexcept nogil:
+    return h.options.heartbeat if h.group_count > 1 else WALL_EVERY
+
+
+cdef inline bint _tells(const Host *h) noexcept nogil:
+    # The frame names the cluster, so the formation record must be durable (rule 9).
+    return (h.group_count > 1 or (h.wall_known and h.groups[0].begun)) and h.formation.durable >= h.formation.record
+
+
+cdef void _send(Host *h, uint32_t peers, bint asks) noexcept nogil:
+    cdef uint8_t out[88]
     cdef Frame f
     cdef Alive body
-    if h.group_count < 2 or h.stopped_voting:
+    if not _tells(h) or h.stopped_voting:
         return
-    body.every = <uint64_t>h.options.heartbeat
+    body.every = <uint64_t>_period(h)
+    body.wall = clock_now(&h.queues.clock) + h.wall_offset if h.wall_known else 0
+    body.asks = asks
     frame_head(h, &f, FRAME_ALIVE, sizeof(out))
     memcpy(out, &f, sizeof(Frame))
     memcpy(out + sizeof(Frame), &body, sizeof(Alive))
     f.crc = crc32c(0, out + 12, sizeof(out) - 12)
     memcpy(out, &f, sizeof(Frame))
-    h.link.send(h.link.context, h.formation.members.present & ~bit(h.formation.self), out, sizeof(out), NULL)
+    h.link.send(h.link.context, peers & ~bit(h.formation.self), out, sizeof(out), NULL)
+
+
+cdef void alive_heard(Host *h, const Frame *frame) noexcept nogil:
+    cdef Alive body
+    cdef uint32_t i, place
+    if not formation_admits(&h.formation, frame):
+        return
+    memcpy(&body, frame + 1, sizeof(Alive))
+    place = membership_place(&h.formation.members, frame.sender)
+    # The sender may have other options than this node.
+    h.alive[place] = h.now + max(h.options.election_min, 3 * <int64_t>min(body.every, <uint64_t>HEARTBEAT_MAX))
+    if body.asks:
+        _send(h, bit(place), False)
+    if walls_note(h, frame.sender, body.wall):
+        for i in range(h.group_count):      # batches may wait for this clock
+            if h.groups[i].replica != NULL and h.groups[i].replica.queue_head != NULL:
+                busy_wake(h, h.groups[i])
 
 
 cdef void _lost(Host *h, uint32_t index) noexcept nogil:
@@ -71,9 +97,19 @@ cdef void _lost(Host *h, uint32_t index) noexcept nogil:
 
 cdef void alive_check(Host *h) noexcept nogil:
     cdef uint32_t i
-    if h.now >= h.alive_due:
-        h.alive_due = h.now + h.options.heartbeat
-        alive_tell(h)
+    cdef uint32_t up = h.link.connected(h.link.context) if h.wall_known and _tells(h) else 0
+    if up & ~h.alive_peers:
+        _send(h, up & ~h.alive_peers, True)     # a new master should know all wall clocks before its first batch
+    h.alive_peers = up
+    if h.walls_wanted and h.now - h.walls_asked >= h.options.heartbeat:
+        h.walls_asked = h.now
+        _send(h, h.formation.members.present, True)
+    h.walls_wanted = False
+    if h.now >= h.alive_told + _period(h):
+        h.alive_told = h.now
+        _send(h, h.formation.members.present, False)
+        if h.wall_known and h.groups[0].begun:
+            walls_check_own(h)
     for i in range(h.formation.members.count):
         if h.alive[i] != 0 and h.now >= h.alive[i]:
             h.alive[i] = 0
@@ -89,7 +125,7 @@ cdef void alive_deaf(Host *h, int64_t time) noexcept nogil:
 
 
 cdef int64_t alive_deadline(const Host *h) noexcept nogil:
-    cdef int64_t when = h.alive_due if h.group_count > 1 else INT64_MAX
+    cdef int64_t when = h.alive_told + _period(h) if _tells(h) else INT64_MAX
     cdef uint32_t i
     for i in range(h.formation.members.count):
         if h.alive[i] != 0:
@@ -123,7 +159,8 @@ cdef void long_write_pause(void *host) noexcept nogil:
     h.paused_at = now
     if show:
         h.shown_at = now
-        alive_tell(h)
+        if h.group_count > 1:
+            _send(h, h.formation.members.present, False)
     alive_deaf(h, deaf)
     for i in range(h.group_count):
         if h.groups[i].replica != NULL and not h.groups[i].replica.asleep:

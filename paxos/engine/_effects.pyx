@@ -17,7 +17,7 @@ from paxos._core cimport (
 from paxos.engine._busy cimport busy_wake
 from paxos.engine._queues cimport (
     EVENT_BEHIND, EVENT_DIVERGED, EVENT_FORMED, EVENT_MASTER, EVENT_MASTERSHIP, EVENT_MEMBERSHIP, EVENT_READ_INDEX,
-    EVENT_SETTLED, Event, Submission, queues_event, queues_lease, queues_members,
+    EVENT_SETTLED, Event, Submission, clock_now, queues_event, queues_lease, queues_members,
 )
 from paxos.engine._chosen_cache cimport cache_chosen, cache_jump
 from paxos.protocol._mastership cimport mastership_lease
@@ -28,8 +28,8 @@ from paxos.log._store cimport highs_note, index_set, index_set_chain
 from paxos.protocol._types cimport (
     EFFECT_BEHIND, EFFECT_CHOSEN, EFFECT_DIVERGED, EFFECT_FORMED, EFFECT_LOG, EFFECT_MASTER, EFFECT_MASTERSHIP,
     EFFECT_MEMBERSHIP, EFFECT_READ, EFFECT_READ_INDEX, EFFECT_SEND, EFFECT_SETTLED, SETTLE_NOT_AVAILABLE, BLOCK,
-    ChunkHead, Effect, Frame, NOWHERE, Outbox, RECORD_ACCEPT, RECORD_BASE, RECORD_LEARN, Value, bit, value_ref,
-    value_unref, xalloc, xrealloc,
+    ChunkHead, Effect, Frame, NOWHERE, Outbox, RECORD_ACCEPT, RECORD_BASE, RECORD_LEARN, VALUE_BATCH, Value, bit,
+    value_ref, value_unref, xalloc, xrealloc,
 )
 from paxos.engine._log_backlog cimport log_record
 from paxos.engine._step_log cimport step_log
@@ -108,6 +108,11 @@ cdef void tell_master(Host *h, uint32_t group, uint32_t master, uint64_t round, 
     event.b = settled
 
 
+cdef inline void _note_learned(Host *h, Group *g, uint64_t end) noexcept nogil:
+    g.learned = end
+    g.learned_at = clock_now(&h.queues.clock)       # h.now may be older than the frame that has brought the news
+
+
 cdef void execute_effects(Host *h, Outbox *out, Group *g) noexcept nogil:
     cdef size_t i
     cdef Effect *e
@@ -147,6 +152,8 @@ cdef void execute_effects(Host *h, Outbox *out, Group *g) noexcept nogil:
         if e.type == EFFECT_CHOSEN:
             index_set_chain(&g.index, e.instance, <uint32_t>e.after)
             cache_chosen(h, g, e.instance, e.value)
+            if e.value != NULL and e.value.kind == VALUE_BATCH:
+                _note_learned(h, g, e.instance + 1)
         elif e.type == EFFECT_READ:
             peers = node_places(g, e.peers)
             for k in range(h.formation.members.count):
@@ -304,6 +311,7 @@ cdef void begin(Host *h, Group *g) noexcept nogil:
     if g.begun:
         return
     g.begun = g.status_changed = True
+    _note_learned(h, g, g.replica.chosen)
     members_changed(h, g)
     if g.delivers:
         begin_delivery(h, g, g.cursor)

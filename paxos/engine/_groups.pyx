@@ -19,7 +19,9 @@ from paxos.engine._busy cimport busy_add, busy_remove, busy_unsealed
 from paxos.engine._chosen_cache cimport cache_free, frame_head
 from paxos.engine._effects cimport begin, execute_effects, held_free, make_replica, node_places, send
 from paxos.engine._ids cimport ids_free
-from paxos.engine._state cimport STAMPS_TIME, STAMPS_WAIT, group_of, may_stand
+from paxos.engine._queues cimport clock_now
+from paxos.engine._state cimport group_of, may_stand
+from paxos.engine._walls cimport walls_reached
 from paxos.log._store cimport highs_free, index_free, store_append
 from paxos.protocol._membership cimport membership_read
 from paxos.protocol._replica cimport Replica
@@ -96,15 +98,23 @@ cdef bint group_stamp(Host *h, Group *g) noexcept nogil:
     cdef Replica *r = g.replica
     if r.queue_head == NULL:
         return True
-    r.stamp.kind = STAMP_KIND if g.stamps & STAMPS_TIME or g.version else 0
-    r.stamp.version = g.version
-    r.stamp.time = h.now + h.epoch if g.stamps & STAMPS_TIME else 0
-    # Only Python knows which stamps a group needs. Python may never start the group, for example after the state machine
+    if h.wall_known:
+        r.stamp.kind = STAMP_KIND
+        r.stamp.version = g.version
+        r.stamp.clock = (r.inc_lo + (<uint64_t>h.options.node << 32) + r.restart_count) | <uint64_t>1 << 63
+        r.stamp.reading = clock_now(&h.queues.clock)    # h.now may be older than the proposals in the queue
+        r.stamp.learned = g.learned
+        r.stamp.learned_at = g.learned_at
+        r.stamp.time = walls_reached(h, g, r.stamp.reading)
+        if r.stamp.time == 0:
+            h.walls_wanted = True
+            return False
+    # Only Python knows which version a group needs. Python may never start the group, for example after the state machine
     # of the first group has failed. Then another node must lead.
     if not g.served and h.now - r.elected_at > h.options.election_max:
         g.unserved = True
         group_stand(h, g)
-    return g.served and not g.stamps & STAMPS_WAIT
+    return g.served and not g.stamps_wait
 
 
 # ---- dropped groups ----

@@ -96,8 +96,8 @@ class NodeEngine:
 
         The node gives up the mastership. Then the node neither votes nor answers other nodes.
         """
-    def set_epoch(self, epoch: int) -> None:
-        """Sets the time for the stamps of all groups to ``now() + epoch``, in ns."""
+    def set_wall_clock(self, offset: int) -> None:
+        """Says that the wall clock shows ``now() + offset``, in ns. From the first call on, each new batch gets a stamp."""
 
     # -- the log
     @property
@@ -194,10 +194,10 @@ class GroupEngine:
         """Delivers the chosen values after instance ``applied``, also those that were delivered before."""
     def pause_delivery(self) -> None:
         """Ends the delivery of the chosen values of this group, until ``deliver_after`` is called."""
-    def set_stamps(self, timed: bool, version: int, wait: bool) -> None:
-        """Says what this node adds to each new batch while it leads this group (rule 37).
+    def set_stamps(self, version: int, wait: bool) -> None:
+        """Says what the stamps of new batches name while this node leads this group (rule 38).
 
-        ``timed``: the time. ``version``: this version of the rules; 0: none. ``wait``: this node proposes no new batches.
+        ``version``: this version of the rules; 0: none. ``wait``: this node proposes no new batches.
         """
 
     # -- reads and the mastership

@@ -14,8 +14,9 @@ from paxos.engine._ids cimport Ids
 from paxos.engine._meter cimport histogram_read
 from paxos.engine._queues cimport (
     GroupQueue, GroupStatus, ORDER_ALLOW_LEADING, ORDER_CHAIN, ORDER_CHANGE, ORDER_CHECKPOINT, ORDER_DAMAGED_SEGMENT,
-    ORDER_DELIVER, ORDER_EPOCH, ORDER_GROUP_DROP, ORDER_GROUP_MAKE, ORDER_INSTALL, ORDER_LEASE, ORDER_MEMBERS,
+    ORDER_DELIVER, ORDER_GROUP_DROP, ORDER_GROUP_MAKE, ORDER_INSTALL, ORDER_LEASE, ORDER_MEMBERS,
     ORDER_PEER_MESSAGE, ORDER_PROMOTE_ONLY, ORDER_READ, ORDER_STAMPS, ORDER_STOP_VOTING, ORDER_TRANSFER, ORDER_TRIM_LOG,
+    ORDER_WALL,
     REASONS, Status, clock_now, queues_add, queues_alive, queues_disk_full, queues_forget, queues_gather, queues_group,
     queues_leased, queues_members, queues_membership, queues_order, queues_poke, queues_remove, queues_status,
 )
@@ -26,7 +27,7 @@ from paxos.engine._round cimport host_free, host_restore, host_restore_first, ho
 from paxos.log._data_dir cimport DataDir
 from paxos.log._segments cimport LogStore
 from paxos.engine._receiver cimport Callers, receive_events
-from paxos.engine._state cimport STAMPS_TIME, STAMPS_WAIT, Group, Host
+from paxos.engine._state cimport Group, Host
 from paxos.log._store cimport index_chain
 from paxos.protocol._starts cimport starts_own
 from paxos.engine._pending_proposals cimport (
@@ -442,9 +443,9 @@ cdef class NodeEngine:
         if not self.stopped:
             queues_order(&self.host.queues, 0, ORDER_STOP_VOTING, 0, 0, 0, NULL)
 
-    def set_epoch(self, int64_t epoch):
+    def set_wall_clock(self, int64_t offset):
         if not self.stopped:
-            queues_order(&self.host.queues, 0, ORDER_EPOCH, 0, <uint64_t>epoch, 0, NULL)
+            queues_order(&self.host.queues, 0, ORDER_WALL, 0, <uint64_t>offset, 0, NULL)
 
     # -- the log
 
@@ -594,9 +595,9 @@ cdef class GroupEngine:
         if not self.node.stopped:
             self.order(ORDER_DELIVER, 0, <uint64_t>(applied + 1), 0, NULL)
 
-    def set_stamps(self, bint timed, uint32_t version, bint wait):
+    def set_stamps(self, uint32_t version, bint wait):
         if not self.node.stopped:
-            self.order(ORDER_STAMPS, (STAMPS_TIME if timed else 0) | (STAMPS_WAIT if wait else 0), 0, version, NULL)
+            self.order(ORDER_STAMPS, wait, 0, version, NULL)
 
     # -- reads and the mastership
 

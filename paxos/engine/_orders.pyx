@@ -12,8 +12,9 @@ from paxos.engine._member_gossip cimport members_change
 from paxos.engine._prune cimport prune_base, prune_install
 from paxos.engine._queues cimport (
     EVENT_CHAIN, Event, ORDER_ALLOW_LEADING, ORDER_CHAIN, ORDER_CHANGE, ORDER_CHECKPOINT, ORDER_DAMAGED_SEGMENT,
-    ORDER_DELIVER, ORDER_EPOCH, ORDER_GROUP_DROP, ORDER_GROUP_MAKE, ORDER_INSTALL, ORDER_LEASE, ORDER_MEMBERS,
+    ORDER_DELIVER, ORDER_GROUP_DROP, ORDER_GROUP_MAKE, ORDER_INSTALL, ORDER_LEASE, ORDER_MEMBERS,
     ORDER_PEER_MESSAGE, ORDER_PROMOTE_ONLY, ORDER_READ, ORDER_STAMPS, ORDER_STEP_LOG, ORDER_STOP_VOTING, ORDER_TRANSFER,
+    ORDER_WALL,
     ORDER_TRIM_LOG, Order, queues_event, queues_orders,
 )
 from paxos.engine._state cimport PEER_BACKLOG, Group, group_of
@@ -57,8 +58,8 @@ cdef bint _for_node(Host *h, const Order *o) noexcept nogil:
     elif o.type == ORDER_DAMAGED_SEGMENT:
         h.damaged_segment = max(h.damaged_segment, o.instance)
         h.pruning = h.pruning or h.group_count > 1
-    elif o.type == ORDER_EPOCH:
-        h.epoch = <int64_t>o.instance
+    elif o.type == ORDER_WALL:
+        h.wall_known, h.wall_offset = True, <int64_t>o.instance
     elif o.type == ORDER_STOP_VOTING:
         groups_stop_voting(h)
     elif o.type == ORDER_STEP_LOG:
@@ -84,7 +85,7 @@ cdef void _for_group(Host *h, Group *g, const Order *o) noexcept nogil:
         g.may_lead = o.node != 0
         group_stand(h, g)
     elif o.type == ORDER_STAMPS:
-        g.stamps = o.node
+        g.stamps_wait = o.node != 0
         g.version = o.chain
     elif o.type == ORDER_CHAIN:
         tell_chain(h, g, o.instance)

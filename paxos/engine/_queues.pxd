@@ -40,6 +40,7 @@ cdef enum AlarmKind:                # the alarm that an EVENT_LOG raises; 0: non
     ALARM_TOO_LARGE = 3
     ALARM_OLD_COPY = 4
     ALARM_NEWER_MEMBERS = 5
+    ALARM_CLOCK_WRONG = 6
 
 cdef enum:
     REASONS = 21                    # how many reasons there are for refusing a frame or a connection, see _net
@@ -88,8 +89,8 @@ cdef enum OrderType:
     ORDER_GROUP_MAKE = 15           # make the replica of a new group. value: its first membership
     ORDER_GROUP_DROP = 16           # drop the group
     ORDER_MEMBERS = 17              # another node has sent the membership of this group. value: the membership
-    ORDER_STAMPS = 18               # the stamps of new batches of this group. node: Group.stamps; chain: Group.version
-    ORDER_EPOCH = 19                # instance: Host.epoch
+    ORDER_STAMPS = 18               # the stamps of new batches of this group. node: Group.stamps_wait; chain: Group.version
+    ORDER_WALL = 19                 # instance: Host.wall_offset
     ORDER_PROMOTE_ONLY = 20         # node: Replica.admitted
 
 cdef struct Order:

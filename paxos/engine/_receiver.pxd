@@ -2,6 +2,7 @@
 from libc.stdint cimport int64_t, uint32_t, uint64_t
 from paxos.engine._meter cimport Meter
 from paxos.engine._queues cimport Event, Queues
+from paxos.engine._timeline cimport Timeline
 from paxos.engine._wakeups cimport Wakeups
 
 # The stub _receiver.pyi explains the fields of both classes.
@@ -26,6 +27,7 @@ cdef class Receiver:
     cdef public uint32_t machine
     cdef public object apply_batch
     cdef public Callers callers
+    cdef Timeline timeline
 
     cdef bint takes(self, const Event *e) noexcept
     cdef int take(self, Queues *d, const Event *e) except -1

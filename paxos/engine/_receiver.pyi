@@ -7,6 +7,7 @@ from typing import Any, TypeVar
 from typing_extensions import disjoint_base
 
 from paxos.engine._meter import Meter
+from paxos.engine._timeline import Timeline
 
 __test__: dict[str, str]
 _E = TypeVar("_E", bound=BaseException)
@@ -59,7 +60,7 @@ class Receiver:
     Only the applying thread may change the fields.
     """
 
-    def __init__(self, callers: Callers) -> None: ...
+    def __init__(self, callers: Callers, timeline: Timeline) -> None: ...
     #: Whether the next chosen instance may take the fast path. False while something else has to happen first.
     fast_path: bool
     #: True while a method of the state machines is running.

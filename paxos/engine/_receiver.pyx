@@ -22,14 +22,17 @@ from paxos.engine._queues cimport (
     EVENT_CHOSEN, EVENT_FORMED, EVENT_LOG, Event, GroupQueue, PendingProposal, Queues, boottime, clock_now, queues_group,
     queues_pop,
 )
+from paxos.engine._timeline cimport Timeline
 from paxos.engine._wakeups cimport Wakeups, complete, complete_in_row
 from paxos.log._values cimport chunk_head, chunk_values
-from paxos.protocol._types cimport VALUE_BATCH, ChunkHead, value_unref
+from paxos.protocol._stamps cimport STAMP_KIND, stamp_at, stamp_read
+from paxos.protocol._types cimport VALUE_BATCH, ChunkHead, Stamp, value_unref
 
 from paxos.errors import PaxosError
 from paxos.machine import statemachine
 
 cdef uint32_t RESERVED = statemachine.RESERVED
+cdef bytes STAMP_PREFIX = int(STAMP_KIND).to_bytes(4, "little")
 
 
 def plain_size(list values not None):
@@ -66,14 +69,21 @@ class Batch(list):
 
 
 cdef bint _only_for(const Event *e, uint32_t machine) noexcept nogil:
-    """Returns whether an instance has values, and all of them are for this state machine."""
+    """Returns whether an instance has values, and all of them are for this state machine.
+
+    The instance may also have a stamp that names no version.
+    """
     cdef ChunkHead head
+    cdef Stamp stamp
     cdef size_t at = 0
     if e.value == NULL or e.value.kind != VALUE_BATCH or e.value.size == 0:
         return False
     while at < e.value.size:
         if e.value.size - at < sizeof(ChunkHead):
             return False
+        if at and stamp_at(e.value, at):
+            stamp_read(e.value, &stamp)
+            return stamp.version == 0
         memcpy(&head, e.value.data + at, sizeof(ChunkHead))
         at += sizeof(ChunkHead)
         if head.machine != machine or head.size > e.value.size - at:
@@ -83,7 +93,7 @@ cdef bint _only_for(const Event *e, uint32_t machine) noexcept nogil:
 
 
 cdef bint _has_records(const Event *e) noexcept nogil:
-    """Returns whether an event is an instance with records of the library."""
+    """Returns whether an event is an instance with records of the library. The stamp does not count."""
     cdef ChunkHead head
     cdef size_t at = 0
     if e.type != EVENT_CHOSEN or e.value == NULL or e.value.kind != VALUE_BATCH:
@@ -91,7 +101,7 @@ cdef bint _has_records(const Event *e) noexcept nogil:
     while at + sizeof(ChunkHead) <= e.value.size:
         memcpy(&head, e.value.data + at, sizeof(ChunkHead))
         if head.machine >= RESERVED:
-            return True
+            return not stamp_at(e.value, at)
         at += sizeof(ChunkHead) + <size_t>head.size
     return False
 
@@ -146,7 +156,8 @@ cdef class Callers:
 cdef class Receiver:
     """See the stub _receiver.pyi."""
 
-    def __init__(self, Callers callers not None):
+    def __init__(self, Callers callers not None, Timeline timeline not None):
+        self.timeline = timeline
         self.callers = callers
         self.machine = callers.machine
         self.applied = self.since = -1
@@ -159,8 +170,8 @@ cdef class Receiver:
         if meter is None:
             return apply(instance, runs)
         cdef Py_ssize_t count = 0
-        for _, values in runs:
-            count += len(values)
+        for machine, values in runs:
+            count += len(values) - (machine >= RESERVED and values[len(values) - 1].startswith(STAMP_PREFIX))
         cdef int64_t begun = boottime()
         results = apply(instance, runs)
         meter.applied(begun, count)
@@ -176,6 +187,7 @@ cdef class Receiver:
         cdef const uint8_t *end = p + e.value.size
         cdef list values = [], results
         cdef ChunkHead head
+        cdef Stamp stamp
         cdef GroupQueue *q
         cdef PendingProposal *pending
         cdef Py_ssize_t start = 0
@@ -183,6 +195,11 @@ cdef class Receiver:
         cdef Wakeups wakeups = None
         cdef Meter meter = self.callers.meter
         while p < end:
+            if stamp_at(e.value, p - e.value.data):
+                stamp_read(e.value, &stamp)
+                self.timeline.advance(e.instance, &stamp)
+                end = p
+                break
             p = chunk_head(&head, p, end, e.instance)
             p = chunk_values(&head, p, e.instance, values)
             if own_chunk(d, &head):

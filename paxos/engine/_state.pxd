@@ -20,10 +20,6 @@ cdef enum:
     TAIL = 4096                     # maximum number of chosen values in memory for Python; a power of two
     PEER_BACKLOG = 4194304          # if more bytes than this wait for a peer, the peer gets no values from the log
 
-cdef enum:
-    STAMPS_TIME = 1                 # new batches get the time
-    STAMPS_WAIT = 2                 # new batches wait, because Python does not know yet which stamps they need
-
 cdef struct Link:                   # sends frames to other members; frames may be lost. `index`: the place of a member
     void *context
     void (*send)(void *context, uint32_t peers, const uint8_t *head, size_t size, Value *value) noexcept nogil
@@ -76,8 +72,10 @@ cdef struct Group:
     # see group_stamp
     bint served                     # true after Python has started this group
     bint unserved                   # true if this replica must not lead until Python has started the group
-    uint32_t stamps                 # bits: STAMPS_TIME, STAMPS_WAIT
+    bint stamps_wait                # true while new batches wait, because Python does not know yet which version they need
     uint32_t version                # the version of the rules that stamps name; 0: none
+    uint64_t learned                # as in Stamp. Only a batch moves it, so that an election costs no steady time
+    int64_t learned_at
     # see _busy
     bint busy
     uint32_t period                 # the newest period in which the group was busy; see Host.period
@@ -130,6 +128,11 @@ cdef struct Timings:                # for metrics and health checks. Any thread 
     int64_t round_at                # time when the last round ended
     int64_t stuck_since             # Host.stuck_since at that time
 
+cdef struct Wall:                   # the wall clock of another node; see _walls
+    uint32_t node                   # 0: the entry is empty
+    int64_t offset                  # Host.now plus this number is the time of that clock
+    int64_t heard                   # time when the node has last told its clock
+
 cdef struct Host
 
 cdef struct HostHooks:              # functions that differ between the engine and the simulator
@@ -169,7 +172,14 @@ cdef struct Host:
     bint dropped_unlogged           # true while the log may lack some of these ids
     uint64_t dropped_segment        # the log has these ids in this segment or in newer ones; 0: there are none
     int64_t alive[32]               # per member of the first group: time until which it counts as alive; 0: unknown
-    int64_t alive_due               # time when this node tells the others again that it is alive
+    int64_t alive_told              # time when this node last told the others that it is alive
+    uint32_t alive_peers            # bits of the members that were connected in the last round
+    Wall walls[32]                  # per member of the first group
+    bint wall_known                 # true after Python has told the wall clock. Only then do batches get stamps
+    bint wall_wrong                 # true while the wall clock differs from those of a majority
+    int64_t wall_offset             # `now` plus this number is the time of the wall clock of this node
+    bint walls_wanted               # true if a batch has waited for wall clocks in this round
+    int64_t walls_asked             # time when this node last asked for them
     uint32_t oldest_log_user        # id of the group that must make a checkpoint before the log can get shorter
     bint log_pinned                 # true if there is such a group
     bint moving                     # true while more groups must be logged again before the log can get shorter
@@ -183,7 +193,6 @@ cdef struct Host:
     uint32_t restart_count
     uint64_t seed
     int64_t now
-    int64_t epoch                   # `now` plus this number is the time for stamps
     int64_t formation_due
     int64_t seal_due                # time at which to seal the log, unless a write happens before; 0: nothing to seal
     bint sealing                    # true if the pending write is a seal

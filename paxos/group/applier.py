@@ -48,7 +48,7 @@ class Applier(Receiver):
         proposals: Proposals,
         alarms: Alarms,
     ) -> None:
-        super().__init__(proposals)
+        super().__init__(proposals, machines.agreed.times)
         self._engine = engine
         self.state = state
         self.machines = machines

@@ -17,13 +17,17 @@ class Context:
     """The facts about the present instance that all nodes agree on. They are the same in each replay.
 
     A query sees the facts of the last applied instance. Read them only in the methods of the state machine. Only the node
-    changes them. In a unit test without a node, set them yourself: ``seats.paxos.now = 100.0``.
+    changes them. In a unit test without a node, set them yourself: ``seats.paxos.steady = 100.0``.
     """
 
-    __slots__ = ("epoch", "now", "version")
+    __slots__ = ("epoch", "now", "steady", "version")
 
     now: float
-    """The agreed time, in seconds since 1970."""
+    """The agreed time, in seconds since 1970. It follows the wall clocks of a majority, so it can jump forward. Use it for
+    dates."""
+    steady: float
+    """The steady time, in seconds since about the creation of the group. Between any two instances it advances no more than
+    real time did. It stands still while all nodes are down. Use it for leases, time limits and ``wake_at``."""
     version: int
     """The version of the rules that is in force. In ``restore`` it is the version of the snapshot. Without a node it is the
     newest version that the class knows."""
@@ -32,7 +36,7 @@ class Context:
     clock in milliseconds, so two restores of one backup differ. The first group of a new cluster has the epoch 0."""
 
     def __init__(self, version: int = 1, epoch: int = 0) -> None:
-        self.now = 0.0
+        self.now = self.steady = 0.0
         self.version = version
         self.epoch = epoch
 

@@ -21,7 +21,6 @@ __all__ = [
     "of_library",
     "span_text",
     "uses_of",
-    "uses_time",
 ]
 
 #: The lowest and the highest version of the rules that some code knows.
@@ -92,15 +91,6 @@ def uses_of(kind: type, attribute: str, method: str | None = None) -> frozenset[
         )
         if step.argval == attribute and before.argrepr.rpartition(" ")[2] in ("self", *code.co_varnames[:1])
     )
-
-
-def uses_time(kind: type) -> bool:
-    """Whether a class of state machines needs the agreed time: it says so, or has ``wake_at``, or reads the time."""
-    bodies = _bodies(kind)
-    if getattr(kind, "uses_time", False) or any("wake_at" in body for body in bodies):
-        return True
-    codes = (code for body in bodies for found in body.values() for code in _codes(found))
-    return bool(uses_of(kind, "paxos")) and any("now" in code.co_names for code in codes)
 
 
 def of_library(kind: type) -> bool:

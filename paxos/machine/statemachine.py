@@ -81,8 +81,8 @@ class StateMachine:
     **Determinism.** The result of ``apply`` and the new state must depend on the old state and the value only. Do not
     use clocks, random numbers, ``hash()`` of strings, or the order of a set.
 
-    **Time.** ``self.paxos.now`` is the time of the present instance, in seconds since the epoch. It is the same on all nodes
-    and in each replay, and never goes back. Queries see the time of the last applied instance. See also :meth:`wake_at`.
+    **Time.** ``self.paxos.now`` is the date of the present instance, and ``self.paxos.steady`` measures durations; see
+    :class:`paxos.Context`. Both are the same on all nodes and in each replay. See also :meth:`wake_at`.
 
     **Versions.** If new code gives a value another effect, it must keep the old rules, too. Write ``versions = (1, 2)`` into the
     class body, and let ``self.paxos.version`` decide. This is the version in force at the present instance. In ``restore`` it is
@@ -105,16 +105,12 @@ class StateMachine:
     This attribute works in every group, including the first one. It also works in :mod:`paxos.testing`.
     """
 
-    uses_time: bool = False
-    """Set this to True if only code outside your class reads ``paxos.now``, or if the class is compiled. A node sees by itself
-    that the methods of a class read ``self.paxos.now``."""
-
     if TYPE_CHECKING:
         versions: Any  # classes without versions may use the name for something else
 
     @property
     def paxos(self) -> Context:
-        """What the node tells this state machine: the time and the version of the rules. Do not read it in ``__init__``."""
+        """What the node tells this state machine: the times and the version of the rules. Do not read it in ``__init__``."""
         return context_of(self)
 
     @paxos.setter
@@ -196,7 +192,7 @@ class StateMachine:
         """
 
     def wake_at(self) -> float | None:
-        """Returns the agreed time at which :meth:`wake` should be called next, or None. This method is optional.
+        """Returns the value of ``self.paxos.steady`` at which :meth:`wake` should be called next, or None. This is optional.
 
         The node calls it around each instance, so it must be quick. The answer must depend only on the state.
         """

@@ -21,20 +21,21 @@ from paxos.group.group import Group
 from paxos.node.runtime import NodeRuntime
 from paxos.system.answers import Answer, Verdict
 from paxos.system.keys import MAX_KEYS, keyed_value
-from paxos.system.records import KeyedValue, Lifetime
+from paxos.system.records import EMPTY, KeyedValue, Lifetime, ResetTime
 from paxos.tasks.completion import Completion, complete, complete_with, in_doubt, nanoseconds
 
-__all__ = ["Executing", "Term", "Timing", "set_key_lifetime"]
+__all__ = ["Executing", "Term", "Timing", "reset_time", "set_key_lifetime"]
 
 #: Seconds until the second attempt, and the longest time between later ones.
 FIRST_AGAIN: Final = 0.005
 AGAIN: Final = 0.25
-#: A record expires this many ns after the time limit of its call, because the clocks of the nodes differ a little.
+#: A record expires this many ns after the time limit of its call, because a chosen value may be late.
 MARGIN: Final = 10 * 10**9
 YEAR: Final = 365 * 86400
 #: The bytes that a key adds to a value.
 KEYED_HEAD: Final = KeyedValue.LAYOUT.size
 
+_NO_MAJORITY: Final = "this node has not reached a majority in time; the value was not executed"
 _ERRORS: Final[dict[Verdict, tuple[type[PaxosError], str]]] = {
     Verdict.OTHER_VALUE: (
         KeyReused,
@@ -56,15 +57,16 @@ _ERRORS: Final[dict[Verdict, tuple[type[PaxosError], str]]] = {
 
 
 class Term(NamedTuple):
-    """The agreed times in ns that all attempts of one call share; see :mod:`paxos.system.keys`."""
+    """The steady times in ns that all attempts of one call share; see :mod:`paxos.system.keys`."""
 
     kept: int
     expiry: int
 
 
 class Timing:
-    """A call that waits until the clock of the node runs, and gets the :class:`Term` for a call of ``length`` seconds.
+    """A call that gets the :class:`Term` for a call of ``length`` seconds.
 
+    The first such call of a process in a group proposes an empty record, to learn the steady time of the group.
     ``attempt`` begins the call, on any thread. ``timeout`` is in seconds.
     """
 
@@ -76,6 +78,9 @@ class Timing:
         self._length = nanoseconds(length) + MARGIN
         self._pause = FIRST_AGAIN
         self._doubt = False
+        self._stamps = node.cluster.versions.stamps
+        self._term: Term | None = None
+        self._proposed_at = 0
 
     def attempt(self) -> None:
         """Makes the next attempt."""
@@ -86,27 +91,38 @@ class Timing:
             self.set_exception(error)
 
     def _attempt(self) -> None:
-        complete(self._completion, self._new_term())
+        if (term := self._find_term()) is not None:
+            complete(self._completion, term)
 
-    def _new_term(self) -> Term:
+    def _find_term(self) -> Term | None:
+        """Returns the term. None: this call has proposed an empty record, and the next attempt follows its answer."""
         group = self._group
         if (refusal := group.state.refusal(None)) is not None:
             raise refusal
-        versions = self._node.cluster.versions
-        clock = versions.stamps.clock
-        if (now := clock.now()) is None or not versions.formed:
-            self._node.tasks.background.soon(clock.start)
-            raise NotAvailable("this node has not reached a majority in time; the value was not executed")
-        return Term(now, now + min(self._length, group.agreed.keys.lifetime))
+        if not self._node.cluster.versions.formed:
+            raise NotAvailable(_NO_MAJORITY)
+        if (now := self._stamps.steady_bound(group)) is None:
+            group.proposals.submit_record(self, EMPTY, self._begin_proposal())
+            return None
+        return Term(max(now, 1), now + min(self._length, group.agreed.keys.lifetime))
+
+    def _begin_proposal(self) -> float:
+        """Notes the time of a proposal. Returns the seconds that are left for it."""
+        self._proposed_at = self._group.engine.now()
+        return max(self._until - self._proposed_at, 0) / 1e9
 
     def done(self) -> bool:
         return self._completion.done()
 
     def set_result(self, answer: Answer | None, /) -> None:
-        """Takes the result of the pause before the next attempt, which is None."""
+        """Takes the result of the pause before the next attempt, which is None, or that of the empty record."""
+        if answer is not None:
+            self._stamps.note_answer(self._group, self._proposed_at)
         self.attempt()
 
     def set_exception(self, error: BaseException, /) -> None:
+        if self._term is None and isinstance(error, OutcomeUnknown):
+            error = NotAvailable(_NO_MAJORITY)  # only the empty record is in doubt
         self._doubt |= isinstance(error, OutcomeUnknown)
         passing = isinstance(error, NotAvailable | Overloaded | DiskFull | OutcomeUnknown)
         if (
@@ -154,17 +170,20 @@ class Executing(Timing):
     def _attempt(self) -> None:
         group = self._group
         if self._term is None:
-            self._term = self._new_term()
+            self._term = self._find_term()
+        if self._term is None:
+            return
         if self._key is None:
             self._key = f"n{group.proposals.unique()} {self._term.kept}".encode()
             self._term = Term(0, self._term.expiry)
         record = keyed_value(self._key, *self._term, self._machine, self._value, self._since).encode()
-        group.proposals.submit_record(self, record, max(self._until - group.engine.now(), 0) / 1e9, self._machine)
+        group.proposals.submit_record(self, record, self._begin_proposal(), self._machine)
 
     def set_result(self, answer: Answer | None, /) -> None:
-        if answer is None:
-            self.attempt()
+        if answer is None or self._term is None:
+            super().set_result(answer)
             return
+        self._stamps.note_answer(self._group, self._proposed_at)
         if answer.verdict is Verdict.DONE:
             complete(self._completion, answer.result)
             return
@@ -180,3 +199,8 @@ def set_key_lifetime(node: NodeRuntime, group: Group, completion: Completion, se
     if not node.cluster.versions.formed:
         raise NotAvailable("the cluster has not been formed yet: call this after wait_ready() has returned")
     group.proposals.submit_record(completion, Lifetime(int(seconds * 1e9)).encode(), timeout)
+
+
+def reset_time(group: Group, completion: Completion, timeout: float) -> None:
+    """Sets the agreed time back to the wall clocks; see :meth:`paxos.Node.reset_time`."""
+    group.proposals.submit_record(completion, ResetTime().encode(), timeout)

@@ -200,6 +200,7 @@ class NodeRuntime:
             self._unhandled += late or [(0, None)]
         self._handle_events()
         if not self.first.closed:
+            self._versions.stamps.check_clocks(self._active | self._written)
             self._turns.start_timed()
             self.first.guard(self._turns.start_if_due)  # the log may be long although no values arrive
             self.first.guard(self._log_budget.check)
@@ -246,7 +247,8 @@ class NodeRuntime:
             alarms=group.alarms.counts, version=agreed.in_force, format=self.first.agreed.format,
             kind_versions={} if group.kind else self._versions.of_kinds(),
             held_back_by=tuple(self._versions.held_back([group.kind] if group.kind else self._versions.known)),
-            time=agreed.time / 1e9, keys=len(agreed.keys), key_lifetime=agreed.keys.lifetime / 1e9,
+            time=agreed.times.time / 1e9, steady_time=agreed.times.steady / 1e9,
+            keys=len(agreed.keys), key_lifetime=agreed.keys.lifetime / 1e9,
             epoch=agreed.epoch, certificate_expires=s.certificate_expires,
         )  # fmt: skip
 

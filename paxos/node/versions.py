@@ -111,6 +111,7 @@ class Versions:
 
     def begin(self, first: Group) -> None:
         """Call this after the first group has restored its state, before the engine starts."""
+        self.stamps.check_clocks(())
         self._note_code(first)
         self._update(first)
         if self._automatic:
@@ -168,7 +169,8 @@ class Versions:
 
     def notice(self, group: Group) -> None:
         """Call this after a group has handled events. Its agreed state may have changed."""
-        if group.agreed.news and not group.applier.applying:
+        # A new master of a group with a timer has work to do, too.
+        if (group.agreed.news or group.agreed.due is not None) and not group.applier.applying:
             group.agreed.clear_news()
             self._update(group)
 

@@ -75,7 +75,7 @@ _SIZES = {
     "PromiseValue": (sizeof(PromiseValue), 96), "Promise": (sizeof(Promise), 48), "Reject": (sizeof(Reject), 64),
     "Accept": (sizeof(Accept), 64), "Accepted": (sizeof(Accepted), 48), "Heartbeat": (sizeof(Heartbeat), 64),
     "HeartbeatReply": (sizeof(HeartbeatReply), 56), "Transfer": (sizeof(Transfer), 32),
-    "Relieve": (sizeof(Relieve), 40), "Stamp": (sizeof(Stamp), 16), "ReadIndex": (sizeof(ReadIndex), 16),
+    "Relieve": (sizeof(Relieve), 40), "Stamp": (sizeof(Stamp), 48), "ReadIndex": (sizeof(ReadIndex), 16),
     "ReadIndexReply": (sizeof(ReadIndexReply), 24), "Learn": (sizeof(Learn), 24), "Learned": (sizeof(Learned), 16),
     "Forward": (sizeof(Forward), 40), "ForwardRefused": (sizeof(ForwardRefused), 48), "Record": (sizeof(Record), 32),
     "RecordPromise": (sizeof(RecordPromise), 32), "RecordAccept": (sizeof(RecordAccept), 64),

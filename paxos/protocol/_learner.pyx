@@ -31,6 +31,7 @@ from paxos.protocol._replica cimport (
     CHUNK_FREE, Pending, ROLE_MASTER, Replica, Slot, draw, frame_begin, frame_end, others, patience, pending_at,
     record_add, slot_free, slot_of, slot_take,
 )
+from paxos.protocol._stamps cimport proposed_count
 from paxos.protocol._types cimport (
     Accept, Ballot, ChunkHead, EFFECT_BEHIND, EFFECT_CHOSEN, EFFECT_DIVERGED, EFFECT_INSTALLED, EFFECT_READ, Effect,
     FRAME_LOG_TRUNCATED, FRAME_LEARN, Frame, LogTruncated, Learn, Learned, Membership, NOWHERE, RECORD_BASE,
@@ -88,7 +89,7 @@ cdef void _advance(Replica *r, Slot *s) noexcept nogil:
         membership_chosen(r, r.chosen, value)
     elif value.kind == VALUE_MASTER:
         mastership_chosen(r, r.chosen, value)
-    r.counters.chosen_values += value.count
+    r.counters.chosen_values += proposed_count(value)
     slot_free(s)
     r.chosen += 1
     membership_advance(r)
@@ -99,8 +100,8 @@ cdef void _choose(Replica *r, Slot *s) noexcept nogil:
     if s.value.kind == VALUE_BATCH:
         _settle_chunks(r, s.value)
     if s.own:
-        r.counters.rounds += <uint64_t>s.rounds * s.value.count
-        r.counters.proposed_values += s.value.count
+        r.counters.rounds += <uint64_t>s.rounds * proposed_count(s.value)
+        r.counters.proposed_values += proposed_count(s.value)
     _advance(r, s)
     if r.lease_logged != r.members.lease:
         # The log must contain the length of leases before this node grants a lease (rule 21).

@@ -1,5 +1,5 @@
 # cython: language_level=3
-"""Stamps: a master adds the time and the version of the rules to each new batch (rule 37).
+"""Stamps: a master adds the times and the version of the rules to each new batch (rule 37).
 
 A stamp is a chunk of no node, for a state machine of the library. It is a part of the value. So it stays the same if the
 value is sent again, or if another master proposes it again.
@@ -10,7 +10,7 @@ from paxos.protocol._types cimport ChunkHead, Stamp, Value
 
 cdef enum:
     STAMP_KIND = 0x1001             # the first bytes of the record: format 1, kind 16
-    STAMP_SIZE = 52                 # bytes of the whole chunk
+    STAMP_SIZE = 84                 # bytes of the whole chunk
 
 
 cdef inline void stamp_write(Value *batch, const Stamp *stamp) noexcept nogil:
@@ -25,3 +25,25 @@ cdef inline void stamp_write(Value *batch, const Stamp *stamp) noexcept nogil:
     memcpy(at, &head, sizeof(ChunkHead))
     memcpy(at + sizeof(ChunkHead), &length, 4)
     memcpy(at + sizeof(ChunkHead) + 4, stamp, sizeof(Stamp))
+
+
+cdef inline bint stamp_at(const Value *batch, size_t at) noexcept nogil:
+    """Returns whether the chunk that begins at byte `at` of a batch is its stamp."""
+    cdef ChunkHead head
+    cdef uint32_t words[2]
+    if at + STAMP_SIZE != batch.size:
+        return False
+    memcpy(&head, batch.data + at, sizeof(ChunkHead))
+    memcpy(words, batch.data + at + sizeof(ChunkHead), 8)
+    return (head.machine == 0xFFFFFFFCU and head.origin == 0 and head.count == 1 and head.size == 4 + sizeof(Stamp)
+            and words[0] == sizeof(Stamp) and words[1] == STAMP_KIND)
+
+
+cdef inline void stamp_read(const Value *batch, Stamp *stamp) noexcept nogil:
+    """Reads the stamp of a batch that has one."""
+    memcpy(stamp, batch.data + batch.size - sizeof(Stamp), sizeof(Stamp))
+
+
+cdef inline uint32_t proposed_count(const Value *value) noexcept nogil:
+    """Returns the number of values without the stamp. Only for counters, because a value can imitate a stamp."""
+    return value.count - (value.size >= STAMP_SIZE and stamp_at(value, value.size - STAMP_SIZE))

@@ -99,10 +99,14 @@ cdef struct ChunkHead:              # head of a chunk; a chunk holds the values 
     uint32_t machine                # id of the state machine that gets the values
     uint32_t incarnation_tag        # lowest 32 bits of the incarnation of the node `origin`
 
-cdef struct Stamp:                  # the last value of a batch, if the state machine needs it; see runtime/agreed.py
+cdef struct Stamp:                  # the last value of a batch; see _stamps.pxd and engine/_timeline
     uint32_t kind                   # STAMP_KIND
     uint32_t version                # version of the rules of the state machine; 0: it stays as it is
-    int64_t time                    # ns since the epoch; 0: none
+    int64_t time                    # ns since 1970 that the wall clocks of a majority of the voters have reached
+    uint64_t clock                  # names the process of the master, and so its steady clock; 0: the stamp has no times
+    int64_t reading                 # this clock in ns, when the master made the batch
+    uint64_t learned                # the master knew that all instances below this one were chosen ...
+    int64_t learned_at              # ... when its clock showed this reading
 
 cdef struct Piece:                  # head of a piece of a large frame; the bytes of the piece follow
     uint64_t transfer               # number of the large frame; all its pieces contain the same number
@@ -178,6 +182,8 @@ cdef struct Sleep:
 
 cdef struct Alive:
     uint64_t every                  # time between two ALIVE frames of the sender, in ns
+    int64_t wall                    # the wall clock of the sender, in ns since 1970; 0: it is not known
+    uint64_t asks                   # 1: the receiver should answer at once with its own ALIVE
 
 cdef struct Relieve:
     Ballot ballot

@@ -1,4 +1,4 @@
-"""Locks with names. A lock is a lease on the agreed time, so it becomes free when its holder dies."""
+"""Locks with names. A lock is a lease on the steady time, so it becomes free when its holder dies."""
 
 from __future__ import annotations
 
@@ -47,11 +47,10 @@ class Lock(Replicated):
     def acquire(self, name: str, lease: Seconds) -> int | None:
         """Takes a lock for ``lease`` seconds. Returns a fencing token that is higher than all earlier ones, or None if the
         lock is held."""
-        # The time is 0 under a master that does not have this state machine yet. Such a lease would end at once.
-        if self.holder(name) is not None or not self.paxos.now:
+        if self.holder(name) is not None:
             return None
         self._token = self.paxos.next_number(self._token)
-        self._hold(name, self._token, self.paxos.now + lease)
+        self._hold(name, self._token, self.paxos.steady + lease)
         return self._token
 
     @command
@@ -59,7 +58,7 @@ class Lock(Replicated):
         """Keeps a lock for ``lease`` seconds from now. Returns False if the token no longer holds the lock."""
         holds = self.holder(name) == token
         if holds:
-            self._hold(name, token, self.paxos.now + lease)
+            self._hold(name, token, self.paxos.steady + lease)
         return holds
 
     @command
@@ -74,7 +73,7 @@ class Lock(Replicated):
     def holder(self, name: str) -> int | None:
         """Returns the token that holds a lock, or None if the lock is free."""
         token, until = self._held.get(name, (0, 0.0))
-        return token if self.paxos.now < until else None
+        return token if self.paxos.steady < until else None
 
     def _hold(self, name: str, token: int, until: float) -> None:
         self._held[name] = token, until
@@ -84,9 +83,9 @@ class Lock(Replicated):
         return self._sweep if self._held else None
 
     def wake(self) -> None:
-        self._held = {name: held for name, held in self._held.items() if self.paxos.now < held[1]}
+        self._held = {name: held for name, held in self._held.items() if self.paxos.steady < held[1]}
         self._sweep = (
-            max(min(until for _, until in self._held.values()), self.paxos.now + SWEEP) if self._held else None
+            max(min(until for _, until in self._held.values()), self.paxos.steady + SWEEP) if self._held else None
         )
 
     @classmethod

@@ -70,7 +70,7 @@ class Queue(Replicated):
         entry = self._entries[id_]
         entry.attempts += 1
         entry.taken = True
-        heapq.heappush(self._taken, (self.paxos.now + visibility, id_))
+        heapq.heappush(self._taken, (self.paxos.steady + visibility, id_))
         return Job(id_, msgspec.msgpack.decode(entry.item), entry.attempts)
 
     @command
@@ -94,7 +94,7 @@ class Queue(Replicated):
         return self._taken[0][0] if self._taken else None
 
     def wake(self) -> None:
-        while self._taken and self._taken[0][0] <= self.paxos.now:
+        while self._taken and self._taken[0][0] <= self.paxos.steady:
             _, id_ = heapq.heappop(self._taken)
             if (entry := self._entries.get(id_)) is not None:
                 entry.taken = False

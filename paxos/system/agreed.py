@@ -1,4 +1,4 @@
-"""The agreed state of a group: the time, the version of the rules, and keys (rules 37 to 39).
+"""The agreed state of a group: the times, the version of the rules, and keys (rules 37 to 39).
 
 The agreed state is a part of the system state machine. In the first group it also has the format of the cluster, the version
 for each kind of groups, and a row for each member. A row names the versions that the code of the member knows.
@@ -13,40 +13,44 @@ from typing import Final
 import msgspec
 
 from paxos.engine import formats
+from paxos.engine._timeline import SAVED_BYTES, Timeline
 from paxos.errors import UnknownVersion
 from paxos.machine.context import Context, attach
-from paxos.machine.inspection import UNVERSIONED, Span, known_versions, span_text, uses_time
+from paxos.machine.inspection import UNVERSIONED, Span, known_versions, span_text
 from paxos.machine.statemachine import StateMachine
 from paxos.system.answers import Answer, Given, Runs, Step
 from paxos.system.keys import KeyTable
-from paxos.system.records import SYSTEM, Incarnation, KeyedValue, Knows, Lifetime, Raise, Stamp, decode
+from paxos.system.records import SYSTEM, Incarnation, KeyedValue, Knows, Lifetime, Raise, ResetTime, Stamp
 
-__all__ = ["FIRST", "Agreed"]
+__all__ = ["FIRST", "Agreed", "is_stamp"]
 
 #: The kind of the first group.
 FIRST: Final = ""
-_NEVER: Final = 9e9  # seconds since the epoch; later times do not fit into a stamp
+_NEVER: Final = 9e9  # seconds; later times do not fit into a stamp
 _SIZE: Final = struct.Struct("<I")  # bytes of the JSON text in a snapshot
 _LONGEST: Final = 1 << 24  # bytes of this text
 
 
 class _Saved(msgspec.Struct):
-    """The agreed state in a checkpoint, without the keys."""
+    """The agreed state in a checkpoint, without the times and the keys."""
 
     format: int
     in_force: int
-    time: int
-    keyed: bool
     rows: dict[int, Knows]
     kinds: dict[str, int]
     epoch: int
+
+
+def is_stamp(record: bytes) -> bool:
+    """Returns whether a record for the system state machine is a stamp."""
+    return len(record) == Stamp.LAYOUT.size and record.startswith(Stamp.PREFIX)
 
 
 def _wake_at(machine: StateMachine) -> float:
     at = machine.wake_at()
     if not isinstance(at, int | float | None):
         raise TypeError(
-            f"{type(machine).__name__}.wake_at() must return seconds since the epoch, or None, but not {at!r:.80}"
+            f"{type(machine).__name__}.wake_at() must return a steady time in seconds, or None, but not {at!r:.80}"
         )
     return _NEVER if at is None else at
 
@@ -66,33 +70,30 @@ class Agreed:
         self._context = Context()
         for machine in bare.values():
             attach(machine, self._context)
-        #: The state machines that use the time.
-        self.timed = {id_: bare[id_] for id_, kind in self.classes.items() if uses_time(kind)}
+        self._with_timers = {
+            id_: machine for id_, machine in bare.items() if type(machine).wake_at is not StateMachine.wake_at
+        }
         self._last = last
         self._instance = -1
         #: Whether the state has changed since the last call of :meth:`clear_news`.
         self.news = False
-        #: The earliest time in ns at which a state machine wants to be woken, or None.
+        #: The earliest steady time in ns at which a state machine wants to be woken, or None.
         self.due: int | None = None
         #: The newest format that this build knows.
         self.newest_format = formats.NEWEST
         #: The format of the cluster. It rises only in the first group.
         self.format = formats.OLDEST
         self.in_force = self._next = 1
-        #: The time of the last applied instance, in ns since the epoch.
-        self.time = 0
-        #: Whether the group has ever had a value with a key.
-        self.keyed = False
+        self.times = Timeline(self._context)
+        self._resets_time = False
         self.keys = KeyTable()
         self.rows: dict[int, Knows] = {}
         self.kinds: dict[str, int] = {}
-        self._update_machines()
 
-    def _update_machines(self) -> None:
-        self._context.version = self.in_force
-        self._context.now = self.time / 1e9
-        #: Whether instances without records for this object need neither ``begin`` nor ``end``.
-        self.plain = not self.timed and self.known[0] <= self.in_force
+    @property
+    def plain(self) -> bool:
+        """Whether an instance without records and without a new version needs nothing but ``times.take``."""
+        return not self._with_timers and not self.keys and self.known[0] <= self.in_force
 
     @property
     def epoch(self) -> int:
@@ -119,17 +120,14 @@ class Agreed:
     def begin(self, instance: int, runs: Runs) -> None:
         """Takes the stamp of an instance, which holds for all its values. Wakes the state machines whose time has come."""
         self._instance = instance
-        if not runs or runs[-1][0] != SYSTEM or not runs[-1][1][-1].startswith(Stamp.PREFIX):
+        if not runs or runs[-1][0] != SYSTEM or not is_stamp(stamp := runs[-1][1][-1]):
             return
-        if not isinstance(stamp := decode(runs[-1][1][-1]), Stamp):
-            return
-        version, time, self.news = stamp.version, stamp.time, True
-        self.time = max(self.time, time)
-        self._next = max(self.in_force, version)
-        self._put_in_force()
-        self.keys.forget(self.time)
-        for id_, machine in self.timed.items():
-            if time and self._applies(id_) and _wake_at(machine) <= self._context.now:
+        if version := self.times.take(instance, stamp):
+            self._next, self.news = max(self.in_force, version), True
+            self._put_in_force()
+        self.keys.forget(self.times.steady)
+        for id_, machine in self._with_timers.items():
+            if self._applies(id_) and _wake_at(machine) <= self._context.steady:
                 self.check_values([id_])
                 machine.wake()
 
@@ -137,18 +135,16 @@ class Agreed:
         self.in_force = self._next
         if self.in_force > self.known[1]:
             raise self._unknown(f"since instance {self._instance}, the cluster uses")
-        self._update_machines()
+        self._context.version = self.in_force
 
     def _applies(self, machine: int) -> bool:
         return self._instance > self._last.get(machine, -1)
 
     def take_keyed(self, record: KeyedValue, step: Step) -> Answer | Given:
         """Gives the value to its state machine, unless the key has an outcome already."""
-        if not self.keyed:
-            self.keyed = self.news = True
-        return self.keys.take(record, self.time, self.in_force, step, self._applies)
+        return self.keys.take(record, self.times.steady, self.in_force, step, self._applies)
 
-    def change(self, change: Knows | Raise | Lifetime) -> None:
+    def change(self, change: Knows | Raise | Lifetime | ResetTime) -> None:
         """Applies a record. Raises UnknownVersion if the record names a format that this build does not know."""
         self.news = True
         if isinstance(change, Knows):
@@ -158,6 +154,8 @@ class Agreed:
             raised = self.possible(change.members, change.kind)
             self._next = max(self._next, raised.pop(FIRST, 1))
             self.kinds = self.kinds | raised
+        elif isinstance(change, ResetTime):
+            self._resets_time = True  # all values of an instance have the same time
         else:
             self.keys.set_lifetime(change.ns)
 
@@ -178,8 +176,11 @@ class Agreed:
         """Call this after the state machines have applied an instance, or were restored."""
         if self._next != self.in_force:
             self._put_in_force()
-        if self.timed:
-            times = [at for at in map(_wake_at, self.timed.values()) if at < _NEVER]
+        if self._resets_time:
+            self._resets_time = False
+            self.times.reset_time()
+        if self._with_timers:
+            times = [at for at in map(_wake_at, self._with_timers.values()) if at < _NEVER]
             self.due = int(max(min(times), 0) * 1e9) if times else None
             self.news = True
 
@@ -229,10 +230,8 @@ class Agreed:
 
     def snapshot(self, write: Callable[[bytes], object]) -> None:
         """Writes the state to a checkpoint."""
-        text = msgspec.json.encode(
-            _Saved(self.format, self.in_force, self.time, self.keyed, self.rows, self.kinds, self.epoch)
-        )
-        write(_SIZE.pack(len(text)) + text)
+        text = msgspec.json.encode(_Saved(self.format, self.in_force, self.rows, self.kinds, self.epoch))
+        write(_SIZE.pack(len(text)) + text + self.times.save())
         self.keys.snapshot(write)
 
     def restore(self, take: Callable[[int], bytes]) -> None:
@@ -242,9 +241,10 @@ class Agreed:
             raise ValueError(f"the versions in the checkpoint have {size} bytes; the limit is {_LONGEST}")
         saved = msgspec.json.decode(take(size), type=_Saved)
         self._raise_format(saved.format)
-        self.in_force = self._next = saved.in_force
-        self.time, self.keyed, self.rows, self.kinds = saved.time, saved.keyed, saved.rows, saved.kinds
+        self.in_force = self._next = self._context.version = saved.in_force
+        self.rows, self.kinds = saved.rows, saved.kinds
+        self.times.restore(take(SAVED_BYTES))
         self._context.epoch = saved.epoch
+        self._resets_time = False
         self.keys = KeyTable.restored(take)
         self.news = True
-        self._update_machines()

@@ -1,6 +1,6 @@
 """The table of keys. A value with a key is applied once, however often it is proposed (rule 39).
 
-The table forgets a key after some agreed time. A forgotten key would look like a new one. So each record has an expiry,
+The table forgets a key after some steady time. A forgotten key would look like a new one. So each record has an expiry,
 after which it has no effect, and the table keeps a key at least until the expiry of each record that has named it.
 
 As for sessions, no decision depends on a result.

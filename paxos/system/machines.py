@@ -11,7 +11,8 @@ from paxos.engine._receiver import Batch
 from paxos.errors import ConfigError, StateMachineFailed
 from paxos.machine.statemachine import StateMachine
 from paxos.protocol._codec import checksum
-from paxos.system.answers import Runs, Step
+from paxos.system.agreed import is_stamp
+from paxos.system.answers import DONE, Runs, Step
 from paxos.system.group_table import GroupTable
 from paxos.system.records import SKIPS, SYSTEM
 from paxos.system.results import Results
@@ -71,21 +72,24 @@ class Machines:
             runs = self.skips.leave_out(instance, runs)
         step, agreed = None, self.agreed
         try:
-            if (
-                agreed.plain and len(runs) == 1 and runs[0][0] == self._only
-            ):  # the usual case in a node with many groups
-                return [self._apply_one(self._only, instance, runs[0][1])]
-            has_records = any([id_ == SYSTEM for id_, _ in runs])
-            if agreed.plain and not has_records:
-                return self._apply_runs(instance, runs)
             agreed.begin(instance, runs)
-            if has_records:
+            # A stamp alone is no work for the system state machine. The fast path must give the same state as this method.
+            stamped = bool(runs) and runs[-1][0] == SYSTEM and len(runs[-1][1]) == 1 and is_stamp(runs[-1][1][0])
+            values = runs[:-1] if stamped else runs
+            ids = [id_ for id_, _ in values]
+            if SYSTEM in ids:
                 step = self.system.unwrap(instance, runs)
-            values = runs if step is None else step.runs
-            agreed.check_values([id_ for id_, _ in values])
-            results = self._apply_runs(instance, values)
+                values = step.runs
+                ids = [id_ for id_, _ in values]
+            agreed.check_values(ids)
+            if ids == [self._only]:  # the usual case in a node with many groups
+                results = [self._apply_one(ids[0], instance, values[0][1])]
+            else:
+                results = self._apply_runs(instance, values)
             agreed.end()
-            return results if step is None else step.wrap(results, self._machines)
+            if step is not None:
+                return step.wrap(results, self._machines)
+            return [*results, [DONE]] if stamped else results
         except BaseException:
             if self._failed_at is not None:
                 place = (step or Step.of(runs)).place(*self._failed_at)

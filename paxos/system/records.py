@@ -45,6 +45,7 @@ __all__ = [
     "Raise",
     "Record",
     "ReportVoters",
+    "ResetTime",
     "Seal",
     "SessionId",
     "SetHosts",
@@ -101,20 +102,27 @@ class _Fixed(msgspec.Struct, gc=False):
 
 
 class Stamp(_Fixed):
-    """The master adds a stamp to the end of a batch; see protocol/_stamps.pxd (rule 37). A field with 0 changes nothing."""
+    """The master adds a stamp to the end of a batch; see protocol/_stamps.pxd (rule 37)."""
 
     PREFIX = _prefix(16)
-    LAYOUT = struct.Struct("<4sIq")
+    LAYOUT = struct.Struct("<4sIqQqQq")
 
-    version: int
-    time: int
-    """The time in ns since the epoch."""
+    version: int = 0
+    time: int = 0
+    """The time that the wall clocks of a majority of the voters have reached, in ns since 1970."""
+    clock: int = 0
+    """Names the steady clock of the master. 0: the stamp has no times."""
+    reading: int = 0
+    """This clock in ns, when the master made the batch."""
+    learned: int = 0
+    """The master knew that all instances below this one were chosen, when its clock showed ``learned_at``."""
+    learned_at: int = 0
     rest: bytes = b""
     """Always empty."""
 
 
 #: A record that changes nothing. It gives the master a batch to stamp.
-EMPTY: Final = Stamp(0, 0).encode()
+EMPTY: Final = Stamp().encode()
 
 
 class TokenValue(_Fixed):
@@ -138,7 +146,7 @@ class TokenValue(_Fixed):
 
 
 class KeyedValue(_Fixed):
-    """A value with a key; see :mod:`paxos.system.keys`. Times are ns since the epoch."""
+    """A value with a key; see :mod:`paxos.system.keys`. Times are steady times in ns."""
 
     PREFIX = _prefix(18)
     LAYOUT = struct.Struct("<4sIIIQQ16s16s")
@@ -255,6 +263,10 @@ class NewEpoch(_Tagged, frozen=True):
     least: _Epoch
 
 
+class ResetTime(_Tagged, frozen=True):
+    """Sets the agreed time back to the wall clocks, after the instance of this record."""
+
+
 class Skip(_Tagged, frozen=True):
     """Decides that all nodes skip a value (rule 33). The fields are those of :class:`paxos.system.skip_list.ValueId`."""
 
@@ -357,7 +369,7 @@ class ReportVoters(TableRecord, frozen=True):
 # -- decoding
 
 _Rare = (
-    OpenSession | CloseSession | FenceToken | Knows | Raise | Lifetime | Skip | Seal | BeginDrop | NewEpoch
+    OpenSession | CloseSession | FenceToken | Knows | Raise | Lifetime | ResetTime | Skip | Seal | BeginDrop | NewEpoch
     | CreateGroup | DropGroup | KnownKinds | NodeLeaving | SetHosts | SetVoters | NodeJoining | ReportVoters
 )  # fmt: skip
 Record = Stamp | TokenValue | KeyedValue | ValuePart | JoinParts | _Rare

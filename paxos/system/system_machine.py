@@ -78,7 +78,7 @@ class SystemMachine(StateMachine):
                 return TAKEN if self.parts.add(instance, record) else LOST
             case r.JoinParts():
                 return self._join(instance, index, record, step)
-            case r.Knows() | r.Raise() | r.Lifetime():
+            case r.Knows() | r.Raise() | r.Lifetime() | r.ResetTime():
                 self.agreed.change(record)
                 return DONE
             case r.NewEpoch():

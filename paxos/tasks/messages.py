@@ -149,17 +149,7 @@ class MemberTable(Message, frozen=True):
     table: Data  # encoded as in the log
 
 
-# -- clocks, versions and masterships: node/
-
-
-class AskClocks(Message, frozen=True):
-    asked: Time  # the steady clock of the sender
-
-
-class Clocks(Message, frozen=True):
-    asked: Time  # as in the question
-    wall: Time
-    time: Time  # the clock for stamps; 0: it does not run yet
+# -- versions and masterships: node/
 
 
 class Report(Message, frozen=True):
@@ -183,7 +173,7 @@ class SpareMe(Message, frozen=True):
 
 ALL: Final = (
     AskOffer, Offer, AskManifestPart, ManifestPart, AskPiece, Piece, AskChain, Chain, ResultChecksums, AskSkip, SkipReply,
-    RequestChange, ChangeDone, ChangeRefused, AskMembers, MemberTable, AskClocks, Clocks, AskReport, Report, SpareMe,
+    RequestChange, ChangeDone, ChangeRefused, AskMembers, MemberTable, AskReport, Report, SpareMe,
 )  # fmt: skip
 _DECODER: Final = msgspec.msgpack.Decoder(functools.reduce(operator.or_, ALL))
 

@@ -201,6 +201,7 @@ class Faults:
         self.down_until: dict[int, int] = {}
         self.held: set[int] = set()  # nodes that a test has stopped, and will start itself
         self.cut_number = 0
+        self.jumped = 0  # ns by which steady clocks have jumped in all
         self.lasting: list[Callable[[], None]] = []  # ends the faults that would otherwise outlive ``stop``
         self._rot_limits: list[Callable[[Replica], bool]] = [self._is_minority]
 
@@ -507,7 +508,8 @@ class Faults:
         elif kind == "spare":
             world.spare(index)
         elif kind == "jump":
-            world.clock(index, jump=(1 + fault.number % 20) * SECOND // 4)
+            world.clock(index, jump=(jump := (1 + fault.number % 20) * SECOND // 4))
+            self.jumped += jump
             replica.set_wall_clock((fault.number % 3 - 1) * 3600 * SECOND)
         elif kind == "stand":
             world.stand(index, self._group(fault))

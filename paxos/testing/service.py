@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import itertools
+import math
 import random
 from collections import Counter, defaultdict
 from collections.abc import Awaitable, Callable, Sequence
@@ -26,7 +27,6 @@ from paxos.config import NodeOptions
 from paxos.errors import KeyReused, NotAvailable, OutcomeUnknown, PaxosError, Refused, VersionRefused
 from paxos.machine.commands import command, query
 from paxos.machine.replicated import Replicated
-from paxos.system.keys import LIFETIME
 from paxos.testing.cluster import EPOCH, SECOND, Violation
 from paxos.testing.faults import Fault
 from paxos.testing.many_groups import Majorities
@@ -60,6 +60,7 @@ class Entry(NamedTuple):
     """The checksum of the payload."""
     version: int
     time: float
+    steady: float = 0.0
 
 
 class Ledger(Replicated):
@@ -76,13 +77,14 @@ class Ledger(Replicated):
         return 1
 
     def note(self, request: str, payload: bytes) -> Entry:
-        self.entries.append(Entry(len(self.entries), request, crc32(payload), self.rules(), self.paxos.now))
+        times = self.paxos.now, self.paxos.steady
+        self.entries.append(Entry(len(self.entries), request, crc32(payload), self.rules(), *times))
         return self.entries[-1]
 
     @command
     def enter(self, request: str, payload: bytes, timer: bool) -> Entry:
         if timer:
-            self.timers.append(self.paxos.now + TIMER)
+            self.timers.append(self.paxos.steady + TIMER)
         return self.note(request, payload)
 
     @query
@@ -97,7 +99,7 @@ class Ledger(Replicated):
         return self.timers[0] if self.timers else None
 
     def wake(self) -> None:
-        self.timers = [at for at in self.timers if at > self.paxos.now]
+        self.timers = [at for at in self.timers if at > self.paxos.steady]
         self.note("", b"")
 
 
@@ -135,9 +137,25 @@ class Answers:
     """The requests that were reported as not executed."""
     length: int = 0
     """The largest number of entries that any answer has shown."""
+    asked: dict[str, float] = field(default_factory=dict)
+    """The real time at which each request was first sent."""
+    answered: dict[int, float] = field(default_factory=dict)
+    """The real time of the first answer with each entry, by its place."""
 
     def saw(self, length: int) -> None:
         self.length = max(self.length, length)
+
+
+def _judge_steady_time(group: str, answers: Answers, entries: Sequence[Entry]) -> None:
+    """Checks all pairs of entries: a lease of any length that begins at one entry must not end early at a later one."""
+    ahead, strictest = -math.inf, None  # the most by which the real time of a request was ahead of its steady time
+    for entry in entries:
+        if answers.answered.get(entry.place, math.inf) - entry.steady < ahead - 1e-6:
+            raise Violation(
+                f"group {group!r} ends a lease early: the steady time is too fast from {strictest} to {entry}"
+            )
+        if (lead := answers.asked.get(entry.request, -math.inf) - entry.steady) > ahead:
+            ahead, strictest = lead, entry
 
 
 def judge(group: str, answers: Answers, entries: Sequence[Entry]) -> None:
@@ -145,15 +163,15 @@ def judge(group: str, answers: Answers, entries: Sequence[Entry]) -> None:
     applied: dict[str, Entry] = {}
     for entry in entries:
         first = applied.get(entry.request)
-        # Wrong wall clocks can move the agreed time so far that a key is rightly forgotten.
-        if entry.request and first is not None and entry.time - first.time < LIFETIME / SECOND:
+        if entry.request and first is not None:
             raise Violation(f"group {group!r} has applied a request twice: {first} and {entry}")
         applied[entry.request] = entry
         if abs(entry.time - EPOCH / SECOND) > TIME_ERROR:
             raise Violation(f"the agreed time of group {group!r} is far from all wall clocks: {entry}")
     for before, after in itertools.pairwise(entries):
-        if after.time < before.time or after.version < before.version:
+        if after.time < before.time or after.steady < before.steady or after.version < before.version:
             raise Violation(f"the time or the version of group {group!r} goes back from {before} to {after}")
+    _judge_steady_time(group, answers, entries)
     for result in answers.results:
         if result.place >= len(entries) or entries[result.place] != result:
             raise Violation(f"a client got {result}, but group {group!r} has no such entry")
@@ -267,15 +285,21 @@ class Service:
         node = self._any_node()
         call = self._sim.code[node].enter(request, payload, timer)
         timeout = self._dice.choice([0.05, 1.0, 3.0])
+        self._answers[group].asked.setdefault(request, self._real_time())
         entry = await self._handle(node, group).execute(call, key=key, timeout=timeout)
         self._note(group, request, payload, entry)
         return entry
+
+    def _real_time(self) -> float:
+        """Returns seconds. A jump of a steady clock stands for a suspension of its machine, during which real time passes."""
+        return self._sim.now + self._sim.faults.jumped / SECOND
 
     def _note(self, group: str, request: str, payload: bytes, entry: Entry) -> None:
         if (entry.request, entry.checksum) != (request, crc32(payload)):
             raise Violation(f"request {request} in group {group!r} got the result of another value: {entry}")
         answers = self._answers[group]
         answers.results.append(entry)
+        answers.answered.setdefault(entry.place, self._real_time())
         answers.saw(entry.place + 1)
         self.hits["answered"] += 1
         self.hits[f"answered under version {entry.version}"] += 1

@@ -17,7 +17,7 @@ from paxos.system import keys
 from paxos.system.answers import Answer, Verdict
 from paxos.system.keys import keyed_value
 from paxos.system.machines import Machines
-from paxos.system.records import EMPTY, SYSTEM
+from paxos.system.records import SYSTEM, Stamp
 from paxos.system.skip_list import SkipList
 from paxos.testing import SimCluster, simulate
 
@@ -81,7 +81,7 @@ class Table:
     """The keys of one node, without a cluster. It is restored from a checkpoint before each instance."""
 
     def __init__(self, stored: int = -1) -> None:
-        self.journal, self.instance = Journal(), -1
+        self.journal, self.instance, self.reading = Journal(), -1, 0
         self.applier = Machines({0: self.journal}, {0: stored}, SkipList())
         self.applier.agreed.keys.lifetime = 100
 
@@ -90,7 +90,10 @@ class Table:
         self.applier.system.snapshot(state)
         self.applier.system.restore(io.BytesIO(state.getvalue()))
         self.instance += 1
-        records = [keyed_value(key, 1, expiry, 0, b"x").encode(), EMPTY[:8] + time.to_bytes(8, "little")]
+        # The steady time leaves out a thousandth of each interval, rounded up.
+        passed = time - self.applier.agreed.times.steady
+        self.reading += passed + (passed > 0)
+        records = [keyed_value(key, 1, expiry, 0, b"x").encode(), Stamp(clock=1, reading=self.reading).encode()]
         return self.applier.apply(self.instance, [(SYSTEM, records)])[0][0]
 
 

@@ -1,9 +1,10 @@
-"""The agreed time: the same on all nodes, and not moved by one wrong clock (rule 37)."""
+"""The agreed time, which one wrong clock does not move (rule 37), and the steady time (rule 45)."""
 
 from __future__ import annotations
 
 import contextlib
-import datetime
+import itertools
+import operator
 import time
 from pathlib import Path
 from typing import Any
@@ -12,9 +13,7 @@ import pytest
 
 import paxos
 from nodes import DEADLINE, Cluster, run
-from paxos.machine.inspection import uses_time
-from paxos.recipes import Lock
-from paxos.tasks.messages import AskClocks, Clocks
+from paxos.recipes import Counter, Lock
 from paxos.testing import SimCluster, simulate
 from paxos.testing.cluster import EPOCH
 
@@ -32,7 +31,7 @@ class Timer(paxos.Replicated):
         assert self.paxos.now >= (self.times[-1] if self.times else 1e9), "each value has a time, which never goes back"
         self.times.append(self.paxos.now)
         if ring_after is not None:
-            self.at = self.paxos.now + ring_after
+            self.at = self.paxos.steady + ring_after
         return self.paxos.now
 
     @paxos.query
@@ -44,8 +43,15 @@ class Timer(paxos.Replicated):
 
     def wake(self) -> None:
         assert self.at is not None
-        self.late.append(self.paxos.now - self.at)
+        self.late.append(self.paxos.steady - self.at)
         self.at = None
+
+
+class Now(paxos.StateMachine):
+    """Takes the fast path. No inspection of its code could show that it reads the time."""
+
+    def apply(self, instance: int, value: bytes) -> object:
+        return operator.attrgetter("paxos.now", "paxos.steady")(self)
 
 
 async def error_at(world: SimCluster, node: int) -> float:
@@ -90,18 +96,28 @@ def test_one_wrong_clock_neither_moves_nor_stops_the_time(sim_cluster: Any, ahea
     world.run(story())
 
 
-@pytest.mark.parametrize("ahead", [3600, -3600])
-def test_the_time_follows_a_majority_slowly_and_never_goes_back(sim_cluster: Any, ahead: int) -> None:
-    world = sim_cluster(Timer)
+def test_the_time_follows_a_majority_and_goes_back_only_at_a_reset(sim_cluster: Any) -> None:
+    world = sim_cluster(Timer, kinds={"now": Now})
 
-    async def story() -> None:
-        await error_at(world, 1)
+    async def set_clocks(ahead: int) -> None:
         for node in (1, 2, 3):
             world.set_clock(node, ahead)
-        while world.now < 12:
-            error = await error_at(world, 1)
-            await world.sleep(0.004)
-        assert 0.08 < error * ahead / 3600 < 0.13
+        await world.sleep(3)
+
+    async def story() -> None:
+        plain = await world.node(1).create_group("plain", kind="now")
+        await set_clocks(3600)
+        assert await error_at(world, 1) == pytest.approx(3600, abs=0.1)
+        await plain.propose(b"")
+        await set_clocks(0)
+        await world.sleep(7)
+        assert await error_at(world, 1) == pytest.approx(3600 - 0.11, abs=0.03), "it goes on, but 1 % slower"
+        before, steady = await plain.propose(b"")
+        await world.sleep(2)
+        assert world.node(1).status().alarms["time-ahead"] == 2, "once for each group"
+        await plain.reset_time()
+        now, later = await plain.propose(b"")
+        assert (before - now, later - steady) == pytest.approx((3597.9, 2), abs=0.1)
 
     world.run(story())
 
@@ -116,25 +132,97 @@ async def test_an_idle_group_is_woken_once_also_by_another_master(world: SimClus
     await world.sleep(30)
     now, (begun,), (late,) = await world.node(2).read(Timer.state())
     assert 0 <= late < 0.05
-    assert now == pytest.approx(begun + 20 + late, abs=1e-3), "a query sees the time of the last instance"
+    assert 0 <= now - (begun + 20 + late) < 0.2, "a query sees the time of the last instance"
     assert world.node(2).status().chosen == chosen + 1
 
 
 @simulate(Timer, seeds=5, faults="none")
-async def test_values_wait_for_the_clock_of_a_new_master(world: SimCluster) -> None:
+async def test_values_wait_for_the_wall_clocks_of_a_majority_but_not_for_python(world: SimCluster) -> None:
     before = await world.node(1).execute(Timer.note())
     for node in (1, 2, 3):
         await world.crash(node)
     await world.sleep(100)
+    world.set_clock(1, -2e9)  # a time before 1970 does not count, so node 2 knows only its own clock
     await world.start(1)
     node = await world.start(2)
-    # For a while, the nodes hear nothing of each other's clocks.
-    handlers = {kind: node._group.peers._handlers.pop(kind) for kind in (AskClocks, Clocks)}
-    call = node.propose(Timer.note())
-    await node.wait_ready()
+    await lead(world, 2)
+    call = node.propose(Timer.note(), timeout=30)
     await world.sleep(0.5)
-    node._group.peers._handlers |= handlers
+    await world.start(3)
+    world.cluster.world.pause_python(2, True)
     assert await call > before + 100
+    world.cluster.world.pause_python(2, False)
+
+
+def test_a_group_takes_its_time_from_its_own_voters_only(sim_cluster: Any) -> None:
+    world = sim_cluster(Timer, kinds={"timer": Timer})
+
+    async def story() -> None:
+        await (await world.node(3).create_group("small", kind="timer", voters=[3])).execute(Timer.note())
+        for node in (1, 2, 3):
+            await world.crash(node)
+        world.set_clock(3, 365 * 86400)
+        await world.sleep(20)
+        await world.start(3)
+        await world.sleep(5)
+        assert await world.node(3).group("small").execute(Timer.note()) > EPOCH / 1e9 + 365 * 86400
+        await world.start(1)
+        await world.start(2)
+        await lead(world, 3)
+        assert abs(await error_at(world, 3)) < 0.1
+
+    world.run(story())
+
+
+@pytest.mark.parametrize("cause", ["outage", "wall clocks"])
+def test_no_jump_of_the_time_ends_a_lease_or_a_key(sim_cluster: Any, cause: str) -> None:
+    world = sim_cluster(Counter, kinds={"lock": Lock}, limit=5000)
+
+    async def story() -> None:
+        locks = await world.node(1).create_group("lock", kind="lock")
+        assert await locks.execute(Lock.acquire("db", 60)) is not None
+        assert await world.node(1).execute(Counter.add("paid", 10), key="order") == 10
+        before = world.node(1).status().time
+        for node in (1, 2, 3):
+            await world.crash(node) if cause == "outage" else world.set_clock(node, 4000)
+        await world.sleep(4000 if cause == "outage" else 3)
+        for node in (1, 2, 3) if cause == "outage" else ():
+            await world.start(node)
+        assert await world.node(2).execute(Counter.add("paid", 10), key="order", timeout=30) == 10
+        assert await world.node(2).group("lock").execute(Lock.acquire("db", 60), timeout=30) is None
+        assert world.node(2).status().time > before + 4000
+
+    world.run(story())
+
+
+@pytest.mark.parametrize(("restarts", "latest"), [(False, 13.2), (True, 30)])
+def test_frequent_elections_do_not_stop_the_steady_time(sim_cluster: Any, restarts: bool, latest: float) -> None:
+    world = sim_cluster(Timer)
+
+    async def story() -> None:
+        begun = await world.node(1).execute(Timer.note(12))
+        for node in itertools.cycle((1, 2, 3)):
+            await lead(world, node)
+            if restarts:
+                await world.crash(node % 3 + 1)
+                await world.start(node % 3 + 1)
+            await world.sleep(0.7)
+            now, _, late = await world.node(node).read(Timer.state())
+            if late or world.now > 40:
+                break
+        assert late
+        assert 12 <= now - begun < latest
+
+    world.run(story())
+
+
+@simulate(Timer, seeds=1, faults="none")
+async def test_a_restarted_node_does_not_guess_the_expiry_of_a_call(world: SimCluster) -> None:
+    await lead(world, 1)
+    await world.node(1).execute(Timer.note())
+    await world.sleep(30)
+    await world.crash(2)
+    await (await world.start(2)).execute(Timer.note(), timeout=3)
 
 
 @pytest.mark.usefixtures("large_states")
@@ -143,39 +231,19 @@ def test_real_nodes_keep_the_times_in_groups_and_in_checkpoints_of_a_mirror(tmp_
         group = await c.nodes[1].create_group("timer", kind="timer", timeout=DEADLINE)
         assert abs(await group.execute(Timer.note()) - time.time()) < DEADLINE
         assert await c.nodes[1].execute(Lock.acquire("a", 3600), key="mine") == 1
-        before = c.nodes[1].status().time
+        before = group.status()
+        await group.checkpoint()
         await c.nodes[1].checkpoint()
         await c.stop()
         await c.start()
-        assert c.nodes[1].status().time == before
+        group = c.nodes[1].group("timer")
+        await group.read(Timer.state(), timeout=DEADLINE)
+        after = group.status()
+        assert (after.time, after.steady_time) == (before.time, before.steady_time)
         assert await c.nodes[1].execute(Lock.acquire("a", 3600)) is None
         assert await c.nodes[1].execute(Lock.acquire("a", 3600), key="mine") == 1
 
     run(tmp_path, story, machine=Lock, kinds={"timer": Timer})
-
-
-def test_only_classes_that_read_the_time_get_it() -> None:
-    class Reads(paxos.Replicated):
-        @paxos.command
-        def times(self) -> list[float]:
-            return [self.paxos.now for _ in range(2)]
-
-    def logged(method: Any) -> Any:
-        return lambda *arguments: method(*arguments)
-
-    class Decorated(paxos.StateMachine):
-        apply = logged(lambda this, instance, value: this.paxos.now)
-
-    class Own(paxos.StateMachine):
-        def apply(self, instance: int, value: bytes) -> object:
-            self.now = float(value)
-            return self.now
-
-    class Other(paxos.StateMachine):
-        def read(self, query: object) -> object:
-            return datetime.datetime.now()
-
-    assert [uses_time(kind) for kind in (Reads, Decorated, Own, Other)] == [True, True, False, False]
 
 
 def test_the_context_is_no_part_of_the_state() -> None:
@@ -187,7 +255,7 @@ def test_the_context_is_no_part_of_the_state() -> None:
 
 
 @simulate(Timer, seeds=1, faults="none")
-async def test_two_nodes_whose_clocks_differ_wait_for_the_third(world: SimCluster) -> None:
+async def test_the_third_node_decides_between_two_clocks_that_differ(world: SimCluster) -> None:
     for node in (1, 2, 3):
         await world.crash(node)
     world.set_clock(2, -3600)
@@ -195,4 +263,5 @@ async def test_two_nodes_whose_clocks_differ_wait_for_the_third(world: SimCluste
     await world.start(2)
     await world.sleep(3)
     await world.start(3)
+    await lead(world, 3)
     assert abs(await error_at(world, 1)) < 0.1

@@ -216,10 +216,10 @@ def test_large_values_are_not_copied_into_a_batch_while_the_window_has_room(
     engine = c.open(1)
     engine.start(-1)
     c.wait_master()
-    engine.group(0).set_stamps(False, 0, True)  # the master proposes nothing until the next call
+    engine.group(0).set_stamps(0, True)  # the master proposes nothing until the next call
     for _ in range(3):
         engine.group(0).submit(0, [bytes(1 << 17)], engine.now() + HOUR)
-    engine.group(0).set_stamps(False, 0, False)
+    engine.group(0).set_stamps(0, False)
     c.until(lambda: len(c.values(1)) == 3)
     assert [len(runs[0][1]) for _, runs in c.chosen(1) if runs] == instances
 

@@ -104,7 +104,7 @@ def test_a_backup_under_writes_is_restored_with_equal_state(tmp_path: Path) -> N
 
 def test_sessions_keys_time_and_versions_are_restored(tmp_path: Path) -> None:
     def agreed(group: paxos.SyncGroup) -> tuple[int, int]:
-        return group._group.agreed.time, group._group.agreed.keys.lifetime
+        return group._group.agreed.times.time, group._group.agreed.keys.lifetime
 
     with running(tmp_path / "old", kinds={"listed": Listed, "old": Bank, "new": FeeBank}) as (node,):
         known = []

@@ -120,9 +120,12 @@ FILES: Final[list[tuple[str, int, Callable[[bytes], bytes | None]]]] = [
 _ACCEPT, _LEARN, _WATERMARK = 6, 7, 8
 
 
+_STAMP_CHUNK = 84
+
+
 def substitute(segment: bytearray, instance: int, new: bytes) -> int:
-    """Replaces the last bytes of an instance's value. Then corrects all checksums, links and chain checksums that
-    depend on these bytes. So the log passes all checks, but contains a value that was not chosen.
+    """Replaces the last bytes of an instance's value, before its stamp. Then corrects all checksums, links and chain
+    checksums that depend on these bytes. So the log passes all checks, but contains a value that was not chosen.
 
     This segment must be the only one in the log. Returns the number of changed records.
     """
@@ -141,7 +144,8 @@ def substitute(segment: bytearray, instance: int, new: bytes) -> int:
         which, head = struct.unpack_from("<Q", segment, at + 24)[0], at + place + 16
         begin, end = head + 16, at + 32 + size
         if which == instance:
-            segment[end - len(new) : end] = new
+            last = end - _STAMP_CHUNK * (segment[end - 48 : end - 44] == b"\1\x10\0\0")
+            segment[last - len(new) : last] = new
             changed += 1
         values[which] = (struct.unpack_from("<I", segment, head + 8)[0], bytes(segment[begin:end]))
     chains = [0]

@@ -106,13 +106,6 @@ async def test_an_item_is_hidden_until_its_time_is_over(world: SimCluster) -> No
     assert await queue.waiting() == 0
 
 
-def test_no_lease_begins_before_there_is_a_time() -> None:
-    locks = Lock()
-    assert locks.acquire("a", 60) is None
-    locks.paxos.now = 100.0
-    assert locks.acquire("a", 60) == 1
-
-
 def test_threads_take_turns_and_hear_of_a_lost_lock(tmp_path: Path) -> None:
     with paxos.SyncNode.open(tmp_path, node_id=1, cluster=book(1), state_machine=Lock) as node:
 

@@ -72,7 +72,7 @@ LAYOUTS: dict[int, list[tuple[str, str]]] = {
     LOG_TRUNCATED: [("asked", "Q"), ("first_kept", "Q")],
     TRANSFER: [("ballot", "B")],
     SLEEP: [("ballot", "B")],
-    ALIVE: [("every", "Q")],
+    ALIVE: [("every", "Q"), ("wall", "q"), ("asks", "Q")],
     RELIEVE: [("ballot", "B"), ("heard", "I"), ("zero", "I")],
     READ_INDEX: [("token", "Q"), ("restart_count", "I"), ("incarnation_tag", "I")],
     READ_INDEX_REPLY: [("token", "Q"), ("restart_count", "I"), ("incarnation_tag", "I"), ("index", "Q")],

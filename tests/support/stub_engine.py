@@ -17,6 +17,9 @@ class StubEngine:
     def ensure_process(self) -> None:
         """The test does not fork."""
 
+    def set_wall_clock(self, offset: int) -> None:
+        """The stub makes no stamps."""
+
     def formed(self) -> bool:
         return True
 

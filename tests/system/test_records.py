@@ -28,7 +28,7 @@ def tagged(text: str) -> bytes:
 
 #: Logs contain these bytes. A change needs a new format; see CONTRIBUTING.md.
 WRITTEN: list[tuple[r.Record, bytes]] = [
-    (r.Stamp(2, 3), fixed("01100000", "02000000", "0300000000000000")),
+    (r.Stamp(2, 3, 4, 5, 6, 7), fixed("01100000", "02000000", *[f"0{n}00000000000000" for n in range(3, 8)])),
     (r.TokenValue(*SESSION, 8, 5, 2, b"v"), fixed(
         "01040000", "02010000000000000300000007060504", "0800000000000000", "0500000000000000", "02000000", "76")),
     (r.KeyedValue(1, 2, 3, 4, 5, b"k" * 16, b"c" * 16, b"v"), fixed(
@@ -53,6 +53,7 @@ WRITTEN: list[tuple[r.Record, bytes]] = [
     (r.NodeLeaving(1, None), tagged('{"type":"NodeLeaving","node":1,"instead":null}')),
     (r.SetHosts(1, [2]), tagged('{"type":"SetHosts","group":1,"hosts":[2],"placement":0}')),
     (r.SetVoters(1, None), tagged('{"type":"SetVoters","group":1,"voters":null}')),
+    (r.ResetTime(), tagged('{"type":"ResetTime"}')),
     (r.NodeJoining(1, 2, 3), tagged('{"type":"NodeJoining","group":1,"version":2,"node":3}')),
     (r.ReportVoters(1, 2, [3], [4]), tagged('{"type":"ReportVoters","group":1,"version":2,"voters":[3],"learners":[4]}')),
 ]  # fmt: skip

@@ -75,6 +75,7 @@ SECOND_ENTRY = Entry(1, "b", 8, 2, NOW + 1)
         (Answers(), SECOND_ENTRY._replace(time=NOW + 86400), "far from all wall clocks"),
         (Answers(results=[SECOND_ENTRY._replace(place=2)]), SECOND_ENTRY, "no such entry"),
         (Answers(results=[SECOND_ENTRY._replace(time=NOW + 2)]), SECOND_ENTRY, "no such entry"),
+        (Answers(asked={"a": 5}, answered={1: 6}), SECOND_ENTRY._replace(steady=1.1), "ends a lease early"),
         (Answers(refused=["b"]), SECOND_ENTRY, "was refused"),
     ],
 )

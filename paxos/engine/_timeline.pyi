@@ -1,0 +1,29 @@
+from typing import Final
+
+from typing_extensions import disjoint_base
+
+from paxos.machine.context import Context
+
+#: The size of the result of ``Timeline.save``.
+SAVED_BYTES: Final[int]
+
+@disjoint_base
+class Timeline:
+    """The times of one group, in ns. The timeline also writes them to ``context``. Other threads may read the times."""
+
+    def __init__(self, context: Context) -> None: ...
+    @property
+    def time(self) -> int:
+        """The agreed time of the last applied instance, since 1970."""
+    @property
+    def steady(self) -> int:
+        """The steady time of the last applied instance."""
+    @property
+    def wall(self) -> int:
+        """The time that the wall clocks of a majority had reached at the last stamp."""
+    def take(self, instance: int, record: bytes) -> int:
+        """Takes the stamp of an instance. Returns the version that the stamp names."""
+    def reset_time(self) -> None:
+        """Sets the agreed time back to ``wall``."""
+    def save(self) -> bytes: ...
+    def restore(self, data: bytes) -> None: ...
