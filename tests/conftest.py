@@ -11,6 +11,7 @@ import os
 import resource
 import runpy
 import signal
+import sys
 import threading
 import time
 from collections import Counter
@@ -73,6 +74,18 @@ def small_logs() -> None:
 
 
 @pytest.fixture(scope="session", autouse=True)
+def mirror_niceness(small_logs: None) -> int:
+    """Gives mirrors the normal priority, because beside busy processes they would miss the deadlines of tests.
+
+    Returns the niceness that mirrors have outside tests.
+    """
+    from paxos.checkpoints import mirror
+
+    usual, mirror.NICE = mirror.NICE, 0  # type: ignore[misc]
+    return usual
+
+
+@pytest.fixture(scope="session", autouse=True)
 def ctrl_c() -> None:
     """Tests and their processes hear Ctrl-C, although a shell that runs pytest in the background ignores it."""
     signal.signal(signal.SIGINT, signal.default_int_handler)
@@ -122,6 +135,14 @@ def same_threads_and_processes() -> Iterator[None]:
             return
         assert time.monotonic() < end, f"the test has left behind: {left}"
         time.sleep(0.005)
+
+
+@pytest.fixture(autouse=True)
+def no_scripted_tasks() -> Iterator[None]:
+    """Nobody closes a node with a scripted engine, so this fixture ends its tasks."""
+    yield
+    if (scripted := sys.modules.get("scripted_engine")) is not None:
+        scripted.end_tasks()
 
 
 @pytest.fixture(autouse=True)

@@ -243,7 +243,7 @@ class Mirror:
         job = self._job
         main = _main_module() if b"__main__" in bytes(ForkingPickler.dumps(job.factory)) else None
         ours.send(search_path())
-        ours.send((os.getpid(), sys.argv, main))
+        ours.send((os.getpid(), sys.argv, main, NICE))
         ours.send(job)
         if not ours.poll(BEGIN_LIMIT):
             raise self._failure(
@@ -295,12 +295,12 @@ def _serve(connection: Connection) -> None:
     _child = True
     # Ctrl-C also sends SIGINT to this process. Only the parent reacts to it.
     signal.signal(signal.SIGINT, signal.SIG_IGN)
-    parent, sys.argv, main = connection.recv()
+    parent, sys.argv, main, nice = connection.recv()
     if ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0) != 0:
         raise OSError("prctl(PR_SET_PDEATHSIG) failed, so this process could outlive its parent")
     if os.getppid() != parent:
         os._exit(1)  # the parent died before the prctl() call
-    os.nice(NICE)
+    os.nice(nice)
     _raise_oom_score()
     status = 0
     answer: tuple[str, bytes | str, str]

@@ -332,7 +332,7 @@ class Group:
             while not is_ready():
                 await self._readiness.wait(self.engine.now() + 10**9)
 
-        if is_ready() and not self.closed:  # a task would have to wait while `apply` runs on its own thread
+        if self.applier.thread is not None and is_ready() and not self.closed:  # a task would wait for that thread
             complete(completion, None)
         else:
             self.tasks.start(wait(), completion)

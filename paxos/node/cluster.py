@@ -90,7 +90,9 @@ class Cluster:
 
         The records that replace these groups are in this node's own log. So a caller that waits needs no other node.
         """
-        return self._first.applied + 1 < self._old_below and self._first.state.value is State.RUNNING
+        if not self._old_below or self._first.state.value is not State.RUNNING:
+            return False
+        return self._first.applied + 1 < self._old_below or self._groups.starting
 
     def notice(self, first: Group) -> None:
         """Call this after the first group has handled events."""

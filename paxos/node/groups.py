@@ -80,6 +80,7 @@ class Groups:
         self._builder = builder
         self._versions = versions
         self._files = files
+        self._following = False  # whether a change has left the queue, but is not followed yet
         self._restores = 0  # the restores of the first group that this object has followed
         # The groups in a checkpoint that are not started yet. Meanwhile, the engine votes in them.
         self._unstarted: dict[int, GroupRow] = {}
@@ -119,8 +120,12 @@ class Groups:
             self._restores = self.first.applier.restores
             self._follow_checkpoint()
         while self._changes:
-            row, exists = self._changes.popleft()
-            self._start(row) if exists else self._drop(row.id)
+            self._following = True
+            try:
+                row, exists = self._changes.popleft()
+                self._start(row) if exists else self._drop(row.id)
+            finally:
+                self._following = False
 
     def _follow_checkpoint(self) -> None:
         """Follows a table that was restored from a checkpoint.
@@ -140,7 +145,9 @@ class Groups:
     @property
     def starting(self) -> bool:
         """Whether groups of the table wait for their start. May be read on any thread."""
-        return bool(self._unstarted or self._changes) or self._restores != self.first.applier.restores
+        return (
+            bool(self._unstarted or self._changes or self._following) or self._restores != self.first.applier.restores
+        )
 
     def _lives_here(self, row: GroupRow) -> bool:
         return row.everywhere or self.first.node_id in row.hosts

@@ -441,8 +441,11 @@ def gone(pid: int) -> bool:
 
 
 @pytest.mark.parametrize("where", ["apply", "snapshot"])
-def test_cancelling_ends_the_child_process_and_leaves_nothing(tmp_path: Path, where: str) -> None:
+def test_cancelling_ends_the_child_process_and_leaves_nothing(
+    tmp_path: Path, where: str, monkeypatch: pytest.MonkeyPatch, mirror_niceness: int
+) -> None:
     """The child ends at once, at any moment of its work. A mirror that is cancelled before it runs starts no child."""
+    monkeypatch.setattr("paxos.checkpoints.mirror.NICE", mirror_niceness)
     file = tmp_path / "stuck"
     factory = {5: machines.Filed, 0: functools.partial(machines.Stuck, str(file), os.getpid(), where)}
 
@@ -553,7 +556,6 @@ def test_a_script_that_ends_or_hangs_on_import_fails_the_checkpoint(
 ) -> None:
     import types
 
-    monkeypatch.setattr("paxos.checkpoints.mirror.BEGIN_LIMIT", 3.0)
     main = types.ModuleType("__main__")
     file = tmp_path / "main.py"
     main.__file__ = str(file)
@@ -563,9 +565,11 @@ def test_a_script_that_ends_or_hangs_on_import_fails_the_checkpoint(
     for text, message in [
         ("import sys; sys.exit(7)", "status 7.*if __name__"),
         ("import os; os._exit(7)", "status 7.*If the script.*if __name__"),
-        ("import time; time.sleep(3600)", "within 3 s.*if __name__"),
         ("x = 1", "AttributeError"),
+        ("import time; time.sleep(3600)", "within 1 s.*if __name__"),
     ]:
+        if "sleep" in text:  # on a busy machine, the other scripts may need longer
+            monkeypatch.setattr("paxos.checkpoints.mirror.BEGIN_LIMIT", 1.0)
         file.write_text(text)
         with pytest.raises(CheckpointFailed, match=message):
             make_checkpoint(MirrorJob(str(tmp_path / "data"), 1, "0" * 32, cut, main.__dict__["Mine"]))

@@ -132,6 +132,7 @@ def test_closing_a_node_leaves_waiting_requests_with_unknown_outcome() -> None:
     lease: Future[None] = Future()
     g.mastership.wait(lease, paxos.Master(1, 1), lambda mastership: False, lambda now: paxos.NotAvailable())
     g.tasks.close(g.state.gone)
+    g.engine.runtime.tasks.close(g.state.gone)
     g.mastership.end()
     for each in (future, lease):
         with pytest.raises(paxos.OutcomeUnknown, match="may still happen"):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import threading
+import time
 from pathlib import Path
 from typing import Any
 
@@ -15,6 +16,7 @@ from leftovers import BASE, LEARN, Leftovers, digest, refused
 from mirror_machines import Journal
 from nodes import DEADLINE, Cluster, book, run, until
 from paxos.cli import main
+from paxos.node.groups import Groups
 from paxos.offline import Recovery, make_cluster
 from paxos.offline.log import StoppedNode
 from paxos.offline.records import ballot_bytes, base_bytes, batch_value, incarnation_text, learn_bytes
@@ -194,7 +196,9 @@ def test_a_node_that_joined_later_knows_the_members_of_its_groups(tmp_path: Path
 
 
 @pytest.mark.parametrize("changed", [False, True])
-def test_a_program_gets_the_new_groups_although_log_follows_the_checkpoint(tmp_path: Path, changed: bool) -> None:
+def test_a_program_gets_the_new_groups_although_log_follows_the_checkpoint(
+    tmp_path: Path, changed: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
     (go_on := threading.Event()).set()
 
     class Held(Journal):
@@ -216,6 +220,8 @@ def test_a_program_gets_the_new_groups_although_log_follows_the_checkpoint(tmp_p
     go_on.clear()  # the new node stands still in its old log
     if changed:  # `open` must wait. If it does not, this is enough time to get the old group
         threading.Timer(0.3, go_on.set).start()
+        start = Groups._start  # `open` must also wait while the new group starts
+        monkeypatch.setattr(Groups, "_start", lambda groups, row: time.sleep(0.05) or start(groups, row))
     with paxos.SyncNode.open(tmp_path / "new/1", **options) as node:
         try:
             group = node.group("a")

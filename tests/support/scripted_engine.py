@@ -130,6 +130,17 @@ class NoThreads:
         self.due.clear()
 
 
+_NODES: list[NodeRuntime] = []
+
+
+def end_tasks() -> None:
+    """Ends the tasks of all scripted nodes. Python warns of a coroutine that never ran, and so would fail a later test."""
+    while _NODES:
+        made = _NODES.pop()
+        for tasks in (made.tasks, *(each.tasks for each in made.groups.running.values())):
+            tasks.abandon()
+
+
 def no_checkpoints(*parts: object) -> Mock:
     return Mock(under_way=False, timed=False, unapplied=Mock(size=0), **{"open.return_value": None})
 
@@ -145,6 +156,7 @@ def node(
         manager=no_checkpoints,  # type: ignore[arg-type]
     )  # fmt: skip
     made = assemble(platform, Options(**limits), Kinds(machine, kinds), alarms or Alarms(1))
+    _NODES.append(made)
     platform.background.deliver()  # each task takes its first step
     if engine.poked:
         engine.poked.clear()
