@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Sequence
+from dataclasses import dataclass
 
 import paxos
 
@@ -51,3 +52,27 @@ class Counting(paxos.StateMachine):
         self.count = int.from_bytes(reader.read(8), "little")
         while reader.read(MIB):
             pass
+
+
+@dataclass
+class Booking:
+    email: str
+    price: int
+
+
+class Venue(paxos.Replicated):
+    """A typed state that a few commands make large."""
+
+    bookings: dict[str, Booking]
+
+    def __init__(self) -> None:
+        self.bookings = {}
+
+    @paxos.command
+    def fill(self, start: int, count: int) -> None:
+        for number in range(start, start + count):
+            self.bookings[f"seat-{number}"] = Booking(f"user{number}@example.com", number)
+
+    @paxos.command
+    def crash(self) -> None:
+        raise MemoryError

@@ -361,6 +361,9 @@ class CheckpointWriter:
                 f"checkpoint {self._head.instance}: {open_[0].what} is not closed, or has failed: close() "
                 "every stream, or abort()"
             )
+        for stream in self._streams.values():
+            if not stream.path:
+                stream.make_durable()
         entries = tuple(stream.entry for stream in self._streams.values() if stream.entry is not None)
         manifest = replace(self._head, entries=entries)
         write_manifest(self._store.files, manifest)
@@ -413,7 +416,7 @@ class StreamWriter:
     def __init__(self, store: CheckpointStore, file: File, machine: int, path: str) -> None:
         self.machine = machine
         self.path = path
-        self.entry: Entry | None = None  # None until the whole stream is on the disk
+        self.entry: Entry | None = None  # None until the whole stream is written
         self._store = store
         self._file = file
         self._open = True
@@ -443,7 +446,11 @@ class StreamWriter:
         return len(view)
 
     def close(self) -> None:
-        """Completes the stream, and makes it durable. Does nothing if the stream is closed already."""
+        """Completes the stream. Does nothing if the stream is closed already.
+
+        The copy of a file is durable afterwards. The stream of a state machine becomes durable at the commit, because the
+        thread that applies values must not wait for the disk.
+        """
         if not self._open:
             return
         try:
@@ -452,20 +459,33 @@ class StreamWriter:
                 self._store_bytes(self._frame.flush())
             if self._pending:
                 self._piece(self._pending)
-            self._file.sync()
-        finally:
+        except BaseException:
             self.give_up()
+            raise
+        self._stop_writing()
         self.entry = Entry(
             self.machine, self.path, self._stored, self._plain, self._codec, self._crc, tuple(self._pieces)
         )
+        if self.path:
+            self.make_durable()
+
+    def make_durable(self) -> None:
+        """Syncs and closes the file of a complete stream. After an error, the checkpoint cannot be committed any more."""
+        entry, self.entry = self.entry, None
+        with self._file:
+            self._file.sync()
+        self.entry = entry
 
     def give_up(self) -> None:
         """Closes the file. If the stream is unfinished, the checkpoint cannot be committed any more."""
+        self._stop_writing()
+        self._file.close()
+
+    def _stop_writing(self) -> None:
         self._open = False
         # The checkpoint keeps this object until its end. A compressor takes more than 1 MiB.
         self._frame = None
         self._pending = bytearray()
-        self._file.close()
 
     def __enter__(self) -> StreamWriter:
         return self

@@ -333,7 +333,7 @@ class CheckpointManager:
         # snapshot() may run on this thread and hang, so another thread must report that.
         returned = self._tasks.background.watch(HANGS, lambda: self.failures.add(BLOCKED))
         try:
-            self._tell_engine()
+            self._tell_engine(brief=not mirror)
             cut = Cut(applied + 1, chain, bytes.fromhex(self._engine.node.signature()), membership)
             self._maker.make(cut, self._is_made, self._kept.newest, here=not mirror)
         except BaseException as error:  # snapshot() of the state machine may raise any exception
@@ -395,17 +395,22 @@ class CheckpointManager:
             self._answer_callers(None, CheckpointFailed(why))
         self._tell_engine()
 
-    def _tell_engine(self) -> None:
+    def _tell_engine(self, *, brief: bool = False) -> None:
         """Tells the engine whether new values must wait for the checkpoint, and whether another node should lead.
 
         The log may exceed its budget as long as the disk has room for that, and for a checkpoint of the present size.
         A checkpoint that makes no progress holds up nothing.
+
+        The checkpoints of many small groups must keep up with the writes. So values also wait for a ``brief`` checkpoint if
+        the log is far above its budget. The next call of this method ends that, at the latest after a second.
         """
         stalls = self._progress.running and self._progress.still >= STALLS
         budget = self._schedule.budget()
         needed = self._schedule.policy.budget + self.size
         wait = self._progress.running and not stalls and self._free() < needed
         short = wait and self._engine.node.log_used() * 4 >= budget * 3  # values will soon have to wait
+        node = self._engine.node
+        wait = wait or (brief and node.log_used() * 2 >= budget * 3 and node.oldest_log_user() is not None)
         self._engine.report_checkpoint(wait, short or stalls or self.failures.last is not None, budget)
 
     def _answer_callers(self, manifest: Manifest | None, error: BaseException | None) -> None:

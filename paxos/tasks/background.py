@@ -13,7 +13,7 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextvars import copy_context
 from functools import partial
-from typing import Protocol, TypeVar
+from typing import Final, Protocol, TypeVar
 
 from paxos.alarm import Alarms, ends_process
 from paxos.logs import logger
@@ -21,6 +21,9 @@ from paxos.logs import logger
 __all__ = ["Background", "Guard", "NodeBackground", "Serial", "Shared", "Threads"]
 
 T = TypeVar("T")
+
+#: A mirror occupies one thread. The checkpoints of small groups mostly wait for the disk, which syncs several files at once.
+WORKERS: Final = 6
 
 
 class Background(Protocol):
@@ -96,12 +99,12 @@ class _Watch:
 
 
 class Threads:
-    """The worker threads of one node: two for work, and one for timers. ``poke`` makes the applying thread call
+    """The worker threads of one node: up to ``WORKERS`` for work, and one for timers. ``poke`` makes the applying thread call
     ``deliver`` soon."""
 
     def __init__(self, poke: Callable[[], None]) -> None:
         self._poke = poke
-        self._pool = ThreadPoolExecutor(max_workers=2, thread_name_prefix="paxos-files")
+        self._pool = ThreadPoolExecutor(max_workers=WORKERS, thread_name_prefix="paxos-files")
         self._due: deque[Callable[[], object]] = deque()
         self._changed = threading.Condition()  # protects the fields below
         self._timers: list[tuple[float, int, Callable[[], object]]] = []  # a heap of (time, number, callback)

@@ -36,6 +36,7 @@ from paxos.log._recovery import recover
 from paxos.testing.cluster import MS, SECOND, Callback, Cluster, Replica, Violation, quiet
 from paxos.testing.faults import KINDS, Fault, Faults, draw, fewest
 from paxos.testing.leases import Leases, lease_of
+from paxos.testing.long_logs import TRIMMED_WITHIN, logs_over_budget
 from paxos.testing.many_groups import KIND, ManyGroups, groups_of
 from paxos.testing.member_changes import Moves, Operator
 from paxos.testing.service import Service, ServiceCluster
@@ -464,6 +465,11 @@ def _peace(
             # node takes no proposals.
             _makes_checkpoints(cluster, healthy)
             _takes_over(cluster, workload, replica, healthy)
+
+    if logs_over_budget(cluster, healthy) and not cluster.run_until(
+        lambda: not logs_over_budget(cluster, healthy), TRIMMED_WITHIN
+    ):
+        raise Violation(logs_over_budget(cluster, healthy))
 
     # A node must seal its log when the log is idle. The seal is one more write, which proves that the last write with
     # records is durable (rule 13). The seal may come some seconds later, because delayed frames may still arrive and be

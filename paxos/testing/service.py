@@ -17,6 +17,7 @@ from collections import Counter, defaultdict
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Any, Final, NamedTuple, TypeVar
 from zlib import crc32
 
@@ -29,6 +30,7 @@ from paxos.machine.commands import command, query
 from paxos.machine.replicated import Replicated
 from paxos.testing.cluster import EPOCH, SECOND, Violation
 from paxos.testing.faults import Fault
+from paxos.testing.long_logs import TALLY, FailingSnapshots, Tally, judge_logs
 from paxos.testing.many_groups import Majorities
 from paxos.testing.member_changes import ASKED_FOR
 from paxos.testing.reused_names import WITNESS, ReusedNames, Witness
@@ -187,6 +189,8 @@ class ServiceCluster(SimCluster):
         dice = random.Random(f"service options {seed}")
         self.code: dict[int, type[Ledger]] = dict.fromkeys(range(1, nodes + 1), Ledger)
         self._first = first
+        #: The nodes on which the snapshots of the kind ``TALLY`` fail.
+        self.failing_snapshots: set[int] = set()
         self._first_has_thread = dice.random() < 0.25
         super().__init__(
             ThreadLedger if self._first_has_thread else Ledger, kinds={KIND: Ledger, THREAD_KIND: ThreadLedger, WITNESS: Witness},
@@ -200,7 +204,7 @@ class ServiceCluster(SimCluster):
         """Gives a node other code, for its next start."""
         self.code[node] = code
         self._factories[node] = _WITH_THREAD[code] if self._first_has_thread else code
-        self._kinds[node] = {KIND: code, THREAD_KIND: _WITH_THREAD[code], WITNESS: Witness}
+        self._kinds[node] |= {KIND: code, THREAD_KIND: _WITH_THREAD[code], WITNESS: Witness}
 
     def _reopen_if_asked(self, alarm: Alarm) -> None:
         """Opens a node again if its alarm asks for it, as ``paxos serve`` does."""
@@ -208,6 +212,8 @@ class ServiceCluster(SimCluster):
             self.faults.reopen(self.cluster.replicas[alarm.node_id - 1])
 
     def _below(self, nodes: int, options: NodeOptions) -> tuple[list[bool], list[int], dict[str, Any]]:
+        for node, kinds in self._kinds.items():
+            kinds[TALLY] = partial(Tally, self.failing_snapshots, node)
         direct, drifts, below = super()._below(nodes, options)
         return direct, drifts, below | {"parts": (600, 300), "first": self._first}
 
@@ -239,12 +245,13 @@ class Service:
         clients = self._dice.choice([2, 3, 5])
         await asyncio.gather(
             self._end_faults(), self._change_tenants(), self._roll_out(), self._set_clocks(), self._reuse_names(),
-            self._move_tenants(),
+            self._move_tenants(), self._fail_snapshots(),
             *(self._client(clients / self._rate) for _ in range(clients)),
         )  # fmt: skip
         if self._changing:
             await asyncio.sleep(ASKED_FOR + 1)  # until then, the last requests may still change the members
         await asyncio.gather(*map(self._judge, self._groups))
+        await judge_logs(self._sim)
 
     async def _end_faults(self) -> None:
         await asyncio.sleep(self._sim.seconds)
@@ -414,6 +421,10 @@ class Service:
                     self.hits["groups dropped"] += 1
             if len(self._groups) > self._tenants:
                 await asyncio.sleep(min(self._dice.expovariate(0.3), max(self._sim.seconds - self._sim.now, 0)))
+
+    async def _fail_snapshots(self) -> None:
+        if self._tenants:
+            await FailingSnapshots(self._sim, self._sim.failing_snapshots, self._voters_for_tenant, self.hits).run()
 
     async def _reuse_names(self) -> None:
         """In half of the runs with tenants, drops a group and makes it again."""

@@ -11,6 +11,7 @@ import pytest
 
 import paxos
 from failing import Bug, Failing, Sum
+from paxos.checkpoints.maker import Maker
 
 BUDGET = 1 << 20
 LARGE = b"0 " + b"x" * 30_000
@@ -182,6 +183,23 @@ def test_a_long_log_is_an_alarm_that_names_the_group(monkeypatch: pytest.MonkeyP
         await sim.until(lambda: longest(sim) <= BUDGET)  # although nobody writes
 
     play(story, Unsavable, nodes=1, first=1)
+
+
+def test_values_wait_if_the_checkpoints_of_small_groups_fall_behind(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def story(sim: Failing) -> None:
+        node = sim.node(1)
+        made = await asyncio.gather(*(node.create_group(str(n), kind="sum", timeout=60) for n in range(40)))
+        await asyncio.gather(*(group.propose(b"1", timeout=60) for group in made))
+        make = Maker.make
+
+        def slow(maker: Maker, cut: Any, done: Any, newest: Any, *, here: bool) -> None:
+            later = partial(maker._background.later, 0.9)
+            make(maker, cut, lambda *outcome: later(partial(done, *outcome)), newest, here=here)
+
+        monkeypatch.setattr(Maker, "make", slow)
+        await fill(sim, "0", 3)
+
+    play(story, nodes=1, first=1)
 
 
 @pytest.mark.parametrize("groups", [100, pytest.param(1000, marks=pytest.mark.proof)])

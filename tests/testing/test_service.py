@@ -42,6 +42,15 @@ def test_all_features_together_keep_their_promises_under_faults(spares: int, fir
         assert [name for name in FEATURES if not total.operations[name]] == []
 
 
+def test_the_judge_of_the_logs_finds_a_group_that_holds_them_back(monkeypatch: pytest.MonkeyPatch) -> None:
+    plan, seed = Plan(nodes=0, seconds=6, groups=None, workload="service"), 61
+    outcome = run(plan, seed, schedule=[])
+    assert outcome.violation is None
+    assert outcome.operations["values copied out of a log"]
+    monkeypatch.setattr("paxos.checkpoints.unapplied.Unapplied.begin", lambda *arguments: None)
+    assert "needs its oldest part" in str(run(plan, seed, schedule=[]).violation)
+
+
 @pytest.mark.proof
 def test_names_are_used_again_during_partitions() -> None:
     total = Outcome()
