@@ -313,9 +313,10 @@ def test_a_failed_sync_ends_the_writing(directory: bool) -> None:
         stream = writer.stream(1)
         stream.write(b"state")
         if not directory:
+            stream.close()
             disk.fail()
             with pytest.raises(OSError, match="error"):
-                stream.close()
+                writer.commit()
             with pytest.raises(StorageError, match="has failed"):
                 writer.commit()
         else:
