@@ -289,7 +289,8 @@ class Operator(Moves):
             replica for replica in self.cluster.replicas if table.find(replica.id) is None and self._fresh(replica)
         ]
         kind = dice.choice([ChangeKind.ADD, ChangeKind.REMOVE, ChangeKind.REPLACE])
-        if (kind is ChangeKind.REMOVE and len(voters) < 4) or (kind is not ChangeKind.REMOVE and not fresh):
+        # A cluster of three may lose a voter first. Its groups must then take the next node.
+        if (kind is ChangeKind.REMOVE and len(voters) < 3) or (kind is not ChangeKind.REMOVE and not fresh):
             return
         gone = 0 if kind is ChangeKind.ADD else dice.choice(voters)
         left = [row for row in table.rows if row.node != gone]
@@ -299,6 +300,8 @@ class Operator(Moves):
         if new is not None:
             self._restart(new)
         self.asked = [*self.asked[-4:], replace(table, rows=tuple(left))]
+        if kind is ChangeKind.REMOVE and dice.random() < 0.3:
+            kind = ChangeKind.REMOVE_FORCED
         change = MembershipChange.checked(
             kind, gone if new is None else new.id, gone, "" if new is None else f"node{new.id}:7101"
         )
