@@ -227,8 +227,8 @@ class GroupTable:
             checked_name("kind", kind)
         except ConfigError as error:
             return GroupAnswer(refusal=str(error))
-        if (refusal := self._check_kind(kind, [node for node, _ in voters])) is not None:
-            return refusal
+        if (unknown := self._check_kind(kind, [node for node, _ in voters])) is not None:
+            return unknown
         if leaving := tuple(node for node, _ in voters if self.leaving.get(node) == 0):
             # A node that waits for its successor may get the group: its removal has not begun, and will wait for this group.
             return GroupAnswer(refusal=f"the nodes {list(leaving)} are leaving the cluster", missing=leaving)
