@@ -26,7 +26,10 @@ def print_members(fields: dict[str, str], reply: list[Any], as_json: bool, every
     told = as_dict(reply)
     told["pending"] = bool(told["pending"])
     told["members"] = [as_dict(row) for row in told["members"]]
-    told["groups"] = [{**group, "here": bool(group["here"])} for group in map(as_dict, told.get("groups", ()))]
+    told["groups"] = [
+        {**group, "here": bool(group["here"]), "dropping": bool(group["dropping"])}
+        for group in map(as_dict, told.get("groups", ()))
+    ]
     if "waiting" in told:
         told["waiting"] = [sentence.decode() for sentence in told["waiting"]]
     node = int(fields["paxos_node_id"])
@@ -72,6 +75,8 @@ def _group(group: dict[str, Any]) -> tuple[str, ...]:
     work = [f"node {node} joins" for node in group["joining"]] + [f"node {node} leaves" for node in group["leaving"]]
     if (missing := group["wanted"] - len(group["voters"])) > len(group["joining"]):
         work.append(f"misses {missing} of {group['wanted']} voters")
+    if group["dropping"]:
+        work.append("is being dropped")
     if group["here"] and not group["master"]:
         work.append("waits for a master")
     master = str(group["master"] or "none") if group["here"] else "ask a voter"

@@ -47,8 +47,8 @@ class GroupState:
     """
 
     __slots__ = (
-        "_engine", "_failure", "_hangs", "_last_resort", "_listeners", "_machines", "_may_lead", "closed", "differs", "error",
-        "gone", "name", "needs_checkpoint", "node_id", "outside", "sealed", "serves", "value",
+        "_dropping", "_engine", "_failure", "_hangs", "_last_resort", "_listeners", "_machines", "_may_lead", "closed",
+        "differs", "error", "gone", "name", "needs_checkpoint", "node_id", "outside", "sealed", "serves", "value",
     )  # fmt: skip
 
     def __init__(self, engine: GroupEngine, node_id: int, name: str, machines: Collection[int]) -> None:
@@ -70,7 +70,7 @@ class GroupState:
         self.outside: str | None = None
         self.sealed = False
         self.closed = False
-        self._hangs = self._last_resort = False
+        self._hangs = self._last_resort = self._dropping = False
         self._may_lead = True  # what the engine was told last
         #: Returns the error for calls after the group was closed.
         self.gone: Callable[[], PaxosError] = node_closed
@@ -97,7 +97,7 @@ class GroupState:
     def _tell_engine(self) -> None:
         """Tells the engine whether this node may lead the group."""
         able = not self.needs_checkpoint if self.error is None else self._last_resort and not self.differs
-        if (may_lead := able and not self._hangs) != self._may_lead and not self.closed:
+        if (may_lead := able and (self._dropping or not self._hangs)) != self._may_lead and not self.closed:
             self._may_lead = may_lead
             self._engine.allow_leading(may_lead)
 
@@ -106,6 +106,11 @@ class GroupState:
     def set_hanging(self, hangs: bool) -> None:
         """Notes whether a method of a state machine hangs on its own thread. This node must not lead meanwhile."""
         self._hangs = hangs
+        self._tell_engine()
+
+    def begin_drop(self) -> None:
+        """Notes that the group is being dropped. Its seal needs a master, even if the state machine hangs on all nodes."""
+        self._dropping = True
         self._tell_engine()
 
     def lead_as_last_resort(self, allowed: bool) -> None:

@@ -426,6 +426,7 @@ def _group_reply(group: GroupInfo) -> dict[str, object]:
         "wanted": group.wanted,
         "joining": group.joining,
         "leaving": group.leaving,
+        "dropping": int(group.dropping),
     }
 
 

@@ -37,14 +37,20 @@ class Echo(paxos.StateMachine):
     def apply(self, instance: int, value: bytes) -> bytes:
         if not value:
             raise ZeroDivisionError
-        return value
+        return value[:9]
+
+    def snapshot(self, writer: paxos.SnapshotWriter) -> None:
+        pass
+
+    def restore(self, reader: paxos.SnapshotReader) -> None:
+        pass
 
 
 KINDS: dict[str, Any] = {"account": Account, "thread": ThreadAccount, "echo": Echo}
 
 
-def simulate(story: Callable[[SimCluster], Coroutine[Any, Any, None]], nodes: int = 3) -> None:
-    with SimCluster(Account, kinds=KINDS, nodes=nodes) as sim:
+def simulate(story: Callable[[SimCluster], Coroutine[Any, Any, None]], nodes: int = 3, **options: Any) -> None:
+    with SimCluster(Account, kinds=KINDS, nodes=nodes, **options) as sim:
         sim.run(story(sim))
 
 
@@ -151,17 +157,25 @@ def test_a_forced_drop_needs_no_node_of_the_group() -> None:
     simulate(story)
 
 
-def test_a_group_that_has_failed_on_all_nodes_is_dropped_without_force() -> None:
+@pytest.mark.parametrize("log_is_cut", [False, True])
+def test_a_group_that_has_failed_on_all_nodes_is_dropped_without_force(log_is_cut: bool) -> None:
     async def story(sim: SimCluster) -> None:
         sim.cluster.may_raise = (ZeroDivisionError,)
         group = await sim.node(1).create_group("a", kind="echo")
         with pytest.raises(paxos.StateMachineFailed):
             await group.propose(b"")
         await until(sim, lambda: all(node.group("a").status().state_machine_error for node in sim.nodes))
+        if log_is_cut:
+            other = await sim.node(1).create_group("other", kind="echo")
+            while not all(node.group("a").status().first_kept for node in sim.nodes):
+                await other.execute(bytes(30_000))
+            for node in (1, 2, 3):
+                await sim.crash(node)
+                await sim.start(node)
         await sim.node(2).drop_group("a", timeout=20)
         assert await (await sim.node(1).create_group("a", kind="echo")).propose(b"x") == b"x"
 
-    simulate(story)
+    simulate(story, log_budget=1 << 20, segment_bytes=1 << 17, max_value=1 << 15, batch_bytes=1 << 15)
 
 
 def test_a_node_that_lags_sees_each_create_and_drop() -> None:

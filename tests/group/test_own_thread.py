@@ -257,6 +257,25 @@ def test_a_node_gives_up_a_group_whose_apply_hangs(tmp_path: Path) -> None:
     run(tmp_path, story, kinds={"hanging": Hanging}, stuck_limit=0.2)
 
 
+def test_a_group_that_hangs_on_all_nodes_is_dropped_without_force(tmp_path: Path) -> None:
+    gate = Gate()
+
+    async def story(c: Cluster) -> None:
+        (slow,) = await make(c, "slow")
+        call = slow.propose(b"stop", timeout=DEADLINE)
+        try:
+            groups = [node.group("slow")._group for node in c.nodes.values()]
+            await until(lambda: all(group.state._hangs for group in groups), "all nodes give up the mastership")
+            await until(lambda: all(group.engine.status().role != "master" for group in groups), "there is no master")
+            await c.nodes[1].drop_group("slow", timeout=DEADLINE / 2)
+        finally:
+            gate.open.set()
+        with pytest.raises(paxos.OutcomeUnknown, match="'slow' has been dropped"):
+            await call
+
+    run(tmp_path, story, kinds={"slow": gated(gate)}, stuck_limit=0.2)
+
+
 def test_a_group_can_be_dropped_during_a_slow_apply(tmp_path: Path) -> None:
     gate = Gate()
 

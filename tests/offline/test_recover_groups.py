@@ -17,7 +17,7 @@ from mirror_machines import Journal
 from nodes import DEADLINE, Cluster, book, run, until
 from paxos.cli import main
 from paxos.node.groups import Groups
-from paxos.offline import Recovery, make_cluster
+from paxos.offline import Recovery, make_cluster, restore
 from paxos.offline.log import StoppedNode
 from paxos.offline.records import ballot_bytes, base_bytes, batch_value, incarnation_text, learn_bytes
 from paxos.system.group_table import GroupRow
@@ -271,3 +271,22 @@ def test_open_applies_the_log_with_the_old_groups_and_needs_no_other_node(tmp_pa
             ]
 
     asyncio.run(story())
+
+
+def test_a_new_cluster_finishes_a_drop_that_has_begun(tmp_path: Path) -> None:
+    """The drop waits for the only node of the group. The group is not lost, so nobody must accept a loss."""
+
+    async def story(c: Cluster) -> None:
+        await c.nodes[3].create_group("a", kind="journal", voters=[3], timeout=DEADLINE)
+        await c.stop(3)
+        await c.nodes[1].execute(b"the other nodes have a master", timeout=DEADLINE)
+        drop = asyncio.create_task(c.nodes[1].drop_group("a", timeout=DEADLINE))
+        await until(lambda: any(group.dropping for group in c.nodes[1].groups()), "the drop has begun")
+        drop.cancel()
+        await c.nodes[1].backup(tmp_path / "backup")
+
+    (tmp_path / "old").mkdir()
+    run(tmp_path / "old", story, **OPTIONS)
+    assert restore(tmp_path / "backup", to=tmp_path / "restored", nodes=[1]).lost_groups == ()
+    with Recovery([tmp_path / "old" / "1"]) as recovery:
+        assert (recovery.groups, recovery.report.lost_groups) == ({}, [])
