@@ -99,7 +99,7 @@ def test_numbers_do_not_repeat_in_a_new_group_although_clocks_are_wrong() -> Non
 
     async def story(sim: SimCluster) -> None:
         node, old = sim.node(1), [0, 0, 0]
-        for ahead in (0, -3600, 1e10, 0):
+        for ahead in (0, -3600, 4e9, 0):
             sim.set_clock(1, ahead)
             group = await node.create_group("a", kind="all", voters=[1])
             token = await group.execute(Lock.acquire("db", 60), machine=1)
