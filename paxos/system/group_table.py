@@ -214,8 +214,8 @@ class GroupTable:
         there = self.find(name)
         if there is not None:
             if there.id in self.dropping:
-                refusal = f"the old group is being dropped, which needs a majority of the nodes {list(there.voters)}"
-                return GroupAnswer(refusal=refusal, missing=there.voters)
+                why = f"the old group is being dropped, which needs a majority of the nodes {list(there.voters)}"
+                return GroupAnswer(refusal=why, missing=there.voters)
             if there.kind == kind:
                 return GroupAnswer(there)
             return GroupAnswer(refusal=f"it exists already, with the kind {there.kind!r}")
