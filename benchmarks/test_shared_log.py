@@ -69,7 +69,7 @@ def test_small_group_beside_checkpoints(report: Report, tmp_path: Path, tiny: bo
     report.times("shared log", [beside], figures)
 
 
-@pytest.mark.parametrize("seconds", [20, 300])
+@pytest.mark.parametrize("seconds", [60, 300])
 def test_log_of_many_groups(report: Report, tmp_path: Path, tiny: bool, seconds: int) -> None:
     """Each of 1,000 groups gets a value of 4 kB every second. The reported time is that of one value.
 
@@ -96,7 +96,7 @@ def test_log_of_many_groups(report: Report, tmp_path: Path, tiny: bool, seconds:
             writes = asyncio.gather(*(write(group, n / count, end) for n, group in enumerate(groups)))
             while not writes.done():
                 await asyncio.sleep(0.05)
-                largest = max(largest, node.status().log_segments * 4 * MIB)
+                largest = max(largest, node._runtime.engine.log_used())
             return largest, sum(await writes), time.monotonic() - begun
 
     largest, values, took = asyncio.run(measure())

@@ -228,7 +228,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
         "checkpoints/manager.py:start_if_due",
         "            self._free_log_without_checkpoint()\n",
         "            pass\n",
-        hunt="test cluster/test_groups_simulated.py::test_a_group_that_failed_on_one_node_does_not_hold_its_log_back",
+        hunt="test cluster/test_groups_simulated.py::test_a_group_that_failed_everywhere_does_not_stop_the_others",
     ),
     Mutant(
         "checkpoint-forgotten-at-a-start",
