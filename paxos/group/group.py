@@ -147,7 +147,7 @@ class Group:
                 self._find_seal(runs)
                 if not applier.stopped:
                     applier.replay(instance, chain, runs)
-        self.state.need_checkpoint(applier.applied + 1 < log.first_kept)
+        self.state.need_checkpoint(applier.applied + 1 < log.first_kept and self.state.error is None)
         recovered(self)
         applier.started(self.engine.start(applier.applied))
         if self.state.error is not None and applier.applied + 1 < log.first_kept:

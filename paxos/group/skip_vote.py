@@ -243,7 +243,10 @@ class Skipping:
     def _note_decision(self, value: ValueId, instance: int) -> None:
         """Notes that the record in ``instance`` has decided to skip a value."""
         if not self._is_skipped(value):
-            applied = value.instance <= self._applier.applied
+            # A repeated call may add a second record. The checkpoint of this node may have the first one.
+            earlier = self._applier.machines.system.skipped
+            applied = value.instance <= self._applier.applied and value not in earlier
+            instance = earlier.get(value, instance)
             self._applier.machines.skips.decide(value, instance, applied)
             what = f"the cluster has skipped the value at place {value.place} of instance {value.instance}"
             if applied:

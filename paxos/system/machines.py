@@ -16,7 +16,7 @@ from paxos.system.answers import DONE, Runs, Step
 from paxos.system.group_table import GroupTable
 from paxos.system.records import SKIPS, SYSTEM
 from paxos.system.results import Results
-from paxos.system.skip_list import SkipList, ValueId
+from paxos.system.skip_list import SkipList, ValueId, skipped_by
 from paxos.system.system_machine import SystemMachine
 
 __all__ = ["Machines"]
@@ -117,6 +117,11 @@ class Machines:
             spans.append((id_, len(batch), len(run)))
             batch += run
         skipped = values.pop(SKIPS, [])
+        for record in skipped:
+            if (
+                record and (value := skipped_by(record)) is not None
+            ):  # an empty record stands for a value that was left out
+                self.system.skipped.setdefault(value, instance)
         results = {id_: self._apply_one(id_, instance, batch) for id_, batch in values.items()}
         results[SKIPS] = [None] * len(skipped)
         return [results[id_][start : start + count] for id_, start, count in spans]

@@ -17,12 +17,15 @@ from paxos.system.answers import DONE, LOST, MALFORMED, TAKEN, Runs, Step
 from paxos.system.group_table import GroupTable
 from paxos.system.parts import PartTable
 from paxos.system.sessions import SessionTable
+from paxos.system.skip_list import ValueId
 
 __all__ = ["SystemMachine"]
 
 #: The version of the snapshot.
 VERSION: Final = 1
 _VERSION: Final = struct.Struct("<I")
+_COUNT: Final = struct.Struct("<I")
+_SKIPPED: Final = struct.Struct("<QIIQ")  # instance, place, checksum, instance of the record
 
 
 class SystemMachine(StateMachine):
@@ -39,6 +42,8 @@ class SystemMachine(StateMachine):
         self.sessions = SessionTable()
         self.parts = PartTable()
         self.table = table
+        #: The values that this state lacks because they were skipped, each with the instance of its first record (rule 34).
+        self.skipped: dict[ValueId, int] = {}
 
     def unwrap(self, instance: int, runs: Runs) -> Step:
         """Applies the system records of an instance. Returns the values for the other state machines, in their order.
@@ -102,6 +107,9 @@ class SystemMachine(StateMachine):
         """Writes everything except the table of groups, which has its own file in a checkpoint."""
         writer.write(_VERSION.pack(VERSION))
         self.agreed.snapshot(writer.write)
+        writer.write(_COUNT.pack(len(self.skipped)))
+        for value, decided in self.skipped.items():
+            writer.write(_SKIPPED.pack(value.instance, value.place, int(value.checksum, 16), decided))
         self.sessions.snapshot(writer.write)
         self.parts.snapshot(writer.write)
 
@@ -115,5 +123,9 @@ class SystemMachine(StateMachine):
         if version != VERSION:
             raise ValueError(f"the system state in the checkpoint has format {version}; this release knows {VERSION}")
         self.agreed.restore(take)
+        self.skipped = {}
+        for _ in range(_COUNT.unpack(take(_COUNT.size))[0]):
+            instance, place, checksum, decided = _SKIPPED.unpack(take(_SKIPPED.size))
+            self.skipped[ValueId(instance, place, f"{checksum:08x}")] = decided
         self.sessions = SessionTable.restored(take)
         self.parts = PartTable.restored(take)

@@ -25,7 +25,15 @@ from paxos.alarm import Alarm
 from paxos.api.node import Node
 from paxos.api.node_group import NodeGroup
 from paxos.config import NodeOptions
-from paxos.errors import KeyReused, NotAvailable, OutcomeUnknown, PaxosError, Refused, VersionRefused
+from paxos.errors import (
+    KeyReused,
+    NotAvailable,
+    OutcomeUnknown,
+    PaxosError,
+    Refused,
+    StateMachineFailed,
+    VersionRefused,
+)
 from paxos.machine.commands import command, query
 from paxos.machine.replicated import Replicated
 from paxos.testing.cluster import EPOCH, SECOND, Violation
@@ -33,6 +41,7 @@ from paxos.testing.faults import Fault
 from paxos.testing.long_logs import TALLY, FailingSnapshots, Tally, judge_logs
 from paxos.testing.many_groups import Majorities
 from paxos.testing.member_changes import ASKED_FOR
+from paxos.testing.poisoned_values import Poisoned, SkippingOperator
 from paxos.testing.reused_names import WITNESS, ReusedNames, Witness
 from paxos.testing.simcluster import SimCluster
 
@@ -46,6 +55,8 @@ THREAD_KIND: Final = "ledger with own_thread"
 FIRST: Final = ""
 #: Each call must succeed within this many simulated seconds after the last fault.
 SERVED_WITHIN: Final = 90
+#: The request of the command that no node can apply.
+POISON: Final = "poison"
 #: Seconds from a command until its timer is due.
 TIMER: Final = 0.3
 #: Faults set wall clocks wrong by an hour. The agreed time must stay within this many seconds of the right time.
@@ -88,6 +99,12 @@ class Ledger(Replicated):
         if timer:
             self.timers.append(self.paxos.steady + TIMER)
         return self.note(request, payload)
+
+    @command
+    def poison(self) -> None:
+        """Fails on every node, after it has changed the state. ``judge`` finds the entry if a node keeps this state."""
+        self.note(POISON, b"")
+        raise Poisoned
 
     @query
     def length(self) -> int:
@@ -164,6 +181,8 @@ def judge(group: str, answers: Answers, entries: Sequence[Entry]) -> None:
     """Checks the final entries of a group, and checks that they explain all answers."""
     applied: dict[str, Entry] = {}
     for entry in entries:
+        if entry.request == POISON:
+            raise Violation(f"group {group!r} has the effects of a skipped value: {entry}")
         first = applied.get(entry.request)
         if entry.request and first is not None:
             raise Violation(f"group {group!r} has applied a request twice: {first} and {entry}")
@@ -199,6 +218,7 @@ class ServiceCluster(SimCluster):
             batch_bytes=dice.choice([1 << 10, 1 << 14]),
             log_hold=dice.choice([0, 1000]), checkpoint_instances=dice.choice([0, 15, 40]),
         )  # fmt: skip
+        self.skipping = SkippingOperator(self)
 
     def install(self, node: int, code: type[Ledger]) -> None:
         """Gives a node other code, for its next start."""
@@ -208,6 +228,7 @@ class ServiceCluster(SimCluster):
 
     def _reopen_if_asked(self, alarm: Alarm) -> None:
         """Opens a node again if its alarm asks for it, as ``paxos serve`` does."""
+        self.skipping.hear(alarm)
         if alarm.kind == "place-taken":
             self.faults.reopen(self.cluster.replicas[alarm.node_id - 1])
 
@@ -215,7 +236,11 @@ class ServiceCluster(SimCluster):
         for node, kinds in self._kinds.items():
             kinds[TALLY] = partial(Tally, self.failing_snapshots, node)
         direct, drifts, below = super()._below(nodes, options)
-        return direct, drifts, below | {"parts": (600, 300), "first": self._first}
+        return (
+            direct,
+            drifts,
+            below | {"parts": (600, 300), "first": self._first, "may_raise": (Poisoned, StateMachineFailed)},
+        )
 
 
 class Service:
@@ -243,6 +268,8 @@ class Service:
     async def run(self) -> None:
         """Runs the workload until the faults end, and judges all groups. Raises Violation."""
         clients = self._dice.choice([2, 3, 5])
+        skipping = asyncio.create_task(self._skip_poisoned_values())
+        skipping.add_done_callback(lambda task: task.cancelled() or task.result())  # an error ends the run at once
         await asyncio.gather(
             self._end_faults(), self._change_tenants(), self._roll_out(), self._set_clocks(), self._reuse_names(),
             self._move_tenants(), self._fail_snapshots(),
@@ -252,6 +279,7 @@ class Service:
             await asyncio.sleep(ASKED_FOR + 1)  # until then, the last requests may still change the members
         await asyncio.gather(*map(self._judge, self._groups))
         await judge_logs(self._sim)
+        skipping.cancel()
 
     async def _end_faults(self) -> None:
         await asyncio.sleep(self._sim.seconds)
@@ -425,6 +453,21 @@ class Service:
     async def _fail_snapshots(self) -> None:
         if self._tenants:
             await FailingSnapshots(self._sim, self._sim.failing_snapshots, self._voters_for_tenant, self.hits).run()
+
+    async def _skip_poisoned_values(self) -> None:
+        """In a third of the runs, proposes values that no node can apply. Then repairs the groups until it is cancelled."""
+        sim, dice = self._sim, random.Random(f"poison {self._sim.seed}")
+
+        async def poison() -> None:
+            await asyncio.sleep(dice.uniform(0.1, 0.8) * sim.seconds)
+            with suppress(PaxosError):
+                node = self._any_node()
+                await self._handle(node, dice.choice(self._groups)).propose(sim.code[node].poison(), timeout=1)
+
+        if dice.random() < 1 / 3:
+            await asyncio.gather(
+                sim.skipping.run(self._handle, self.hits), *(poison() for _ in range(dice.randint(1, 2)))
+            )
 
     async def _reuse_names(self) -> None:
         """In half of the runs with tenants, drops a group and makes it again."""

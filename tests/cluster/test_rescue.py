@@ -8,6 +8,7 @@ import pytest
 
 import paxos
 from paxos.group.proposals import Proposals
+from paxos.system.records import SKIPS, Skip
 from support.failing import Failing, Fussy, Sum, ThreadFussy, knowing, no_machine
 
 #: The first group, a named group, and a named group on its own thread.
@@ -72,6 +73,30 @@ def test_a_node_that_was_down_during_a_skip_takes_a_checkpoint(
         assert await sim.total(3, name) == 103
 
     with Failing(code) as sim:
+        sim.run(story())
+
+
+def test_a_second_record_does_not_stop_a_node_whose_checkpoint_has_the_first() -> None:
+    """Rule 34. A repeated call can propose the record again. The node has never seen the first record in its log."""
+
+    async def story() -> None:
+        await sim.make("")
+        value = await sim.poison("", 1, 2, 3)
+        await sim.node(1).skip(*value, timeout=20)
+        await sim.sleep(1)
+        await sim.restart(1, 2)
+        await sim.wipe(3)
+        await move_on(sim, "", 1, 2)
+        await sim.start(3)
+        assert await sim.total(3, "") == 101
+        group = sim.cluster.replicas[0].group
+        assert group is not None
+        group.engine.submit(SKIPS, (Skip(*value).encode(),), group.engine.now() + 10**10)
+        await sim.node(1).execute(b"1")
+        assert await sim.total(3, "") == 102
+        assert "diverged" not in sim.node(3).status().alarms
+
+    with Failing() as sim:
         sim.run(story())
 
 

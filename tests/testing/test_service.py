@@ -13,7 +13,7 @@ NOW = EPOCH / SECOND
 FEATURES = (
     "answered under version 1", "answered under version 2", "too early", "keys repeated", "keys reused", "timers",
     "values in parts", "groups made", "groups dropped", "read", "unknown", "answers under a reused name",
-    "calls of dropped groups",
+    "calls of dropped groups", "skips",
 )  # fmt: skip
 
 
@@ -79,6 +79,7 @@ SECOND_ENTRY = Entry(1, "b", 8, 2, NOW + 1)
     ("answers", "last", "words"),
     [
         (Answers(), SECOND_ENTRY._replace(request="a"), "twice"),
+        (Answers(), SECOND_ENTRY._replace(request="poison"), "effects of a skipped value"),
         (Answers(), SECOND_ENTRY._replace(time=NOW - 0.001), "goes back"),
         (Answers(), SECOND_ENTRY._replace(version=1), "goes back"),
         (Answers(), SECOND_ENTRY._replace(time=NOW + 86400), "far from all wall clocks"),
