@@ -17,6 +17,7 @@ from collections import Counter
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -245,7 +246,11 @@ def test_a_mirror_reads_the_values_that_were_copied_out_of_the_log(
             await until(lambda: group.status().first_kept, "the log has given up the value")
             await group.propose(b"logged")
             monkeypatch.delattr("paxos.checkpoints.maker.Maker._make_here")
+            monkeypatch.setattr(Mirror, "run", lambda self: mirror._make_checkpoint(self._job))
+            monkeypatch.setattr(mirror, "LogReader", reader := Mock(wraps=LogReader))
+            first_kept = group.status().first_kept
             await group.checkpoint()
+            assert reader.call_args.kwargs["first"] == first_kept, "the segment with earlier values may go at any time"
             copy: Any = Machines({0: machines.Journal()}, {}, SkipList()).machines
             restore_machines(checkpoints.store, checkpoints.store.list()[0], copy, tmp_path)
             assert copy[0].values == [b"copied", b"logged"]

@@ -85,13 +85,15 @@ def test_a_start_knows_the_checkpoint_of_an_idle_group(name: str, code: Any) -> 
 def test_a_group_that_has_moved_away_holds_no_log(restart: bool) -> None:
     async def story(sim: Failing) -> None:
         await sim.node(1).create_group("moves", kind="sum", voters=[1, 2, 3])
-        await sim.at(1, "moves").propose(b"1")
+        for _ in range(3):
+            await sim.at(1, "moves").propose(b"1")
         (id_,) = sim.cluster.rows()
         await sim.node(2).set_voters("moves", [2, 3])
         await sim.until(lambda: sim.cluster.replicas[0].side(id_) is None)
         if restart:
             await sim.restart(1)
             await sim.total(1, "")
+            await sim.until(lambda: sim.cluster.replicas[0].side(id_) is None)
         await fill(sim, "", 2.5)
 
     play(story, log_hold=1000)
@@ -190,6 +192,8 @@ def test_values_wait_if_the_checkpoints_of_small_groups_fall_behind(monkeypatch:
         node = sim.node(1)
         made = await asyncio.gather(*(node.create_group(str(n), kind="sum", timeout=60) for n in range(40)))
         await asyncio.gather(*(group.propose(b"1", timeout=60) for group in made))
+        for group in sim.cluster.replicas[0].groups.running.values():
+            group.checkpoints._free = lambda: 1 << 40  # on a small disk, values always wait at the budget
         make = Maker.make
 
         def slow(maker: Maker, cut: Any, done: Any, newest: Any, *, here: bool) -> None:
