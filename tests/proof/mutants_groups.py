@@ -263,6 +263,14 @@ GROUPS: Final[tuple[Mutant, ...]] = (
         hunt="test cluster/test_log_budget.py::test_many_groups_under_writes_keep_the_log_within_twice_its_budget[100]",
     ),
     Mutant(
+        "log-kept-without-the-first-majority",
+        "liveness: a node that has not heard a majority of the cluster deletes no log of its groups",
+        "engine/_prune.pyx:prune_idle_groups",
+        "h.store.bytes < h.budget // 4",
+        "True",
+        hunt="test cluster/test_log_budget.py::test_a_group_without_a_majority_holds_no_log",
+    ),
+    Mutant(
         "joins-the-first-group-only",
         "10: a node that has lost its log asks for its place in the first group only",
         "engine/_groups.pyx:_join",
