@@ -23,7 +23,7 @@ __all__ = ["END", "MAGIC", "BackupHead", "BackupReader", "Framer", "GroupHead", 
 
 T = TypeVar("T")
 
-VERSION: Final = 2
+VERSION: Final = 3
 MAGIC: Final = b"PXBACKUP"
 #: The body of the last record.
 END: Final = b"end"

@@ -15,7 +15,7 @@ from paxos.errors import Overloaded, PaxosError
 __all__ = ["LARGEST", "VERSION", "decode_error", "encode"]
 
 #: Version of the calls in :mod:`paxos.remote.server`. A client sends it first.
-VERSION: Final = 2
+VERSION: Final = 3
 #: Largest total size of the values in one call, in bytes. It is the largest ``max_value`` that a node may have.
 LARGEST: Final = int(BOUNDS["max_value"].most)
 

@@ -35,7 +35,7 @@ __all__ = [
 ]
 
 #: The version of the snapshot.
-VERSION: Final = 2
+VERSION: Final = 3
 #: The largest number of groups of a cluster.
 MAX_GROUPS: Final = 65_536
 

@@ -42,13 +42,13 @@ def changed(index: int, old: bytes, new: bytes, **given: Any) -> bytes:
     return framed(records)
 
 
-TABLE = b'\2{"next_id":1,"left":-1,"kinds":{},"leaving":{},"versions":{},"joining":{},"rows":[],"dropping":[],"dropped_epoch":0}'
+TABLE = b'\3{"next_id":1,"left":-1,"kinds":{},"leaving":{},"versions":{},"joining":{},"rows":[],"dropping":[],"dropped_epoch":0}'
 IN_TABLE: dict[str, Any] = {"machine": SYSTEM, "path": "groups"}
 HOSTILE = {
     "announces 4294967295 bytes": MAGIC + b"\xff" * 8,
     "bytes after the last record": GOOD + GOOD,
-    "format version 1.*Use the older release": changed(0, b'"version":2', b'"version":1'),
-    "format version 3.*Use the newer release": changed(0, b'"version":2', b'"version":3'),
+    "format version 2.*Use the older release": changed(0, b'"version":3', b'"version":2'),
+    "format version 4.*Use the newer release": changed(0, b'"version":3', b'"version":4'),
     "<= 65536": changed(0, b'"groups":0', b'"groups":99999999'),
     "group 0 is not valid": changed(1, b"saved", b"dropped"),
     "another cluster": changed(0, b"0000", b"1111"),
