@@ -34,6 +34,7 @@ def calls(node, token):
         "resign": node.resign, "set_lease": lambda: node.set_lease(1), "status": node.status,
         "transfer": lambda: node.transfer(2), "wait_ready": node.wait_ready, "transfer_all": node.transfer_all,
         "backup": lambda: node.backup("never written"), "open_backup": node.open_backup,
+        "set_voters": lambda: node.set_voters("a", [1]), "reset_time": node.reset_time,
         **({"submit": lambda: node.submit(b"x")} if isinstance(node, paxos.SyncNode) else {}),
     }
 

@@ -379,7 +379,7 @@ def test_values_that_no_node_can_apply_outlive_the_log(tmp_path: Path, capsys: p
             await c.write(500)
         await c.stop()
         assert main(["verify", str(tmp_path / "1")]) == 0
-        assert "has not applied" in capsys.readouterr().out
+        assert "values that no checkpoint has" in capsys.readouterr().out
         with (
             pytest.raises(paxos.RecoveryRefused, match=r"unapplied.*Correct the state machine"),
             Recovery([tmp_path / "1"]),

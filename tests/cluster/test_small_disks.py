@@ -46,7 +46,12 @@ def test_a_master_refuses_values_when_most_disks_are_full(cluster: Cluster) -> N
     others = [each for each in cluster.replicas if each is not master]
     for replica in others:
         cluster.world.disk(replica.index, full=True)
-    work(cluster, master, lambda: all(replica.status().disk_full for replica in others), size=100)
+
+    def noticed() -> bool:
+        cluster.run(0.05)  # faster writes may use up the log before a node has tried to make its next spare segment
+        return all(replica.status().disk_full for replica in others)
+
+    work(cluster, master, noticed, size=100)
     assert cluster.master() is master
     cluster.run(0.2)
     with pytest.raises(DiskFull, match="too many nodes"):

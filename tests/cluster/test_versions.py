@@ -250,8 +250,9 @@ def test_the_state_machines_of_a_group_name_the_same_versions() -> None:
 
 def test_a_function_names_the_versions_of_its_kind(tmp_path: Path) -> None:
     async def story(c: Cluster) -> None:
+        group = await c.nodes[1].create_group("a", kind="bank", timeout=DEADLINE)  # the group exists, but cannot run
         with pytest.raises(paxos.NotAvailable, match=r"function\.versions = "):
-            await c.nodes[1].create_group("a", kind="bank", timeout=DEADLINE)
+            await group.execute(Bank.deposit(1), timeout=DEADLINE)
 
     run(tmp_path, story, count=1, kinds={"bank": lambda: OnlyFeeBank()})
 
