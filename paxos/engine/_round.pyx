@@ -63,15 +63,15 @@ from paxos.log._store cimport (
     STORE_NO_ROOM, store_flush, store_full, store_pending, store_recycle, store_rotate,
 )
 from paxos.protocol._types cimport (
-    FRAME_ALIVE, FRAME_PEER_MESSAGE, FRAME_JOIN, FRAME_LEARN, FRAME_MEMBERS, FRAME_PREVOTE, FRAME_READ_INDEX_REPLY,
-    FRAME_STARTS, GROUP_MAX, RECORD_BASE, RECORD_DROPPED, RECORD_FORMATION, RECORD_FORMED, RECORD_IDENTITY,
-    RECORD_STARTS, PeerMessage, Frame, Membership, NOWHERE, Value, bit, value_new,
+    FRAME_ALIVE, FRAME_PEER_MESSAGE, FRAME_JOIN, FRAME_LEARN, FRAME_LEARNED, FRAME_LOG_TRUNCATED, FRAME_MEMBERS,
+    FRAME_PREVOTE, FRAME_READ_INDEX_REPLY, FRAME_STARTS, GROUP_MAX, RECORD_BASE, RECORD_DROPPED, RECORD_FORMATION,
+    RECORD_FORMED, RECORD_IDENTITY, RECORD_STARTS, PeerMessage, Frame, Membership, NOWHERE, Value, bit, value_new,
     value_unref,
 )
 from paxos.engine._log_backlog cimport (
     backlog_free, fits_log, log_backlog, log_takes, log_takes_queue, log_too_small,
 )
-from paxos.protocol._membership cimport votes
+from paxos.protocol._membership cimport membership_has, membership_place, votes
 
 cdef enum:
     SECOND = 1000000000
@@ -115,6 +115,16 @@ cdef void leave_old_copy(Host *h) noexcept nogil:
         groups_stop_voting(h)
 
 
+cdef bint _superseded(const Host *h, const Group *g, uint32_t node, uint64_t inc_hi, uint64_t inc_lo) noexcept nogil:
+    """Whether a named group still has an incarnation of a node, although the first group has replaced it by another one."""
+    cdef const Membership *cluster = &h.formation.members
+    cdef uint32_t place = membership_place(cluster, node)
+    if place == NOWHERE or (cluster.members[place].inc_hi == inc_hi and cluster.members[place].inc_lo == inc_lo):
+        return False
+    return ((cluster.members[place].inc_hi != 0 or cluster.members[place].inc_lo != 0)
+            and membership_has(&g.replica.members, node, inc_hi, inc_lo))
+
+
 cdef int round_frame(Host *h, const Frame *frame) noexcept nogil:
     cdef Group *g
     if h.stopped_voting and frame.type != FRAME_PEER_MESSAGE:
@@ -156,6 +166,12 @@ cdef int round_frame(Host *h, const Frame *frame) noexcept nogil:
             and not log_takes(h, frame.length)):
         # Without room in the log, this node must not promise or accept anything. The node still sends chosen values to
         # nodes that ask for them, and still handles the answers to its own reads.
+        return ROUND_TAKEN
+    if (frame.group != 0 and frame.type != FRAME_LEARN and frame.type != FRAME_LEARNED and frame.type != FRAME_LOG_TRUNCATED
+            and (_superseded(h, g, frame.sender, frame.inc_hi, frame.inc_lo)
+                 or _superseded(h, g, h.options.node, h.formation.inc_hi, h.formation.inc_lo))):
+        # The nodes remember only the log of the new incarnation. So they could not tell if the replaced one ran on an old
+        # copy (rules 10 and 31). Chosen values may still be learned from it.
         return ROUND_TAKEN
     replica_receive(g.replica, h.now, frame)
     execute_effects(h, &g.replica.out, g)

@@ -186,6 +186,14 @@ GROUPS: Final[tuple[Mutant, ...]] = (
         hunt="test testing/test_two_groups.py::test_a_late_node_does_not_take_the_clusters_members_for_the_groups",
     ),
     Mutant(
+        "replaced-copy-votes-in-its-groups",
+        "10: a group counts the votes of an incarnation that the first group has replaced",
+        "engine/_round.pyx:_superseded",
+        "    if place == NOWHERE or (",
+        "    if True or (",
+        hunt="test testing/test_two_groups.py::test_a_copy_of_a_replaced_incarnation_has_no_vote_in_a_group_that_still_names_it",
+    ),
+    Mutant(
         "wiped-node-votes-in-its-groups",
         "10: a node that has lost its log votes in a group that does not know its new incarnation",
         "engine/_groups.pyx:groups_make",

@@ -355,6 +355,11 @@ class ManyGroups:
             for node in self.nodes:
                 if node.handle is not None and (oldest := node.handle.oldest_log_user()) is not None:
                     self.checkpoint(node, oldest)
+                if node.handle is not None and node.handle.group(0).status().replaced:
+                    # The node runs on a copy of an earlier incarnation. An operator gives it an empty disk.
+                    self.world.crash(node.index)
+                    self.world.wipe(node.index)
+                    node.saved = {}
 
     def _works(self, group: int) -> bool:
         """Whether all members of a group have applied a new value."""

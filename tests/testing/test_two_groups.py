@@ -119,3 +119,28 @@ def test_records_that_a_group_repeats_during_a_seal_are_sealed_as_well(nodes: No
             handle.group(0).trim_log_below(nodes.applied[node, 0])
         nodes.run(0.5)
         assert all(nodes.world.sealed(node - 1) for node in nodes.handles), i
+
+
+def test_a_copy_of_a_replaced_incarnation_has_no_vote_in_a_group_that_still_names_it(nodes: Nodes) -> None:
+    """Rules 10 and 31. After the first group has replaced an incarnation, no node can tell that its copy is old."""
+    nodes.make(1, 3, 4, 5)
+    nodes.lead(3, 1)
+    copy, applied = nodes.world.snapshot(2), nodes.applied.copy()
+    nodes.stop(5)
+    nodes.write(3, 1, b"acknowledged")
+    nodes.stop(3)
+    nodes.stop(4)
+    nodes.world.wipe(2)
+    nodes.applied[3, 0] = 0
+    for node in (3, 5):
+        nodes.start(node)
+    nodes.make(1, 5)
+    nodes.until(lambda: nodes.handles[3].group(0).status().votes)
+    nodes.stop(3)
+    nodes.world.restore(2, copy)
+    nodes.applied[3, 0], nodes.applied[3, 1] = applied[3, 0], applied[3, 1]
+    nodes.start(3)
+    nodes.make(1, 3)
+    nodes.submit(5, 1, b"other")
+    nodes.run(5)
+    assert nodes.values[5, 1] == []
