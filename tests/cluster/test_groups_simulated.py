@@ -34,8 +34,10 @@ def test_random_faults_violate_no_guarantee_of_any_group(first: int, seeds: int)
 
 
 @pytest.fixture
-def cluster() -> Iterator[Cluster]:
-    cluster = Cluster(lambda node, before: Registers(), kinds={"registers": lambda node, before: Registers()}, seed=3)
+def cluster(request: pytest.FixtureRequest) -> Iterator[Cluster]:
+    """A test may give the seed as an indirect parameter."""
+    kinds = {"registers": lambda node, before: Registers()}
+    cluster = Cluster(lambda node, before: Registers(), kinds=kinds, seed=getattr(request, "param", 3))
     yield cluster
     cluster.close()
 
@@ -84,6 +86,9 @@ def replace(cluster: Cluster, group: int, old: int, new: int) -> None:
     cluster.crash(cluster.replicas[old - 1])
 
 
+@pytest.mark.parametrize(
+    "cluster", range(1, 7), indirect=True
+)  # the other group is faster with about half of the seeds
 def test_a_node_that_lost_its_log_joins_the_first_group_first(cluster: Cluster) -> None:
     """The other group sleeps. So it has not heard the node for a while, and would take the new incarnation at once."""
     group = make(cluster)
