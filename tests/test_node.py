@@ -78,14 +78,16 @@ def test_a_value_costs_one_round_and_one_log_write_per_node(tmp_path: Path) -> N
             for _ in range(100):
                 await node.propose(b"x" * 100, timeout=DEADLINE)
             await until(lambda: len({n.status().applied for n in nodes.values()}) == 1, "all nodes have caught up")
+            await until(  # a late follower may apply chosen values before it has written them
+                lambda: all(n.status().log_records - before[i].log_records >= 100 for i, n in nodes.items()),
+                "all nodes have written all values",
+            )
             after = {i: n.status() for i, n in nodes.items()}
             me = node.status().node_id
             assert after[me].rounds - before[me].rounds == after[me].proposed_values - before[me].proposed_values == 100
             for i in nodes:
                 # There may be a few more, because an idle log is sealed. A late follower may write two values at once.
                 assert after[i].log_writes - before[i].log_writes <= 105
-                assert after[i].log_writes - before[i].log_writes <= 105
-                assert after[i].log_records - before[i].log_records >= 100
             assert after[me].log_writes - before[me].log_writes >= 100, "there was one value at a time"
 
     asyncio.run(main())

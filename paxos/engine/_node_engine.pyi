@@ -19,6 +19,7 @@ from paxos.engine.engine_status import EngineStatus, Recovered
 from paxos.engine.events import Event
 from paxos.log._files import Files
 from paxos.log._scrub import SegmentScrub
+from paxos.log.quarantine_mark import NONE_WRONG as NONE_WRONG
 
 __test__: dict[str, str]
 
@@ -159,6 +160,8 @@ class NodeEngine:
 class GroupEngine:
     """The calls that concern one group. ``NodeEngine.group`` makes these objects, also for the first group."""
 
+    def __init__(self, *args: object, **kwargs: object) -> None:
+        """Raises TypeError. Only ``NodeEngine.group`` makes such objects."""
     @property
     def node(self) -> NodeEngine:
         """The engine of the node that has this group."""
