@@ -344,7 +344,7 @@ def test_a_damaged_log_on_a_real_disk_is_repaired_in_place(tmp_path: Path, caplo
         assert c.nodes[hurt]._engine.group(0).status().damage is None  # type: ignore[attr-defined]
         await c.level()
 
-    run(tmp_path, story)
+    run(tmp_path, story, log_budget=8 << 20)  # no automatic checkpoint may delete the segment that the test damages
 
 
 def test_the_scrub_keeps_its_rate(tmp_path: Path) -> None:

@@ -140,7 +140,7 @@ def test_a_damaged_log_is_set_aside_and_the_node_recovers(tmp_path: Path, caplog
         await c.write(10)
         await c.level()
 
-    run(tmp_path, story)
+    run(tmp_path, story, log_budget=8 << 20)  # no checkpoint deletes the first segment
 
 
 def test_without_quarantine_a_damaged_log_is_refused_and_kept(tmp_path: Path) -> None:
