@@ -1,4 +1,4 @@
-"""What the groups of a node cost each other through their checkpoints and their shared log.
+"""Measures how the checkpoints and the shared log of a node slow down its groups.
 
 The nodes run in this process, so a checkpoint that blocks the event loop shows in the latency of every write.
 """

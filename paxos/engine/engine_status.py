@@ -1,4 +1,4 @@
-"""What the engine tells Python about the state of a group and its node."""
+"""The state of a group and of its node, as the engine reports it to Python."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from msgspec import Struct
 
 
 class Recovered(Struct, frozen=True):
-    """What the log said about a group when the node was opened."""
+    """The state of a group in the log, at the moment when the node was opened."""
 
     formed: bool
     signature: str

@@ -1,4 +1,4 @@
-"""What a node tells its state machines. A state machine reads it as ``self.paxos``."""
+"""The times, the version and the epoch of a group. A state machine reads them from ``self.paxos``."""
 
 from __future__ import annotations
 

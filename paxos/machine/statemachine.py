@@ -110,7 +110,7 @@ class StateMachine:
 
     @property
     def paxos(self) -> Context:
-        """What the node tells this state machine: the times and the version of the rules. Do not read it in ``__init__``."""
+        """The times, the version of the rules and the epoch of this group. Do not read them in ``__init__``."""
         return context_of(self)
 
     @paxos.setter

@@ -24,7 +24,7 @@ Begin = Callable[[Group, Completion, float], object]
 
 
 class Reference:
-    """What a handle refers to. At first, this may be only a name. From the first answer on, it is one group for ever."""
+    """The group of a handle. A new handle may know only the name. The first answer binds the handle to one group."""
 
     __slots__ = ("id", "name", "seen")
 
