@@ -5,6 +5,7 @@ from __future__ import annotations
 import itertools
 from collections import deque
 from collections.abc import Callable
+from contextvars import ContextVar
 from pathlib import Path
 from typing import Any, Final
 
@@ -18,9 +19,23 @@ from paxos.errors import CheckpointFailed
 from paxos.tasks.background import Background
 from paxos.testing._sim import SimEngine, World
 
-__all__ = ["SimBackground", "SimMaker", "SimWorkers"]
+__all__ = ["SimBackground", "SimMaker", "SimWorkers", "hang_while"]
 
 SECOND: Final = 1_000_000_000
+#: The ns between two checks whether a method still hangs.
+HANG_CHECKED: Final = SECOND // 10
+
+#: While a simulated worker runs a method: the conditions that the method has given to ``hang_while``.
+_hangs: Final[ContextVar[list[Callable[[], bool]]]] = ContextVar("hangs")
+
+
+def hang_while(condition: Callable[[], bool]) -> None:
+    """Call this in ``apply`` or ``snapshot`` of a simulated state machine with ``own_thread``.
+
+    The rest of the method runs at once. But its node sees it return only when ``condition()`` is false. Outside a simulated
+    worker, this function does nothing.
+    """
+    _hangs.get([]).append(condition)
 
 
 class SimBackground:
@@ -72,11 +87,23 @@ class SimWorkers:
     def run(self, work: Callable[[], Any], done: Callable[[Any, BaseException | None], object]) -> None:
         # The state changes in the middle of this time. So code that reads the state meanwhile may see either state.
         half = next(self._takes) / 2
+        hangs: list[Callable[[], bool]] = []
+        background, world = self._background, self._background.world
+
+        def call() -> object:
+            token = _hangs.set(hangs)
+            try:
+                return work()
+            finally:
+                _hangs.reset(token)
 
         def worked(result: object, error: BaseException | None) -> None:
-            self._background.later(half, lambda: done(result, error))
+            if not background.closed and any(condition() for condition in hangs):
+                world.call_at(world.now + HANG_CHECKED, lambda: worked(result, error))  # does not wake the node
+            else:
+                background.later(half, lambda: done(result, error))
 
-        self._background.later(half, lambda: self._background.run(work, worked))
+        background.later(half, lambda: background.run(call, worked))
 
     def close(self, seconds: float) -> None:
         """Does nothing: no simulated method runs while other code does."""

@@ -15,6 +15,7 @@ import paxos
 from paxos.config import Options
 from paxos.errors import ConfigError, DamagedLog, NodeClosed, NotAvailable, OutcomeUnknown
 from paxos.testing import NotEnded, NotSimulated, SimCluster, simcluster
+from paxos.testing.background import hang_while
 from paxos.testing.simcluster import schedule_for
 from ports import free_ports
 from user_machines import Counter, Durable
@@ -391,3 +392,24 @@ def test_errors_in_background_tasks_fail_the_run(sim_cluster: MakeSimCluster) ->
     cluster.run(story(refused))
     with pytest.raises(AssertionError, match="no code waits for this task"):
         cluster.run(story(wrong))
+
+
+def test_a_method_on_its_own_thread_hangs_until_it_is_released() -> None:
+    held = {"apply"}
+
+    class Hanging(paxos.StateMachine):
+        own_thread = True
+
+        def apply(self, instance: int, value: bytes) -> bytes:
+            hang_while(lambda: bool(held))
+            return value
+
+    async def body(sim: SimCluster) -> None:
+        call = asyncio.ensure_future(sim.node(1).propose(b"a", timeout=10))
+        await asyncio.sleep(2)
+        assert not call.done()
+        held.clear()
+        assert await call == b"a"
+
+    with SimCluster(Hanging) as sim:
+        sim.run(body(sim))
