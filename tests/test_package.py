@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 import paxos
+from marks import proofs
 from ports import free_port
 
 TOP = Path(__file__).resolve().parent.parent
@@ -119,7 +120,7 @@ def broken(tmp_path: Path) -> Path:
 @pytest.mark.parametrize(
     "command",
     [
-        "demo --json --seconds 0.5",
+        *proofs("demo --json --seconds 0.5"),
         "bench --json --seconds 0.2 --warmup 0",
         "sim --json --seeds 0:4 --minutes 0.05 --jobs 2",
         pytest.param("sim --json --seeds 0:4 --minutes 0.05 --ray", marks=pytest.mark.programs),

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import errno
 import itertools
-import os
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 
@@ -12,11 +11,11 @@ import pytest
 from proof._memory_disk import MemoryDisk
 
 from checkpoint_parts import LARGE, MEMBERSHIP, MIB, SIGNATURE, SMALL, Content, check, kinds, noise, write
+from marks import proofs
 from paxos.checkpoints.checkpoint import CheckpointStore
 from paxos.checkpoints.manifest import Manifest
 from paxos.errors import DamagedCheckpoint, StorageError
 
-SEEDS = 2 if os.environ.get("PAXOS_DEBUG") else 6
 OLD, NEW = 5, 9
 
 
@@ -151,11 +150,12 @@ def judge(store: CheckpointStore, *, before: bool, finished: bool, act: Callable
         check(store, manifest, SMALL if instance == OLD else LARGE)
 
 
+@pytest.mark.parametrize("seed", [0, *proofs(1, 2, 3, 4, 5)])
 @pytest.mark.parametrize(("prepare", "act", "least"), STORIES, ids=lambda part: getattr(part, "__name__", ""))
 def test_a_crash_in_any_disk_call_leaves_only_whole_checkpoints(
-    prepare: Callable[[MemoryDisk], None], act: Callable[[CheckpointStore], None], least: int
+    prepare: Callable[[MemoryDisk], None], act: Callable[[CheckpointStore], None], least: int, seed: int
 ) -> None:
-    for power, seed in itertools.product((True, False), range(SEEDS)):
+    for power in (True, False):
         for call in itertools.count():
             disk = MemoryDisk(seed * 1000 + call)
             write(opened(disk), OLD, SMALL)

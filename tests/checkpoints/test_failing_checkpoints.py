@@ -96,6 +96,7 @@ def stuck(tmp_path: Path) -> functools.partial[machines.Stuck]:
     return functools.partial(machines.Stuck, str(tmp_path / "stuck"), os.getpid())
 
 
+@pytest.mark.proof
 @pytest.mark.usefixtures("large_states")
 def test_the_mastership_moves_while_the_masters_checkpoint_hangs(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch

@@ -220,6 +220,7 @@ def test_without_a_scrub_damage_is_found_at_the_next_start() -> None:
         life.cluster.close()
 
 
+@pytest.mark.proof
 def test_segments_recycled_during_a_scrub_are_no_damage() -> None:
     life = Life(budget=1 << 19, rate=1 << 17)
     try:

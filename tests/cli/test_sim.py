@@ -16,6 +16,7 @@ from typing import Any
 
 import pytest
 
+from marks import proofs
 from paxos.cli.app import run
 from paxos.cli.sim import parse_faults, parse_seeds
 from paxos.testing import campaign, parallel_seeds
@@ -36,17 +37,18 @@ def as_json(capsys: pytest.CaptureFixture[str], *arguments: str) -> tuple[int, d
     return status, report
 
 
-def test_a_campaign_reports_its_figures(capsys: pytest.CaptureFixture[str]) -> None:
-    status, report = as_json(capsys, "--seeds", "0:12", "--minutes", "0.1", "--jobs", "2", "--nodes", "mixed")
+@pytest.mark.parametrize("seeds", [2, *proofs(12)])
+def test_a_campaign_reports_its_figures(capsys: pytest.CaptureFixture[str], seeds: int) -> None:
+    status, report = as_json(capsys, "--seeds", f"0:{seeds}", "--minutes", "0.1", "--jobs", "2", "--nodes", "mixed")
     assert status == 0
-    assert report["seeds"] == 12
+    assert report["seeds"] == seeds
     assert report["violations"] == []
-    assert report["simulated_seconds"] > 12 * 6
-    assert report["values_chosen"] > 600
-    assert report["events"] > 10_000
+    assert report["simulated_seconds"] > 6 * seeds
+    assert report["values_chosen"] > 50 * seeds
+    assert report["events"] > 1000 * seeds
     assert set(report["faults"]) <= set(KINDS)
-    assert sum(report["faults"].values()) > 30
-    again = as_json(capsys, "--seeds", "0:12", "--minutes", "0.1", "--jobs", "1", "--nodes", "mixed")[1]
+    assert sum(report["faults"].values()) > 2.5 * seeds
+    again = as_json(capsys, "--seeds", f"0:{seeds}", "--minutes", "0.1", "--jobs", "1", "--nodes", "mixed")[1]
     for figure in ("events", "values_chosen", "faults", "operations", "world", "ballots"):
         assert again[figure] == report[figure], "the same seeds give the same figures, whatever the number of processes"
 

@@ -12,6 +12,7 @@ import pytest
 
 import mounts
 import shim
+from marks import proofs
 from ports import free_port
 from process_cluster import wait_until
 from worker import Worker
@@ -137,7 +138,7 @@ def check_full_disk(nodes: Trio, full: int, fill: Callable[[], None], free: Call
     wait_until(nodes.level, "all nodes have caught up")
 
 
-@pytest.mark.parametrize("restart", [False, True])
+@pytest.mark.parametrize("restart", [False, *proofs(True)])
 def test_a_node_recovers_when_its_full_disk_has_room_again(tmp_path: Path, shim_library: Path, restart: bool) -> None:
     def environment(node: int) -> Mapping[str, str]:
         return shim.environment(shim_library, tmp_path / "data" / str(node), full=tmp_path / f"full{node}")

@@ -578,6 +578,7 @@ def test_a_copy_of_an_earlier_incarnation_cannot_join_in_place_of_its_node(clust
     assert member.incarnation == newest
 
 
+@pytest.mark.proof
 def test_simulated_rollbacks_lose_no_value() -> None:
     hits = 0
     for seed in Random(31).sample(range(10_000), 6):

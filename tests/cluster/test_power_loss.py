@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 
 import shim
+from marks import proofs
 from process_cluster import Load, MakeCluster
 
 pytestmark = pytest.mark.processes
@@ -20,7 +21,7 @@ pytestmark = pytest.mark.processes
 ROUNDS = int(os.environ.get("PAXOS_POWER_ROUNDS", "2"))
 
 
-@pytest.mark.parametrize("direct", [True, False], ids=["direct", "fdatasync"])
+@pytest.mark.parametrize("direct", [True, *proofs(False)], ids=["direct", "fdatasync"])
 def test_acknowledged_writes_survive_a_power_loss_of_all_nodes(
     make_cluster: MakeCluster, shim_library: Path, direct: bool
 ) -> None:
@@ -46,6 +47,7 @@ def test_acknowledged_writes_survive_a_power_loss_of_all_nodes(
     assert records > 0, "the shim saw no write, so nothing was tested"
 
 
+@pytest.mark.proof
 def test_a_node_recovers_from_a_power_loss_while_others_work(make_cluster: MakeCluster, shim_library: Path) -> None:
     cluster = make_cluster(library=shim_library)
     master = cluster.wait_ready()

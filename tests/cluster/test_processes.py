@@ -9,6 +9,7 @@ import random
 import pytest
 import redis
 
+from marks import proofs
 from process_cluster import Load, MakeCluster, wait_until
 
 pytestmark = pytest.mark.processes
@@ -32,7 +33,7 @@ def test_any_node_takes_writes(make_cluster: MakeCluster) -> None:
         assert node.stop() == 0, node.last_words()
 
 
-@pytest.mark.parametrize("victim", ["follower", "master"])
+@pytest.mark.parametrize("victim", ["master", *proofs("follower")])
 def test_writes_go_on_without_a_killed_node_and_it_catches_up(make_cluster: MakeCluster, victim: str) -> None:
     cluster = make_cluster()
     master = cluster.wait_ready()
@@ -52,6 +53,7 @@ def test_writes_go_on_without_a_killed_node_and_it_catches_up(make_cluster: Make
     assert load.acknowledged >= 400
 
 
+@pytest.mark.proof
 def test_acknowledged_writes_survive_a_kill_of_all_nodes(make_cluster: MakeCluster) -> None:
     """All three are killed at once, at a random moment, in PAXOS_KILL_ROUNDS rounds."""
     cluster = make_cluster()
@@ -69,7 +71,7 @@ def test_acknowledged_writes_survive_a_kill_of_all_nodes(make_cluster: MakeClust
     assert load.acknowledged >= ROUNDS
 
 
-@pytest.mark.parametrize("victim", ["follower", "master"])
+@pytest.mark.parametrize("victim", ["master", *proofs("follower")])
 def test_writes_go_on_while_one_node_is_paused(make_cluster: MakeCluster, victim: str) -> None:
     cluster = make_cluster()
     master = cluster.wait_ready()
@@ -90,6 +92,7 @@ def test_writes_go_on_while_one_node_is_paused(make_cluster: MakeCluster, victim
     cluster.wait_level()
 
 
+@pytest.mark.proof
 def test_writes_without_a_quorum_fail_until_it_is_back(make_cluster: MakeCluster) -> None:
     cluster = make_cluster(arguments=["--timeout", "1"])
     master = cluster.wait_ready()
@@ -113,6 +116,7 @@ def test_writes_without_a_quorum_fail_until_it_is_back(make_cluster: MakeCluster
     cluster.wait_level()
 
 
+@pytest.mark.proof
 def test_writes_go_on_while_nodes_restart_one_by_one(make_cluster: MakeCluster) -> None:
     """One node after the other is stopped in good order, so two of them are always up."""
     cluster = make_cluster()

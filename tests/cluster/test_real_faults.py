@@ -21,6 +21,7 @@ import pytest
 import redis
 
 from kv_fakes import FakeNode
+from marks import proofs
 from netns import Network
 from paxos import NotAvailable, OutcomeUnknown
 from paxos.kv import KvServer
@@ -93,6 +94,7 @@ def test_histories_are_linearizable_while_nodes_are_killed(make_cluster: MakeClu
                 node.start()
 
 
+@pytest.mark.proof
 @pytest.mark.processes
 def test_histories_are_linearizable_while_nodes_are_paused(make_cluster: MakeCluster) -> None:
     """A paused node does not notice that the others continue. After that it must not answer from its old state."""
@@ -160,7 +162,7 @@ def network() -> Iterator[Network]:
 
 @pytest.mark.processes
 @pytest.mark.namespaces
-@pytest.mark.parametrize("kind", PARTITIONS)
+@pytest.mark.parametrize("kind", ["full", *proofs("one-way", "partial")])
 def test_histories_are_linearizable_while_the_network_is_partitioned(
     network: Network, make_cluster: MakeCluster, kind: str
 ) -> None:

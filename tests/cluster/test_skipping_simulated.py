@@ -8,6 +8,7 @@ import random
 import pytest
 
 import paxos
+from marks import proofs
 from paxos.testing.cluster import Callback, Cluster, Replica
 
 POISON = b"poison"
@@ -123,7 +124,7 @@ class Operator:
 
 
 @pytest.mark.parametrize("fickle", [False, True])
-@pytest.mark.parametrize("seed", range(12))
+@pytest.mark.parametrize("seed", [*range(4), *proofs(*range(4, 12))])
 def test_skipping_loses_no_acknowledged_value_and_no_node_differs(seed: int, fickle: bool) -> None:
     """Rules 33 and 34."""
     operator = Operator(seed, fickle)

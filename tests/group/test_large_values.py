@@ -323,6 +323,7 @@ def test_more_parts_travel_together_only_if_the_time_is_short(timeout: float, tr
     assert count in trips
 
 
+@pytest.mark.proof
 def test_simulated_nodes_agree_on_waiting_parts() -> None:
     assert run(Plan(nodes=3, kinds=("kill", "wipe", "checkpoint-hangs", "transfer")), 15).violation is None
 

@@ -325,6 +325,7 @@ def test_the_number_of_groups_is_proposed_only_to_a_new_cluster() -> None:
 # -- real nodes
 
 
+@pytest.mark.proof
 @pytest.mark.processes
 def test_keys_survive_a_dead_master_and_a_start_with_another_number(make_cluster: MakeCluster) -> None:
     cluster = make_cluster(arguments=["--groups", "4"])

@@ -26,6 +26,7 @@ from leftovers import (
     segment,
     value,
 )
+from marks import proofs
 from paxos import ConfigError, DamagedLog, DirectoryInUse, RecoveryRefused, StorageError
 from paxos.checkpoints.checkpoint import CheckpointStore
 from paxos.cli import main
@@ -553,7 +554,7 @@ def stopping(after: int, error: type[BaseException]) -> tuple[Any, list[int]]:
     return progress, calls
 
 
-@pytest.mark.parametrize("error", [KeyboardInterrupt, _Stop, OSError])
+@pytest.mark.parametrize("error", [KeyboardInterrupt, *proofs(_Stop, OSError)])
 def test_an_interrupted_recovery_leaves_no_files(tmp_path: Path, error: type[BaseException]) -> None:
     old = with_checkpoints(tmp_path)
     before = digest(tmp_path)

@@ -321,6 +321,7 @@ with Recovery([sys.argv[1]]) as recovery:
 """
 
 
+@pytest.mark.proof
 @pytest.mark.processes
 def test_a_killed_recovery_can_be_run_again(left: Path, tmp_path: Path) -> None:
     before = digest(tmp_path / "old")

@@ -15,6 +15,7 @@ from pathlib import Path
 import pytest
 
 from leftovers import ALPHA, NOOP, Ballot, Data, Leftovers, flip, value
+from marks import proofs
 from paxos.offline import Recovery, StoppedNode, make_cluster
 
 PARTS = 4
@@ -208,7 +209,7 @@ def check(story: Story, path: Path, seen: Counter[str]) -> None:
         seen["proven by a majority of logs"] += 1
 
 
-@pytest.mark.parametrize("part", range(PARTS))
+@pytest.mark.parametrize("part", [0, *proofs(*range(1, PARTS))])
 def test_the_report_is_true_for_random_histories(tmp_path: Path, part: int) -> None:
     seen: Counter[str] = Counter()
     for seed in range(part, SEEDS, PARTS):

@@ -18,6 +18,7 @@ from string import Template
 import pytest
 import yaml
 
+from marks import proofs
 from nodes import DEADLINE
 from ports import free_port
 from process_cluster import wait_until
@@ -38,7 +39,7 @@ def arguments(section: str, id_: int) -> str:
 
 
 @pytest.mark.processes
-@pytest.mark.parametrize("section", ["systemd", "Kubernetes"])
+@pytest.mark.parametrize("section", ["systemd", *proofs("Kubernetes")])
 def test_the_example_forms_a_cluster_that_needs_the_password(tmp_path: Path, section: str) -> None:
     environment = {**os.environ, "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}"}
     prepare = PAGE.partition(f"\n## {section}\n")[2].split("```")[1].removeprefix("sh")

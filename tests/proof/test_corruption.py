@@ -69,6 +69,7 @@ def test_with_others_it_gets_well() -> None:
     assert sum(report["scanned"].values()) > 2000
 
 
+@pytest.mark.proof
 def test_alone_it_refuses_with_a_message() -> None:
     report = played(1)
     assert set(verdicts(report, "segment")) == {corruption.REFUSED, corruption.CUT}

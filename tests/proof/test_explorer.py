@@ -57,7 +57,7 @@ SEEN = {
     "catch-up": (355_777, 4, 1),
     "newcomer": (251_788, 17, 8),
 }
-LONG = 400_000
+LONG = 100_000
 """Scopes with more states run only in ``make proofs``."""
 
 

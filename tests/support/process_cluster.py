@@ -295,9 +295,13 @@ class Load:
 
     A write is a SET of a new key or an RPUSH of a new token to one list. Acknowledged writes are remembered. A write
     that ended in an error may or may not have been executed. Nothing is sent twice.
+
+    The writers run at full speed during :meth:`wait` and for ``AHEAD`` more writes, so the next fault meets the full
+    load. After that they slow down, and leave the processors to the nodes that start or catch up.
     """
 
     LIST = "load:list"
+    AHEAD = 200
     count = 0
 
     def __init__(self, cluster: Cluster, writers: int = 4, value_size: int = 20) -> None:
@@ -312,6 +316,7 @@ class Load:
         self._ended = threading.Event()
         self._changed = threading.Condition()
         self._acknowledged = 0
+        self._wanted = 0
         self._threads: list[threading.Thread] = []
         self.broken: list[BaseException] = []
 
@@ -338,7 +343,7 @@ class Load:
     def wait(self, more: int, deadline: float = DEADLINE) -> None:
         """Waits until ``more`` further writes are acknowledged."""
         with self._changed:
-            wanted = self._acknowledged + more
+            wanted = self._wanted = self._acknowledged + more
             done = self._changed.wait_for(lambda: self._acknowledged >= wanted or bool(self.broken), deadline)
         if not done:
             words = "\n".join(node.last_words() for node in self.cluster)
@@ -373,6 +378,8 @@ class Load:
                     with self._changed:
                         self._acknowledged += 1
                         self._changed.notify_all()
+                    if self._acknowledged > self._wanted + self.AHEAD:
+                        self._ended.wait(0.02)
         except BaseException as error:
             self.broken.append(error)
             with self._changed:

@@ -112,6 +112,7 @@ for seed in (3, 4):
 """
 
 
+@pytest.mark.proof
 def test_a_seed_gives_the_same_run_under_any_hash_seed() -> None:
     seen = set()
     for hash_seed in ("0", "1", "4242"):

@@ -5,6 +5,8 @@ from __future__ import annotations
 import random
 from collections import Counter
 
+import pytest
+
 from calls import Call, master_of
 from paxos.group.master_calls import set_lease
 from paxos.testing.campaign import Plan, run, schedule_of
@@ -35,6 +37,7 @@ def test_a_third_of_all_runs_use_leases_with_allowed_clock_drift() -> None:
     )
 
 
+@pytest.mark.proof
 def test_runs_with_leases_read_under_them_without_violations() -> None:
     seed = next(seed for seed in range(7_000_000, 7_000_100) if lease_of(seed) is not None)
     total: Counter[str] = Counter()

@@ -2,14 +2,11 @@
 
 from __future__ import annotations
 
-import os
-
 import pytest
 
+from marks import proofs
 from paxos.testing.campaign import Outcome, Plan, run
 from paxos.testing.faults import GROUPS
-
-CHECKED = bool(os.environ.get("PAXOS_DEBUG"))  # this build is many times slower
 
 
 def lives(plan: Plan, first: int, count: int) -> Outcome:
@@ -21,7 +18,7 @@ def lives(plan: Plan, first: int, count: int) -> Outcome:
     return total
 
 
-@pytest.mark.parametrize("count", [6, pytest.param(20, marks=pytest.mark.proof)])
+@pytest.mark.parametrize("count", [3, *proofs(20)])
 def test_membership_changes_survive_all_faults(count: int) -> None:
     """Each step is checked for the voters and for what they have promised and accepted. At the end no acknowledged
     value may be lost."""
@@ -35,7 +32,7 @@ def test_membership_changes_survive_all_faults(count: int) -> None:
         assert min(total.faults[kind] for kind in ("kill", "power", "isolate", "wipe", "transfer")) > 0
 
 
-FEW = [1 if CHECKED else 3, pytest.param(20, marks=pytest.mark.proof)]
+FEW = [1, *proofs(20)]
 
 
 @pytest.mark.parametrize("count", FEW)

@@ -98,6 +98,7 @@ def run_pytest(folder: Path, *arguments: str) -> subprocess.CompletedProcess[str
     )
 
 
+@pytest.mark.proof
 @pytest.mark.processes
 def test_the_reported_command_repeats_the_failure(tmp_path: Path) -> None:
     run = run_pytest(tmp_path, "-v")
