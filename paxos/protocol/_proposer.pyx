@@ -33,8 +33,7 @@ from paxos.protocol._membership cimport (
 )
 from paxos.protocol._replica cimport (
     CHUNK_FORWARDED, CHUNK_FREE, CHUNK_PROPOSED, CHUNK_QUEUED, Chunk, Origin, Pending, ROLE_MASTER, Replica, Slot,
-    accept_here, frame_begin, frame_end, goes_alone, others, patience, pending_at, pending_take, set_master, slot_of,
-    slot_take,
+    accept_here, frame_begin, frame_end, others, patience, pending_at, pending_take, set_master, slot_of, slot_take,
 )
 from paxos.protocol._stamps cimport STAMP_SIZE, stamp_write
 from paxos.protocol._types cimport (
@@ -173,8 +172,8 @@ cdef void _propose_batch(Replica *r) noexcept nogil:
     cdef Pending *p
     cdef Value *value
     cdef uint64_t size = 0, count = 0, at = 0
-    cdef uint64_t most = 0 if c != NULL and goes_alone(r, c.bytes) else r.options.batch_bytes
-    while c != NULL and (picked == NULL or (size + c.bytes.size <= most and count + c.bytes.count <= r.options.batch_values)):
+    while c != NULL and (picked == NULL or (size + c.bytes.size <= r.options.batch_bytes
+                                            and count + c.bytes.count <= r.options.batch_values)):
         size += c.bytes.size
         count += c.bytes.count
         next[0] = _dequeue(r)

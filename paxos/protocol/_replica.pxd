@@ -269,12 +269,3 @@ cdef void send_reject(Replica *r, uint32_t index, const Ballot *ballot) noexcept
 cdef void set_master(Replica *r, uint32_t node, const Ballot *ballot, bint settled) noexcept nogil
 cdef void promise_here(Replica *r, const Ballot *ballot) noexcept nogil
 cdef void accept_here(Replica *r, Slot *s, const Ballot *ballot, Value *value) noexcept nogil
-
-cdef inline bint goes_alone(const Replica *r, const Value *chunk) noexcept nogil:
-    """Whether the first chunk in the queue of a master gets an instance of its own. This saves the copy into a batch.
-
-    The chunk must have 128 KiB, and the rest of the window must hold the rest of the queue.
-    """
-    cdef uint64_t more = (r.queue_bytes - chunk.size + r.options.batch_bytes - 1) // r.options.batch_bytes
-    return (chunk.size >= 131072 and r.stamp.kind == 0
-            and r.next_instance + more < r.chosen + min(r.options.window, r.alpha))
