@@ -8,6 +8,7 @@ The type of an error tells whether the proposal was executed:
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Sequence
 
 __all__ = [
@@ -226,6 +227,11 @@ class BackupFailed(PaxosError):
 def group_title(name: str) -> str:
     """Returns the words for a group in a message."""
     return f"group {name!r}" if name else "the first group"
+
+
+def how_to_name(group: str) -> tuple[str, str]:
+    """Returns the words for a group in an advice: the option for the command line, and the object for a call in Python."""
+    return (f" --group {shlex.quote(group)}", f"node.group({group!r})") if group else ("", "node")
 
 
 def kind_title(kind: str) -> str:

@@ -197,6 +197,9 @@ class _Calls:
             Call(_Then(future, lambda parts: Outcome(*parts)), self._target, "OUTCOME", timeout, (str(token),), True)
         )
 
+    def _reset_time(self, future: Completion, timeout: float) -> None:
+        self._begin(Call(future, self._target, "RESETTIME", timeout, (), True))
+
     def _ready(self, future: Completion, timeout: float | None) -> None:
         self._begin(Call(future, self._target, "READY", _FOREVER if timeout is None else timeout, (), False))
 
@@ -309,6 +312,10 @@ class ClientGroup(_Calls):
     async def close_session(self, session: Session | Token, *, timeout: float = 5.0) -> None:
         """Closes a session, and deletes the outcomes of its tokens; see :meth:`Node.close_session`."""
         await self._start(lambda future: self._close_session(future, session, timeout))
+
+    async def reset_time(self, *, timeout: float = 5.0) -> None:
+        """Sets the agreed time of this group back to the wall clocks; see :meth:`paxos.Node.reset_time`."""
+        await self._start(lambda future: self._reset_time(future, timeout))
 
     async def wait_ready(self, timeout: float | None = None) -> None:
         """Waits until the node knows a master that has taken over; see :meth:`Node.wait_ready`."""
@@ -577,6 +584,10 @@ class SyncClientGroup(_Calls):
     def close_session(self, session: Session | Token, *, timeout: float = 5.0) -> None:
         """Closes a session, and deletes the outcomes of its tokens; see :meth:`Node.close_session`."""
         self._ask(lambda future: self._close_session(future, session, timeout))
+
+    def reset_time(self, *, timeout: float = 5.0) -> None:
+        """Sets the agreed time of this group back to the wall clocks; see :meth:`paxos.Node.reset_time`."""
+        self._ask(lambda future: self._reset_time(future, timeout))
 
     def wait_ready(self, timeout: float | None = None) -> None:
         """Waits until the node knows a master that has taken over; see :meth:`Node.wait_ready`."""

@@ -12,10 +12,10 @@ import click
 from paxos import PaxosError
 from paxos.cli.output import complain
 
-#: Each subcommand is the object ``command`` in the module with its name.
+#: Each subcommand is the object ``command`` in the module with its name, which has ``_`` in place of ``-``.
 SUBCOMMANDS: Final = (
-    "backup", "bench", "certs", "checkpoint", "copy", "demo", "log", "member", "members", "recover", "restore", "serve",
-    "sim", "skip", "upgrade", "verify",
+    "backup", "bench", "certs", "checkpoint", "copy", "demo", "drop", "log", "member", "members", "recover",
+    "reset-time", "restore", "serve", "sim", "skip", "upgrade", "verify",
 )  # fmt: skip
 
 EXAMPLES = """\b
@@ -43,7 +43,7 @@ class _Subcommands(click.Group):
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
         if cmd_name not in SUBCOMMANDS:
             return None
-        command: click.Command = importlib.import_module(f"paxos.cli.{cmd_name}").command
+        command: click.Command = importlib.import_module(f"paxos.cli.{cmd_name.replace('-', '_')}").command
         return command
 
 

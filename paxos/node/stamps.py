@@ -10,7 +10,7 @@ import logging
 from collections.abc import Callable, Iterable, Mapping
 from typing import Final, NamedTuple, Protocol
 
-from paxos.errors import PaxosError
+from paxos.errors import PaxosError, how_to_name
 from paxos.group.group import Group
 from paxos.machine.inspection import UNVERSIONED
 from paxos.members.mastership import Master
@@ -102,11 +102,13 @@ class Stamps:
                 self._ahead.pop(id_, None)
             elif ahead > FAR_AHEAD and id_ not in self._ahead:
                 self._ahead[id_] = None
+                option, owner = how_to_name(group.name)
                 group.alarms.sound(
                     "time-ahead",
                     "the agreed time is %.0f s ahead of the wall clocks of a majority. Leases, timers and keys are not "
-                    "affected. If the clocks are right now, call reset_time() on this group. Otherwise correct the clocks",
-                    ahead, level=logging.ERROR,
+                    "affected. Correct the clocks if they are still wrong. Then set the time back: paxos reset-time%s --at "
+                    "HOST:PORT, or %s.reset_time() in your own service",
+                    ahead, option, owner, level=logging.ERROR,
                 )  # fmt: skip
 
     # -- the steady time, as callers need it

@@ -7,6 +7,8 @@ The command line ``paxos`` sends these commands, and so can any Redis client::
     PAXOS.CHECKPOINT [GROUP name]
     PAXOS.SKIP instance place checksum [GROUP name]
     PAXOS.UPGRADE [GROUP name]
+    PAXOS.RESETTIME [GROUP name]
+    PAXOS.DROP name [FORCE] [TIMEOUT seconds]
     PAXOS.MEMBERS
     PAXOS.MEMBER ADD id HOST:PORT [FOLLOWER] [TIMEOUT seconds]
     PAXOS.MEMBER REMOVE id [FORCE] [GIVEUP name]... [TIMEOUT seconds]
@@ -52,7 +54,7 @@ from paxos.status import GroupInfo, NodeStatus
 
 __all__ = ["COMMANDS", "LIMIT", "Operator", "PublicNode", "status_fields"]
 
-#: Time limit for ``PAXOS.SKIP`` and ``PAXOS.UPGRADE``, in seconds.
+#: Time limit for ``PAXOS.SKIP``, ``PAXOS.UPGRADE`` and ``PAXOS.RESETTIME``, in seconds.
 LIMIT: Final = 30.0
 #: The default and the largest value of ``TIMEOUT``, in seconds.
 _TIMEOUT: Final = 10.0
@@ -70,6 +72,7 @@ class PublicGroup(Protocol):
     def status(self) -> NodeStatus: ...
     def checkpoint(self) -> object: ...
     def skip(self, instance: int, place: int, checksum: str, *, timeout: float) -> object: ...
+    def reset_time(self, *, timeout: float) -> object: ...
 
 
 class PublicNode(PublicGroup, Protocol):
@@ -79,6 +82,7 @@ class PublicNode(PublicGroup, Protocol):
     def groups(self) -> list[GroupInfo]: ...
     def members(self) -> Members: ...
     def set_voters(self, name: str, voters: Sequence[int] | None, *, timeout: float) -> object: ...
+    def drop_group(self, name: str, *, force: bool, timeout: float) -> object: ...
     def read_many(self, queries: Sequence[Any], *, timeout: float) -> object: ...
     def upgrade(self, *, kind: str | None, timeout: float) -> object: ...
     def open_backup(self, *, partial: bool) -> io.RawIOBase: ...
@@ -167,6 +171,15 @@ def _seconds(word: bytes) -> float:
 
 def _wrong_arguments(command: str) -> ConfigError:
     return ConfigError(f"wrong number of arguments for '{command}' command")
+
+
+def _timeout_option(command: str, words: Words) -> float:
+    """Returns the seconds in ``TIMEOUT seconds``, or the default if there are no words."""
+    if not words:
+        return _TIMEOUT
+    if len(words) != 2 or words[0].upper() != b"TIMEOUT":
+        raise _wrong_arguments(command)
+    return _seconds(words[1])
 
 
 def _group_option(command: str, words: Words) -> str | None:
@@ -358,6 +371,25 @@ def _version(status: NodeStatus, kind: str) -> int:
     return _versions(status).get(kind, 1)
 
 
+# ---- PAXOS.RESETTIME and PAXOS.DROP ----
+
+
+async def _reset_time(operator: Operator, words: Words) -> dict[str, object]:
+    """Sets the agreed time of one group back. The reply names this group."""
+    name = _group_option("paxos.resettime", words) or ""
+    await _call(_group(operator.node, name).reset_time, timeout=LIMIT)
+    return {"group": name}
+
+
+async def _drop(operator: Operator, words: Words) -> dict[str, object]:
+    """Drops a group. The reply names this group."""
+    name, rest = _text(words[0]), words[1:]
+    force = bool(rest) and rest[0].upper() == b"FORCE"
+    timeout = _timeout_option("paxos.drop", rest[1:] if force else rest)
+    await _call(operator.node.drop_group, name, force=force, timeout=timeout)
+    return {"group": name}
+
+
 # ---- PAXOS.MEMBERS and PAXOS.MEMBER ----
 
 #: The subcommands that change the members: the parsers of their arguments, and the name of their flag.
@@ -381,7 +413,7 @@ async def _change_members(operator: Operator, words: Words) -> dict[str, object]
         raise ConfigError(f"unknown subcommand '{_text(words[0])}'. Known subcommands: {', '.join(_CHANGES).upper()}")
     parsers, flag = _CHANGES[method]
     given, rest = words[1 : len(parsers) + 1], words[len(parsers) + 1 :]
-    options: dict[str, object] = {"timeout": _TIMEOUT}
+    options: dict[str, object] = {}
     if flag and rest and rest[0].lower() == flag.encode():
         options[flag] = True
         rest = rest[1:]
@@ -389,9 +421,8 @@ async def _change_members(operator: Operator, words: Words) -> dict[str, object]
         pairs = itertools.takewhile(lambda pair: pair[0].upper() == b"GIVEUP", zip(rest[::2], rest[1::2], strict=False))
         if names := [_text(name) for _, name in pairs]:
             options["give_up"], rest = names, rest[2 * len(names) :]
-    if len(rest) == 2 and rest[0].upper() == b"TIMEOUT":
-        options["timeout"] = _seconds(rest[1])
-    elif rest or len(given) < len(parsers):
+    options["timeout"] = _timeout_option(f"paxos.member|{method}", rest)
+    if len(given) < len(parsers):
         raise _wrong_arguments(f"paxos.member|{method}")
     arguments = [parse(word) for parse, word in zip(parsers, given, strict=True)]
     node = operator.node
@@ -447,8 +478,10 @@ COMMANDS: Final = {
     b"BACKUP": Command(1, _ANY, lambda operator, words: operator.backup.run(words)),
     b"INFO": Command(1, _ANY, _info, admin=False),
     b"PAXOS.CHECKPOINT": Command(1, 3, _checkpoint),
+    b"PAXOS.DROP": Command(2, 5, _drop),
     b"PAXOS.MEMBER": Command(2, _ANY, _change_members),
     b"PAXOS.MEMBERS": Command(1, 1, _members, admin=False),
+    b"PAXOS.RESETTIME": Command(1, 3, _reset_time),
     b"PAXOS.SKIP": Command(4, 6, _skip),
     b"PAXOS.UPGRADE": Command(1, 3, _upgrade),
 }

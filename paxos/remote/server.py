@@ -27,7 +27,7 @@ from paxos.group import tokens
 from paxos.group.group import Group
 from paxos.group.tokens import Outcome, Session, Token
 from paxos.logs import logger
-from paxos.node.executing import Executing, Term, Timing
+from paxos.node.executing import Executing, Term, Timing, reset_time
 from paxos.node.lookups import Reference
 from paxos.node.runtime import NodeRuntime
 from paxos.remote._requests import ProtocolError, RequestReader
@@ -417,8 +417,13 @@ def _outcome(group: Group, reply: _Reply, timeout: float, token: bytes) -> None:
     tokens.outcome(group.proposals, reply, Token.parse(token.decode()), timeout)
 
 
+def _reset_time(group: Group, reply: _Reply, timeout: float) -> None:
+    reply.convert_with(lambda answer: None)
+    reset_time(group, reply, timeout)
+
+
 def _ready(group: Group, reply: _Reply, timeout: float) -> None:
-    group.ready(reply)
+    group.ready(reply, timeout)  # a client cannot cancel its call
 
 
 def _facts(get: Callable[[NodeRuntime, Group], object]) -> Callable[..., None]:
@@ -450,6 +455,7 @@ _CALLS: Final[dict[bytes, Callable[..., None]]] = {
     b"OPENSESSION": _open_session,
     b"CLOSESESSION": _close_session,
     b"OUTCOME": _outcome,
+    b"RESETTIME": _reset_time,
     b"READY": _ready,
     b"STATUS": _facts(NodeRuntime.status),
     b"MASTER": _facts(lambda node, group: group.mastership.now),

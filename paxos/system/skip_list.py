@@ -11,13 +11,12 @@ and whether the state of this node contains the value. Before the record is chos
 from __future__ import annotations
 
 import re
-import shlex
 from collections.abc import Mapping
 from typing import Final, NamedTuple, cast
 
 from msgspec.structs import replace
 
-from paxos.errors import ConfigError, StorageError, UnknownVersion
+from paxos.errors import ConfigError, StorageError, UnknownVersion, how_to_name
 from paxos.log._files import Files
 from paxos.logs import logger
 from paxos.system.answers import Runs
@@ -49,7 +48,7 @@ def advice(value: ValueId | None, group: str) -> tuple[str, str]:
     """
     if value is None:
         return "", ""
-    option, owner = (f" --group {shlex.quote(group)}", f"node.group({group!r})") if group else ("", "node")
+    option, owner = how_to_name(group)
     return (
         f": it could not apply the value at place {value.place} (checksum {value.checksum})",
         f". If no node can apply this value, you can skip it: paxos skip {' '.join(map(str, value))}{option} --at HOST:PORT, "

@@ -1,4 +1,4 @@
-"""``paxos checkpoint``, ``skip`` and ``upgrade`` reach every group, at both ports, and print what they have done."""
+"""The commands for operators reach every group, at both ports, and print what they have done."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ import json
 import re
 import shlex
 import threading
+import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from pathlib import Path
 from typing import Any
@@ -19,6 +20,7 @@ from banks import Bank, FeeBank
 from nodes import DEADLINE, Cluster, book, until
 from paxos.cli import main
 from paxos.cli.resp_client import ReplyError, RespClient
+from paxos.errors import group_title
 from paxos.kv import KvServer
 
 
@@ -45,13 +47,21 @@ class Words(paxos.StateMachine):
         self.count = int(reader.read(100))
 
 
+class Now(paxos.StateMachine):
+    """Answers each value with the agreed time."""
+
+    def apply(self, instance: int, value: bytes) -> int:
+        return int(self.paxos.now)
+
+
 class Site:
     """A cluster whose node 1 takes commands at ``port``."""
 
     def __init__(self, path: Path, port: str, capsys: pytest.CaptureFixture[str]) -> None:
         self.alarms: list[paxos.Alarm] = []
-        self._path, self._port, self._capsys = path, port, capsys
+        self._path, self._capsys = path, capsys
         self._addresses = book(3)
+        self.serves_clients = port == "serve"
         self.at = book(1)[1]
 
     @contextlib.asynccontextmanager
@@ -64,7 +74,7 @@ class Site:
         )
         async with contextlib.AsyncExitStack() as stack:
             stack.push_async_callback(self.cluster.stop)
-            serve = self.at if self._port == "serve" else None
+            serve = self.at if self.serves_clients else None
             await self.cluster.start(1, serve=serve, on_alarm=self.alarms.append)
             for id_ in range(2, count + 1):
                 await self.cluster.start(id_)
@@ -182,10 +192,11 @@ async def test_commands_name_the_nodes_of_a_group_that_is_elsewhere(site: Site) 
 @story
 async def test_commands_refuse_an_unknown_group_and_wrong_words(site: Site) -> None:
     async with site.running() as node:
-        for words in (["checkpoint"], ["skip", 1, 0, "00000000"], ["upgrade"]):
+        for words in (["checkpoint"], ["skip", 1, 0, "00000000"], ["upgrade"], ["reset-time"]):
             assert "there is no group 'shop'" in await site.paxos(*words, "--group", "shop", status=1)
         with contextlib.closing(await RespClient.connect(paxos.parse_address(site.at)[1])) as client:
-            for line in ("PAXOS.CHECKPOINT GROUP", "PAXOS.UPGRADE KIND a", "PAXOS.SKIP 1 0 00000000 shop"):
+            for line in ("PAXOS.CHECKPOINT GROUP", "PAXOS.UPGRADE KIND a", "PAXOS.SKIP 1 0 00000000 shop",
+                         "PAXOS.RESETTIME shop", "PAXOS.DROP shop FORCED", "PAXOS.DROP shop TIMEOUT"):  # fmt: skip
                 with pytest.raises(ReplyError, match="ERR wrong number of arguments"):
                     await client.call(*line.split())
             with pytest.raises(ReplyError, match="ERR value is not an integer"):
@@ -291,6 +302,59 @@ async def test_upgrade_says_what_it_has_raised_while_a_node_holds_another_kind_b
         )
 
 
+def test_the_advice_of_the_alarm_and_clients_reset_the_time_of_one_group(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    year, real, wrong = 365 * 86400, time.time_ns, [0]
+    monkeypatch.setattr(time, "time_ns", lambda: real() + wrong[0] * 10**9)
+
+    async def ahead(groups: dict[str, paxos.NodeGroup]) -> list[str]:
+        """Writes to all groups. Returns the names of those whose time is far ahead."""
+        times = {name: await group.execute(b"", timeout=DEADLINE) for name, group in groups.items()}
+        site.node._runtime.do_regular_work()  # otherwise the alarms take a second
+        return [name for name, now in times.items() if now > real() / 1e9 + year / 2]
+
+    async def body() -> None:
+        async with site.running(machine=Now, now=Now) as node:
+            groups = {"": node} | {name: await site.group(name, "now") for name in ("Bob's", "a", "b")}
+            for wrong[0] in (year, 0):
+                node._runtime.do_regular_work()
+                async with asyncio.timeout(DEADLINE):
+                    while await ahead(groups) != list(groups) or (not wrong[0] and len(site.alarms) < len(groups)):
+                        await asyncio.sleep(0.01)
+            texts = {alarm.group or "": alarm.text for alarm in site.alarms if alarm.kind == "time-ahead"}
+            for name, left in (("Bob's", ["", "a", "b"]), ("", ["a", "b"])):
+                advice = re.search(r"paxos (reset-time.*) --at HOST:PORT", texts[name])
+                assert advice is not None
+                assert (await site.paxos(*shlex.split(advice[1]))).startswith(f"{group_title(name)}: the agreed time")
+                assert await ahead(groups) == left
+            if site.serves_clients:
+                async with paxos.connect(site.at) as client:
+                    await client.group("a").reset_time(timeout=DEADLINE)
+                assert await ahead(groups) == ["b"]
+                with await asyncio.to_thread(paxos.connect_sync, site.at) as threads:
+                    await asyncio.to_thread(threads.group("b").reset_time, timeout=DEADLINE)
+                assert await ahead(groups) == []
+
+    asyncio.run(body())
+
+
+@story
+async def test_drop_needs_the_nodes_of_the_group_unless_it_is_forced(site: Site) -> None:
+    async with site.running(3) as node:
+        await site.group("near")
+        await node.create_group("far", kind="words", voters=[await site.cluster.other_than_master(1)], timeout=DEADLINE)
+        assert await site.paxos("drop", "near") == "group 'near' is dropped\n"
+        (far,) = node.groups()
+        await site.cluster.stop(*far.voters)
+        await site.paxos("drop", "far", "--timeout", 0.05, status=1)
+        assert [group.name for group in node.groups()] == ["far"]
+        assert "by force. The risk: nodes of the group" in await site.paxos("drop", "far", "--force")
+        assert not node.groups()
+        assert "there is no group 'far'" in await site.paxos("drop", "far", status=1)
+        assert "group '': use a text" in await site.paxos("drop", "", status=1)
+
+
 @pytest.mark.parametrize("count", [25, pytest.param(3000, marks=pytest.mark.proof)])
 def test_the_output_stays_short_for_many_groups(site: Site, count: int) -> None:
     async def body() -> None:
@@ -331,6 +395,8 @@ def test_commands_that_hang_at_a_sync_node_delay_neither_other_commands_nor_clos
         )
         assert node.group("a").status().checkpoint
         assert await asyncio.to_thread(main, ["upgrade", "--at", f"127.0.0.1:{port}", "--group", "a"]) == 0
+        for words in (["reset-time", "--group", "a"], ["drop", "a"]):
+            assert await asyncio.to_thread(main, [*words, "--at", f"127.0.0.1:{port}"]) == 0
         await asyncio.to_thread(node.close, 0)
         for error in await asyncio.gather(*hanging, return_exceptions=True):
             assert isinstance(error, ReplyError), error

@@ -12,31 +12,11 @@ from typing import Any
 import pytest
 
 import paxos
+from failing import Sum
 from mirror_machines import Journal
 from nodes import DEADLINE, Cluster, book, run, until
 from paxos.cli import main
 from paxos.offline import Recovery
-
-
-class Sum(paxos.StateMachine):
-    """Adds numbers."""
-
-    def __init__(self) -> None:
-        self.total = 0
-
-    def apply(self, instance: int, value: bytes) -> int:
-        self.total += int(value)
-        return self.total
-
-    def read(self, query: object) -> int:
-        return self.total
-
-    def snapshot(self, writer: paxos.SnapshotWriter) -> None:
-        writer.write(b"%d" % self.total)
-
-    def restore(self, reader: paxos.SnapshotReader) -> None:
-        self.total = int(reader.read(100))
-
 
 KINDS: dict[str, Any] = {"sum": Sum, "journal": Journal}
 

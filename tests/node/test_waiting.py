@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import threading
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -12,8 +13,15 @@ import paxos
 from support.failing import Sum
 from support.nodes import DEADLINE, book, until
 
+CALLS = 5
+
+
+def has_few_tasks(node: paxos.Node | paxos.SyncNode) -> bool:
+    return len(node._group.tasks) < CALLS
+
 
 def test_wait_ready_names_the_nodes_that_a_new_cluster_lacks(tmp_path: Path) -> None:
+    """A call that has ended leaves no task behind. A probe may repeat the call for as long as the cluster waits."""
     cluster, address = book(3), f"unix:{tmp_path}/node.sock"
     said = r"A new cluster waits for all its nodes.*no connection to the nodes \[3\]"
 
@@ -31,8 +39,11 @@ def test_wait_ready_names_the_nodes_that_a_new_cluster_lacks(tmp_path: Path) -> 
                     lambda timeout: asyncio.to_thread(other.wait_ready, timeout),
                     lambda timeout: asyncio.to_thread(sync_client.wait_ready, timeout),
                 ):
-                    with pytest.raises(paxos.NotAvailable, match=said):
-                        await call(0.01)
+                    for _ in range(CALLS):
+                        with pytest.raises(paxos.NotAvailable, match=said):
+                            await call(0.01)
+                for each in (node, other):
+                    await until(partial(has_few_tasks, each), "the tasks of the calls have ended")
 
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("paxos.api.client._EXPLAIN_WITHIN", DEADLINE)
