@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import random
 from collections.abc import Callable, Iterator
 from contextlib import closing
 from pathlib import Path
@@ -45,8 +46,8 @@ def files(tmp_path: Path) -> Iterator[Files]:
         yield folder.files()
 
 
-def kept(engine: Any, files: Files, damage: Callable[[], object] = lambda: None) -> Unapplied:
-    """Copies VALUES to a file. Calls ``damage`` before the file is read and checked."""
+def opened(engine: Any, files: Files, damage: Callable[[], object] = lambda: None) -> Unapplied:
+    """Returns an object that does its background work at once. Calls ``damage`` before a file is read and checked."""
 
     def run(work: Callable[[], Any], done: Callable[[Any, BaseException | None], object]) -> None:
         damage()
@@ -55,7 +56,12 @@ def kept(engine: Any, files: Files, damage: Callable[[], object] = lambda: None)
         except Exception as error:
             done(None, error)
 
-    unapplied = Unapplied(engine, files, Mock(run=run), Alarms(1))
+    return Unapplied(engine, files, Mock(run=run), Alarms(1))
+
+
+def kept(engine: Any, files: Files, damage: Callable[[], object] = lambda: None) -> Unapplied:
+    """Copies VALUES to a file."""
+    unapplied = opened(engine, files, damage)
     unapplied.begin(4)
     for value in VALUES:
         unapplied.take(*value)
@@ -86,3 +92,31 @@ def test_values_of_a_log_that_was_set_aside_are_ignored(files: Files, monkeypatc
     kept(engine, files)
     monkeypatch.setattr(Engine, "incarnation", "08" * 16)
     assert Unapplied(engine, files, Mock(), Alarms(1)).open(9) == 9
+
+
+def test_the_files_have_all_values_between_the_checkpoint_and_the_log(files: Files) -> None:
+    """Rule 26. Copies, checkpoints and restarts come in any order. A checkpoint may end in the middle of a file."""
+    engine: Any = Engine()
+    dice, unapplied = random.Random(1), opened(engine, files)
+    newest = cut = 2  # the instance of the checkpoint, and the first instance of the log
+    engine.first_kept = lambda: cut
+    log = [(instance, instance * 7, [(0, [b"%d" % instance])]) for instance in range(400)]
+    for event in dice.choices(["copy", "checkpoint", "restart"], [2, 1, 1], k=60):
+        if event == "copy":
+            end = cut + dice.randint(1, 5)
+            unapplied.begin(newest, end)
+            for value in log[cut:end]:
+                unapplied.take(*value)
+            cut = engine.covered[-1]
+            assert cut == end
+        elif event == "checkpoint":
+            newest = dice.randint(newest, cut + 1)
+            cut = max(cut, newest)
+            unapplied.covered(newest)
+        else:
+            unapplied = opened(engine, files)
+            assert unapplied.open(cut) <= newest
+        assert list(unapplied.values(newest)) == log[newest:cut]
+        assert unapplied.end(newest) == cut
+        assert unapplied.size == sum(Path(files.path, name).stat().st_size for name in files.names())
+        assert bool(unapplied.size) == (newest < cut)

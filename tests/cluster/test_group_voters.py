@@ -130,6 +130,19 @@ async def test_a_group_warns_of_missing_voters_and_takes_the_next_node(sim: Sim)
     await sim.until(lambda: sim.voters("shop") == (1, 2, 4) and not sim.missing())
 
 
+@simulated(4, 4)
+async def test_a_group_warns_again_after_each_further_loss(sim: Sim) -> None:
+    await sim.make("shop", [1, 2, 3, 4])
+    for losses, node in enumerate((4, 3), 1):
+        await sim.node(1).remove(node, timeout=30)
+        await asyncio.sleep(6)
+        assert (sim.warned(), sim.missing()) == (["shop"] * losses, {1: losses})
+    await sim.node(1).set_voters("shop", [1, 2])  # the advice of the alarm
+    await sim.until(lambda: not sim.missing())
+    await sim.node(1).remove(2, timeout=30)
+    await sim.until(lambda: sim.warned() == ["shop"] * 3)
+
+
 @simulated(5, 5)
 async def test_a_group_does_not_wait_for_a_dead_new_host_if_another_node_runs(sim: Sim) -> None:
     await sim.make("shop", [1, 2, 3])
@@ -170,6 +183,20 @@ async def test_a_move_to_a_dead_node_says_what_it_waits_for_and_goes_on_later(si
         await sim.node(1).set_voters("shop", [1, 4], timeout=13)
     await sim.start(4)
     await sim.until(lambda: sim.voters("shop") == (1, 4))
+
+
+@pytest.mark.parametrize("instead", ["other voters", "dropped"])
+@simulated(3, 3)
+async def test_a_move_that_was_overruled_reports_no_success(sim: Sim, instead: str) -> None:
+    await sim.make("shop", [1, 2])
+    await asyncio.sleep(1)
+    await sim.crash(3)
+    await asyncio.sleep(3)  # node 3 may have been the master
+    move = asyncio.create_task(sim.node(1).set_voters("shop", [1, 3], timeout=30))
+    await sim.until(lambda: sim.node(2).groups()[0].joining == (3,))
+    await (sim.node(2).drop_group("shop") if instead == "dropped" else sim.node(2).set_voters("shop", [1, 2]))
+    with pytest.raises(paxos.GroupRefused, match=instead):
+        await move
 
 
 # ---- removals (rule 44) ----

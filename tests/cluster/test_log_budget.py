@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
 import paxos
 from failing import Bug, Failing, Sum
 from paxos.checkpoints.maker import Maker
+from paxos.node.log_budget import LogBudget
 
 BUDGET = 1 << 20
 LARGE = b"0 " + b"x" * 30_000
@@ -133,6 +136,19 @@ def test_a_failing_snapshot_costs_only_its_group(name: str, code: Any) -> None:
     play(story, code)
 
 
+def test_groups_whose_snapshots_fail_share_one_budget() -> None:
+    async def story(sim: Failing) -> None:
+        for name in ("a", "b"):
+            await sim.make(name)
+            await sim.at(1, name).propose(b"1")
+        await fill(sim, "", 1.5)  # both groups have files afterwards
+        with pytest.raises(paxos.DiskFull, match=rf"its share of the disk \({BUDGET // 2} bytes\)"):
+            await fill(sim, "a", 3)
+        assert await sim.at(1, "b").propose(b"2") == 103, "the other group is within its share"
+
+    play(story, Unsavable, nodes=1, first=1)
+
+
 def test_a_node_whose_snapshot_fails_takes_the_checkpoints_of_others() -> None:
     """The group has writes all the time, so no checkpoint of another node is ever as new as the log."""
 
@@ -185,6 +201,29 @@ def test_a_long_log_is_an_alarm_that_names_the_group(monkeypatch: pytest.MonkeyP
         await sim.until(lambda: longest(sim) <= BUDGET)  # although nobody writes
 
     play(story, Unsavable, nodes=1, first=1)
+
+
+def test_a_long_log_is_an_alarm_each_time_that_it_lasts_or_doubles() -> None:
+    engine, first = Mock(), Mock()
+    first.checkpoints.unapplied.size = 0
+    watch, clock = LogBudget(engine, {0: first}, Mock(), 100), itertools.count(0, 10**9)
+    engine.oldest_log_user.return_value = 0
+    phases = [
+        (200, 20, 0),
+        (300, 3, 0),
+        (150, 20, 0),
+        (300, 3, 0),
+        (300, 20, 1),
+        (700, 20, 1),
+        (100, 1, 0),
+        (300, 20, 1),
+    ]
+    for size, seconds, alarms in phases:
+        first.alarms.reset_mock()
+        for _ in range(seconds):
+            engine.log_used.return_value, engine.now.return_value = size, next(clock)
+            watch.check()
+        assert first.alarms.sound.call_count == alarms, (size, seconds)
 
 
 def test_values_wait_if_the_checkpoints_of_small_groups_fall_behind(monkeypatch: pytest.MonkeyPatch) -> None:

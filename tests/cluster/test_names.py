@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
+import inspect
 from collections.abc import Awaitable, Callable, Coroutine
 from pathlib import Path
 from typing import Any
@@ -10,8 +12,11 @@ from typing import Any
 import pytest
 
 import paxos
+from paxos.group.group import Group
+from paxos.node.lookups import Lookups, Reference
 from paxos.system.group_table import GroupTable
 from paxos.system.records import BeginDrop, CreateGroup, DropGroup, KnownKinds
+from paxos.tasks.completion import Completion
 from paxos.testing import SimCluster
 from ports import free_ports
 
@@ -226,6 +231,50 @@ def test_a_node_that_lags_sees_each_create_and_drop() -> None:
     simulate(story)
 
 
+def test_calls_that_wait_at_a_lagging_node_keep_their_order_and_their_groups(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The node learns of the groups long before its first question is answered. Clients name the id of their group."""
+    catch_up = Lookups._catch_up
+    begun: list[tuple[int, int]] = []  # the number of each call, and the id of its group
+
+    async def slowly(self: Lookups, call: Any) -> None:
+        await self._tasks.sleep(1)
+        await catch_up(self, call)
+
+    async def story(sim: SimCluster) -> None:
+        calls: list[asyncio.Future[object]] = []
+
+        def call(id_: int) -> None:
+            number = len(calls)
+            calls.append(asyncio.get_running_loop().create_future())
+
+            def begin(group: Group, completion: Completion, left: float) -> None:
+                begun.append((number, group.id))
+                completion.set_result(None)
+
+            sim.node(3)._runtime.lookups.call(Reference("a", id_), calls[-1], 30, begin)
+
+        await sim.node(1).create_group("other", kind="account")
+        sim.partition([1, 2], [3])
+        await sim.sleep(3)
+        await sim.node(1).create_group("a", kind="account")
+        await sim.node(1).drop_group("a")
+        await sim.node(1).create_group("a", kind="account")
+        monkeypatch.setattr(Lookups, "_catch_up", slowly)
+        for id_ in (0, 2, 3):
+            call(id_)
+        sim.heal()
+        await until(sim, lambda: [group.id for group in sim.node(3).groups()] == [1, 3])
+        assert begun == []
+        call(0)
+        call(0)
+        ends = await asyncio.gather(*calls, return_exceptions=True)
+        assert [type(end) for end in ends if end is not None] == [paxos.UnknownGroup, paxos.Overloaded]
+        assert begun == [(0, 3), (2, 3), (3, 3)]
+
+    monkeypatch.setattr("paxos.node.lookups.MAX_WAITING", 4)
+    simulate(story)
+
+
 def test_a_known_group_works_without_the_first_group() -> None:
     async def story(sim: SimCluster) -> None:
         await (await sim.node(1).create_group("a", kind="account", voters=[1])).execute(Account.add(1))
@@ -253,6 +302,51 @@ def test_handles_and_tokens_do_not_work_in_a_new_group() -> None:
                 await handle.propose(b"x")
 
     simulate(story)
+
+
+#: The calls of a handle. Each works in a group of the kind "account" whose master is this node.
+CALLS: dict[str, Callable[[paxos.NodeGroup], object]] = {
+    "propose": lambda group: group.propose(Account.add(1)),
+    "propose_many": lambda group: group.propose_many([Account.add(1)]),
+    "execute": lambda group: group.execute(Account.add(1)),
+    "read": lambda group: group.read(Account.get()),
+    "read_many": lambda group: group.read_many([Account.get()]),
+    "stale read": lambda group: group.read(Account.get(), consistency="stale"),
+    "open_session": lambda group: group.open_session(),
+    "set_key_lifetime": lambda group: group.set_key_lifetime(100),
+    "reset_time": lambda group: group.reset_time(),
+    "wait_ready": lambda group: group.wait_ready(5),
+    "set_lease": lambda group: group.set_lease(0),
+    "checkpoint": lambda group: group.checkpoint(),
+    "status": lambda group: group.status(),
+    "master": lambda group: group.master(),
+}
+
+
+def test_any_first_call_binds_a_handle_that_is_older_than_its_group() -> None:
+    """No later call of the handle reaches the next group with this name."""
+
+    async def call(name: str, group: paxos.NodeGroup) -> None:
+        if inspect.isawaitable(result := CALLS[name](group)):
+            await result
+
+    async def story(sim: SimCluster) -> None:
+        node = sim.node(1)
+        # `status` and `master` may describe a dropped group.
+        handles = {(first, later): node.group("a") for first in CALLS for later in list(CALLS)[:-2]}
+        await (await node.create_group("a", kind="account")).execute(Account.add(1))
+        for (first, _), handle in handles.items():
+            await call(first, handle)
+        await node.drop_group("a")
+        await (await node.create_group("a", kind="account")).execute(Account.add(1))
+        reached = []
+        for (first, later), handle in handles.items():
+            with contextlib.suppress(paxos.UnknownGroup):
+                await call(later, handle)
+                reached.append((first, later))
+        assert reached == []
+
+    simulate(story, 1)
 
 
 def test_threads_and_clients_see_creates_and_drops(tmp_path: Path) -> None:

@@ -199,3 +199,28 @@ def test_a_node_whose_kind_has_failed_keeps_voting_after_it_fell_behind() -> Non
 
     with Failing(knowing(1, 2)) as sim:
         sim.run(story())
+
+
+@GROUPS
+def test_a_node_is_rescued_each_time_that_it_fails(name: str, code: Any) -> None:
+    """Rule 17. All failures happen in one process, and each alarm names its own value."""
+
+    async def story() -> None:
+        await sim.make(name)
+        for node in (1, 2):
+            await sim.install(node, Sum)
+        values = set()
+        for _ in range(2):
+            await sim.total(3, name)
+            values.add(await sim.poison(name, 3))
+            await move_on(sim, name, 1)
+            assert await sim.total(3, name) == await sim.total(1, name)
+            await sim.sleep(5)  # the search for a checkpoint has ended
+        assert len(values) == 2
+        # Otherwise the alarm of a later failure in `wake` or `restore` would advise to skip an old value.
+        group = sim.cluster.replicas[2].side(int(bool(name)))
+        assert group is not None
+        assert group.applier.machines.failed is None
+
+    with Failing(code, log_hold=1000) as sim:
+        sim.run(story())

@@ -118,6 +118,15 @@ def test_the_time_follows_a_majority_and_goes_back_only_at_a_reset(sim_cluster: 
         await plain.reset_time()
         now, later = await plain.propose(b"")
         assert (before - now, later - steady) == pytest.approx((3597.9, 2), abs=0.1)
+        # A reset counts once, and the next time far ahead raises the alarm again.
+        await set_clocks(3600)
+        times = [(await plain.propose(b""))[0]]
+        await set_clocks(0)
+        for _ in range(3):
+            await world.sleep(3)
+            times.append((await plain.execute(b""))[0])  # a value with a key does not take the fast path
+        assert times == sorted(times)
+        assert world.node(1).status().alarms["time-ahead"] == 4, "once more for each group"
 
     world.run(story())
 

@@ -33,15 +33,22 @@ def test_an_upgrade_raises_what_has_become_possible_meanwhile(monkeypatch: pytes
         sim.run(story())
 
 
+@pytest.mark.parametrize("kind", [None, "shop"])
+@pytest.mark.parametrize("earlier_call", [False, True])
 def test_a_node_with_old_code_refuses_an_upgrade_before_the_new_rows_are_chosen(
-    monkeypatch: pytest.MonkeyPatch,
+    kind: str | None, earlier_call: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    """The answers to an earlier call describe the old code of the other nodes, so they must not count."""
+
     async def story() -> None:
+        await sim.make("g" if kind else "")
+        if earlier_call:
+            assert await sim.node(1).upgrade(kind=kind) == 1
         for node in (2, 3):
             await sim.install(node, knowing(1, 2))
-        await sim.total(3, "")
+        await sim.total(3, "g" if kind else "")
         with pytest.raises(paxos.VersionRefused, match=r"the nodes \[1, 2, 3\] hold the newest version back"):
-            await sim.node(1).upgrade()
+            await sim.node(1).upgrade(kind=kind)
 
     monkeypatch.setattr(Versions, "_must_report", lambda self: False)
     with Failing(Sum) as sim:

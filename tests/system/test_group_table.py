@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import io
+import random
 from types import SimpleNamespace
 from typing import Any
 
@@ -12,6 +13,7 @@ from paxos.errors import ConfigError
 from paxos.members.membership import Table
 from paxos.system.group_table import MAX_NAME, GroupTable, checked_name
 from paxos.system.records import (
+    BeginDrop,
     CreateGroup,
     DropGroup,
     KnownKinds,
@@ -158,3 +160,35 @@ def test_a_late_proposal_of_hosts_does_not_undo_the_choice_of_an_operator() -> N
     table.change(12, SetVoters(1, [2]))
     table.change(13, SetHosts(1, [1, 2], row.placement))
     assert [(each.hosts, each.wanted) for each in copy_of(table).rows.values()] == [((2,), 1)]
+
+
+def test_names_ids_and_epochs_follow_a_model_through_any_creates_drops_and_restarts() -> None:
+    """Rules 41 and 43. The clocks of the callers are wrong, groups end in any order, and records come late."""
+    for seed in range(20):
+        dice, table = random.Random(seed), table_with("ledger")
+        ids: dict[str, int] = {}  # the groups that exist
+        epochs: dict[str, int] = {}  # the newest epoch of each name
+        dropping, newest = set(), 0
+        for instance in range(10, 70):
+            name, event = dice.choice("abc"), dice.random()
+            if event < 0.45:
+                wall = dice.randrange(1000)
+                row = table.change(instance, CreateGroup(name, "ledger", MEMBERS, True, epoch=wall)).group
+                assert (row is None) == (name in dropping)
+                if row is not None and name not in ids:
+                    assert row.first_epoch == row.epoch >= max(wall, epochs.get(name, 0) + 1)
+                    ids[name], epochs[name], newest = newest + 1, row.epoch, newest + 1
+            elif event < 0.6:
+                table.change(instance, BeginDrop(name))
+                dropping |= ids.keys() & {name}
+            elif event < 0.9:
+                id_ = dice.choice([0, ids.get(name, 0), dice.randint(0, newest)])
+                table.change(instance, DropGroup(name, id_))
+                if name in ids and id_ in (0, ids[name]):
+                    del ids[name]
+                    dropping.discard(name)
+            else:
+                table = copy_of(table)
+            assert table.names == ids == {row.name: id_ for id_, row in table.rows.items()}
+            assert table.dropping.keys() == {ids[name] for name in dropping}
+            assert [id_ for id_ in range(1, newest + 2) if not table.was_dropped(id_)] == [*ids.values(), newest + 1]
