@@ -33,7 +33,7 @@ from paxos.tasks.completion import Completion
 if TYPE_CHECKING:
     from paxos.metrics.server import MetricsServer
 
-__all__ = ["AnyGroup", "AnyNode", "Process", "metrics_server"]
+__all__ = ["FIND_GROUP", "AnyGroup", "AnyNode", "Process", "metrics_server"]
 
 
 @contextmanager
@@ -91,6 +91,8 @@ os.register_at_fork(after_in_child=_after_fork)
 
 
 _CALLS: Final = (Command, Query)
+#: A call without a time limit waits this many seconds for the first group, if this node does not know its group yet.
+FIND_GROUP: Final = 10.0
 
 
 class AnyGroup:

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import AsyncIterator, Callable, Sequence
 from typing import Any, TypeVar, overload
 
-from paxos.api.common import AnyGroup
+from paxos.api.common import FIND_GROUP, AnyGroup
 from paxos.engine._receiver import future_maker
 from paxos.errors import PaxosError
 from paxos.group.group import Group
@@ -325,7 +325,9 @@ class NodeGroup(AnyGroup):
             time. If a third node has become the master instead, the error names it.
         :raises ConfigError: the other node has no vote, or is this node.
         """
-        future: asyncio.Future[Master] = self._start(lambda future: hand_over(self._group, node_id, future))
+        future: asyncio.Future[Master] = self._start_call(
+            lambda future, _: hand_over(self._group, node_id, future), timeout
+        )
         return await self._within(future, timeout, lambda: not_taken_over(node_id, timeout))
 
     async def resign(self, timeout: float = 5.0) -> Master:
@@ -353,7 +355,9 @@ class NodeGroup(AnyGroup):
         :raises OutcomeUnknown: the new length was not chosen in time, another node has become the master, or the node
             was closed. The new length may still be chosen later. To be sure, call this method again on the master.
         """
-        future: asyncio.Future[None] = self._start(lambda future: set_lease(self._group, seconds, future))
+        future: asyncio.Future[None] = self._start_call(
+            lambda future, _: set_lease(self._group, seconds, future), timeout
+        )
         await self._within(future, timeout, lambda: lease_not_chosen(timeout))
 
     async def _each(
@@ -404,4 +408,5 @@ class NodeGroup(AnyGroup):
         :raises CheckpointFailed, StorageError: the checkpoint could not be made, for the reason in the message.
         :raises NodeClosed: the node was closed.
         """
-        return await self._start(lambda future: self._group.checkpoint(future))
+        instances: int = await self._start_call(lambda future, _: self._group.checkpoint(future), FIND_GROUP)
+        return instances

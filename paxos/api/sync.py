@@ -15,7 +15,7 @@ from types import TracebackType
 from typing import Any, BinaryIO, Final, Generic, Self, TypeVar, Unpack, overload
 
 from paxos.alarm import Alarms
-from paxos.api.common import AnyGroup, AnyNode, metrics_server
+from paxos.api.common import FIND_GROUP, AnyGroup, AnyNode, metrics_server
 from paxos.checkpoints.backup_file import save_backup
 from paxos.config import NodeOptions, Options, own_name_known
 from paxos.errors import NotAvailable, OutcomeUnknown, PaxosError
@@ -347,9 +347,12 @@ class SyncGroup(AnyGroup):
 
     def transfer(self, node_id: int, timeout: float = 5.0) -> Master:
         """Hands the mastership over to another node, and returns the new master; see :meth:`paxos.Node.transfer`."""
-        return self._wait(
-            lambda future: hand_over(self._group, node_id, future), timeout, lambda: not_taken_over(node_id, timeout)
+        master: Master = self._wait(
+            self._finding(lambda future, _: hand_over(self._group, node_id, future), timeout),
+            timeout,
+            lambda: not_taken_over(node_id, timeout),
         )
+        return master
 
     def resign(self, timeout: float = 5.0) -> Master:
         """Hands the mastership over to the node with the highest priority; see :meth:`paxos.Node.resign`."""
@@ -357,7 +360,11 @@ class SyncGroup(AnyGroup):
 
     def set_lease(self, seconds: float, timeout: float = 5.0) -> None:
         """Sets the length of leases for the whole cluster; see :meth:`paxos.Node.set_lease`."""
-        self._wait(lambda future: set_lease(self._group, seconds, future), timeout, lambda: lease_not_chosen(timeout))
+        self._wait(
+            self._finding(lambda future, _: set_lease(self._group, seconds, future), timeout),
+            timeout,
+            lambda: lease_not_chosen(timeout),
+        )
 
     def masters(self) -> Iterator[Master | None]:
         """Yields the present master, and then each new master; see :meth:`paxos.Node.masters`."""
@@ -388,7 +395,8 @@ class SyncGroup(AnyGroup):
 
     def checkpoint(self) -> int:
         """Makes a checkpoint, and returns the number of instances that it holds; see :meth:`paxos.Node.checkpoint`."""
-        return self._wait(lambda future: self._group.checkpoint(future))
+        instances: int = self._wait(self._finding(lambda future, _: self._group.checkpoint(future), FIND_GROUP))
+        return instances
 
 
 class SyncNode(SyncGroup, AnyNode):

@@ -260,11 +260,22 @@ cdef void groups_ask(Host *h) noexcept nogil:
             _join(h, h.groups[h.asked])
 
 
+cdef inline bint _lost_place(const Host *h) noexcept nogil:
+    """Whether the first group has removed or replaced the incarnation of this node.
+
+    No other node can then tell whether this node runs on an old copy (rules 10 and 31). The other nodes ignore its votes.
+    But the only voter of a group needs no other node, so it must stop by itself.
+    """
+    cdef const Replica *first = h.groups[0].replica
+    return first != NULL and first.outsider and first.was_member
+
+
 cdef void group_stand(Host *h, Group *g) noexcept nogil:
+    cdef bint may_lead = may_stand(h, g) and not (g.id != 0 and _lost_place(h))
     if g.replica != NULL:
         g.replica.disk_full = h.disk_full
-        if g.replica.may_lead != may_stand(h, g):
-            replica_allow_leading(g.replica, h.now, may_stand(h, g))
+        if g.replica.may_lead != may_lead:
+            replica_allow_leading(g.replica, h.now, may_lead)
             execute_effects(h, &g.replica.out, g)
 
 

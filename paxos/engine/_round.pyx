@@ -41,8 +41,8 @@ from paxos.engine._effects cimport (
     submit, tell_lease,
 )
 from paxos.engine._groups cimport (
-    group_stamp, groups_add, groups_ask, groups_dropped, groups_free, groups_stop_voting, groups_log, groups_restore,
-    groups_stand,
+    group_stamp, group_stand, groups_add, groups_ask, groups_dropped, groups_free, groups_stop_voting, groups_log,
+    groups_restore, groups_stand,
 )
 from paxos.engine._histogram cimport histogram_add, shared_set
 from paxos.engine._orders cimport handle_orders
@@ -559,6 +559,8 @@ cdef bint round_steps(Host *h) noexcept nogil:
         g = h.busy[k]
         if g.replica == NULL:
             continue
+        if g.id != 0:
+            group_stand(h, g)   # this node may have lost its place. A change of the members makes all groups busy
         busy_delay_election(h, g)
         if h.now >= replica_deadline(g.replica):
             replica_tick(g.replica, h.now)

@@ -37,6 +37,8 @@ REPORT_AGAIN: Final = 0.25
 #: A refused request for a group is repeated only while this many ns, or half of its time, are left. A later attempt would
 #: run into the deadline, and its error would hide the reason of the refusal.
 LAST_ATTEMPT: Final = 500_000_000
+#: The last stamp of the first group confirms the wall clock of this node if they differ by at most this many ns.
+CLOCKS_AGREE: Final = 250_000_000
 
 
 class Cluster:
@@ -213,9 +215,8 @@ class Cluster:
                     # Until the master has reported its kinds, it may begin such a change at any moment.
                     obstacle = NotAvailable("no master has answered in time")
                 else:
-                    record = CreateGroup(
-                        name, kind, members, voters is None, seen, len(asked), epoch=epoch_at(self._wall())
-                    ).encode()
+                    epoch = epoch_at(await self._confirmed_wall(deadline))
+                    record = CreateGroup(name, kind, members, voters is None, seen, len(asked), epoch=epoch).encode()
                     answer = await self._commit(record, deadline)
                     if not answer.refusal:
                         return answer.group
@@ -223,6 +224,16 @@ class Cluster:
                     if not answer.missing or self._tasks.now() > repeat_until:
                         break
             raise obstacle
+
+    async def _confirmed_wall(self, deadline: int) -> int:
+        """Returns the present time in ns, as the wall clocks of a majority confirm it.
+
+        An epoch never falls. So one clock that is ahead would keep all later restores from differing (rule 43).
+        """
+        if abs((own := self._wall()) - self._first.agreed.times.wall) <= CLOCKS_AGREE:
+            return own
+        await self._first.proposals.commit(EMPTY, deadline)
+        return self._first.agreed.times.wall
 
     async def _drop(self, name: str, force: bool, deadline: int) -> None:
         with _about_group(name):

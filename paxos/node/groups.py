@@ -17,7 +17,7 @@ from paxos.engine._node_engine import NodeEngine
 from paxos.errors import NotAvailable, PaxosError, UnknownGroup
 from paxos.group.applier import Applier
 from paxos.group.group import Group
-from paxos.group.state import dropped
+from paxos.group.state import State, dropped
 from paxos.logs import logger
 from paxos.members.group_members import staying_voters, wanted_everywhere
 from paxos.node.dropped_files import DroppedFiles
@@ -92,6 +92,7 @@ class Groups:
         self._changed: dict[int, None] = {}  # groups whose rows have changed since `take_changed`
         self._early = False  # whether the table has groups that must wait until this node has joined the cluster
         self._meter: Meter | None = None
+        self.first.state.watch(self._follow_own_place)
 
     def claim_thread(self) -> None:
         """Notes that the present thread is the applying thread. Another thread may have opened the node."""
@@ -189,10 +190,19 @@ class Groups:
         except BaseException:
             group.close()
             raise
-        group.members.after_each_read(partial(_check_place, group))
+        group.members.after_each_read(partial(_check_place, self.first, group))
+        if self.first.state.outside is not None:
+            _check_place(self.first, group)
         with self._lock:
             group.proposals.measure(self._meter)
             self.running[group.id], self.appliers[group.id] = group, group.applier
+
+    def _follow_own_place(self, cause: State) -> None:
+        """Stops all groups after this node has lost its place in the cluster. It would never hear of a drop or a successor."""
+        if cause is State.OUTSIDE:
+            for group in self.snapshot().values():
+                if group.id:
+                    _check_place(self.first, group)
 
     def _run_stand_in(self, row: GroupRow, error: BaseException) -> None:
         """Starts a group that applies nothing, after its kind has raised ``error``.
@@ -354,7 +364,8 @@ class Groups:
         )
 
 
-def _check_place(group: Group) -> None:
+def _check_place(first: Group, group: Group) -> None:
     """Notes whether a named group has left this node. The group may come back, so this is no reason for an alarm."""
     gone = group.members.now.get(group.node_id) is None and group.engine.replaced()
-    group.state.set_outside(f"the group has moved away from node {group.node_id}" if gone else None)
+    moved = f"the group has moved away from node {group.node_id}" if gone else None
+    group.state.set_outside(first.state.outside or moved)

@@ -46,6 +46,7 @@ async def run_on_master(
         raise ConfigError(f"lease={lease!r} must be a number of seconds above 0")
     waited_for: Master | None = None
     try:
+        await node.wait_ready()  # another node may have made the group just now
         while (master := await _wait_until_master(node)) is not None:
             if master.version > 1 and master != waited_for:
                 await asyncio.sleep(lease)  # the job of an earlier master may not have ended yet

@@ -14,6 +14,7 @@ import pytest
 import paxos
 from paxos.group.group import Group
 from paxos.node.lookups import Lookups, Reference
+from paxos.recipes import run_on_master
 from paxos.system.group_table import GroupTable
 from paxos.system.records import BeginDrop, CreateGroup, DropGroup, KnownKinds
 from paxos.tasks.completion import Completion
@@ -272,6 +273,79 @@ def test_calls_that_wait_at_a_lagging_node_keep_their_order_and_their_groups(mon
         assert begun == [(0, 3), (2, 3), (3, 3)]
 
     monkeypatch.setattr("paxos.node.lookups.MAX_WAITING", 4)
+    simulate(story)
+
+
+@pytest.mark.parametrize("call", ["checkpoint", "transfer", "set_lease", "run_on_master"])
+def test_calls_that_need_no_majority_also_see_a_new_group(call: str) -> None:
+    async def job(token: int) -> None:
+        pass
+
+    async def story(sim: SimCluster) -> None:
+        await sim.node(1).create_group("other", kind="account")
+        sim.partition([1, 2], [3])
+        await sim.sleep(3)
+        await (await sim.node(1).create_group("a", kind="account")).execute(Account.add(1))
+        group = sim.node(3).group("a")
+        calls: dict[str, Callable[[], Coroutine[Any, Any, object]]] = {
+            "checkpoint": group.checkpoint,
+            "transfer": lambda: group.transfer(1, timeout=20),
+            "set_lease": lambda: group.set_lease(1, timeout=20),
+            "run_on_master": lambda: run_on_master(group, job),
+        }
+        task = asyncio.create_task(calls[call]())
+        await sim.sleep(0.1)
+        sim.heal()
+        await asyncio.wait([task], timeout=5)
+        assert not task.done() or not isinstance(task.exception(), paxos.UnknownGroup)
+        assert task.done() or call == "run_on_master"
+
+    simulate(story)
+
+
+def test_a_removed_node_serves_no_group_that_was_given_up() -> None:
+    """The node is the only voter of the group, and would never hear that a new group has the name."""
+
+    async def story(sim: SimCluster) -> None:
+        old = await sim.node(3).create_group("a", kind="account", voters=[3])
+        await old.execute(Account.add(1))
+        sim.partition([1, 2], [3])
+        await sim.sleep(3)
+        await sim.node(1).remove(3, give_up=["a"], timeout=20)
+        sim.heal()
+        await sim.sleep(15)
+        for _ in range(2):
+            with pytest.raises(paxos.NotAvailable, match="node 3 has been removed"):
+                await old.propose(Account.add(1))
+            with pytest.raises(paxos.NotAvailable, match="node 3 has been removed"):
+                await old.read(Account.get())
+            await sim.crash(3)
+            await sim.start(3)
+            await sim.sleep(15)
+            old = sim.node(3).group("a")
+
+    simulate(story)
+
+
+def test_a_copy_of_a_replaced_incarnation_does_not_lead_a_group_alone() -> None:
+    """Rules 10 and 31. The judge of the simulator fails the run if the copy chooses a second value for an instance."""
+
+    async def story(sim: SimCluster) -> None:
+        group = await sim.node(3).create_group("a", kind="account", voters=[3])
+        await group.execute(Account.add(1))
+        copy = sim.cluster.world.snapshot(2)
+        await group.execute(Account.add(10))
+        await sim.crash(3)
+        sim.cluster.world.wipe(2)
+        node = await sim.start(3)
+        await until(sim, lambda: node.status().votes)
+        await sim.crash(3)
+        sim.cluster.world.restore(2, copy)
+        await sim.start(3)
+        await sim.sleep(5)
+        with pytest.raises(paxos.NotAvailable, match="has taken the place of node 3"):
+            await sim.node(3).group("a").read(Account.get())
+
     simulate(story)
 
 

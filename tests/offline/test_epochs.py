@@ -100,7 +100,9 @@ def test_numbers_do_not_repeat_in_a_new_group_although_clocks_are_wrong() -> Non
     async def story(sim: SimCluster) -> None:
         node, old = sim.node(1), [0, 0, 0]
         for ahead in (0, -3600, 4e9, 0):
-            sim.set_clock(1, ahead)
+            for each in (1, 2, 3):
+                sim.set_clock(each, ahead)
+            await sim.sleep(2)
             group = await node.create_group("a", kind="all", voters=[1])
             token = await group.execute(Lock.acquire("db", 60), machine=1)
             await group.execute(Dict.set("k", 0), machine=3)
@@ -116,6 +118,24 @@ def test_numbers_do_not_repeat_in_a_new_group_although_clocks_are_wrong() -> Non
             await node.checkpoint()
             await sim.crash(1)
             node = await sim.start(1)
+
+    with SimCluster(Epochs, kinds={"all": MACHINES}) as sim:
+        sim.run(story(sim))
+
+
+@pytest.mark.parametrize("wrong", [3e7, -3e7])
+def test_one_wrong_clock_does_not_decide_the_epoch_of_a_new_group(wrong: float) -> None:
+    """An epoch that is a year ahead would give two restores of one backup the same tokens."""
+
+    async def story(sim: SimCluster) -> None:
+        sim.set_clock(1, wrong)
+        await sim.sleep(2)
+        epochs = []
+        for node in (2, 1, 3):
+            group = await sim.node(node).create_group(f"made at {node}", kind="all")
+            epochs += await group.execute(Epochs.note())
+            await sim.sleep(1)
+        assert epochs[0] < epochs[1] < epochs[2] < epochs[0] + 10_000
 
     with SimCluster(Epochs, kinds={"all": MACHINES}) as sim:
         sim.run(story(sim))

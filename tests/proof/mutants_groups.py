@@ -194,6 +194,14 @@ GROUPS: Final[tuple[Mutant, ...]] = (
         hunt="test testing/test_two_groups.py::test_a_copy_of_a_replaced_incarnation_has_no_vote_in_a_group_that_still_names_it",
     ),
     Mutant(
+        "replaced-copy-leads-alone",
+        "10: an incarnation that the first group has replaced leads a group in which it is the only voter",
+        "engine/_groups.pyx:group_stand",
+        " and not (g.id != 0 and _lost_place(h))",
+        "",
+        hunt="test cluster/test_names.py::test_a_copy_of_a_replaced_incarnation_does_not_lead_a_group_alone",
+    ),
+    Mutant(
         "wiped-node-votes-in-its-groups",
         "10: a node that has lost its log votes in a group that does not know its new incarnation",
         "engine/_groups.pyx:groups_make",
