@@ -1,6 +1,6 @@
 """Measures how the checkpoints and the shared log of a node slow down its groups.
 
-The nodes run in this process, so a checkpoint that blocks the event loop shows in the latency of every write.
+The cluster has one node, in this process. So a checkpoint that blocks the event loop shows in the latency of every write.
 """
 
 from __future__ import annotations

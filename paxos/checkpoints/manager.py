@@ -154,6 +154,11 @@ class CheckpointManager:
         return self._progress.running and self._progress.given_up
 
     @property
+    def stalls(self) -> bool:
+        """Whether the checkpoint that is being made has made no progress for some time. It may still succeed."""
+        return self._progress.running and self._progress.still >= STALLS
+
+    @property
     def newest(self) -> int:
         """The instance of this node's newest checkpoint, or 0 if the node has no checkpoint."""
         return self._kept.newest_instance
@@ -171,6 +176,8 @@ class CheckpointManager:
         """Returns why this group cannot make a checkpoint. None: the group can, perhaps after other groups."""
         if (why := self._refusal() or self.failures.last or (None if self.able else UNABLE)) is not None:
             return why
+        if self.stalls:
+            return "its checkpoint makes no progress"
         if self._postponed is not None and true_from(self._engine.membership()) > self._state.applied + 1:
             return "the checkpoint waits for a change of the members, which needs a majority of the group"
         return None
@@ -404,7 +411,7 @@ class CheckpointManager:
         The checkpoints of many small groups must keep up with the writes. So values also wait for a ``brief`` checkpoint if
         the log is far above its budget. The next call of this method ends that, at the latest after a second.
         """
-        stalls = self._progress.running and self._progress.still >= STALLS
+        stalls = self.stalls
         budget = self._schedule.budget()
         needed = self._schedule.policy.budget + self.size
         wait = self._progress.running and not stalls and self._free() < needed
@@ -477,7 +484,8 @@ class CheckpointManager:
     def _free_log_without_checkpoint(self) -> None:
         """Lets the engine delete old log if no new checkpoint of this node is needed for that, or none is possible."""
         engine, state = self._engine, self._state
-        if state.differs or (self._progress.running and not self._progress.given_up):
+        # A mirror that stalls reads the copied values if it continues later.
+        if state.differs or (self.running and not self.hangs and (state.applying or not self.stalls)):
             return  # if the group differs from other nodes, its log may be needed to find out who is right
         first_kept = engine.first_kept()
         covered = self.unapplied.end(max(self.newest, first_kept))

@@ -17,6 +17,10 @@ __all__ = ["CheckpointTurns"]
 TIMED: Final = 20
 #: The largest number of groups that make a checkpoint at the same time.
 AT_ONCE: Final = 4
+#: The largest number of mirrors. All but one of them make no progress.
+MIRRORS: Final = 3
+#: A group whose state machine is busy on its own thread keeps its turn for the mirror for this many ns.
+TURN_KEPT: Final = 3_000_000_000
 #: While the log is long, all groups are checked for old log with this many ns between two passes.
 PASS_EVERY: Final = 200_000_000
 #: The largest number of groups that one call checks.
@@ -31,10 +35,12 @@ class CheckpointTurns:
         self._running = running
         self._untimed: list[int] = []  # groups that have their turn for a timed checkpoint before all others
         self._busy: list[Group] = []  # groups that make a checkpoint
-        self._mirrored: Group | None = None  # the group that was the last to begin a checkpoint with a mirror
+        self._mirrored: dict[int, Group] = {}  # by id: the groups that make a checkpoint with a mirror
+        self._promised: tuple[int, int] | None = None  # the id of the group that gets the next mirror, and until when
         self._unchecked: deque[int] = deque()  # the groups that the present pass has not checked for old log yet
         self._pass_at = 0  # the earliest time of the next pass
-        #: The ids of the groups whose checkpoint waits until others are made, and whether it needs a mirror.
+        #: The ids of the groups whose checkpoint waits until others are made, and whether it needs a mirror. The
+        #: group that has waited longest comes first.
         self.waiting: dict[int, bool] = {}
 
     def oldest_log_user(self) -> CheckpointManager:
@@ -73,23 +79,36 @@ class CheckpointTurns:
         self._busy = [group for group in self._busy if group.checkpoints.running and not group.closed]
         return len(self._busy) >= AT_ONCE and not any([group.checkpoints.hangs for group in self._busy])
 
-    def _mirror_runs(self) -> bool:
-        """Whether a mirror works. A mirror takes much memory, so a node has only one at a time."""
-        if (group := self._mirrored) is not None and (group.closed or not group.checkpoints.running):
-            group = self._mirrored = None
-        return group is not None and not group.checkpoints.hangs
+    def _mirror_is_taken(self, id_: int | None = None) -> bool:
+        """Whether a group must wait for a mirror. ``id_`` is the id of this group. None: any group in ``waiting``.
+
+        A mirror takes much memory, so only one works at a time. A mirror that makes no progress holds up no other group.
+        """
+        if self._promised is not None and self._promised[0] != id_ and self._engine.now() < self._promised[1]:
+            return True
+        self._mirrored = {
+            key: group
+            for key, group in self._mirrored.items()
+            if not group.closed and group.checkpoints.running and not group.checkpoints.hangs
+        }
+        stalled = [group.checkpoints.stalls for group in self._mirrored.values()]
+        return len(stalled) >= MIRRORS or not all(stalled)
 
     def may_begin(self, id_: int, mirror: bool) -> bool:
         """Returns whether a group may make a checkpoint now. If not, ``start_waiting`` begins the checkpoint later."""
         group = self._running[id_]
-        mirror_runs = self._mirror_runs()
-        if (mirror and mirror_runs) or (self._crowded() and group.checkpoints is not self.oldest_log_user()):
+        taken = self._mirror_is_taken(id_)
+        if self._promised is not None and self._promised[0] == id_:
+            self._promised = None
+        if (mirror and taken) or (self._crowded() and group.checkpoints is not self.oldest_log_user()):
             self.waiting[id_] = mirror
             return False
         self.waiting.pop(id_, None)
         self._busy.append(group)
         if mirror:
-            self._mirrored = group
+            self._mirrored[id_] = group
+        else:
+            self._mirrored.pop(id_, None)
         return True
 
     def start_waiting(self) -> None:
@@ -99,9 +118,9 @@ class CheckpointTurns:
         for id_ in self._ready(AT_ONCE):
             if self._crowded():
                 return
-            self.waiting.pop(id_, None)
-            if (group := self._running.get(id_)) is not None:
-                group.checkpoints.start_postponed()
+            # An earlier group may just have taken the mirror. This group must keep its place, or it could wait for ever.
+            if not (self.waiting.get(id_) and self._mirror_is_taken()):
+                self._give_turn(id_)
         begun = 0
         for _ in range(min(len(self._unchecked), CHECKED_AT_ONCE)):
             if self._crowded() or begun == AT_ONCE:
@@ -113,9 +132,15 @@ class CheckpointTurns:
         if (self._unchecked or self._ready(1)) and not self._crowded():
             self._engine.group(0).poke()
 
+    def _give_turn(self, id_: int) -> None:
+        mirror = self.waiting.pop(id_, False)
+        if (group := self._running.get(id_)) is None:
+            return
+        if mirror and group.applier.applying:  # the group begins its checkpoint when the method has returned
+            self._promised = id_, self._engine.now() + TURN_KEPT
+        group.checkpoints.start_postponed()
+
     def _ready(self, most: int) -> list[int]:
         """Returns the first waiting groups, without those that must wait for the running mirror."""
-        mirror_runs = self._mirror_runs()
-        return list(
-            itertools.islice((id_ for id_, mirror in self.waiting.items() if not (mirror and mirror_runs)), most)
-        )
+        taken = self._mirror_is_taken()
+        return list(itertools.islice((id_ for id_, mirror in self.waiting.items() if not (mirror and taken)), most))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import functools
+import math
 import os
 import random
 import re
@@ -16,7 +17,7 @@ import time
 from collections import Counter
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 from unittest.mock import Mock
 
 import pytest
@@ -24,13 +25,13 @@ import pytest
 import mirror_machines as machines
 import paxos
 from descriptors import no_free_descriptors, use_up
-from nodes import cluster, until
+from nodes import Cluster, cluster, until
 from paxos.checkpoints import mirror
 from paxos.checkpoints.checkpoint import CheckpointStore, Manifest
 from paxos.checkpoints.mirror import Mirror, MirrorJob, obstacle
 from paxos.checkpoints.snapshot import Cut, Writing, has_checkpoints, restore_machines
 from paxos.errors import CheckpointFailed, ConfigError, StorageError
-from paxos.log._data_dir import DataDir
+from paxos.log._data_dir import DataDir, segment_number
 from paxos.log._logreader import LogReader
 from paxos.machine.statemachine import make_machines
 from paxos.system.group_table import GroupTable
@@ -180,6 +181,7 @@ def test_a_mirror_makes_a_checkpoint_of_the_nodes_state(tmp_path: Path) -> None:
 def test_a_large_group_has_one_mirror_at_a_time(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Without a mirror, a checkpoint of a large group would stop all groups of the node."""
     monkeypatch.setattr("paxos.checkpoints.maker.SMALL_IN_MEMORY", 0)
+    monkeypatch.setattr("paxos.checkpoints.manager.STALLS", math.inf)  # also on a slow machine
     jobs: list[int] = []
     running: list[int] = []
 
@@ -225,6 +227,44 @@ def test_a_large_group_has_one_mirror_at_a_time(tmp_path: Path, monkeypatch: pyt
             await groups[1].propose_many([bytes([n]) * 60_000 for n in range(20)])
             await groups[1].checkpoint()
             assert jobs == [1, 2, 0, 2], "its last checkpoint was small, but a few values have made it large"
+
+    run(story())
+
+
+@pytest.mark.proof
+@pytest.mark.usefixtures("large_states")
+def test_a_mirror_that_has_stalled_continues_although_its_log_is_deleted(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The node has copied the values of the group meanwhile, and another group has had its own mirror."""
+    monkeypatch.setattr("paxos.checkpoints.manager.STALLS", 0.5)
+    monkeypatch.setattr("paxos.checkpoints.manager.HANGS", 10 * DEADLINE)
+    os.mkfifo(pipe := tmp_path / "pipe")
+    kinds: Any = {"paused": functools.partial(machines.Paused, str(pipe), os.getpid()), "journal": machines.Journal}
+    values = [bytes([number]) * 60_000 for number in range(6)]
+
+    async def story() -> None:
+        async with Cluster(tmp_path, count=1, kinds=kinds) as c:
+            slow, other = [await c.nodes[1].create_group(kind, kind=kind, timeout=DEADLINE) for kind in kinds]
+            for value in values[:-1]:
+                await slow.propose(value, timeout=DEADLINE)
+            old = [path for path in (tmp_path / "1" / "log").iterdir() if segment_number(path.name) is not None]
+            made = asyncio.ensure_future(slow.checkpoint())
+            writer = await asyncio.to_thread(pipe.open, "wb")
+            with writer:
+                pipe.unlink()
+                await slow.propose(values[-1], timeout=DEADLINE)
+                for _ in range(20):
+                    await other.propose(values[0], timeout=DEADLINE)
+                await until(
+                    lambda: slow.status().first_kept and not any(map(Path.exists, old)), "deleted", 3 * DEADLINE
+                )
+                assert other.status().checkpoint
+                assert not made.done()
+            assert 0 < await made < slow.status().first_kept
+        async with Cluster(tmp_path, count=1, kinds=kinds) as c:
+            await c.nodes[1].group("paused").execute(b"last", timeout=DEADLINE)
+            assert cast("Any", c.nodes[1].group("paused")._group.applier.by_id[0]).values == [*values, b"last"]
 
     run(story())
 

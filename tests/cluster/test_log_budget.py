@@ -6,7 +6,7 @@ import asyncio
 import itertools
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import Any
+from typing import Any, cast
 from unittest.mock import Mock
 
 import pytest
@@ -14,7 +14,10 @@ import pytest
 import paxos
 from failing import Bug, Failing, Sum
 from paxos.checkpoints.maker import Maker
+from paxos.checkpoints.progress import HANGS, STALLS
+from paxos.node.checkpoint_turns import MIRRORS
 from paxos.node.log_budget import LogBudget
+from paxos.testing.background import SimMaker, hang_while
 
 BUDGET = 1 << 20
 LARGE = b"0 " + b"x" * 30_000
@@ -30,6 +33,10 @@ class Unsavable(Sum):
 
 
 class ThreadUnsavable(Unsavable):
+    own_thread = True
+
+
+class ThreadSum(Sum):
     own_thread = True
 
 
@@ -241,6 +248,114 @@ def test_values_wait_if_the_checkpoints_of_small_groups_fall_behind(monkeypatch:
 
         monkeypatch.setattr(Maker, "make", slow)
         await fill(sim, "0", 3)
+
+    play(story, nodes=1, first=1)
+
+
+async def large_groups(sim: Failing, count: int, takes: float) -> dict[str, SimMaker]:
+    """Makes groups whose checkpoints need a mirror for ``takes`` seconds. Returns their makers by name."""
+    node, replica = sim.node(1), sim.cluster.replicas[0]
+    for number in range(count):
+        await (await node.create_group(str(number), kind="shop", timeout=60)).propose(b"1", timeout=60)
+    makers = {}
+    for group in replica.groups.running.values():
+        group.checkpoints._free = lambda: 1 << 40  # on a small disk, values always wait at the budget
+        if group.name:
+            maker = makers[group.name] = cast("SimMaker", group.checkpoints._maker)
+            maker.slow_down(int(takes * 1e9))
+    return makers
+
+
+@pytest.mark.parametrize(("count", "code"), [(8, Sum), (3, ThreadSum)])
+def test_large_groups_get_the_mirror_in_the_order_of_their_calls(count: int, code: Any) -> None:
+    """Each group calls again at once. A group with its own thread is always applying a value when its turn comes."""
+    order: list[str] = []
+
+    async def save(group: paxos.NodeGroup, name: str) -> None:
+        while len(order) < 2 * count:
+            await group.propose(b"1", timeout=60)
+            await group.checkpoint()
+            order.append(name)
+
+    async def keep_busy(group: paxos.NodeGroup) -> None:
+        while len(order) < 2 * count:
+            await group.propose(b"1", timeout=60)
+
+    async def story(sim: Failing) -> None:
+        names = await large_groups(sim, count, 0.05)
+        busy = [keep_busy(sim.at(1, "2")) for _ in range(3 * (code is ThreadSum))]
+        await asyncio.gather(*(save(sim.at(1, name), name) for name in names), *busy)
+        assert sorted(order[:count]) == list(names)
+        assert order[count : 2 * count] == order[:count]
+
+    play(story, code, nodes=1, first=1)
+
+
+def test_a_group_that_hangs_in_apply_loses_its_turn_for_the_mirror() -> None:
+    class Hanging(ThreadSum):
+        def apply(self, instance: int, value: bytes) -> int:
+            if value == b"2":
+                hang_while(lambda: True)
+            return super().apply(instance, value)
+
+    async def story(sim: Failing) -> None:
+        first, hanging, last = [sim.at(1, name) for name in await large_groups(sim, 3, 1)]
+        calls = [asyncio.ensure_future(group.checkpoint()) for group in (first, hanging, last)]
+        await asyncio.sleep(0.5)
+        with pytest.raises(paxos.OutcomeUnknown):
+            await hanging.propose(b"2", timeout=0.1)
+        assert await asyncio.wait_for(calls[2], 10)
+        assert calls[1].cancel()
+
+    play(story, Hanging, nodes=1, first=1)
+
+
+@pytest.mark.proof
+def test_the_log_of_many_large_groups_stays_within_one_round_of_mirrors() -> None:
+    """The groups write one budget while all of them make a checkpoint."""
+
+    async def story(sim: Failing) -> None:
+        names = await large_groups(sim, 20, 0.5)
+        for _ in range(60):
+            await asyncio.gather(*(sim.at(1, name).propose(b"1 " + b"x" * 5000, timeout=60) for name in names))
+            await asyncio.sleep(1)
+            assert longest(sim) < 2 * BUDGET
+
+    play(story, nodes=1, first=1)
+
+
+@pytest.mark.parametrize("hanging", [1, 2])
+def test_a_mirror_that_hangs_costs_only_its_group(hanging: int) -> None:
+    """The node gives a mirror up only after a long time. The other groups write many budgets meanwhile."""
+
+    async def story(sim: Failing) -> None:
+        makers = await large_groups(sim, hanging + 1, 0.2)
+        healthy = str(hanging)
+        calls = []
+        for name in list(makers)[:hanging]:
+            makers[name].hang()
+            calls.append(asyncio.ensure_future(sim.at(1, name).checkpoint()))
+        await asyncio.sleep(hanging * (STALLS + 1))
+        await fill(sim, healthy, 4)
+        assert not any(call.done() for call in calls)
+        for call in calls:
+            with pytest.raises(paxos.CheckpointFailed, match="no progress"):
+                await call
+        await sim.restart(1)
+        assert [await sim.total(1, name) for name in makers] == [1] * len(makers)
+
+    play(story, nodes=1, first=1)
+
+
+def test_mirrors_that_hang_are_few() -> None:
+    async def story(sim: Failing) -> None:
+        makers = await large_groups(sim, MIRRORS + 2, 0.2)
+        for maker in makers.values():
+            maker.hang()
+        calls = asyncio.gather(*(sim.at(1, name).checkpoint() for name in makers), return_exceptions=True)
+        await asyncio.sleep(HANGS - 2)
+        assert sum(maker.hanging for maker in makers.values()) == MIRRORS
+        assert all(isinstance(error, paxos.CheckpointFailed) for error in await calls)
 
     play(story, nodes=1, first=1)
 

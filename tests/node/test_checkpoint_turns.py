@@ -14,8 +14,8 @@ class Checkpoints:
 
     def __init__(self, turns: CheckpointTurns, id_: int, large: bool) -> None:
         self._turns, self.id, self.large = turns, id_, large
-        self.checkpoints = self
-        self.running = self.hangs = self.closed = self.postponed = False
+        self.checkpoints = self.applier = self
+        self.running = self.hangs = self.closed = self.postponed = self.stalls = self.applying = False
 
     def make(self) -> None:
         if not self.running:

@@ -123,6 +123,53 @@ def test_a_group_in_a_smaller_cluster_still_wants_its_voters(tmp_path: Path) -> 
     asyncio.run(again())
 
 
+@pytest.mark.proof
+@pytest.mark.parametrize("how", ["restore", "recover"])
+def test_groups_get_their_voters_back_when_a_smaller_cluster_grows(tmp_path: Path, how: str) -> None:
+    """The new cluster has other node ids, and restarts between the steps. In the end it does without its first node."""
+    made = {"three": [1, 2, 3], "pair": [1, 2], "all": None}
+
+    async def live(c: Cluster) -> None:
+        for name, voters in made.items():
+            await c.nodes[1].create_group(name, kind="journal", voters=voters, timeout=DEADLINE)
+            await c.nodes[1].group(name).execute(b"value", timeout=DEADLINE)
+        if how == "restore":
+            await c.nodes[1].backup(tmp_path / "backup")
+
+    run(tmp_path / "old", live, **OPTIONS)
+    if how == "restore":
+        restore(tmp_path / "backup", to=tmp_path / "new", nodes=[7])
+    else:
+        with Recovery([tmp_path / "old" / "1"]) as recovery:
+            make_cluster(recovery, tmp_path / "new", [7], accept_loss=True)
+
+    async def grow(c: Cluster, node: int, *counts: int) -> None:
+        """Adds a node, and waits until the groups have these numbers of voters."""
+        await c.nodes[7].add(node, c.address(node), timeout=DEADLINE)
+        await c.open(node)
+
+        def grown() -> bool:
+            rows = c.nodes[7].groups()
+            return [len(row.voters) for row in rows] == list(counts) and not any(row.joining for row in rows)
+
+        await until(grown, f"the groups have {counts} voters")
+
+    async def again() -> None:
+        async with Cluster(tmp_path / "new", addresses={7: book(1)[1]}, **OPTIONS) as c:
+            await grow(c, 8, 2, 2, 2)
+            await c.stop()
+            await c.start()
+            await grow(c, 9, 3, 2, 3)
+            assert [row.wanted for row in c.nodes[7].groups()] == [3, 2, 3]
+            await everywhere(c, "pair", [b"value"], [8])
+            await c.stop(7)
+            for name in ("three", "all"):
+                await c.nodes[9].group(name).execute(b"new", timeout=DEADLINE)
+                await everywhere(c, name, [b"value", b"new"], [8, 9])
+
+    asyncio.run(again())
+
+
 def test_groups_whose_values_are_all_lost_must_be_accepted(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     async def live(c: Cluster) -> None:
         for name, voters in (("far", [1, 2]), ("here", [3])):

@@ -13,7 +13,7 @@ RUNNING: Final[tuple[Mutant, ...]] = (
         "writes-wait-for-a-hanging-checkpoint",
         "liveness: new values wait for a checkpoint that makes no progress",
         "checkpoints/manager.py:_tell_engine",
-        "stalls = self._progress.running and self._progress.still >= STALLS",
+        "stalls = self.stalls",
         "stalls = False",
         hunt="test testing/test_campaign.py::test_a_checkpoint_that_hangs_holds_up_no_writes",
     ),

@@ -121,6 +121,20 @@ class Stuck(Journal):
         self.stay("snapshot")
 
 
+class Paused(Journal):
+    """In a child process, the first instance waits until the named pipe ``file`` has had a writer."""
+
+    def __init__(self, file: str, parent: int) -> None:
+        super().__init__()
+        self.file = file
+        self.parent = parent
+
+    def apply_batch(self, instance: int, values: Sequence[bytes]) -> Sequence[object]:
+        if os.getpid() != self.parent and not self.applied_here and os.path.exists(self.file):
+            Path(self.file).read_bytes()
+        return super().apply_batch(instance, values)
+
+
 class Killed(Journal):
     """In a child process it dies as if the memory were used up."""
 
