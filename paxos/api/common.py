@@ -100,14 +100,23 @@ class AnyGroup:
     any thread."""
 
     _runtime: NodeRuntime
-    _group: Group
+    #: The group that this handle has used last. Only the fast paths use it directly: a closed group refuses them.
+    _last: Group
     #: Set as long as the calls of this handle must find its group by its name; see :mod:`paxos.node.lookups`.
     _reference: Reference | None = None
 
     @property
+    def _group(self) -> Group:
+        """The group of this handle. Raises NotAvailable while the group is on other nodes, and finds it after its return."""
+        group = self._last
+        if type(group) is Group and group.state.moved_away:
+            self._last = group = self._runtime.groups.get(group.name, group.id)
+        return group
+
+    @property
     def _has_group(self) -> bool:
         """Whether this handle has found its group."""
-        group: object = self._group
+        group: object = self._last
         return not isinstance(group, Absent)
 
     def _call(self, future: Completion, timeout: float, begin: Callable[[Completion, float], object]) -> None:
@@ -124,7 +133,7 @@ class AnyGroup:
             return
 
         def found(group: Group, completion: Completion, left: float) -> None:
-            self._group = group
+            self._last = group
             begin(completion, left)
 
         self._runtime.lookups.call(reference, future, timeout, found)
@@ -167,7 +176,7 @@ class AnyGroup:
 
     def _explained(self, late: PaxosError) -> PaxosError:
         """Adds what is known about the group to the error of a call that has not ended in time."""
-        return self._group.state.explain(late) if self._has_group else late
+        return self._last.state.explain(late) if self._has_group else late
 
     def _propose(
         self, future: Completion, value: bytes | Command[Any], timeout: float, machine: int, token: Token | None
@@ -180,8 +189,8 @@ class AnyGroup:
 
     def _leave_to_parent(self) -> None:
         """Makes each later call raise NodeClosed, because this process is a forked child."""
-        _inherited.append((self._runtime, self._group))
-        self._runtime = self._group = _ELSEWHERE
+        _inherited.append((self._runtime, self._last))
+        self._runtime = self._last = _ELSEWHERE
         self._reference = None
 
     def is_master(self) -> bool:
@@ -264,7 +273,7 @@ class AnyNode(AnyGroup):
     def __init__(self, engine: Process, runtime: NodeRuntime) -> None:
         self._engine = engine
         self._runtime = runtime
-        self._group = runtime.first
+        self._last = runtime.first
         self._thread = threading.current_thread()  # applies values; a SyncNode replaces it by its own
         self._handles: weakref.WeakSet[AnyGroup] = weakref.WeakSet()
         if isinstance(engine, Engine):  # a simulated node has no threads and no descriptors, so it survives a fork

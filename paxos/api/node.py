@@ -75,8 +75,8 @@ class Node(NodeGroup, AnyNode):
             return
         if self._runtime.drain() > 2:
             # The tasks of all these groups wake in the next turn. Their new proposals should share one log write.
-            self._group.proposals.gather(True)
-            self._loop.call_soon(self._group.proposals.gather, False)
+            self._last.proposals.gather(True)
+            self._loop.call_soon(self._last.proposals.gather, False)
 
     @classmethod
     @opening
@@ -172,7 +172,7 @@ class Node(NodeGroup, AnyNode):
     def memberships(self) -> AsyncIterator[Members]:
         """Yields the present members, and then the new members after each change that this node learns of. Works like
         :meth:`masters`."""
-        return self._each(self._group.members.watch, lambda: self._group.members.now)
+        return self._each(self._group, self._group.members.watch, lambda: self._group.members.now)
 
     async def add(self, node_id: int, address: str, *, follower: bool = False, timeout: float = 10.0) -> Members:
         """Adds a node to the cluster, and returns the new members. Call it at any node.

@@ -43,7 +43,7 @@ class NodeGroup(AnyGroup):
         reference: Reference | None = None,
     ) -> None:
         self._runtime = runtime
-        self._group = group
+        self._last = group
         self._reference = reference
         self._loop = loop
         self._new_future = future_maker(loop)
@@ -94,7 +94,7 @@ class NodeGroup(AnyGroup):
         if (
             token is not None
             or self._reference is not None
-            or not self._group.proposals.submit_plain(future, value, timeout, machine)
+            or not self._last.proposals.submit_plain(future, value, timeout, machine)
         ):
             self._propose(future, value, timeout, machine, token)
         return future
@@ -313,7 +313,8 @@ class NodeGroup(AnyGroup):
         The iteration ends when the node is closed. If the caller is too slow, some masters are skipped, but never the
         latest one.
         """
-        return self._each(self._group.mastership.watch, lambda: self._group.mastership.now)
+        group = self._group
+        return self._each(group, group.mastership.watch, lambda: group.mastership.now)
 
     async def transfer(self, node_id: int, timeout: float = 5.0) -> Master:
         """Hands the mastership over to another node, and returns the new master after it has taken over.
@@ -361,14 +362,14 @@ class NodeGroup(AnyGroup):
         await self._within(future, timeout, lambda: lease_not_chosen(timeout))
 
     async def _each(
-        self, watch: Callable[[Callable[[T], object]], Callable[[], None]], now: Callable[[], T]
+        self, group: Group, watch: Callable[[Callable[[T], object]], Callable[[], None]], now: Callable[[], T]
     ) -> AsyncIterator[T]:
         changed = asyncio.Event()
         stop = watch(lambda _: changed.set())
         self._iterating.add(changed)
         try:
             last: object = changed  # not equal to any value that now() returns
-            while not self._group.closed:
+            while not (self._last.closed or group.closed):  # in a forked child, the first test raises
                 changed.clear()
                 if (newest := now()) != last:
                     last = newest

@@ -140,7 +140,7 @@ class SyncGroup(AnyGroup):
         reference: Reference | None = None,
     ) -> None:
         self._runtime = runtime
-        self._group = group
+        self._last = group
         self._reference = reference
         self._thread = thread
         self._iterating = iterating
@@ -160,11 +160,11 @@ class SyncGroup(AnyGroup):
 
         Parameters and errors are those of :meth:`paxos.Node.propose`.
         """
-        future: _Reply[Any] = _Reply((self._group if self._has_group else self._runtime.first).alarms, timeout)
+        future: _Reply[Any] = _Reply((self._last if self._has_group else self._runtime.first).alarms, timeout)
         if (
             token is not None
             or self._reference is not None
-            or not self._group.proposals.submit_plain(future, value, timeout, machine)
+            or not self._last.proposals.submit_plain(future, value, timeout, machine)
         ):
             self._propose(future, value, timeout, machine, token)
         return future
@@ -184,7 +184,7 @@ class SyncGroup(AnyGroup):
         if (
             token is not None
             or self._reference is not None
-            or not self._group.proposals.submit_plain(answer, value, timeout, machine)
+            or not self._last.proposals.submit_plain(answer, value, timeout, machine)
         ):
             self._propose(answer, value, timeout, machine, token)
         return answer.wait(timeout)
@@ -338,7 +338,7 @@ class SyncGroup(AnyGroup):
             raise self._explained(late()) from None
 
     def _not_here(self) -> None:
-        own = self._group.applier.thread if self._has_group else None
+        own = self._last.applier.thread if self._has_group else None
         if threading.current_thread() in (self._thread, own):
             raise RuntimeError(
                 "a call in apply() or in the callback of a future would wait for its own thread for ever. Use submit(), "
@@ -368,21 +368,24 @@ class SyncGroup(AnyGroup):
 
     def masters(self) -> Iterator[Master | None]:
         """Yields the present master, and then each new master; see :meth:`paxos.Node.masters`."""
-        return self._each(self._group.mastership.watch, lambda: self._group.mastership.now)
+        group = self._group
+        return self._each(group, group.mastership.watch, lambda: group.mastership.now)
 
-    def _each(self, watch: Callable[[Callable[[T], object]], Callable[[], None]], now: Callable[[], T]) -> Iterator[T]:
+    def _each(
+        self, group: Group, watch: Callable[[Callable[[T], object]], Callable[[], None]], now: Callable[[], T]
+    ) -> Iterator[T]:
         self._not_here()
         changed = threading.Event()
         stop = watch(lambda _: changed.set())
         self._iterating.add(changed)
         try:
             last: object = changed  # not equal to any value that now() returns
-            while not self._group.closed:
+            while not (self._last.closed or group.closed):  # in a forked child, the first test raises
                 changed.clear()
                 if (newest := now()) != last:
                     last = newest
                     yield newest
-                elif not self._group.closed:
+                elif not group.closed:
                     changed.wait()
         finally:
             stop()
@@ -480,7 +483,7 @@ class SyncNode(SyncGroup, AnyNode):
     def memberships(self) -> Iterator[Members]:
         """Yields the present members, and then the new members after each change; see
         :meth:`paxos.Node.memberships`."""
-        return self._each(self._group.members.watch, lambda: self._group.members.now)
+        return self._each(self._group, self._group.members.watch, lambda: self._group.members.now)
 
     def add(self, node_id: int, address: str, *, follower: bool = False, timeout: float = 10.0) -> Members:
         """Adds a node to the cluster, and returns the new members; see :meth:`paxos.Node.add`."""

@@ -79,6 +79,7 @@ class Schedule:
         self._ended_at = self._engine.now()
         if made:
             self._log_bytes, self._freed_at = self._begun_bytes, self._ended_at
+            self._paused_until = 0  # the cause is gone, and a pause would hold the log of all groups
 
     def note_freed(self) -> None:
         """Call this if the group gives up its log without making a checkpoint."""

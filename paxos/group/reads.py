@@ -18,7 +18,7 @@ from __future__ import annotations
 
 import threading
 from collections import deque
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Literal, TypeAlias
 
@@ -61,7 +61,8 @@ class Reads:
     ``submit`` may be called on any thread. Use all other methods on the applying thread only.
 
     ``known()`` returns the number of instances that this node has applied. The timers of ``background`` must also run during
-    a slow ``apply``.
+    a slow ``apply``. ``tokens`` numbers the questions to the master. These numbers must rise as long as the process runs, also
+    if the group moves away and returns. The master ignores a lower number, and gives its old answer to an equal one (rule 20).
     """
 
     def __init__(
@@ -71,6 +72,7 @@ class Reads:
         machines: Mapping[int, StateMachine],
         known: Callable[[], int],
         background: Background,
+        tokens: Iterator[int],
     ) -> None:
         self._engine = engine
         self._machines = machines
@@ -85,6 +87,7 @@ class Reads:
         self._ready: deque[tuple[int, int, deque[_Read]]] = NO_READS
         self._now: deque[_Read] = NO_READS  # stale reads, which the present state can answer
         self._waiting = 0
+        self._tokens = tokens
         self._token = 0
         self._asked_at = 0
         self._fresh_at: int | None = None  # the state contains everything that was chosen before this time
@@ -149,7 +152,7 @@ class Reads:
         """Asks the master for a read index. The caller must hold the lock."""
         self._asked, self._new = self._new, []
         self._asked_at = self._engine.now()
-        self._token += 1
+        self._token = next(self._tokens)
         self._engine.ask_read(self._token)
 
     def again(self) -> None:

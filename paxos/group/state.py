@@ -48,7 +48,7 @@ class GroupState:
 
     __slots__ = (
         "_dropping", "_engine", "_failure", "_hangs", "_last_resort", "_listeners", "_machines", "_may_lead", "closed",
-        "differs", "error", "gone", "name", "needs_checkpoint", "node_id", "outside", "sealed", "serves", "value",
+        "differs", "error", "gone", "moved_away", "name", "needs_checkpoint", "node_id", "outside", "sealed", "serves", "value",
     )  # fmt: skip
 
     def __init__(self, engine: GroupEngine, node_id: int, name: str, machines: Collection[int]) -> None:
@@ -70,6 +70,8 @@ class GroupState:
         self.outside: str | None = None
         self.sealed = False
         self.closed = False
+        #: Whether the group is closed here because other nodes hold it. If it returns, this node builds it again.
+        self.moved_away = False
         self._hangs = self._last_resort = self._dropping = False
         self._may_lead = True  # what the engine was told last
         #: Returns the error for calls after the group was closed.
@@ -154,6 +156,10 @@ class GroupState:
         if not self.sealed:
             self.sealed = True
             self._change(State.SEALED)
+
+    def move_away(self) -> None:
+        """Notes that the group will be closed on this node only."""
+        self.moved_away = True
 
     def close(self, gone: Callable[[], PaxosError] = node_closed) -> None:
         """Refuses all further calls with ``gone()``. May be called on any thread. Only the first call counts."""

@@ -22,7 +22,7 @@ from typing import Final, Literal, TypeAlias
 
 from paxos.kv import cluster
 from paxos.kv import values as v
-from paxos.kv.groups import CROSS_SLOT, one_slot, slot_of
+from paxos.kv.groups import CROSS_SLOT, KIND, one_slot, slot_of
 from paxos.kv.info import REDIS_VERSION, wanted_sections
 from paxos.kv.machine import NOT_AN_INTEGER, parse_int64
 from paxos.kv.replies import OK, PONG, ErrorReply, Local, Map, Reply, Status
@@ -358,8 +358,26 @@ def _info(session: Session, words: Words) -> Local | Work:
     return Work(work)
 
 
-def _for_operators(session: Session, words: Words) -> Work:
+def _for_operators(session: Session, words: Words) -> Entry:
+    if _moves_keys(session, words):
+        return Local(
+            ErrorReply(
+                f"ERR group {words[2].decode()!r} has keys, and each node serves all keys. So the group must stay on all "
+                "nodes: add or remove nodes instead"
+            )
+        )
     return Work(lambda: session.operator.run(words))
+
+
+def _moves_keys(session: Session, words: Words) -> bool:
+    """Whether a command puts a group of keys on some nodes only. The other nodes could not serve, even after a restart."""
+    if (
+        len(words) < 4
+        or (words[0].upper(), words[1].upper()) != (b"PAXOS.MEMBER", b"VOTERS")
+        or words[3].upper() == b"ALL"
+    ):
+        return False
+    return any(group.kind == KIND and group.name.encode() == words[2] for group in session.operator.node.groups())
 
 
 def _ok(session: Session, words: Words) -> Local:

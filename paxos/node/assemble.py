@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 from collections.abc import Mapping
 from functools import partial
 
@@ -97,6 +98,8 @@ class _GroupBuilder:
         engine = platform.engine
         self._own = engine.node_id, engine.incarnation
         self._start = f"{engine.incarnation} {engine.restart_count}"
+        # A group that returns to this node is built again. Its questions and values must not get the numbers of earlier ones.
+        self._builds, self._read_tokens = itertools.count(), itertools.count(1)
 
     def first(self, table: GroupTable) -> Group:
         """Returns the first group. The table of groups is one of its state machines."""
@@ -130,13 +133,14 @@ class _GroupBuilder:
 
         # Time limits must hold during a slow `apply`. So proposals and reads use the background of the node.
         state = GroupState(engine, self._own[0], name, own)
-        proposals = Proposals(engine, state, own, options, self._start, self._budget, platform.background)
+        start = f"{self._start} {next(self._builds)}"
+        proposals = Proposals(engine, state, own, options, start, self._budget, platform.background)
         parts = engine, state, machines, last, proposals, alarms
         if any([machine.own_thread for machine in own.values()]):
             applier: Applier = ThreadApplier(*parts, platform.workers, guard, options.stuck_limit)
         else:
             applier = Applier(*parts)
-        reads = Reads(engine, state, own, lambda: applier.applied + 1, platform.background)
+        reads = Reads(engine, state, own, lambda: applier.applied + 1, platform.background, self._read_tokens)
 
         # All other parts use the state machines. So their callbacks wait while a method of a state machine runs.
         background = Shared(platform.background, applier.when_idle)

@@ -260,6 +260,7 @@ class Groups:
                 group.engine.trim_log_below(group.checkpoints.newest)  # the checkpoint may be older than this process
                 self._logged.add(id_)
                 text = f"group {row.name!r} has moved away from this node: propose at another node of the group"
+                group.state.move_away()
                 self._close(group, partial(NotAvailable, text))
                 group.engine.pause_delivery()
 

@@ -24,6 +24,10 @@ class Account(paxos.Replicated):
         self.total += amount
         return self.total
 
+    @paxos.query
+    def get(self) -> int:
+        return self.total
+
 
 class Versioned(Account):
     versions = (1, 2)
@@ -172,6 +176,50 @@ async def test_an_operator_moves_grows_and_shrinks_a_group(sim: Sim) -> None:
     for wrong in ([], [1, 1], [1, 5], [9], "12"):
         with pytest.raises(paxos.ConfigError):
             await sim.node(1).set_voters("shop", wrong)  # type: ignore[arg-type]
+
+
+@simulated(3, 3)
+async def test_a_handle_finds_its_group_again_after_the_group_has_returned(sim: Sim) -> None:
+    await sim.make("a", [1, 2, 3])
+    node = sim.node(1)
+    unused, handles = node.group("a"), [node.group("a") for _ in range(5)]
+    for handle in handles:
+        await handle.wait_ready()
+    masters = handles[0].masters()
+    await anext(masters)
+    await node.set_voters("a", [2, 3])
+    async for _ in masters:  # ends when the node has freed the group
+        pass
+    with pytest.raises(paxos.NotAvailable, match=r"on the nodes \[2, 3\]"):
+        await handles[0].propose(Account.add(100))
+    await node.set_voters("a", [1, 2, 3])
+    assert await handles[0].propose(Account.add(1)) == 8
+    assert await handles[1].execute(Account.add(1)) == 9
+    assert await handles[2].read(Account.get()) == await unused.read(Account.get()) == 9
+    assert handles[3].status().votes
+    await node.drop_group("a")
+    await sim.make("a", None)
+    with pytest.raises(paxos.UnknownGroup):
+        await handles[4].propose(Account.add(1))
+
+
+@simulated(3, 3)
+async def test_reads_are_fresh_after_a_group_has_returned(sim: Sim) -> None:
+    """Rule 20. The engine still has the last question from before the move, and sends it to the master after the return."""
+    await sim.make("a", [2, 3])
+    await sim.node(2).set_voters("a", [1, 2, 3])
+    group, replica = sim.node(1).group("a"), sim.cluster.replicas[0]
+    (id_,) = sim.cluster.rows()
+    for _ in range(3):
+        await group.read(Account.get())
+    await sim.node(2).set_voters("a", [2, 3])
+    with pytest.raises(paxos.NotAvailable):
+        await group.read(Account.get(), timeout=0.2)
+    await sim.until(lambda: replica.side(id_) is None)
+    await sim.node(2).set_voters("a", [1, 2, 3])
+    await sim.sleep(2)
+    assert await sim.node(2).group("a").execute(Account.add(1)) == 8
+    assert await sim.node(1).group("a").read(Account.get()) == 8
 
 
 @simulated(4, 4)

@@ -156,6 +156,22 @@ def test_groups_whose_snapshots_fail_share_one_budget() -> None:
     play(story, Unsavable, nodes=1, first=1)
 
 
+def test_a_group_that_a_value_has_corrected_makes_checkpoints_again_at_once() -> None:
+    async def story(sim: Failing) -> None:
+        await start_busy(sim)
+        await sim.make("shop")
+        group = sim.at(1, "shop")
+        await group.propose(b"1")
+        with pytest.raises(Bug):
+            await group.checkpoint()
+        await group.propose(b"1")
+        await group.checkpoint()
+        await group.propose(b"2")
+        await fill(sim, "busy", 2.5)
+
+    play(story, Unsavable)
+
+
 def test_a_node_whose_snapshot_fails_takes_the_checkpoints_of_others() -> None:
     """The group has writes all the time, so no checkpoint of another node is ever as new as the log."""
 

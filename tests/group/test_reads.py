@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 from collections.abc import Callable, Sequence
 from typing import Any, cast
 from unittest.mock import Mock
@@ -93,7 +94,9 @@ class World:
         self.timers: list[tuple[int, Callable[[], object]]] = []
         machines = cast("dict[int, paxos.StateMachine]", self.machines)
         state = Mock(refusal=lambda machine, do: self.refusal, explain=lambda error: error)
-        self.reads = Reads(cast(GroupEngine, self.engine), state, machines, lambda: self.applied, cast("Any", self))
+        self.reads = Reads(
+            cast(GroupEngine, self.engine), state, machines, lambda: self.applied, cast("Any", self), itertools.count(1)
+        )
 
     def later(self, seconds: float, call: Callable[[], object]) -> None:
         self.timers.append((self.engine.time + int(seconds * SECOND), call))

@@ -339,6 +339,9 @@ def test_keys_survive_a_dead_master_and_a_start_with_another_number(make_cluster
 
     wait_until(lambda: masters() == {f"master_id={node}" for node in (1, 2, 3)}, "each node leads a group")
 
+    with cluster.nodes[1].client() as client, pytest.raises(redis.ResponseError, match="must stay on all nodes"):
+        client.execute_command("PAXOS.MEMBER", "voters", "keys-1", "2,3")
+
     def known() -> int:
         with cluster.nodes[3].client() as client:
             return len(client.execute_command("CLUSTER SLOTS")[0])
