@@ -8,7 +8,9 @@ import sys
 from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path
 from types import BuiltinFunctionType, FunctionType, MethodType, ModuleType
-from typing import Final, Protocol, TypeVar
+from typing import Any, Final, Protocol, TypeVar
+
+import msgspec
 
 from paxos.alarm import ends_process
 from paxos.checkpoints.checkpoint import CheckpointStore
@@ -70,7 +72,7 @@ class AppliedState(Protocol):
 def _exceeds(objects: Iterable[object], limit: int) -> bool:
     """Returns whether objects, with all that they refer to, take more than ``limit`` bytes. The time depends on ``limit``."""
     seen: set[int] = set()
-    waiting = list(objects)
+    waiting: list[Any] = list(objects)
     while waiting:
         each = waiting.pop()
         if id(each) not in seen and not issubclass(type(each), _NO_STATE):
@@ -78,8 +80,11 @@ def _exceeds(objects: Iterable[object], limit: int) -> bool:
             if (limit := limit - sys.getsizeof(each, 0)) < 0:
                 return True
             waiting += gc.get_referents(each)
-            if type(each) is dict:
-                waiting += each  # the garbage collector leaves out keys that are strings
+            # The garbage collector leaves out keys that are strings, and the fields of a struct with gc=False.
+            if issubclass(type(each), dict):
+                waiting += dict.keys(each)
+            elif issubclass(type(each), msgspec.Struct):
+                waiting += [getattr(each, name, None) for name in each.__struct_fields__]
     return False
 
 

@@ -247,6 +247,14 @@ async def test_a_move_that_was_overruled_reports_no_success(sim: Sim, instead: s
         await move
 
 
+@simulated(3, 4)
+async def test_no_group_is_moved_to_a_node_that_waits_for_its_successor(sim: Sim) -> None:
+    await sim.make("shop", [1, 2])
+    await sim.node(1).replace(3, 4, "node4:7101")
+    with pytest.raises(paxos.ConfigError, match=r"not leaving; there are \[1, 2\]"):
+        await sim.node(2).set_voters("shop", [1, 3])
+
+
 # ---- removals (rule 44) ----
 
 

@@ -224,3 +224,24 @@ def test_a_node_is_rescued_each_time_that_it_fails(name: str, code: Any) -> None
 
     with Failing(code, log_hold=1000) as sim:
         sim.run(story())
+
+
+def test_a_checkpoint_under_removed_rules_does_not_end_the_search() -> None:
+    """Rules 17 and 38. At first, the other nodes have only checkpoints from before the upgrade."""
+
+    async def story() -> None:
+        await sim.make("")
+        await move_on(sim, "", 1, 2)
+        await sim.sleep(2)  # otherwise the restarts cut the logs, and node 3 asks for a new checkpoint at once
+        for node in (1, 2, 3):
+            await sim.install(node, knowing(1, 2))
+        assert await sim.node(1).upgrade(timeout=30) == 2
+        await sim.wipe(3)
+        await sim.install(3, knowing(2))
+        await sim.sleep(10)
+        assert sim.failed(3, "")
+        await move_on(sim, "", 1)
+        assert await sim.total(3, "") == 102
+
+    with Failing(Sum, log_hold=1000) as sim:
+        sim.run(story())
