@@ -415,6 +415,14 @@ GROUPS: Final[tuple[Mutant, ...]] = (
         hunt="test system/test_group_table.py::test_names_ids_and_epochs_follow_a_model_through_any_creates_drops_and_restarts",
     ),
     Mutant(
+        "files-of-newer-groups-deleted",
+        "41: a node deletes the files of a group that is newer than its table, as if the group were dropped",
+        "node/dropped_files.py:_delete",
+        " <= newest",
+        "",
+        hunt="test node/test_dropped_files.py::test_only_the_files_of_dropped_groups_go_also_after_errors_and_late_writes",
+    ),
+    Mutant(
         "wanted-voters-forgotten",
         "liveness: a group that has lost a voter never gets another one",
         "system/group_table.py:_set_hosts",
