@@ -33,6 +33,7 @@ Kind = Literal[
     "log-lost",
     "log-set-aside",
     "log-too-long",
+    "majority-lost",
     "newer-members",
     "old-copy",
     "place-taken",
@@ -124,6 +125,12 @@ class Alarms:
     def counts(self) -> dict[str, int]:
         """Number of alarms since the start, by kind. Kinds without alarms are left out. Any thread may read this."""
         return dict(self._counts)
+
+    def log(self, level: int, text: str, *arguments: object) -> None:
+        """Logs a message that is no alarm. The message names the group, as the alarms do."""
+        if self._group is not None:
+            text, arguments = f"group %r: {text}", (self._group, *arguments)
+        logger.log(level, text, *arguments, stacklevel=2, extra={"node_id": self._node_id})
 
     def sound(
         self,

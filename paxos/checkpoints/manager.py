@@ -16,6 +16,7 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Final
@@ -40,7 +41,6 @@ from paxos.errors import (
     UnknownVersion,
     WrongDirectory,
 )
-from paxos.logs import logger
 from paxos.machine.statemachine import has_files, has_snapshot
 from paxos.members.membership import true_from
 from paxos.tasks.messages import AskOffer, Offer
@@ -320,7 +320,7 @@ class CheckpointManager:
             self._answer_callers(self._kept.newest, None)  # nothing was applied since the newest checkpoint
             return
         if (why := UNABLE if not self.able else self._refusal()) is not None:
-            logger.error("no checkpoint could be made: %s", why)
+            self._alarms.log(logging.ERROR, "no checkpoint could be made: %s", why)
             self._answer_callers(None, StorageError(why))
             return
         assert chain is not None
@@ -384,7 +384,9 @@ class CheckpointManager:
             if not self._progress.given_up:  # otherwise the reason was reported already
                 self.failures.add(str(error) or repr(error), error)
         else:
-            logger.info("a checkpoint of instance %d is durable (%d bytes)", manifest.instance, manifest.stored)
+            self._alarms.log(
+                logging.INFO, "a checkpoint of instance %d is durable (%d bytes)", manifest.instance, manifest.stored
+            )
             self.failures.clear()
             self._keep(manifest)
         self._tell_engine()
@@ -527,7 +529,11 @@ class CheckpointManager:
         if self._state.differs:
             return True
         if manifest is not None and self._state.contains_skipped(manifest.instance):
-            logger.warning("refused a checkpoint with the effects of a skipped value (instance %d)", manifest.instance)
+            self._alarms.log(
+                logging.WARNING,
+                "refused a checkpoint with the effects of a skipped value (instance %d)",
+                manifest.instance,
+            )
             self._kept.discard(manifest)
             manifest = None
         if manifest is None and not urgent:
@@ -570,7 +576,7 @@ class CheckpointManager:
         self._schedule.note_freed()
         self._engine.install(manifest.instance, manifest.chain, manifest.membership)
         self._keep(manifest)
-        logger.warning("installed the checkpoint of instance %d", manifest.instance)
+        self._alarms.log(logging.WARNING, "installed the checkpoint of instance %d", manifest.instance)
 
     # -- messages of other nodes
 

@@ -7,7 +7,6 @@ import re
 from typing import Final
 
 from paxos.alarm import Alarms
-from paxos.logs import logger
 
 __all__ = ["HANGS", "STALLS", "Failures", "Progress"]
 
@@ -75,7 +74,7 @@ class Failures:
         self.last = why
         cause = re.sub(r"\d+", "", why)  # the same cause has another instance in its text each time
         if cause in self._causes:
-            logger.error("no checkpoint could be made: %s", why)
+            self._alarms.log(logging.ERROR, "no checkpoint could be made: %s", why)
             return
         self._causes.add(cause)
         self._alarms.sound(

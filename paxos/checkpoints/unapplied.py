@@ -13,6 +13,7 @@ next one belongs to another incarnation, and does not fit the file. Each other b
 from __future__ import annotations
 
 import itertools
+import logging
 import re
 import struct
 from collections.abc import Iterator, Mapping
@@ -266,8 +267,8 @@ class Unapplied:
                 return
             self._add(first, end, size)
             where = self._files.path + ("" if self._files.path.endswith("-") else "/") + name
-            logger.warning(
-                "no checkpoint has the instances %d to %d of a group. This node has copied them to the file %s, so that the "
+            self._alarms.log(logging.WARNING,
+                "no checkpoint has the instances %d to %d. This node has copied them to the file %s, so that the "
                 "log can get shorter", first, end - 1, where,
             )  # fmt: skip
             self._engine.trim_log_below(end)  # rule 26: only now
@@ -283,7 +284,7 @@ class Unapplied:
 
     def _failed(self, error: BaseException | None) -> None:
         self._give_up()
-        logger.error("the values of a group could not be copied, so the log cannot be deleted: %s", error)
+        self._alarms.log(logging.ERROR, "the values could not be copied, so the log cannot be deleted: %s", error)
 
     def covered(self, instance: int) -> None:
         """Removes the files that are not needed any more, because a checkpoint of ``instance`` is durable."""

@@ -12,7 +12,7 @@ from typing import Any, Final
 
 import click
 
-from paxos import DamagedLog
+from paxos import DamagedCheckpoint, DamagedLog
 from paxos.cli.files import refusing, showing_progress
 from paxos.offline import (
     TYPES,
@@ -253,6 +253,14 @@ def _instance(node: StoppedNode, options: LogOptions, instance: int) -> bool:
     system = node.system(group=options.group or 0)
     places = node.values(instance, options.group or 0)
     state = "chosen" if instance < system.chosen else "accepted, not known to be chosen"
+    try:
+        copied = None if places else node.copied_values(instance, options.group or 0)
+    except DamagedCheckpoint as error:
+        _out(options, {"kind": "damage", "why": str(error)}, f"DAMAGE {error}")
+        return False
+    if copied is not None:
+        _copied_instance(options, instance, copied)
+        return True
     if not places:
         why = "it is not in the log"
         if instance < system.first_kept:
@@ -291,16 +299,32 @@ def _instance(node: StoppedNode, options: LogOptions, instance: int) -> bool:
         if "master" in fields:
             click.echo(f"  {fields['master']}")
         for at, (origin, machine, data) in enumerate(values):
-            if origin == 0 and len(data) == STAMP.size and data.startswith(STAMP_PREFIX) and not options.as_hex:
-                version, time = STAMP.unpack(data)
-                click.echo(f"  place {at}: stamp of the master, time {time / 1e9}, version {version or 'unchanged'}")
-                continue
-            shown = data.hex() if options.as_hex else _printable(data)
-            click.echo(
-                f"  place {at}, checksum {value_checksum(data)}: value of node {origin}, state machine {machine}, "
-                f"{len(data)} bytes: {shown}"
-            )
+            _print_value(options, at, origin, machine, data)
     return True
+
+
+def _copied_instance(options: LogOptions, instance: int, values: list[tuple[int, bytes]]) -> None:
+    """Prints an instance that is not in the log any more. Its copy does not say which nodes have proposed the values."""
+    told = [{"node": None, "machine": id_, "checksum": value_checksum(data), "hex": data.hex()} for id_, data in values]
+    fields = {"kind": "instance", "instance": instance, "state": "chosen", "type": "copy", "value": told}
+    _out(options, fields, f"instance {instance}: chosen; copied from the log to a file in checkpoints/")
+    if not options.as_json:
+        for at, (machine, data) in enumerate(values):
+            _print_value(
+                options, at, 0 if at == len(values) - 1 and data.startswith(STAMP_PREFIX) else None, machine, data
+            )
+
+
+def _print_value(options: LogOptions, place: int, origin: int | None, machine: int, data: bytes) -> None:
+    if origin == 0 and len(data) == STAMP.size and data.startswith(STAMP_PREFIX) and not options.as_hex:
+        version, time = STAMP.unpack(data)
+        click.echo(f"  place {place}: stamp of the master, time {time / 1e9}, version {version or 'unchanged'}")
+        return
+    whose = "" if origin is None else f"value of node {origin}, "
+    shown = data.hex() if options.as_hex else _printable(data)
+    click.echo(
+        f"  place {place}, checksum {value_checksum(data)}: {whose}state machine {machine}, {len(data)} bytes: {shown}"
+    )
 
 
 def _change(value: Value) -> dict[str, Any]:

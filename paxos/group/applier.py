@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import threading
 from collections.abc import Callable, MutableMapping, Sequence
 from typing import TypeVar
@@ -163,7 +164,9 @@ class Applier(Receiver):
         retired = isinstance(error, UnknownVersion) and not self._is_too_old(error)
         self.resumes_from = manifest.instance + 1 if retired else None
         if self.stopped and isinstance(error, UnknownVersion):
-            logger.warning("the checkpoint of instance %d does not help this node: %s", manifest.instance, error)
+            self._alarms.log(
+                logging.WARNING, "the checkpoint of instance %d does not help this node: %s", manifest.instance, error
+            )
         else:
             self.fail(error)
 
@@ -174,7 +177,12 @@ class Applier(Receiver):
     def _fail(self, instance: int, error: BaseException, value: ValueId | None = None, differs: bool = False) -> None:
         """Raises the alarm, and stops applying. ``value`` is the value that could not be applied, if it is known."""
         if isinstance(error, UnknownVersion):
-            self._alarms.sound("unknown-version", "%s. Until then it applies nothing", error, instance=instance)
+            self._alarms.sound(
+                "unknown-version",
+                "%s. Until then it applies nothing. If that version is an old one, and another node has a later checkpoint, this "
+                "node continues with that checkpoint by itself",
+                error, instance=instance,
+            )  # fmt: skip
             self.state.fail(error, str(error))
             return
         which, way_out = advice(value, self.state.name)
@@ -270,7 +278,9 @@ class Applier(Receiver):
         self.restores += 1
         self.state.need_checkpoint(False)
         if self.resumes_from is not None:
-            logger.warning("a checkpoint has replaced the failed state, so this node applies values again")
+            self._alarms.log(
+                logging.WARNING, "a checkpoint has replaced the failed state, so this node applies values again"
+            )
             self.resumes_from, self._rewinding = None, True
             self.machines.forget_failure()
             self.state.resume()

@@ -48,7 +48,8 @@ class GroupState:
 
     __slots__ = (
         "_dropping", "_engine", "_failure", "_hangs", "_last_resort", "_listeners", "_machines", "_may_lead", "closed",
-        "differs", "error", "gone", "moved_away", "name", "needs_checkpoint", "node_id", "outside", "sealed", "serves", "value",
+        "differs", "error", "gone", "lost_majority", "moved_away", "name", "needs_checkpoint", "node_id", "outside",
+        "sealed", "serves", "value",
     )  # fmt: skip
 
     def __init__(self, engine: GroupEngine, node_id: int, name: str, machines: Collection[int]) -> None:
@@ -68,6 +69,8 @@ class GroupState:
         self.differs = False
         #: Why this node is no member any more. None: this node is a member.
         self.outside: str | None = None
+        #: Says that the group can never elect a master again. None: nothing of this kind is known.
+        self.lost_majority: str | None = None
         self.sealed = False
         self.closed = False
         #: Whether the group is closed here because other nodes hold it. If it returns, this node builds it again.
@@ -151,6 +154,10 @@ class GroupState:
             self.outside = why
             self._change(State.RUNNING if why is None else State.OUTSIDE)
 
+    def note_lost_majority(self, text: str | None) -> None:
+        """Sets ``lost_majority``, for the errors of calls that find no master."""
+        self.lost_majority = text
+
     def seal(self) -> None:
         """Stops applying values, and refuses all calls, because the group is being dropped."""
         if not self.sealed:
@@ -203,6 +210,8 @@ class GroupState:
         return error
 
     def _silent(self) -> str:
+        if self.lost_majority is not None:
+            return f". {self.lost_majority}"
         voters, up = sorted(Table.decode(self._engine.membership()).voters), self._engine.node.peers()
         silent = [node for node in voters if node != self.node_id and not up.get(node)]
         if 2 * len(silent) < len(voters):

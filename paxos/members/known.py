@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable
 
 from paxos.alarm import Alarms
 from paxos.engine._node_engine import GroupEngine
 from paxos.errors import ConfigError
-from paxos.logs import logger
 from paxos.members.membership import Member, Members, Table, called
 from paxos.tasks.messages import AskMembers, MemberTable
 from paxos.tasks.peers import Peers
@@ -26,11 +26,12 @@ class KnownMembers:
     ``own`` is the id and the incarnation of this node.
     """
 
-    __slots__ = ("_changed", "_checks", "_engine", "_in_force", "_own", "_peers", "_subscriptions", "now")
+    __slots__ = ("_alarms", "_changed", "_checks", "_engine", "_in_force", "_own", "_peers", "_subscriptions", "now")
 
     def __init__(self, engine: GroupEngine, peers: Peers, alarms: Alarms, own: tuple[int, str]) -> None:
         self._engine = engine
         self._peers = peers
+        self._alarms = alarms
         self._own = own
         self._subscriptions: Subscriptions[Members] = Subscriptions("members", alarms)
         self._checks: tuple[Callable[[], object], ...] = ()
@@ -88,24 +89,43 @@ class KnownMembers:
         for id_ in sorted({*before.ids, *now.ids}):
             old, new = before.get(id_), now.get(id_)
             if old is None and new is not None:
-                logger.info(
-                    "node %d is a member now, as %s, at %s (change %d)", id_, called(new.role), _at(new), now.version
+                self._alarms.log(
+                    logging.INFO,
+                    "node %d is a member now, as %s, at %s (change %d)",
+                    id_,
+                    called(new.role),
+                    _at(new),
+                    now.version,
                 )
             elif new is None:
-                logger.info("node %d is no member any more (change %d)", id_, now.version)
+                self._alarms.log(logging.INFO, "node %d is no member any more (change %d)", id_, now.version)
             elif old is not None:
                 self._log_difference(old, new, now.version)
 
     def _log_difference(self, old: Member, new: Member, version: int) -> None:
         id_, (own_id, own_incarnation) = new.node_id, self._own
         if old.role != new.role:
-            logger.info("node %d is %s now, and was %s (change %d)", id_, called(new.role), called(old.role), version)
+            self._alarms.log(
+                logging.INFO,
+                "node %d is %s now, and was %s (change %d)",
+                id_,
+                called(new.role),
+                called(old.role),
+                version,
+            )
         if old.address != new.address and old.address:
-            logger.info("node %d is at %s now, and was at %s (change %d)", id_, _at(new), old.address, version)
+            self._alarms.log(
+                logging.INFO, "node %d is at %s now, and was at %s (change %d)", id_, _at(new), old.address, version
+            )
         if old.incarnation != new.incarnation and not old.incarnation:
-            logger.info("node %d has joined (change %d)", id_, version)
+            self._alarms.log(logging.INFO, "node %d has joined (change %d)", id_, version)
         elif old.incarnation != new.incarnation and (id_ != own_id or new.incarnation == own_incarnation):
-            logger.warning("node %d has a new data directory, which has replaced the old one (change %d)", id_, version)
+            self._alarms.log(
+                logging.WARNING,
+                "node %d has a new data directory, which has replaced the old one (change %d)",
+                id_,
+                version,
+            )
 
     # -- messages
 
@@ -120,7 +140,7 @@ class KnownMembers:
         try:
             self._engine.learn_members(message.table)  # the engine ignores a table that is not newer than its own
         except ConfigError as error:
-            logger.warning("node %d has sent members that cannot be read: %s", node, error)
+            self._alarms.log(logging.WARNING, "node %d has sent members that cannot be read: %s", node, error)
 
     def close(self) -> None:
         """Drops all callbacks."""

@@ -88,7 +88,7 @@ class OtherGroups(Protocol):
     def any(self) -> bool:
         """Whether there are other groups, or may be soon."""
 
-    def waits_for(self, node: int) -> list[str]:
+    def waits_for(self, node: int, given_up: Collection[str]) -> list[str]:
         """Returns sentences that say what the changes of the members wait for. ``node`` is to leave; 0: none."""
 
     def hold(self, node: int, given_up: Collection[str]) -> bool:
@@ -252,7 +252,7 @@ class MembershipChanges:
     def _timeout_error(self, request: _OwnRequest) -> OutcomeUnknown:
         change, master = request.change, self._mastership.now
         where = "no master is known" if master is None else f"the master is node {master.node_id}"
-        reasons = "; ".join([where, *self._groups.waits_for(change.goes)])
+        reasons = "; ".join([where, *self._groups.waits_for(change.goes, change.given_up)])
         return OutcomeUnknown(
             f"{change} was not finished within {request.timeout:g} s, but may still happen: {reasons}. Look at the "
             "members before you ask again"

@@ -172,9 +172,15 @@ class _Taking:
                 )
             )
         except NotAvailable as error:
-            why = group.state.refusal(None, "make the backup") or (
-                f"no majority has confirmed within {self._timeout:g} s that this node has all values. Try again, or try "
-                "another node"
+            late = (
+                f"a method of its state machine has not returned within {self._timeout:g} s"
+                if group.applier.applying
+                else f"no majority has confirmed within {self._timeout:g} s that this node has all values"
+            )
+            why = (
+                group.state.refusal(None, "make the backup")
+                or group.state.lost_majority
+                or f"{late}. Try again, or try another node"
             )
             raise BackupFailed(f"no backup of {group_title(group.name)}: {why}") from error
 

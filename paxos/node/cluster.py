@@ -20,6 +20,7 @@ from paxos.members.own_place import OwnPlace
 from paxos.members.waiting import group_waits_for
 from paxos.node.drops import Drops
 from paxos.node.groups import Groups
+from paxos.node.lost_majorities import LostMajorities
 from paxos.node.member_steps import MemberSteps
 from paxos.node.missing_voters import MissingVoters
 from paxos.node.versions import Versions
@@ -66,6 +67,7 @@ class Cluster:
         self._wall = wall
         self.steps = MemberSteps(first, groups.table, groups.running, groups.infos)
         self.missing_voters = MissingVoters(first, groups.table)
+        self._lost_majorities = LostMajorities(first, groups.table, groups.running)
         self.place = place = OwnPlace(
             first.engine, first.alarms, first.members, first.mastership, first.state.set_outside
         )
@@ -115,8 +117,10 @@ class Cluster:
         self._groups.free_moved()
         self._drops.follow_table()  # a group may have started since the last events of the first group
         self.versions.admit_learner()
-        if not self.versions.starting:  # until then, the table is out of date
+        # The table is out of date while the node starts, and after it has left the cluster.
+        if not self.versions.starting and self._first.state.outside is None:
             self.missing_voters.check()
+            self._lost_majorities.check()
         if self._table.rows or self._table.leaving or self._first.members.now.leaving:
             for node in self.steps.follow_cluster(active):
                 self.changes.remove_as_master(node)
@@ -171,6 +175,8 @@ class Cluster:
             await first.proposals.commit(EMPTY, deadline)  # afterwards this node knows the newest members and groups
             if (row := self._table.find(name)) is None:
                 raise UnknownGroup(f"there is no group {name!r}")
+            if row.id in self._table.dropping:
+                raise GroupRefused(f"group {name!r}: it is being dropped")
             staying = staying_voters(first.members.present(), dict.fromkeys(self._table.leaving.copy(), 0))
             if voters is not None and not 0 < len(staying.intersection(voters)) == len(voters):
                 raise ConfigError(

@@ -7,7 +7,7 @@ from collections import Counter
 from collections.abc import Callable, Collection, Mapping
 from typing import Final
 
-from paxos.errors import PaxosError
+from paxos.errors import PaxosError, listed
 from paxos.group.group import Group
 from paxos.members.group_members import (
     dispensable,
@@ -217,12 +217,15 @@ class MemberSteps:
         names = (row.name for row in rows.values() if node in row.voters or node in joining.get(row.id, ()))
         return [name for name in names if name not in given_up]
 
-    def waits_for(self, node: int) -> list[str]:
+    def waits_for(self, node: int, given_up: Collection[str]) -> list[str]:
         """Returns sentences that say what the changes of the members wait for. ``node`` is to leave; 0: none."""
         reached = {self._first.node_id, *(peer for peer, up in self._first.engine.node.peers().items() if up)}
         found = waits_for(self._first.members.now, self._infos(), reached)
         if node and (others := self._table.leaving.copy().keys() - {node}):
             found.insert(0, f"nodes leave one at a time, and {node_names(others)} leaves first")
+        if given_up and (held := self.held(node, given_up)):
+            names = listed([repr(name) for name in held])
+            found.append(f"a group is given up only for the call that names it, and this call does not name {names}")
         return found
 
     def hold(self, node: int, given_up: Collection[str]) -> bool:

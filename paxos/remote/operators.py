@@ -239,7 +239,12 @@ async def _checkpoint(operator: Operator, words: Words) -> dict[str, object]:
     if name is None and (groups := node.groups()):
         return await _checkpoint_all(node, groups)
     group = _group(node, name or "")
-    return {"groups": [await _checkpoint_of(group, name or "")], "elsewhere": []}
+    try:
+        return {"groups": [await _checkpoint_of(group, name or "")], "elsewhere": []}
+    except PaxosError:
+        raise
+    except Exception as error:  # snapshot() of the state machine may raise any exception
+        raise CheckpointFailed(f"no checkpoint of {group_title(name or '')} could be made: {error!r}") from error
 
 
 async def _checkpoint_of(group: PublicGroup, name: str) -> dict[str, object]:

@@ -165,7 +165,9 @@ async def test_failed_groups_keep_no_other_group_from_its_checkpoint(site: Site)
         assert "2 of the 7 groups on this node have a checkpoint" in said
         assert "group 'bad-0': the state machine of this node has failed" in said
         assert "group 'bad-4': ZeroDivisionError('of the snapshot')" in said
-        assert "of the snapshot" in await site.paxos("checkpoint", "--group", "bad-1", status=1)
+        said = await site.paxos("checkpoint", "--group", "bad-1", status=1)
+        assert "of the snapshot" in said
+        assert "no checkpoint of group 'bad-1' could be made" in said
 
 
 @story

@@ -288,6 +288,8 @@ async def test_only_a_group_that_is_given_up_loses_its_last_copy(sim: Sim, force
     await sim.crash(3)
     with pytest.raises(paxos.OutcomeUnknown, match=r"keep it and its data directory \('a', 'b': no majority"):
         await sim.node(1).remove(3, force=force, give_up=["a"], timeout=9)
+    with pytest.raises(paxos.OutcomeUnknown, match=r"this call does not name 'a'\."):
+        await sim.node(1).remove(3, force=force, give_up=["b"], timeout=0.5)
     with pytest.raises(paxos.ConfigError, match="give a list"):
         await sim.node(1).remove(3, give_up="ab")
     for node in (1, 2):  # one of them sends the request to the master
@@ -297,6 +299,49 @@ async def test_only_a_group_that_is_given_up_loses_its_last_copy(sim: Sim, force
         removal.cancel()
     assert (await removal).ids == (1, 2)
     await sim.until(lambda: sim.warned() == ["a", "b"], 70)
+
+
+@simulated(3, 3)
+async def test_a_group_that_has_lost_its_majority_with_a_disk_says_so(sim: Sim) -> None:
+    def lost() -> list[tuple[int, str | None]]:
+        return sorted((alarm.node_id, alarm.group) for alarm in sim.alarms if alarm.kind == "majority-lost")
+
+    for name, voters in ("one", [3]), ("two", [2, 3]), ("three", [1, 2, 3]):
+        await sim.make(name, voters)
+    await sim.crash(3)
+    await sim.sleep(12)
+    assert lost() == [], "a node that is down may return with its disk"
+    sim.cluster.world.wipe(2)
+    await sim.start(3)
+    await sim.sleep(20)
+    assert lost() == [(2, "two"), (3, "one"), (3, "two")]
+    with pytest.raises(paxos.NotAvailable, match=r"for good: of its voters \[2, 3\], the nodes \[3\]"):
+        await sim.node(2).group("two").read(Account.get(), timeout=0.5)
+    assert await sim.node(2).group("two").read(Account.get(), consistency="stale") == 7
+    with pytest.raises(paxos.OutcomeUnknown):
+        await sim.node(1).drop_group("two", timeout=0.5)
+    with pytest.raises(paxos.GroupRefused, match="being dropped"):
+        await sim.node(1).set_voters("two", [1], timeout=0.5)
+    await sim.node(1).drop_group("two", force=True)
+    await sim.make("two", [2, 3])
+
+
+@simulated(3, 3)
+async def test_the_log_names_the_group_whose_members_change(sim: Sim, caplog: pytest.LogCaptureFixture) -> None:
+    await sim.make("a", None)
+    with caplog.at_level("INFO", "paxos"):
+        await sim.node(1).set_voters("a", [1, 2])
+    told = [text for text in caplog.messages if "node 3 is no member" in text]
+    assert told
+    assert all("group 'a': " in text for text in told)
+
+
+@simulated(3, 3)
+async def test_a_removed_node_does_not_warn_of_missing_voters(sim: Sim) -> None:
+    await sim.make("a", [1, 2, 3])
+    await sim.node(1).remove(3)
+    await sim.sleep(6)
+    assert {alarm.node_id for alarm in sim.alarms if alarm.kind == "few-voters"} == {1, 2}
 
 
 # ---- one group holds up only itself ----
