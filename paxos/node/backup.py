@@ -9,7 +9,8 @@ import io
 import threading
 import time
 from collections.abc import Callable, Generator, Iterator
-from concurrent.futures import FIRST_COMPLETED, Future, wait
+from concurrent import futures
+from concurrent.futures import Future
 from contextlib import ExitStack
 from functools import partial
 from typing import Any, Final, TypeVar
@@ -39,6 +40,7 @@ from paxos.system.group_table import GroupRow
 __all__ = ["CATCH_UP", "BackupStream"]
 
 T = TypeVar("T")
+Wait = Callable[[list[Future[Any]]], None]
 
 #: Seconds within which a group must find its master and catch up, by default.
 CATCH_UP: Final = 30.0
@@ -48,19 +50,28 @@ _PARTIAL: Final = (
 )
 
 
+def _wait_for_one(waiting: list[Future[Any]]) -> None:
+    futures.wait(waiting, return_when=futures.FIRST_COMPLETED)
+
+
 class BackupStream(io.RawIOBase):
     """The bytes of a backup; see :meth:`paxos.Node.open_backup`.
 
     A read waits for the thread ``applying``, so another thread must do it. ``close`` may be called on any thread, never waits,
-    and ends a read that is waiting.
+    and ends a read that is waiting. ``wait`` returns when one of its futures is done. The simulator runs its nodes there.
     """
 
     def __init__(
-        self, groups: Groups, partial: bool, timeout: float = CATCH_UP, applying: threading.Thread | None = None
+        self,
+        groups: Groups,
+        partial: bool,
+        timeout: float = CATCH_UP,
+        applying: threading.Thread | None = None,
+        wait: Wait = _wait_for_one,
     ) -> None:
         self._applying = applying
         self._stop: Future[None] = Future()
-        self._parts = _Taking(groups, partial, timeout, self._stop).parts()
+        self._parts = _Taking(groups, partial, timeout, self._stop, wait).parts()
         self._rest = memoryview(b"")
         self._reading = threading.Lock()
         self._closing = threading.Lock()
@@ -107,11 +118,12 @@ class BackupStream(io.RawIOBase):
 class _Taking:
     """Makes the checkpoints of one backup, and reads them. Gives up when ``stop`` is done."""
 
-    def __init__(self, groups: Groups, partial: bool, timeout: float, stop: Future[None]) -> None:
+    def __init__(self, groups: Groups, partial: bool, timeout: float, stop: Future[None], wait: Wait) -> None:
         self._groups = groups
         self._partial = partial
         self._timeout = timeout
         self._stop = stop
+        self._wait = wait
         self._pins = ExitStack()
 
     def parts(self) -> Generator[bytes]:
@@ -227,7 +239,7 @@ class _Taking:
     def _ask(self, begin: Callable[[Future[Any]], object]) -> Any:
         future: Future[Any] = Future()
         begin(future)
-        wait([future, self._stop], return_when=FIRST_COMPLETED)
+        self._wait([future, self._stop])
         if self._stop.done():
             future.cancel()
             raise BackupFailed("the backup was given up")

@@ -34,11 +34,12 @@ from paxos.errors import OutcomeUnknown, PaxosError, Refused
 from paxos.group.master_calls import hand_over
 from paxos.log._recovery import recover
 from paxos.testing.cluster import MS, SECOND, Callback, Cluster, Replica, Violation, quiet
-from paxos.testing.faults import KINDS, Fault, Faults, draw, fewest
+from paxos.testing.faults import KINDS, Fault, Faults, draw, draw_for_formation, fewest
 from paxos.testing.leases import Leases, lease_of
 from paxos.testing.long_logs import TRIMMED_WITHIN, logs_over_budget
 from paxos.testing.many_groups import KIND, ManyGroups, groups_of
 from paxos.testing.member_changes import Moves, Operator
+from paxos.testing.restores import run_with_restore
 from paxos.testing.service import Service, ServiceCluster
 from paxos.testing.token_clients import TokenClient, judge_sessions
 from paxos.testing.workload import Probe, Registers, Workload, machine_for
@@ -255,6 +256,10 @@ def schedule_of(plan: Plan, seed: int) -> list[Fault]:
     dice = random.Random(seed)
     life = _life(plan, dice)
     faults = draw(random.Random(seed * 2 + 1), len(life.modes), int(plan.seconds * SECOND), plan.kinds, life.gap)
+    # The faults of a service begin after the formation.
+    if seed % 10 == 8 and not plan.spares and workload_of(plan, seed) == "registers":
+        early = draw_for_formation(random.Random(f"formation {seed}"), life.nodes, plan.kinds)
+        faults = sorted(faults + [each for each in early if each.at < plan.seconds * SECOND], key=lambda each: each.at)
     if lease_of(seed) is not None:
         # Leases are not safe if a clock jumps ahead while no real time passes.
         faults = [fault for fault in faults if fault.kind != "jump"]
@@ -328,7 +333,7 @@ def _run_service(plan: Plan, outcome: Outcome, inspect: Inspect | None) -> None:
             await service.run()
 
         with _recorded(outcome, sim.cluster, sim.faults, inspect):
-            sim.run(live())
+            run_with_restore(sim, service, live())
         outcome.operations.update(service.hits)
         _count_changes(outcome, moves, leases)
 
@@ -407,6 +412,7 @@ def _run_registers(plan: Plan, outcome: Outcome, inspect: Inspect | None) -> Non
             if groups is not None:
                 groups.judge(members)
         outcome.operations.update(workload.outcomes)
+        outcome.operations["faults during the formation"] += faults.during_formation
         _count_changes(outcome, moves, leases)
         if groups is not None:
             outcome.operations.update({f"groups {what}": number for what, number in groups.hits.items()})

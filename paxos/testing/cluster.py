@@ -39,7 +39,7 @@ from paxos.tasks.completion import Completion
 from paxos.testing._sim import SimEngine, Violation, World
 from paxos.testing.background import SimBackground, SimMaker, SimWorkers
 
-__all__ = ["MS", "SECOND", "Callback", "Cluster", "Diverged", "Replica", "Violation", "quiet"]
+__all__ = ["MS", "SECOND", "Callback", "Cluster", "Disk", "Diverged", "Replica", "Violation", "quiet"]
 
 MS = 1_000_000
 SECOND = 1_000_000_000
@@ -58,6 +58,8 @@ Machines: TypeAlias = StateMachine | Mapping[int, StateMachine]
 #: A function that returns the state machines for a node that is starting. Its arguments are the id of the node and the
 #: state machines that the node had before the restart (None at the first start).
 Factory: TypeAlias = Callable[[int, Any], Machines]
+#: The files of a simulated disk: (name, content).
+Disk: TypeAlias = list[tuple[str, bytes]]
 
 
 class Diverged(Violation):
@@ -377,6 +379,7 @@ class Cluster:
     ``kinds`` contains the kinds of groups that the nodes know, with a factory for the state machines of each kind.
     A node may stop applying values only because of an
     error in ``may_raise``. With ``parts=(a, b)``, values of more than ``a`` bytes travel in parts of ``b`` bytes.
+    ``disks`` has the files with which nodes begin, by node id. The judge of the protocol is then off.
     ``options`` are those of the engine, and ``node_options`` are those of the Python side; see :class:`paxos.Options`.
     """
 
@@ -395,6 +398,7 @@ class Cluster:
         may_raise: tuple[type[BaseException], ...] = (),
         kinds: Mapping[str, Factory] | None = None,
         parts: tuple[int, int] | None = None,
+        disks: Mapping[int, Disk] | None = None,
         **options: Any,
     ) -> None:
         self.factory = factory
@@ -418,6 +422,10 @@ class Cluster:
         self.histories: dict[tuple[int, int], list[tuple[Sequence[bytes], Sequence[object]]]] = {}
         #: for each group and version of its mastership: the id of the master
         self.masters: dict[tuple[int, int], int] = {}
+        self._restored = bool(disks)
+        for node, files in (disks or {}).items():
+            self.world.unjudged()
+            self.world.restore(node - 1, (0, files, (0, 0, 0, 0)))
         for index, works in enumerate(direct):
             self.world.disk(index, direct=works)
         for replica in self.replicas:
@@ -426,6 +434,14 @@ class Cluster:
     def when_ended(self, call: Callable[[Replica], None] | None) -> None:
         """Calls ``call`` whenever a process has ended. None: calls nothing any more."""
         self.on_ended = call
+
+    def allow_error(self, error: type[BaseException]) -> None:
+        """Adds an error to ``may_raise``."""
+        self.may_raise += (error,)
+
+    def configure(self, nodes: Sequence[int]) -> None:
+        """Sets the nodes in ``cluster=`` for all later starts."""
+        self.world.configured = list(nodes)
 
     def kinds_of(self, node: int) -> Mapping[str, Factory]:
         """Returns the kinds of groups that a node knows."""
@@ -491,6 +507,8 @@ class Cluster:
     def compare(self, machine: Watched, instance: int, values: Sequence[bytes], results: Sequence[object]) -> None:
         """Checks that every replica gets the same values and gives the same results."""
         history = self.histories.setdefault(machine.key, [])
+        if self._restored and not history:
+            history += [((), ())] * instance  # no node applies the instances of the backup
         if instance == len(history):
             history.append((values, results))
             return

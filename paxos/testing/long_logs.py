@@ -1,4 +1,4 @@
-"""The judge of the length of all logs, and a tenant of the workload ``service`` that fills them while its snapshot fails."""
+"""The judge of the length of all logs, and a tenant of the workload ``service`` that fills them while it fails or hangs."""
 
 from __future__ import annotations
 
@@ -7,18 +7,34 @@ import random
 from collections import Counter
 from collections.abc import Callable, Iterable
 from contextlib import suppress
+from dataclasses import dataclass, field
+from functools import partial
 from typing import Final
 
 from paxos.api.node import Node
-from paxos.errors import DiskFull, OutcomeUnknown, PaxosError, Refused
+from paxos.errors import DiskFull, PaxosError, Refused
 from paxos.machine.statemachine import SnapshotReader, SnapshotWriter, StateMachine
+from paxos.testing.background import hang_while
 from paxos.testing.cluster import Cluster, Replica, Violation
 from paxos.testing.simcluster import SimCluster
 
-__all__ = ["TALLY", "TRIMMED_WITHIN", "FailingSnapshots", "Tally", "judge_logs", "logs_over_budget"]
+__all__ = [
+    "TALLY",
+    "THREAD_TALLY",
+    "TRIMMED_WITHIN",
+    "Tally",
+    "ThreadTally",
+    "TroubledTenant",
+    "Troubles",
+    "judge_logs",
+    "logs_over_budget",
+]
 
 #: The kind of the tenant, and the name of its group.
 TALLY: Final = "tally"
+THREAD_TALLY: Final = "tally with own_thread"
+#: What may go wrong in the tenant. A run has the first trouble whose number is above a random number from 0 to 1.
+TROUBLES: Final = {"snapshot fails": 0.15, "apply hangs": 0.22, "snapshot hangs": 0.29}
 #: Each log must be within its budget this many simulated seconds after the last fault. A failed checkpoint is repeated after 60.
 TRIMMED_WITHIN: Final = 70
 #: The tenant proposes these values in each call. Each is too small to travel in parts.
@@ -39,14 +55,38 @@ class SnapshotFault(Exception):
     """The error of a snapshot that fails on purpose."""
 
 
-class Tally(StateMachine):
-    """Counts its values. Its snapshot fails while ``node`` is among the nodes ``failing``."""
+@dataclass(slots=True)
+class Troubles:
+    """What goes wrong in the state machines of the troubled tenant, and on which nodes."""
 
-    def __init__(self, failing: set[int], node: int) -> None:
-        self._failing, self._node = failing, node
+    what: str = ""
+    """One of ``TROUBLES``."""
+    nodes: set[int] = field(default_factory=set)
+    met: bool = False
+    """Whether a method has failed or hung."""
+
+    def hits(self, what: str, node: int) -> bool:
+        found = what == self.what and node in self.nodes
+        self.met |= found
+        return found
+
+    def begin(self, what: str, nodes: Iterable[int]) -> None:
+        self.what, self.nodes = what, set(nodes)
+
+    def end(self) -> None:
+        self.nodes.clear()
+
+
+class Tally(StateMachine):
+    """Counts its values on the ``node``, and fails or hangs as ``troubles`` say."""
+
+    def __init__(self, troubles: Troubles, node: int) -> None:
+        self._hits = partial(troubles.hits, node=node)
         self._count = 0
 
     def apply(self, instance: int, value: bytes) -> int:
+        if self._count > 3 and self._hits("apply hangs"):
+            hang_while(partial(self._hits, "apply hangs"))
         self._count += 1
         return self._count
 
@@ -54,61 +94,102 @@ class Tally(StateMachine):
         return self._count
 
     def snapshot(self, writer: SnapshotWriter) -> None:
-        if self._node in self._failing:
+        if self._hits("snapshot fails"):
             raise SnapshotFault
+        hang_while(partial(self._hits, "snapshot hangs"))
         writer.write(self._count.to_bytes(8, "little"))
 
     def restore(self, reader: SnapshotReader) -> None:
         self._count = int.from_bytes(reader.read(8), "little")
 
 
-class FailingSnapshots:
-    """Writes more than the budget of the log to a group whose snapshot fails on one node, or on all.
+class ThreadTally(Tally):
+    own_thread = True
 
-    ``failing`` is the set that the state machines of the kind ``TALLY`` have. ``voters`` chooses the voters of the group.
-    ``hits`` counts what happened.
+
+class TroubledTenant:
+    """Writes more than the budget of the log to a group that fails or hangs on one node, or on all.
+
+    The state machines of the group have the same ``troubles``. ``voters`` chooses the voters of the group. ``hits`` counts
+    what happened.
     """
 
     def __init__(
-        self, sim: SimCluster, failing: set[int], voters: Callable[[Node], tuple[int, ...] | None], hits: Counter[str]
+        self, sim: SimCluster, troubles: Troubles, voters: Callable[[Node], tuple[int, ...] | None], hits: Counter[str]
     ) -> None:
         self._voters = voters
         self._sim = sim
-        self._failing = failing
+        self._troubles = troubles
         self._hits = hits
         self._dice = random.Random(f"failing snapshots {sim.seed}")
+        self._made = False
         self._least = 0  # the highest count that an answer has shown
         self._most = 0  # the number of values that were proposed
 
     async def run(self) -> None:
-        """In a quarter of the runs: writes until the faults end, and judges the logs while the snapshot still fails."""
+        """In some runs: writes until the faults end. The trouble lasts until ``recover``."""
         sim = self._sim
-        if self._dice.random() >= 0.25:
+        chance = self._dice.random()
+        what = next((what for what, below in TROUBLES.items() if chance < below), None)
+        if what is None:
             return
         nodes = [replica.id for replica in sim.cluster.replicas]
-        self._failing.update(nodes if self._dice.random() < 0.7 else [self._dice.choice(nodes)])
-        made = False
+        self._troubles.begin(what, nodes if self._dice.random() < 0.6 else [self._dice.choice(nodes)])
+        kind = TALLY if what == "snapshot fails" else THREAD_TALLY
+        values = VALUES if kind == TALLY else VALUES[:1]
+        writes = []
         while sim.now < sim.seconds:
             with suppress(PaxosError):
                 node = sim.node(id_ := self._dice.choice(nodes))
-                if not made:
-                    await node.create_group(TALLY, kind=TALLY, voters=self._voters(node), timeout=1)
-                    made = True
-                await self._write(id_)
+                if not self._made:
+                    await node.create_group(TALLY, kind=kind, voters=self._voters(node), timeout=1)
+                    self._made = True
+                writes.append(asyncio.create_task(self._write(id_, values)))
+                await asyncio.wait(writes[-1:], timeout=0.05)  # a node that hangs gives no answer
             await asyncio.sleep(sim.seconds / 80)
-        await judge_logs(sim)
-        self._hits["values copied out of a log"] += any(
-            group.checkpoints.unapplied.size for replica in sim.cluster.replicas for group in replica.sides.values()
-        )
-        self._failing.clear()
-        if made:
-            await self._judge_counts()
+        await asyncio.gather(*writes)
+        if kind == THREAD_TALLY:
+            self._troubles.end()
 
-    async def _write(self, node: int) -> None:
-        self._most += len(VALUES)
-        with suppress(OutcomeUnknown):
+    async def recover(self) -> None:
+        """Call this after the other groups and the logs were judged. Ends the trouble, and judges the group."""
+        if not self._made:
+            self._troubles.end()
+            return
+        if self._troubles.what != "snapshot fails" and len(self._troubles.nodes) == 1:
+            await self._judge_other_voters()
+        self._hits[f"tenants whose {self._troubles.what}"] += self._troubles.met
+        self._hits["values copied out of a log"] += any(
+            group.checkpoints.unapplied.size
+            for replica in self._sim.cluster.replicas
+            for group in replica.sides.values()
+        )
+        self._troubles.end()
+        await self._judge_counts()
+
+    async def _judge_other_voters(self) -> None:
+        """Checks that a group that hangs on one node takes values at its other voters."""
+        sim, end = self._sim, self._sim.now + TRIMMED_WITHIN
+        while len(others := set(_voters(sim, TALLY)) - self._troubles.nodes) > 1:
             try:
-                results = await self._sim.node(node).group(TALLY).propose_many(VALUES, timeout=1)
+                for node in sorted(others):
+                    self._most += 1
+                    await sim.node(node).group(TALLY).propose(b"", timeout=1)
+            except PaxosError as error:
+                if sim.now > end:
+                    raise Violation(
+                        f"group {TALLY!r} hangs on one node, but fails on node {node}: {error!r}"
+                    ) from error
+                await asyncio.sleep(0.5)
+            else:
+                self._hits["writes beside a node that hangs"] += self._troubles.met
+                return
+
+    async def _write(self, node: int, values: list[bytes]) -> None:
+        self._most += len(values)
+        with suppress(PaxosError):
+            try:
+                results = await self._sim.node(node).group(TALLY).propose_many(values, timeout=1)
             except DiskFull as error:
                 self._hits["values beyond a share"] += "share" in str(error)
             else:
@@ -126,7 +207,7 @@ class FailingSnapshots:
             except Refused as error:
                 if sim.now > end:
                     raise Violation(
-                        f"group {TALLY!r} does not recover from its failing snapshots: {error!r}"
+                        f"group {TALLY!r} does not recover after its trouble has ended: {error!r}"
                     ) from error
                 await asyncio.sleep(0.5)
             else:

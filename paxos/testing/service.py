@@ -14,7 +14,7 @@ import itertools
 import math
 import random
 from collections import Counter, defaultdict
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
@@ -32,20 +32,22 @@ from paxos.errors import (
     PaxosError,
     Refused,
     StateMachineFailed,
+    UnknownVersion,
     VersionRefused,
 )
 from paxos.machine.commands import command, query
 from paxos.machine.replicated import Replicated
-from paxos.testing.cluster import EPOCH, SECOND, Violation
+from paxos.testing.cluster import EPOCH, SECOND, Disk, Violation
 from paxos.testing.faults import Fault
-from paxos.testing.long_logs import TALLY, FailingSnapshots, Tally, judge_logs
+from paxos.testing.long_logs import TALLY, THREAD_TALLY, Tally, ThreadTally, TroubledTenant, Troubles, judge_logs
 from paxos.testing.many_groups import Majorities
 from paxos.testing.member_changes import ASKED_FOR
 from paxos.testing.poisoned_values import Poisoned, SkippingOperator
+from paxos.testing.procedures import SlowOperator
 from paxos.testing.reused_names import WITNESS, ReusedNames, Witness
 from paxos.testing.simcluster import SimCluster
 
-__all__ = ["Answers", "Entry", "Ledger", "NewLedger", "Service", "ServiceCluster", "judge"]
+__all__ = ["FIRST", "Answers", "Entry", "Ledger", "NewLedger", "Service", "ServiceCluster", "judge"]
 
 T = TypeVar("T")
 
@@ -61,6 +63,10 @@ POISON: Final = "poison"
 TIMER: Final = 0.3
 #: Faults set wall clocks wrong by an hour. The agreed time must stay within this many seconds of the right time.
 TIME_ERROR: Final = 2 * 3600
+#: The seconds by which the wall clock of a single node may be ahead.
+YEAR: Final = 365 * 86400
+#: All calls at a node must end within this many simulated seconds after the node has closed.
+ENDED_WITHIN: Final = 0.01
 
 
 class Entry(NamedTuple):
@@ -111,6 +117,10 @@ class Ledger(Replicated):
         return len(self.entries)
 
     @query
+    def epoch(self) -> int:
+        return self.paxos.epoch
+
+    @query
     def state(self) -> tuple[list[Entry], list[float]]:
         return self.entries, self.timers
 
@@ -125,7 +135,7 @@ class Ledger(Replicated):
 class NewLedger(Ledger):
     """The new code. Version 2 of the rules has one more command."""
 
-    versions = (1, 2)
+    versions: tuple[int, ...] = (1, 2)
 
     def rules(self) -> int:
         return self.paxos.version
@@ -133,6 +143,12 @@ class NewLedger(Ledger):
     @command(since=2)
     def enter_new(self, request: str, payload: bytes) -> Entry:
         return self.note(request, payload)
+
+
+class LastLedger(NewLedger):
+    """The code after version 1 was retired."""
+
+    versions = (2,)
 
 
 class ThreadLedger(Ledger):
@@ -143,8 +159,16 @@ class NewThreadLedger(NewLedger):
     own_thread = True
 
 
+class LastThreadLedger(LastLedger):
+    own_thread = True
+
+
 #: For each code, the same code on a thread of its own.
-_WITH_THREAD: Final[dict[type[Ledger], type[Ledger]]] = {Ledger: ThreadLedger, NewLedger: NewThreadLedger}
+_WITH_THREAD: Final[dict[type[Ledger], type[Ledger]]] = {
+    Ledger: ThreadLedger,
+    NewLedger: NewThreadLedger,
+    LastLedger: LastThreadLedger,
+}
 
 
 @dataclass(slots=True)
@@ -160,6 +184,12 @@ class Answers:
     """The real time at which each request was first sent."""
     answered: dict[int, float] = field(default_factory=dict)
     """The real time of the first answer with each entry, by its place."""
+    with_key: dict[str, tuple[bytes, bool]] = field(default_factory=dict)
+    """The payload of each request with a key, and whether the request sets a timer."""
+    entries: list[Entry] = field(default_factory=list)
+    """The entries of the group when it was last judged."""
+    epoch: int = 0
+    """The epoch of the group when it was last judged."""
 
     def saw(self, length: int) -> None:
         self.length = max(self.length, length)
@@ -202,45 +232,65 @@ def judge(group: str, answers: Answers, entries: Sequence[Entry]) -> None:
 
 
 class ServiceCluster(SimCluster):
-    """The cluster of the service. The ``first`` nodes form it. ``code`` has the class that each node runs."""
+    """The cluster of the service. The ``first`` nodes form it. ``code`` has the class that each node runs.
 
-    def __init__(self, seed: int, nodes: int, first: int, seconds: float, schedule: Sequence[Fault]) -> None:
+    With the ``disks`` of a restore, all nodes begin with the new code.
+    """
+
+    def __init__(
+        self,
+        seed: int,
+        nodes: int,
+        first: int,
+        seconds: float,
+        schedule: Sequence[Fault],
+        disks: Mapping[int, Disk] | None = None,
+    ) -> None:
         dice = random.Random(f"service options {seed}")
-        self.code: dict[int, type[Ledger]] = dict.fromkeys(range(1, nodes + 1), Ledger)
+        code = NewLedger if disks else Ledger
+        self.code: dict[int, type[Ledger]] = dict.fromkeys(range(1, nodes + 1), code)
+        self._disks = disks
         self._first = first
-        #: The nodes on which the snapshots of the kind ``TALLY`` fail.
-        self.failing_snapshots: set[int] = set()
+        self.troubles = Troubles()
+        self.alarms: Counter[str] = Counter()
         self._first_has_thread = dice.random() < 0.25
+        #: What the operator does after the last fault, if the state of the cluster allows it.
+        (self.procedure,) = random.Random(f"procedure {seed}").choices(["retire", "change members", ""], [2, 3, 15])
+        long_log = self.procedure == "retire"  # then the logs still have the values of version 1
         super().__init__(
-            ThreadLedger if self._first_has_thread else Ledger, kinds={KIND: Ledger, THREAD_KIND: ThreadLedger, WITNESS: Witness},
+            _WITH_THREAD[code] if self._first_has_thread else code,
+            kinds={KIND: code, THREAD_KIND: _WITH_THREAD[code], WITNESS: Witness},
             nodes=nodes, seed=seed, seconds=seconds, schedule=schedule, check_results=dice.random() < 0.3,
-            on_alarm=self._reopen_if_asked, log_budget=1 << 20, segment_bytes=1 << 17, max_value=1 << 15,
+            on_alarm=self._reopen_if_asked, log_budget=1 << (24 if long_log else 20), segment_bytes=1 << 17, max_value=1 << 15,
             batch_bytes=dice.choice([1 << 10, 1 << 14]),
-            log_hold=dice.choice([0, 1000]), checkpoint_instances=dice.choice([0, 15, 40]),
+            log_hold=dice.choice([0, 1000]) or 1000 * long_log, checkpoint_instances=dice.choice([0, 15, 40]),
         )  # fmt: skip
         self.skipping = SkippingOperator(self)
 
     def install(self, node: int, code: type[Ledger]) -> None:
         """Gives a node other code, for its next start."""
         self.code[node] = code
+        if code is LastLedger:
+            self.cluster.allow_error(
+                UnknownVersion
+            )  # a node with a new disk stops at old values, until it has a checkpoint
         self._factories[node] = _WITH_THREAD[code] if self._first_has_thread else code
         self._kinds[node] |= {KIND: code, THREAD_KIND: _WITH_THREAD[code], WITNESS: Witness}
 
     def _reopen_if_asked(self, alarm: Alarm) -> None:
         """Opens a node again if its alarm asks for it, as ``paxos serve`` does."""
         self.skipping.hear(alarm)
+        self.alarms[alarm.kind] += 1
         if alarm.kind == "place-taken":
             self.faults.reopen(self.cluster.replicas[alarm.node_id - 1])
 
     def _below(self, nodes: int, options: NodeOptions) -> tuple[list[bool], list[int], dict[str, Any]]:
         for node, kinds in self._kinds.items():
-            kinds[TALLY] = partial(Tally, self.failing_snapshots, node)
+            kinds[TALLY] = partial(Tally, self.troubles, node)
+            kinds[THREAD_TALLY] = partial(ThreadTally, self.troubles, node)
         direct, drifts, below = super()._below(nodes, options)
-        return (
-            direct,
-            drifts,
-            below | {"parts": (600, 300), "first": self._first, "may_raise": (Poisoned, StateMachineFailed)},
-        )
+        below |= {"parts": (600, 300), "first": self._first, "disks": self._disks}
+        return direct, drifts, below | {"may_raise": (Poisoned, StateMachineFailed)}
 
 
 class Service:
@@ -259,26 +309,33 @@ class Service:
         self._changing = changing
         self._leased = leased
         self._majorities = Majorities(sim.cluster, sim.faults)
-        self._groups = [FIRST]  # the groups that were made, and that no client has tried to drop
-        self._answers: defaultdict[str, Answers] = defaultdict(Answers)
+        self.groups = [FIRST]  # the groups that were made, and that no client has tried to drop
+        self.answers: defaultdict[str, Answers] = defaultdict(Answers)
         self._requests = itertools.count()
         #: The numbers of voters that each tenant may want. None: all. A call without an answer leaves several.
-        self._wanted: dict[str, set[int | None]] = {}
+        self.wanted: dict[str, set[int | None]] = {}
+        #: The same, with the numbers that later calls have replaced.
+        self.ever_wanted: defaultdict[str, set[int | None]] = defaultdict(set)
+        self._calm_since = sim.seconds  # the time of the last fault, or of the last step of an operator
 
     async def run(self) -> None:
         """Runs the workload until the faults end, and judges all groups. Raises Violation."""
         clients = self._dice.choice([2, 3, 5])
         skipping = asyncio.create_task(self._skip_poisoned_values())
         skipping.add_done_callback(lambda task: task.cancelled() or task.result())  # an error ends the run at once
+        troubled = TroubledTenant(self._sim, self._sim.troubles, self._voters_for_tenant, self.hits)
         await asyncio.gather(
             self._end_faults(), self._change_tenants(), self._roll_out(), self._set_clocks(), self._reuse_names(),
-            self._move_tenants(), self._fail_snapshots(),
+            self._move_tenants(), self._set_one_clock(), self._close_a_node(), *([troubled.run()] if self._tenants else []),
             *(self._client(clients / self._rate) for _ in range(clients)),
         )  # fmt: skip
         if self._changing:
             await asyncio.sleep(ASKED_FOR + 1)  # until then, the last requests may still change the members
-        await asyncio.gather(*map(self._judge, self._groups))
-        await judge_logs(self._sim)
+        await self._judge_all()  # while the troubled tenant still fails or hangs
+        await troubled.recover()
+        if await self._follow_procedure():
+            self._calm_since = self._sim.now
+            await self._judge_all()
         skipping.cancel()
 
     async def _end_faults(self) -> None:
@@ -300,14 +357,14 @@ class Service:
     async def _repeat(self, group: str, what: str, attempt: Callable[[], Awaitable[T]]) -> T | None:
         """Repeats a call until it succeeds. Returns None if the group is dropped first."""
         pause = 0.02
-        while group in self._groups:
+        while group in self.groups:
             try:
                 return await attempt()
             except KeyReused as error:
                 raise Violation(f"{what} in group {group!r} has a key of its own, but: {error}") from error
             except (Refused, OutcomeUnknown) as error:
                 self.hits["refused" if isinstance(error, Refused) else "unknown"] += 1
-                if self._sim.now > self._sim.seconds + SERVED_WITHIN:
+                if self._sim.now > self._calm_since + SERVED_WITHIN:
                     raise Violation(
                         f"{what} in group {group!r} still fails {SERVED_WITHIN} s after the last fault: {error!r}"
                     ) from error
@@ -320,21 +377,21 @@ class Service:
         node = self._any_node()
         call = self._sim.code[node].enter(request, payload, timer)
         timeout = self._dice.choice([0.05, 1.0, 3.0])
-        self._answers[group].asked.setdefault(request, self._real_time())
+        self.answers[group].asked.setdefault(request, self.real_time())
         entry = await self._handle(node, group).execute(call, key=key, timeout=timeout)
         self._note(group, request, payload, entry)
         return entry
 
-    def _real_time(self) -> float:
+    def real_time(self) -> float:
         """Returns seconds. A jump of a steady clock stands for a suspension of its machine, during which real time passes."""
         return self._sim.now + self._sim.faults.jumped / SECOND
 
     def _note(self, group: str, request: str, payload: bytes, entry: Entry) -> None:
         if (entry.request, entry.checksum) != (request, crc32(payload)):
             raise Violation(f"request {request} in group {group!r} got the result of another value: {entry}")
-        answers = self._answers[group]
+        answers = self.answers[group]
         answers.results.append(entry)
-        answers.answered.setdefault(entry.place, self._real_time())
+        answers.answered.setdefault(entry.place, self.real_time())
         answers.saw(entry.place + 1)
         self.hits["answered"] += 1
         self.hits[f"answered under version {entry.version}"] += 1
@@ -345,7 +402,7 @@ class Service:
         operations = (self._with_key, self._without_key, self._new_command, self._read)
         while self._sim.now < self._sim.seconds:
             (operation,) = self._dice.choices(operations, (4, 2, 1, 2))
-            await operation(self._dice.choice(self._groups))
+            await operation(self._dice.choice(self.groups))
             await asyncio.sleep(self._dice.expovariate(1 / pause))
 
     def _new_request(self) -> tuple[str, bytes]:
@@ -358,6 +415,7 @@ class Service:
         """Repeats a request until it has a result. Some requests run at two nodes at once, or are sent again later."""
         request, payload = self._new_request()
         timer, chance = self._dice.random() < 0.2, self._dice.random()
+        self.answers[group].with_key[request] = payload, timer
 
         def call() -> Awaitable[Entry | None]:
             return self._repeat(group, request, lambda: self._execute(group, request, payload, request, timer))
@@ -384,7 +442,7 @@ class Service:
         try:
             await self._execute(group, request, payload, None)
         except Refused:
-            self._answers[group].refused.append(request)
+            self.answers[group].refused.append(request)
             self.hits["refused"] += 1
         except OutcomeUnknown:
             self.hits["unknown"] += 1
@@ -397,7 +455,7 @@ class Service:
                 return
             entry = await self._handle(node, group).execute(NewLedger.enter_new(request, payload), timeout=1)
         except Refused as error:
-            self._answers[group].refused.append(request)
+            self.answers[group].refused.append(request)
             self.hits["too early" if isinstance(error, VersionRefused) else "refused"] += 1
         except OutcomeUnknown:
             self.hits["unknown"] += 1
@@ -407,7 +465,7 @@ class Service:
             self._note(group, request, payload, entry)
 
     async def _read(self, group: str) -> None:
-        answers = self._answers[group]
+        answers = self.answers[group]
         known = answers.length
         try:
             node = self._any_node()
@@ -424,6 +482,51 @@ class Service:
         answers.saw(length)
         self.hits["read"] += 1
 
+    async def _close_a_node(self) -> None:
+        """In a quarter of the runs, closes a node while calls arrive. No call may wait for its time limit."""
+        sim, dice = self._sim, random.Random(f"close {self._sim.seed}")
+        if dice.random() >= 0.25:
+            return
+        await asyncio.sleep(dice.uniform(0, sim.seconds))
+        replica = dice.choice(sim.cluster.replicas)
+        if not replica.up:
+            return
+        node, calls = sim.node(replica.id), []
+        for number in range(12):
+            if number == 3:
+                closing = asyncio.create_task(node.close())
+            calls.append(asyncio.create_task(self._patient_call(node, dice.choice(self.groups), dice.randrange(6))))
+            await asyncio.sleep(dice.choice([0, 0, 0, 0.0002, 0.002]))
+        await closing
+        _, waiting = await asyncio.wait(calls, timeout=ENDED_WITHIN)
+        if waiting:
+            raise Violation(f"node {replica.id} has closed, but {len(waiting)} of its calls still wait")
+        self.hits["calls while a node halts"] += len([call.result() for call in calls])
+        sim.faults.held.discard(replica.id)
+        sim.faults.revive(replica)
+
+    async def _patient_call(self, node: Node, group: str, which: int) -> None:
+        """Makes one of six calls, with a long time limit."""
+        request = f"r{next(self._requests)}"
+        try:
+            handle = node if group == FIRST else node.group(group)
+            if which < 2:
+                self.answers[group].asked[request] = self.real_time()
+                entry = await handle.execute(Ledger.enter(request, b"", False), key=(None, request)[which], timeout=60)
+                self._note(group, request, b"", entry)
+            elif which == 2:
+                await handle.read(Ledger.length(), timeout=60)
+            elif which == 3:
+                await handle.checkpoint()
+            elif which == 4:
+                await handle.wait_ready()
+            else:
+                await node.group("unknown").read(Ledger.length(), timeout=60)
+        except Refused:
+            self.answers[group].refused.append(request)
+        except (PaxosError, OSError):  # a checkpoint passes on the errors of its disk
+            self.hits["unknown"] += 1
+
     # -- the operator
 
     async def _change_tenants(self) -> None:
@@ -439,20 +542,17 @@ class Service:
             except PaxosError:
                 await asyncio.sleep(0.1)
                 continue
-            self._groups.append(name)
-            self._wanted[name] = {None if voters is None else len(voters)}
+            self.groups.append(name)
+            self.wanted[name] = {None if voters is None else len(voters)}
+            self.ever_wanted[name] |= self.wanted[name]
             self.hits["groups made"] += 1
-            if len(self._groups) > self._tenants + 1:
-                self._groups.remove(name := self._dice.choice(self._groups[1:]))
+            if len(self.groups) > self._tenants + 1:
+                self.groups.remove(name := self._dice.choice(self.groups[1:]))
                 with suppress(PaxosError):
                     await self._sim.node(self._any_node()).drop_group(name, timeout=1)
                     self.hits["groups dropped"] += 1
-            if len(self._groups) > self._tenants:
+            if len(self.groups) > self._tenants:
                 await asyncio.sleep(min(self._dice.expovariate(0.3), max(self._sim.seconds - self._sim.now, 0)))
-
-    async def _fail_snapshots(self) -> None:
-        if self._tenants:
-            await FailingSnapshots(self._sim, self._sim.failing_snapshots, self._voters_for_tenant, self.hits).run()
 
     async def _skip_poisoned_values(self) -> None:
         """In a third of the runs, proposes values that no node can apply. Then repairs the groups until it is cancelled."""
@@ -462,7 +562,7 @@ class Service:
             await asyncio.sleep(dice.uniform(0.1, 0.8) * sim.seconds)
             with suppress(PaxosError):
                 node = self._any_node()
-                await self._handle(node, dice.choice(self._groups)).propose(sim.code[node].poison(), timeout=1)
+                await self._handle(node, dice.choice(self.groups)).propose(sim.code[node].poison(), timeout=1)
 
         if dice.random() < 1 / 3:
             await asyncio.gather(
@@ -476,15 +576,21 @@ class Service:
 
     async def _move_tenants(self) -> None:
         """Gives a tenant other voters from time to time."""
+        unanswered: defaultdict[str, set[int | None]] = defaultdict(
+            set
+        )  # these calls may take effect at any later time
         while self._sim.now + (pause := self._dice.expovariate(0.2)) < self._sim.seconds:
             await asyncio.sleep(pause)
-            if (name := self._dice.choice(self._groups)) == FIRST:
+            if (name := self._dice.choice(self.groups)) == FIRST:
                 continue
             with suppress(PaxosError):
                 node = self._sim.node(self._any_node())
                 voters = self._voters_for_tenant(node)
-                self._wanted[name].add(None if voters is None else len(voters))
+                count, earlier = None if voters is None else len(voters), unanswered[name].copy()
+                for counts in (self.wanted, self.ever_wanted, unanswered):
+                    counts[name].add(count)
                 await node.set_voters(name, voters, timeout=self._dice.choice([0.1, 5]))
+                unanswered[name], self.wanted[name] = earlier, {count, *earlier}
                 self.hits["groups moved"] += 1
 
     def _voters_for_tenant(self, node: Node) -> tuple[int, ...] | None:
@@ -503,11 +609,22 @@ class Service:
         for replica in self._sim.cluster.replicas:
             self._sim.set_clock(replica.id, error + self._dice.uniform(-1, 1))
 
+    async def _set_one_clock(self) -> None:
+        """In a quarter of the runs, sets one wall clock a year ahead. The node is a voter of some groups, or of none.
+
+        While the members change, one node may be the majority of a group. Then its clock would rightly count.
+        """
+        sim, dice = self._sim, random.Random(f"one clock {self._sim.seed}")
+        if dice.random() < 0.25 and not self._changing and len(sim.cluster.replicas) >= 3:
+            await asyncio.sleep(dice.uniform(0, sim.seconds))
+            sim.set_clock(dice.choice(sim.cluster.replicas).id, YEAR)
+            self.hits["clocks a year ahead"] += 1
+
     async def _roll_out(self) -> None:
         """Restarts one node after the other with the new code, and then upgrades the cluster."""
         sim = self._sim
         # A kind begins with the newest rules that the members know. A spare node with the old code could then not join.
-        while self._tenants and len(self._groups) == 1 and sim.now < sim.seconds:
+        while self._tenants and len(self.groups) == 1 and sim.now < sim.seconds:
             await asyncio.sleep(0.1)
         replicas = self._dice.sample(sim.cluster.replicas, len(sim.cluster.replicas))
         for replica in replicas:
@@ -516,6 +633,10 @@ class Service:
                 await self._upgrade_too_early(replica.id)
             sim.install(replica.id, NewLedger)
             sim.faults.reopen(replica)
+        await self._upgrade()
+
+    async def _upgrade(self) -> None:
+        sim = self._sim
         version = await self._repeat(FIRST, "upgrade()", lambda: sim.node(self._any_node()).upgrade(timeout=2))
         if version != 2:
             raise Violation(f"all nodes have the new code, but upgrade() has returned version {version}")
@@ -531,6 +652,41 @@ class Service:
             raise Violation(f"upgrade() has returned version {version}, but node {old_node} has the old code")
 
     # -- after the last fault
+
+    async def _follow_procedure(self) -> bool:
+        """In some runs, changes the members or retires version 1. Returns whether it has done so."""
+        sim, dice = self._sim, random.Random(f"changed members {self._sim.seed}")
+        nodes = [replica.id for replica in sim.cluster.replicas]
+        # These procedures destroy a disk. So all other nodes must be voters, and must still have their logs.
+        if not sim.procedure or self._changing or len(nodes) < 3 or sim.faults.rotten or sim.faults.older:
+            return False
+        sim.cluster.end_copies()
+        operator = SlowOperator(sim, nodes, self.hits)
+        await operator.settle()
+        if sim.procedure == "retire":
+            await operator.remove_old_rules(self._checkpoint_ledgers, lambda node: sim.install(node, LastLedger))
+            self.hits["old values at a new disk"] += sim.alarms["unknown-version"] > 0
+            return True
+        first, second = dice.sample(nodes, 2)
+        await (operator.remove(first) if dice.random() < 0.6 else operator.give_up(first, WITNESS))
+        if dice.random() < 0.5:
+            await operator.replace(second, first)
+            await operator.add(second)
+        else:
+            await operator.add(first)
+        return True
+
+    async def _checkpoint_ledgers(self, id_: int) -> None:
+        node = self._sim.node(id_)
+        await node.read(NewLedger.length())  # a node that has just started does not know all groups yet
+        names = [group.name for group in node.groups() if group.kind in (KIND, THREAD_KIND) and id_ in group.voters]
+        for handle in (node, *map(node.group, names)):
+            await handle.read(NewLedger.length())
+            await handle.checkpoint()
+
+    async def _judge_all(self) -> None:
+        await asyncio.gather(*map(self._judge, self.groups))
+        await judge_logs(self._sim)
 
     def _hosts(self, group: str) -> list[int]:
         """Returns the ids of the voters of a group, except those that cannot start because their log is damaged."""
@@ -548,17 +704,18 @@ class Service:
         members, voters = set(self._hosts(FIRST)), set(self._hosts(group))
         if any(replica.damaged is not None for replica in self._sim.cluster.replicas):
             return  # a node that cannot start may hold up a change, until its operator acts
-        counts = {min(count or len(members), len(members)) for count in self._wanted[group]}
+        counts = {min(count or len(members), len(members)) for count in self.wanted[group]}
         info = [each for each in self._sim.node(self._any_node()).groups() if each.name == group]
         if len(voters) not in counts or not voters <= members or not info or info[0].joining or info[0].leaving:
             raise NotAvailable(f"the group must have {counts} of the voters {members}, but it is {info}")
 
     async def _judge(self, group: str) -> None:
         """Checks that each voter of a group serves the new rules, and that all voters have the same correct state."""
+        name = f"r{next(self._requests)}"
 
         async def execute_everywhere() -> None:
             for node in self._hosts(group):
-                request = f"last at node {node}"
+                request = f"{name} at node {node}"
                 entry = await self._handle(node, group).execute(NewLedger.enter_new(request, b""), key=request)
                 self._note(group, request, b"", entry)
 
@@ -566,6 +723,7 @@ class Service:
             states = {}
             for node in self._hosts(group):
                 states[node], timers = await self._handle(node, group).read(NewLedger.state())
+                self.answers[group].epoch = await self._handle(node, group).read(NewLedger.epoch())
                 if timers:
                     raise NotAvailable(f"node {node} still has the timers {timers}")
             return states
@@ -580,5 +738,6 @@ class Service:
             if other != entries:
                 ours, theirs = next(pair for pair in itertools.zip_longest(entries, other) if pair[0] != pair[1])
                 raise Violation(f"group {group!r} has {ours} on node {first}, but {theirs} on node {node}")
-        judge(group, self._answers[group], entries)
+        judge(group, self.answers[group], entries)
+        self.answers[group].entries = list(entries)
         self.hits["timers"] += sum(not entry.request for entry in entries)

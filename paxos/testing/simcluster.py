@@ -416,10 +416,14 @@ class SimCluster:
 
     def _note_failure(self, replica: Replica) -> None:
         """Remembers the error if a state machine of this node has failed."""
-        groups = replica.groups.running.values() if replica.up else ()
-        errors = (group.error for group in groups if group.error is not None)
-        error = next((error for error in errors if not isinstance(error, self.cluster.may_raise)), None)
-        if error is None or self._failure is not None:
+        if self._failure is not None or replica.group is None:
+            return
+        for (
+            group
+        ) in replica.runtime.groups.running.values():  # a plain loop, because each turn of the event loop runs it
+            if (error := group.error) is not None and not isinstance(error, self.cluster.may_raise):
+                break
+        else:
             return
         if isinstance(error, AssertionError):
             self._failure = error

@@ -502,6 +502,13 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
         hunt="test protocol/test_membership.py::test_a_follower_learns_from_its_given_sources_first",
     ),
     Mutant(
+        "formation-not-repeated",
+        "liveness: a cluster never forms if a fault takes a frame of its formation",
+        "protocol/_formation.pyx:formation_tick",
+        "if f.state != STATE_FORMING:",
+        "if True:",
+    ),
+    Mutant(
         "long-absence-is-for-ever",
         "liveness: a node that knows none of the present members never learns who they are",
         "protocol/_formation.pyx:formation_members",

@@ -60,7 +60,10 @@ EXPLORED = {
 
 
 #: The workload "service" must find these mutants as well.
-FOUND_BY_THE_SERVICE = ("parts-not-in-checkpoints", "time-goes-back")
+FOUND_BY_THE_SERVICE = (
+    "parts-not-in-checkpoints", "time-goes-back", "wanted-voters-forgotten", "force-ignores-groups",
+    "failed-node-takes-no-checkpoint", "one-clock-sets-the-time",
+)  # fmt: skip
 
 
 @pytest.mark.mutants

@@ -16,6 +16,14 @@ FEATURES = (
     "calls of dropped groups", "skips",
 )  # fmt: skip
 
+#: Only some of the runs have these.
+RARE_FEATURES = (
+    "tenants whose snapshot fails", "tenants whose apply hangs", "tenants whose snapshot hangs", "clocks a year ahead",
+    "calls while a node halts", "restarts between steps", "versions retired", "old values at a new disk", "late additions",
+    "late replacements", "forced removals held up", "backups", "restores", "keys repeated after a restore",
+    "late additions after a restore", "late replacements after a restore",
+)  # fmt: skip
+
 
 @pytest.mark.parametrize(
     ("spares", "first", "seeds"),
@@ -40,10 +48,12 @@ def test_all_features_together_keep_their_promises_under_faults(spares: int, fir
         assert total.operations["memberships"] > seeds
     else:
         assert [name for name in FEATURES if not total.operations[name]] == []
+    if seeds > 100:
+        assert [name for name in RARE_FEATURES if not total.operations[name]] == []
 
 
 def test_the_judge_of_the_logs_finds_a_group_that_holds_them_back(monkeypatch: pytest.MonkeyPatch) -> None:
-    plan, seed = Plan(nodes=0, seconds=6, groups=None, workload="service"), 61
+    plan, seed = Plan(nodes=0, seconds=6, groups=None, workload="service"), 55
     outcome = run(plan, seed, schedule=[])
     assert outcome.violation is None
     assert outcome.operations["values copied out of a log"]
@@ -60,6 +70,15 @@ def test_names_are_used_again_during_partitions() -> None:
         total.add(outcome)
     assert total.operations["drops during a partition"]
     assert total.operations["drops left to the cluster"]
+
+
+@pytest.mark.parametrize(
+    ("seed", "feature"), [(8, "restores"), (16, "forced removals held up"), (19, "old values at a new disk")]
+)
+def test_the_operator_follows_a_procedure_slowly(seed: int, feature: str) -> None:
+    outcome = run(Plan(seconds=1, rate=10, groups=1, workload="service"), seed, schedule=[])
+    assert outcome.violation is None
+    assert outcome.operations[feature]
 
 
 def test_a_seed_of_the_service_gives_the_same_run_twice() -> None:

@@ -1,0 +1,186 @@
+"""A part of the workload ``service``: backups during the faults, and a new cluster that is restored from them.
+
+The restore is the real one, in a temporary directory. Its files then go to the disks of a second simulated cluster. The
+signature and the epochs of that cluster do not follow from the seed. The judge of the protocol is off there, because it does
+not know the history. All judges of the service work.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import io
+import itertools
+import random
+import tempfile
+from collections import Counter
+from collections.abc import Coroutine, Iterable, Sequence
+from concurrent.futures import Future
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+from typing import Any, Final
+
+from paxos.errors import PaxosError
+from paxos.node.backup import BackupStream
+from paxos.offline.restore import restore
+from paxos.testing.cluster import SECOND, Disk, Replica, Violation
+from paxos.testing.faults import GROUPS
+from paxos.testing.procedures import SlowOperator
+from paxos.testing.service import FIRST, Answers, Entry, NewLedger, Service, ServiceCluster
+
+__all__ = ["run_with_restore"]
+
+#: The share of the runs with a backup and a restore.
+SHARE: Final = 0.1
+#: How often the operator tries to make a backup.
+ATTEMPTS: Final = 6
+#: The faults of the old cluster that hit the new one again.
+AGAIN: Final = (*GROUPS["crash"], *GROUPS["partition"], *GROUPS["pause"], "loss", "late")
+
+
+def run_with_restore(sim: ServiceCluster, service: Service, work: Coroutine[Any, Any, None]) -> None:
+    """Runs ``work``, which runs the ``service``. In some runs, also makes backups, restores them, and judges the new cluster."""
+    dice = random.Random(f"backups {sim.seed}")
+    if dice.random() >= SHARE:
+        sim.run(work)
+        return
+
+    async def begin() -> asyncio.Task[None]:
+        task = asyncio.create_task(work)
+        await asyncio.wait([task], timeout=dice.uniform(0.2, 1) * sim.seconds)
+        return task
+
+    task = sim.run(begin())
+    acknowledged = {group: service.answers[group].length for group in service.groups}
+    backups: list[bytes] = []
+    count = dice.choice([1, 2])
+    for _ in range(ATTEMPTS):
+        if len(backups) < count and not task.done():
+            try:
+                backups.append(_backup(sim, dice.choice(sim.cluster.replicas), task))
+            except PaxosError:
+                service.hits["backups failed"] += 1
+            else:
+                service.hits["backups"] += 1
+            sim.run(asyncio.sleep(0.3))
+    sim.run(asyncio.wait_for(task, None))
+    if backups:
+        _restore(sim, service, backups, acknowledged, dice.choice([1, 2, 3]))
+
+
+def _backup(sim: ServiceCluster, replica: Replica, service: asyncio.Task[None]) -> bytes:
+    """Makes a partial backup at a node. The simulation runs whenever the backup waits. Raises PaxosError."""
+    sim.node(replica.id)  # raises NotAvailable if the node is down
+    process = replica.handle
+    findings: list[Exception] = []  # the backup would report these errors of the simulation as its own failure
+
+    async def run_until_done(futures: Iterable[Future[Any]]) -> None:
+        pause = 0.001
+        while replica.handle is process and not service.done() and not any(future.done() for future in futures):
+            await asyncio.sleep(pause := min(2 * pause, 0.5))
+
+    def wait(futures: Iterable[Future[Any]]) -> None:
+        try:
+            sim.run(run_until_done(futures))
+        except Exception as error:
+            findings.append(error)
+        if findings or replica.handle is not process or service.done():
+            stream.close()
+
+    with BackupStream(replica.groups, partial=True, timeout=1, wait=wait) as stream:
+        try:
+            return stream.readall()
+        finally:
+            if findings:
+                raise findings[0]
+
+
+def _files(directory: Path) -> Disk:
+    """Returns the files of a data directory. A simulated disk has no folders."""
+    paths = sorted(path for folder in ("log", "checkpoints") for path in (directory / folder).iterdir())
+    return [(path.name, path.read_bytes()) for path in paths]
+
+
+def _restore(
+    old: ServiceCluster, service: Service, backups: Sequence[bytes], acknowledged: dict[str, int], count: int
+) -> None:
+    """Restores to ``count`` nodes. ``acknowledged`` has the length of each ledger before the first backup began."""
+    with tempfile.TemporaryDirectory(prefix="paxos-sim-") as folder:
+        made = restore(*map(io.BytesIO, backups), to=Path(folder, "new"), nodes=range(1, count + 1), accept_loss=True)
+        disks = {node: _files(Path(directory)) for node, directory in made.directories.items()}
+    kept = {group: n for group, n in acknowledged.items() if group in service.groups and group not in made.lost_groups}
+    schedule = [replace(fault, target=min(fault.target, 4)) for fault in old.schedule if fault.kind in AGAIN]
+    with ServiceCluster(old.seed, 4, count, old.seconds, schedule, disks) as sim:
+        for replica in sim.cluster.replicas:
+            replica.set_wall_clock(old.cluster.now - sim.cluster.now)
+        try:
+            sim.run(_RestoredService(sim, service, kept, count).run())
+        except Violation as error:
+            raise Violation(f"after a restore to {count} nodes: {error}") from error
+    service.hits["restores"] += 1
+
+
+class _RestoredService(Service):
+    """Continues the ``old`` service on the ``count`` nodes of a restore. ``kept`` has the least length of each ledger."""
+
+    def __init__(self, sim: ServiceCluster, old: Service, kept: dict[str, int], count: int) -> None:
+        super().__init__(sim, tenants=len(kept) - 1, rate=4, changing=True, leased=False)
+        self._old = old
+        self._requests = itertools.count(1_000_000)  # the old service has used lower numbers
+        self._kept = kept
+        self._count = count
+        self._began = old.real_time() - sim.cluster.now / SECOND
+        self.groups = list(kept)
+        self.wanted = {group: old.ever_wanted[group] for group in kept if group != FIRST}
+
+    def real_time(self) -> float:
+        return self._began + self._sim.cluster.now / SECOND
+
+    async def run(self) -> None:
+        """Checks the restored states. Then the cluster grows to three voters, while clients and faults continue."""
+        await asyncio.gather(self._end_faults(), self._grow(), self._continue())
+        self._calm_since = self._sim.now
+        await self._upgrade()
+        await self._judge_all()
+
+    async def _grow(self) -> None:
+        hits: Counter[str] = Counter()
+        operator = SlowOperator(self._sim, range(1, self._count + 1), hits)
+        for node in range(self._count + 1, 5):
+            await operator.destroy(node)
+        for node in range(self._count + 1, 4):
+            await operator.add(node)
+        if self._count == 3:
+            await operator.replace(1, 4)
+        self._old.hits.update({f"{what} after a restore": number for what, number in hits.items()})
+
+    async def _continue(self) -> None:
+        await asyncio.gather(*map(self._judge_restored, self.groups))
+        await self._client(1 / self._rate)
+
+    async def _judge_restored(self, group: str) -> None:
+        """Checks that a group has a beginning of its old history with all acknowledged entries, and a higher epoch."""
+
+        async def read() -> tuple[int, list[Entry]]:
+            handle = self._handle(self._any_node(), group)
+            return await handle.read(NewLedger.epoch(), timeout=1), (await handle.read(NewLedger.state(), timeout=1))[0]
+
+        found = await self._repeat(group, "the first read", read)
+        assert found is not None
+        (epoch, entries), old = found, self._old.answers[group]
+        if epoch <= old.epoch:
+            raise Violation(f"group {group!r} had the epoch {old.epoch}, and now has the epoch {epoch}")
+        requests = [entry for entry in entries if entry.request]
+        length = max(self._kept[group], requests[-1].place + 1 if requests else 0)
+        if entries[:length] != old.entries[:length]:
+            raise Violation(f"group {group!r} must begin with {old.entries[:length]}, but has {entries}")
+        self.answers[group] = Answers(length=length, asked=dict(old.asked))
+        await self._repeat_key(group, requests)
+
+    async def _repeat_key(self, group: str, restored: Sequence[Entry]) -> None:
+        """Repeats a request with a key from before the backup. ``judge`` finds it if it is applied again."""
+        sent = self._old.answers[group].with_key
+        for request in [entry.request for entry in restored if entry.request in sent][-1:]:
+            payload, timer = sent[request]
+            await self._repeat(group, request, partial(self._execute, group, request, payload, request, timer))
+            self._old.hits["keys repeated after a restore"] += 1
