@@ -359,25 +359,24 @@ def _info(session: Session, words: Words) -> Local | Work:
 
 
 def _for_operators(session: Session, words: Words) -> Entry:
-    if _moves_keys(session, words):
-        return Local(
-            ErrorReply(
-                f"ERR group {words[2].decode()!r} has keys, and each node serves all keys. So the group must stay on all "
-                "nodes: add or remove nodes instead"
-            )
+    return _protect_keys(session, words) or Work(lambda: session.operator.run(words))
+
+
+def _protect_keys(session: Session, words: Words) -> Local | None:
+    """Returns the refusal of a command that takes a group of keys from a node. That node could not serve all keys."""
+    upper = [word.upper() for word in words[:4]]
+    if upper[:2] == [b"PAXOS.MEMBER", b"VOTERS"] and upper[3:] not in ([], [b"ALL"]):
+        name, way_out = words[2], "So the group must stay on all nodes: add or remove nodes instead"
+    elif upper[0] == b"PAXOS.DROP" and upper[2:3] != [b"FORCE"]:
+        name, way_out = (
+            words[1],
+            "Only a group that is lost for good needs a drop, by force. Restart all nodes after that",
         )
-    return Work(lambda: session.operator.run(words))
-
-
-def _moves_keys(session: Session, words: Words) -> bool:
-    """Whether a command puts a group of keys on some nodes only. The other nodes could not serve, even after a restart."""
-    if (
-        len(words) < 4
-        or (words[0].upper(), words[1].upper()) != (b"PAXOS.MEMBER", b"VOTERS")
-        or words[3].upper() == b"ALL"
-    ):
-        return False
-    return any(group.kind == KIND and group.name.encode() == words[2] for group in session.operator.node.groups())
+    else:
+        return None
+    if not any(group.kind == KIND and group.name.encode() == name for group in session.operator.node.groups()):
+        return None
+    return Local(ErrorReply(f"ERR group {name.decode()!r} has keys, and each node serves all keys. {way_out}"))
 
 
 def _ok(session: Session, words: Words) -> Local:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import math
+import threading
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import Any
@@ -374,6 +375,31 @@ def test_values_that_no_node_can_apply_outlive_the_log(tmp_path: Path, capsys: p
         assert await total(c, "a", 1) == 103
 
     run(tmp_path, story, kinds={"picky": Picky}, count=1)
+
+
+def test_a_backup_says_that_a_state_machine_hangs(tmp_path: Path) -> None:
+    entered, release = threading.Event(), threading.Event()
+
+    class Hanging(Sum):
+        own_thread = True
+
+        def apply(self, instance: int, value: bytes) -> int:
+            entered.set()
+            release.wait(DEADLINE)
+            return super().apply(instance, value)
+
+    async def story(c: Cluster) -> None:
+        group = await c.nodes[1].create_group("a", kind="hanging", timeout=DEADLINE)
+        call = group.propose(b"1", timeout=DEADLINE)
+        try:
+            await until(entered.is_set, "the state machine hangs")
+            with pytest.raises(paxos.BackupFailed, match="group 'a': a method of its state machine has not returned"):
+                await c.nodes[1].backup(tmp_path / "backup", timeout=1)
+        finally:
+            release.set()
+        assert await call == 1
+
+    run(tmp_path, story, kinds={"hanging": Hanging}, count=1)
 
 
 def test_a_group_whose_values_fill_the_queue_leaves_room_for_others(tmp_path: Path) -> None:

@@ -341,6 +341,8 @@ def test_keys_survive_a_dead_master_and_a_start_with_another_number(make_cluster
 
     with cluster.nodes[1].client() as client, pytest.raises(redis.ResponseError, match="must stay on all nodes"):
         client.execute_command("PAXOS.MEMBER", "voters", "keys-1", "2,3")
+    with cluster.nodes[1].client() as client, pytest.raises(redis.ResponseError, match="lost for good"):
+        client.execute_command("PAXOS.DROP", "keys-1")
 
     def known() -> int:
         with cluster.nodes[3].client() as client:
