@@ -6,11 +6,12 @@
   checkpoint covers it (rule 26).
 - The manager offers its checkpoints to other nodes.
 - If the log no longer has the instances that the state machines need, the manager fetches a checkpoint from another
-  node. The node need not restart.
+  node. The node need not restart. If no checkpoint has them either, see ``unapplied_transfer``.
 - If a state machine has failed, the manager fetches a checkpoint from another node, so that the log of the other groups
   can be deleted. The group continues with this checkpoint, at once or after the next start: see
   :mod:`paxos.group.rescue`. If it has failed on all nodes, see ``unapplied``.
-- The same happens if the group cannot make a checkpoint for another reason, for example because ``snapshot`` raises.
+- The same happens if the group cannot make a checkpoint for another reason, for example because ``snapshot`` raises, or
+  because a method hangs on its own thread. A group that differs from other nodes fetches nothing, but copies its values.
 - If a checkpoint is damaged, the manager uses an older checkpoint, or fetches one from another node.
 """
 
@@ -18,6 +19,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Mapping
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -32,6 +34,7 @@ from paxos.checkpoints.progress import HANGS, STALLS, Failures, Progress
 from paxos.checkpoints.snapshot import Cut, has_checkpoints, restore_machines
 from paxos.checkpoints.transfer import Fetch, Server
 from paxos.checkpoints.unapplied import Unapplied
+from paxos.checkpoints.unapplied_transfer import fetch_copy, send_copy
 from paxos.engine._node_engine import GroupEngine
 from paxos.errors import (
     CheckpointFailed,
@@ -43,7 +46,7 @@ from paxos.errors import (
 )
 from paxos.machine.statemachine import has_files, has_snapshot
 from paxos.members.membership import true_from
-from paxos.tasks.messages import AskOffer, Offer
+from paxos.tasks.messages import AskCopy, AskOffer, Offer
 from paxos.tasks.peers import Peers
 from paxos.tasks.runner import Future, Task, Tasks
 
@@ -70,6 +73,9 @@ UNABLE: Final = (
 BLOCKED: Final = (
     f"snapshot() or snapshot_files() has not returned for {HANGS:g} s. This node applies no values until it returns"
 )
+
+HUNG: Final = "a method of its state machine has not returned"
+SUSPENDED: Final = "its state machine still applies values that are not in the log any more"
 
 
 class CheckpointManager:
@@ -122,6 +128,7 @@ class CheckpointManager:
         self.able = has_checkpoints(state.by_id)
         self.installed = 0
         peers.on(AskOffer, self._offer)
+        peers.on(AskCopy, self._send_copy)
 
     @property
     def stopped(self) -> bool:
@@ -150,8 +157,8 @@ class CheckpointManager:
 
     @property
     def hangs(self) -> bool:
-        """Whether the checkpoint that is being made was given up."""
-        return self._progress.running and self._progress.given_up
+        """Whether the checkpoint that is being made was given up, or its state machine hangs."""
+        return self._progress.running and (self._progress.given_up or self._state.hangs)
 
     @property
     def stalls(self) -> bool:
@@ -174,6 +181,8 @@ class CheckpointManager:
 
     def obstacle(self) -> str | None:
         """Returns why this group cannot make a checkpoint. None: the group can, perhaps after other groups."""
+        if self._state.suspended:
+            return HUNG if self._state.hangs else SUSPENDED
         if (why := self._refusal() or self.failures.last or (None if self.able else UNABLE)) is not None:
             return why
         if self.stalls:
@@ -184,12 +193,12 @@ class CheckpointManager:
 
     # -- at the start
 
-    def open(self, last: Mapping[int, int]) -> Manifest | None:
+    def open(self, last: Mapping[int, int], *, restore: bool = True) -> Manifest | None:
         """Finds the newest undamaged checkpoint. Restores the state machines from it if this is necessary or saves
         time.
 
         ``last`` contains the result of ``last_applied()`` for each state machine. This method returns the manifest of
-        the restored checkpoint, or None.
+        the restored checkpoint, or None. Without ``restore``, the caller must then call ``restore_newest``.
         """
         log = self._engine.recovered()
         first_kept = self.unapplied.open(log.first_kept)
@@ -215,13 +224,52 @@ class CheckpointManager:
             and any(instance >= 0 for instance in last.values())
         ):
             return None
-        self._restore(chosen, [id_ for id_, instance in last.items() if instance < chosen.instance - 1])
+        if restore:
+            self._restore(chosen, [id_ for id_, instance in last.items() if instance < chosen.instance - 1])
         if not log.formed:
             self._foreign = chosen
         return chosen
 
     def _restore(self, manifest: Manifest, machines: list[int]) -> None:
         restore_machines(self.store, manifest, self._state.by_id, self._directory / "restored", machines)
+
+    def restore_newest(self) -> None:
+        """Restores the state machines from the newest checkpoint of this node. They may do so on their own thread."""
+        assert self._kept.newest is not None
+        self._run_restore(self._kept.newest, lambda error: None)
+
+    def _older(self, manifest: Manifest) -> list[int]:
+        """Returns the state machines that need a checkpoint. One that stores its own state may be newer, and keeps it."""
+        return [id_ for id_, instance in self._state.last().items() if instance < manifest.instance - 1]
+
+    def _run_restore(self, manifest: Manifest, then: Callable[[BaseException | None], object]) -> None:
+        """Restores the state machines. Afterwards, calls ``then`` with the error or with None."""
+        older = self._older(manifest)
+
+        def work() -> BaseException | None:
+            try:
+                self._restore(manifest, older)
+            except BaseException as error:  # the state machine may be restored only in part
+                return error
+            return None
+
+        def done(raised: BaseException | None, no_thread: BaseException | None) -> None:
+            if (error := raised or no_thread) is None:
+                self._state.restored(manifest)
+            elif self._state.suspended and self.newest > manifest.instance:
+                # The node has fetched a newer checkpoint during a hang, and may have deleted this one.
+                self._alarms.log(
+                    logging.WARNING, "the checkpoint of instance %d could not be restored: %r", manifest.instance, error
+                )
+                self.restore_newest()
+                return
+            else:
+                self._state.restore_failed(manifest, error)
+            then(error)
+            if error is not None and ends_process(error):
+                raise error
+
+        self._state.run(work, done)
 
     def formed(self) -> None:
         """Checks that a restored checkpoint belongs to this cluster.
@@ -283,6 +331,7 @@ class CheckpointManager:
             and self._postponed is None
             and not self._kept.doubted
             and not self._fetching
+            and not self._state.suspended
             and self._refusal() is None
         )
 
@@ -312,7 +361,7 @@ class CheckpointManager:
     def _begin(self, here: bool) -> None:
         here = here or bool(self._postponed)
         self._postponed = None
-        if self._state.applying:
+        if self._state.applying or self._state.suspended:
             self._postponed = here
             return
         applied, chain = self._state.applied, self._state.chain
@@ -456,7 +505,8 @@ class CheckpointManager:
 
     def catch_up(self) -> None:
         """Fetches a checkpoint from another node, because this node needs instances that no log has any more."""
-        if self._may_fetch() and not self._state.stopped:
+        state = self._state
+        if self._may_fetch() and (not state.stopped or (state.hangs and not state.differs)):
             self._catching_up = self._tasks.start(self._fetch_while_needed())
 
     async def fetch_for_stopped_group(self, needed: int, *, urgent: bool) -> None:
@@ -480,35 +530,46 @@ class CheckpointManager:
                 return
 
     def _log_lacks_next_instance(self) -> bool:
-        """Returns whether the next instance that the state machines need is missing in the log of this node."""
-        return self._state.applied + 1 < self._engine.first_kept()
+        """Returns whether the next instance that the state machines need is missing in the log of this node.
+
+        A suspended group gets this instance from its files.
+        """
+        return not self._state.suspended and self._state.applied + 1 < self._engine.first_kept()
 
     def _free_log_without_checkpoint(self) -> None:
         """Lets the engine delete old log if no new checkpoint of this node is needed for that, or none is possible."""
         engine, state = self._engine, self._state
         # A mirror that stalls reads the copied values if it continues later.
-        if state.differs or (self.running and not self.hangs and (state.applying or not self.stalls)):
-            return  # if the group differs from other nodes, its log may be needed to find out who is right
-        first_kept = engine.first_kept()
-        covered = self.unapplied.end(max(self.newest, first_kept))
+        if self.running and not self.hangs and (state.applying or not self.stalls):
+            return
+        # If the group differs from other nodes, all its values may be needed to find out who is right.
+        newest, first_kept = 0 if state.differs else self.newest, engine.first_kept()
+        covered = self.unapplied.end(max(newest, first_kept))
         complete = covered >= engine.chosen()
-        if first_kept < covered and (complete or covered > self.newest):
+        if first_kept < covered and (complete or covered > newest):
             # The engine forgets this at a restart. It may also have kept these instances for other nodes.
             self._kept.trim_log(covered)
+        used, budget = engine.node.log_used(), self._schedule.budget()
         if complete:
             self._schedule.note_freed()
-        elif engine.node.oldest_log_user() is not None and self.obstacle() is not None:
-            # The engine names no group if the node has only one. Such a group holds up nobody, and keeps its log.
-            fetches = state.stopped or (self.able and self.failures.last is not None)
+        elif state.suspended and used * 4 < budget * 3:
+            return  # the method may only be slow
+        elif state.hangs or (engine.node.oldest_log_user() is not None and self.obstacle() is not None):
+            # The engine names no group if the node has only one. Such a group holds up nobody, and keeps its log. But a group
+            # that hangs still takes values, so its share must limit them.
+            applies = not (state.stopped or state.suspended)
+            fetches = not state.differs and (not applies or (self.able and self.failures.last is not None))
             if fetches and self._may_fetch():
-                self._catching_up = self._tasks.start(self._fetch_instead_of_making())
-            if (self._in_vain or not fetches) and engine.node.log_used() >= self._schedule.budget():
+                self._catching_up = self._tasks.start(self._fetch_instead_of_making(applies))
+            if (self._in_vain or not fetches) and used >= budget:
                 # The values that a running group has not applied yet are not old. They may also take the fast path.
-                self.unapplied.begin(self.newest, None if state.stopped else state.applied + 1)
+                self.unapplied.begin(newest, state.applied + 1 if applies else None)
 
-    async def _fetch_instead_of_making(self) -> None:
+    async def _fetch_instead_of_making(self, applies: bool) -> None:
         # Another node makes a checkpoint when it is asked. Under writes, it could never meet a demand that rises each time.
-        needed = self._engine.chosen() if self._state.stopped else self._state.applied + 1
+        needed = self._state.applied + 1 if applies else self._engine.chosen()
+        if self._progress.running and self._state.hangs:
+            needed = max(needed, self._state.applied + 2)  # a snapshot that hangs occupies the files of its instance
         for _ in range(MASTER_WAITS + 2):
             if self.newest >= needed or await self._fetch(lambda: needed):
                 break
@@ -516,26 +577,18 @@ class CheckpointManager:
 
     async def _fetch(self, needed: Callable[[], int], urgent: bool = True) -> bool:
         """Fetches and installs a checkpoint of instance ``needed()`` or later. Returns False if no node has a useful one."""
-
-        def free() -> int:
-            return self._engine.node.log_room() - self._engine.node.log_used()
-
-        transfer = Fetch(self._peers, self._tasks, self.store, needed, free, self._schedule.policy.fetch_rate)
+        transfer = self._transfer(needed)
         self._fetching = True
         try:
             manifest = await transfer.run(sorted(self._engine.node.peers()), self._in_vain if urgent else None)
+            for source, offer in sorted(transfer.offers.items()) if manifest is None else ():
+                if await self._fetch_copies(source, offer):
+                    return True
         finally:
             self._fetching = False
         if self._state.differs:
             return True
-        if manifest is not None and self._state.contains_skipped(manifest.instance):
-            self._alarms.log(
-                logging.WARNING,
-                "refused a checkpoint with the effects of a skipped value (instance %d)",
-                manifest.instance,
-            )
-            self._kept.discard(manifest)
-            manifest = None
+        manifest = self._unless_skipped(manifest)
         if manifest is None and not urgent:
             return False
         if manifest is None:
@@ -543,6 +596,66 @@ class CheckpointManager:
             return False
         self._in_vain = 0
         self._install(manifest)
+        return True
+
+    def _room(self) -> int:
+        return self._engine.node.log_room() - self._engine.node.log_used()
+
+    def _transfer(self, needed: Callable[[], int]) -> Fetch:
+        return Fetch(self._peers, self._tasks, self.store, needed, self._room, self._schedule.policy.fetch_rate)
+
+    def _unless_skipped(self, manifest: Manifest | None) -> Manifest | None:
+        """Returns a fetched checkpoint, unless it may contain the effects of a skipped value (rule 34)."""
+        if manifest is not None and self._state.contains_skipped(manifest.instance):
+            self._alarms.log(
+                logging.WARNING,
+                "refused a checkpoint with the effects of a skipped value (instance %d)",
+                manifest.instance,
+            )
+            self._kept.discard(manifest)
+            return None
+        return manifest
+
+    async def _fetch_copies(self, source: int, offer: Offer) -> bool:
+        """Fetches values that another node has copied out of its log, if this node lacks them. Returns whether it did."""
+        engine, state, unapplied = self._engine, self._state, self.unapplied
+
+        def covered() -> int:
+            return unapplied.end(self.newest)  # the own log does not count, because the installation replaces it
+
+        if state.differs or not (offer.copied > engine.chosen() or covered() < engine.first_kept() <= offer.copied):
+            return False
+        if covered() < offer.instance:
+            manifest = self._unless_skipped(await self._transfer(lambda: offer.instance).run([source], None))
+            if manifest is None or state.differs:
+                return False
+            state.suspend()  # so the checkpoint counts at once, however long its restore takes
+            self._install(manifest)
+        try:
+            while (first := covered()) < offer.copied:
+                rate = self._schedule.policy.fetch_rate
+                await fetch_copy(self._peers, self._tasks, unapplied, source, first, self._room, rate)
+            if self.newest >= offer.copied:
+                return True
+            chain = await self._tasks.submit(unapplied.chain_reader(offer.copied - 1))
+            if state.differs or covered() < offer.copied:
+                return False
+            engine.install(offer.copied, chain, offer.table)
+        except (OSError, StorageError) as error:
+            self._alarms.log(
+                logging.WARNING,
+                "the values that node %d has copied out of its log cannot be fetched: %s",
+                source,
+                error,
+            )
+            return False
+        state.suspend()
+        self._alarms.log(
+            logging.WARNING,
+            "fetched the values below instance %d, which no checkpoint has, from node %d",
+            offer.copied,
+            source,
+        )
         return True
 
     def _install(self, manifest: Manifest) -> None:
@@ -555,23 +668,30 @@ class CheckpointManager:
             )  # fmt: skip
             self._kept.discard(manifest)
             return
-        # A state machine that stores its own state may be newer than the checkpoint. Such a state machine keeps its
-        # state.
-        older = [id_ for id_, instance in self._state.last().items() if instance < manifest.instance - 1]
-        resumes = self._state.resumes_from is not None and manifest.instance >= self._state.resumes_from
-        if self._state.stopped and not resumes:  # the next start restores the checkpoint
+        state = self._state
+        resumes = state.resumes_from is not None and manifest.instance >= state.resumes_from
+        if state.suspended or (state.stopped and not resumes):  # the replay or the next start restores the checkpoint
             self.failures.clear()
-        elif older:
-            try:
-                self._restore(manifest, older)
-            except BaseException as error:  # the state machine may be restored only in part
-                self._state.restore_failed(manifest, error)
-                if isinstance(error, UnknownVersion):
-                    self._kept.discard(manifest)  # otherwise the node could not start again with the same code
-                if ends_process(error):
-                    raise
-                return
-            self._state.restored(manifest)
+            self._continue_after(manifest, None)
+        elif state.applying:
+            state.when_idle(partial(self._install_if_new, manifest))
+        elif self._older(manifest):
+            self._run_restore(manifest, partial(self._continue_after, manifest))
+        else:
+            self._continue_after(manifest, None)
+
+    def _install_if_new(self, manifest: Manifest) -> None:
+        if manifest.instance > self.newest and not (
+            self._state.differs or self._state.contains_skipped(manifest.instance)
+        ):
+            self._install(manifest)
+
+    def _continue_after(self, manifest: Manifest, error: BaseException | None) -> None:
+        """Lets the log continue after a fetched checkpoint, unless its restore has ended with ``error``."""
+        if isinstance(error, UnknownVersion) and manifest.instance != self.newest:
+            self._kept.discard(manifest)  # otherwise the node could not start again with the same code
+        if error is not None or (self._state.suspended and manifest.instance < self.newest):
+            return
         self.installed += 1
         self._schedule.note_freed()
         self._engine.install(manifest.instance, manifest.chain, manifest.membership)
@@ -596,7 +716,18 @@ class CheckpointManager:
             # Perhaps no node has a useful checkpoint. In an idle cluster no checkpoint becomes due, so the asking node
             # would wait forever. So this node makes a checkpoint now.
             self.make(lambda manifest, error: None)
-        self._peers.send(node, Offer(question, master, self._kept.server.newest))
+        newest, chosen = self._kept.server.newest, self._engine.chosen()
+        copied = min(self.unapplied.end(newest), chosen)
+        table = self._engine.membership() if copied > newest and not self._state.differs else b""
+        # The other node votes only when it has all instances up to these members. So this node must be able to send them.
+        if table and true_from(table) <= chosen:
+            self._peers.send(node, Offer(question, master, newest, copied, table))
+        else:
+            self._peers.send(node, Offer(question, master, newest))
+
+    def _send_copy(self, node: int, question: AskCopy) -> None:
+        if not self._state.differs:
+            send_copy(self._peers, self._tasks.background, self.unapplied, node, question)
 
     def close(self) -> None:
         """Stops making checkpoints, fetching them, and sending them to other nodes."""

@@ -27,7 +27,7 @@ from paxos.tasks.messages import Answer, AskManifestPart, AskOffer, AskPiece, Ma
 from paxos.tasks.peers import Peers
 from paxos.tasks.runner import Future, Tasks
 
-__all__ = ["Fetch", "Server"]
+__all__ = ["AGAIN_AFTER", "PART", "SOURCE_LOST_AFTER", "Fetch", "Server"]
 
 
 T = TypeVar("T")
@@ -204,6 +204,8 @@ class Fetch:
         self._incoming: CheckpointReceiver | None = None  # the open files; only the work of `_files` changes this
         self._heard = 0  # time of the last answer of the source, or of the last new request
         self._free_at = 0  # time at which `rate` allows the next request
+        #: The last answers of the other nodes, by node.
+        self.offers: dict[int, Offer] = {}
 
     async def run(self, others: list[int], asked: int | None = 0) -> Manifest | None:
         """Returns the manifest after the checkpoint is durable and verified on this node. Returns None if none of the nodes
@@ -217,7 +219,7 @@ class Fetch:
         while True:
             asked = None if asked is None else asked + 1
             deadline = self._tasks.now() + nanoseconds(ANSWERS_WITHIN)
-            offers = await self._peers.ask(others, AskOffer(asked or 0, self._needed()), Offer, deadline)
+            offers = self.offers = await self._peers.ask(others, AskOffer(asked or 0, self._needed()), Offer, deadline)
             needed = self._needed()
             useful = {node for node, offer in offers.items() if offer.instance >= needed}
             if not useful:

@@ -1,9 +1,9 @@
 """Copies the values of a group that cannot make a checkpoint, so that the log can be deleted.
 
-All groups of a node share its log. If ``apply`` or ``snapshot`` of a group fails on all nodes, nobody can make a checkpoint
+All groups of a node share its log. If a state machine of a group fails or hangs on all nodes, nobody can make a checkpoint
 with its newest values. The log could then not get shorter until the disk is full, and all groups would stop. So the node
-copies these values to a file beside its checkpoints. The next start applies them, and so does a mirror. They are *unapplied*
-as far as the newest checkpoint is concerned.
+copies these values to a file beside its checkpoints. The node applies them after the hang or at its next start, and so does a
+mirror. They are *unapplied* as far as the newest checkpoint is concerned.
 
 The name of a file is ``unapplied-`` and its first instance, as 16 hexadecimal digits. A file consists of blocks, each with
 its size and its checksum. The first block names the instances and the incarnation of the node. If a log was set aside, the
@@ -16,12 +16,14 @@ import itertools
 import logging
 import re
 import struct
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Generator, Iterator, Mapping
+from contextlib import closing, contextmanager
+from functools import partial
 from typing import Final
 
 from paxos.alarm import Alarms
 from paxos.engine._node_engine import GroupEngine
-from paxos.errors import DamagedCheckpoint
+from paxos.errors import DamagedCheckpoint, StorageError
 from paxos.log._files import File, Files
 from paxos.logs import logger
 from paxos.protocol._codec import checksum
@@ -36,6 +38,8 @@ _HEAD: Final = struct.Struct("<QQ16s")  # first instance, end, incarnation
 _INSTANCE: Final = struct.Struct("<QII")  # instance, chain checksum, number of runs
 _RUN: Final = struct.Struct("<II")  # state machine, number of values
 _SIZE: Final = struct.Struct("<I")
+#: The offset of the first block with values.
+_VALUES_AT: Final = _BLOCK.size + _HEAD.size
 FILE: Final = "unapplied-"
 #: Bytes that are collected before they are written.
 PIECE: Final = 1 << 20
@@ -70,10 +74,10 @@ def _unpack(data: bytes) -> tuple[int, int, Runs]:
     return instance, chain, runs
 
 
-def _blocks(files: Files, name: str) -> Iterator[bytes]:
-    """Reads and verifies a file, block by block."""
+def _blocks(files: Files, name: str, at: int = 0) -> Generator[bytes, None, None]:
+    """Reads and verifies a file, block by block. The first of these blocks begins at the offset ``at``."""
     with files.open(name) as file:
-        at, size = 0, file.size
+        size = file.size
         while at < size:
             length, crc = _BLOCK.unpack(file.read(at, _BLOCK.size))
             if length > size - at - _BLOCK.size or checksum(data := file.read(at + _BLOCK.size, length)) != crc:
@@ -136,7 +140,7 @@ class Unapplied:
 
     __slots__ = (
         "_alarms", "_background", "_covered", "_end", "_engine", "_file", "_files", "_finishing", "_first", "_moves", "_next",
-        "_parts", "_sizes", "_there", "_unwritten", "size",
+        "_parts", "_read_to", "_sizes", "_there", "_unwritten", "size",
     )  # fmt: skip
 
     def __init__(self, engine: GroupEngine, files: Files, background: Background, alarms: Alarms) -> None:
@@ -148,17 +152,20 @@ class Unapplied:
         self._sizes: dict[int, int] = {}  # for the first instance of each file: its bytes
         #: The bytes of all files.
         self.size = 0
+        # Where `values` has stopped: the first instance of a file, an instance in it, and the offset of that instance.
+        self._read_to = 0, 0, 0
         self._covered = 0  # the instance of the newest checkpoint since the start
         self._file: File | None = None  # the file that is being written
         self._first = self._next = self._end = 0  # its first instance, the next one, and its end
         self._parts: list[bytes] = []  # what the file gets next
         self._unwritten = 0  # the bytes of these parts
         self._moves = False  # whether the file has got longer since the last call of `begin`
-        self._finishing = False  # whether a complete file is being verified
+        self._finishing = False  # whether a complete file is being verified, or a file is being fetched
 
-    def _add(self, first: int, end: int, size: int) -> None:
+    def add(self, first: int, end: int, size: int) -> None:
+        """Registers a file that is durable and verified."""
         self._there[first], self._sizes[first] = end, size
-        self.size = sum(self._sizes.values())
+        self.size, self._read_to = sum(self._sizes.values()), (0, 0, 0)
 
     # -- at the start
 
@@ -169,7 +176,7 @@ class Unapplied:
             there, damaged = unapplied_in(self._files, self._engine.node.incarnation)
             for first, end in there.items():
                 try:
-                    self._add(first, end, _verified_size(self._files, _name(first), end - first))
+                    self.add(first, end, _verified_size(self._files, _name(first), end - first))
                 except (OSError, DamagedCheckpoint, struct.error) as error:
                     damaged[_name(first)] = error
             for name, why in damaged.items():
@@ -185,12 +192,30 @@ class Unapplied:
             error=error,
         )
 
-    def values(self, first: int) -> Iterator[tuple[int, int, Runs]]:
-        """Yields the instances from ``first`` on that are in the files, each as (instance, chain checksum, values)."""
-        try:
-            yield from values_in(self._files, self._there, first)
-        except (OSError, DamagedCheckpoint, struct.error) as error:
-            self._damaged("a file", error)
+    def values(self, first: int) -> list[tuple[int, int, Runs]]:
+        """Returns about ``PIECE`` bytes of the instances from ``first`` on, each as (instance, chain checksum, values).
+
+        The list is empty if no file has ``first``. No file stays open, because the caller may hang in the next instance.
+        """
+        found: list[tuple[int, int, Runs]] = []
+        size = 0
+        while size < PIECE and (file := self.file_with(first)) is not None:
+            start, end, _ = file
+            at = self._read_to[2] if self._read_to[:2] == (start, first) else _VALUES_AT
+            try:
+                with closing(_blocks(self._files, _name(start), at)) as blocks:
+                    while size < PIECE and first < end:
+                        data = next(blocks, b"")
+                        at += _BLOCK.size + len(data)
+                        if _INSTANCE.unpack_from(data)[0] == first:
+                            found.append(_unpack(data))
+                            first, size = first + 1, size + len(data)
+                self._read_to = start, first, at
+            except (OSError, DamagedCheckpoint, struct.error) as error:
+                self._damaged("a file", error)
+                del self._there[start]  # as after a start
+                self.size -= self._sizes.pop(start)
+        return found
 
     # -- while the node runs
 
@@ -217,17 +242,36 @@ class Unapplied:
         self._first = self._next = first
         self._end = end
         self._moves = True  # the engine gets some time for the first value
-        incarnation = bytes.fromhex(self._engine.node.incarnation)
-        self._parts, self._unwritten = [_block(_HEAD.pack(first, end, incarnation))], 0
+        self._parts, self._unwritten = [], 0
         try:
-            for name in self._files.names():
-                if name.startswith(FILE) and name.endswith(".new"):
-                    self._files.remove(name)
-            self._file = self._files.create(_name(first) + ".new")
+            self._file = self._create(first, end)
         except OSError as error:
             self._failed(error)
             return
         self._engine.deliver_after(first - 1)  # the engine delivers these values again
+
+    def _create(self, first: int, end: int) -> File:
+        """Removes all unfinished files. Returns a new one that has only its first block."""
+        for name in self._files.names():
+            if name.startswith(FILE) and name.endswith(".new"):
+                self._files.remove(name)
+        file = self._files.create(_name(first) + ".new")
+        try:
+            file.append(_block(_HEAD.pack(first, end, bytes.fromhex(self._engine.node.incarnation))))
+        except OSError:
+            file.close()
+            raise
+        return file
+
+    def commit(self, file: File, first: int, end: int) -> int:
+        """Makes a complete file durable, and verifies it. Returns its size. Runs on a background thread."""
+        name = _name(first)
+        with file:
+            file.sync()
+        size = _verified_size(self._files, name + ".new", end - first)
+        self._files.rename(name + ".new", name)
+        self._files.sync_directory()
+        return size
 
     def take(self, instance: int, chain: int, runs: Runs) -> None:
         """Takes an instance that the engine has delivered."""
@@ -252,20 +296,12 @@ class Unapplied:
         first, end, name = self._first, self._end, _name(self._first)
         self._file, self._finishing = None, True
 
-        def work() -> int:
-            with file:
-                file.sync()
-            size = _verified_size(self._files, name + ".new", end - first)
-            self._files.rename(name + ".new", name)
-            self._files.sync_directory()
-            return size
-
         def done(size: int | None, error: BaseException | None) -> None:
             self._finishing = False
             if size is None:
                 self._failed(error)
                 return
-            self._add(first, end, size)
+            self.add(first, end, size)
             where = self._files.path + ("" if self._files.path.endswith("-") else "/") + name
             self._alarms.log(logging.WARNING,
                 "no checkpoint has the instances %d to %d. This node has copied them to the file %s, so that the "
@@ -274,7 +310,12 @@ class Unapplied:
             self._engine.trim_log_below(end)  # rule 26: only now
             self.covered(self._covered)
 
-        self._background.run(work, done)
+        self._background.run(partial(self.commit, file, first, end), done)
+
+    def stop_copying(self) -> bool:
+        """Gives up an unfinished copy. Returns False while a file is being verified or fetched."""
+        self._give_up()
+        return not self._finishing
 
     def _give_up(self) -> None:
         """Closes an unfinished file. The next copy removes the file."""
@@ -302,3 +343,32 @@ class Unapplied:
                 self._files.remove(name)
             except OSError as error:
                 logger.warning("the file %s could not be removed: %s", name, error)
+
+    # -- for transfers; see :mod:`paxos.checkpoints.unapplied_transfer`
+
+    def file_with(self, instance: int) -> tuple[int, int, int] | None:
+        """Describes a file that has this instance: its first instance, its end, and its bytes after the first block."""
+        found = ((first, end) for first, end in self._there.items() if first <= instance < end)
+        return next(((first, end, self._sizes[first] - _VALUES_AT) for first, end in found), None)
+
+    def read(self, first: int, offset: int, size: int) -> bytes:
+        """Returns bytes of a file. ``offset`` counts from the end of its first block. Runs on a background thread."""
+        with self._files.open(_name(first)) as file:
+            return file.read(_VALUES_AT + offset, size)
+
+    @contextmanager
+    def receiving(self, first: int, end: int) -> Iterator[File]:
+        """Yields a new file for the values of another node. This node copies no values of its own meanwhile."""
+        if not self.stop_copying():
+            raise StorageError("this node is still verifying a file of its own")
+        with self._create(first, end) as file:
+            self._finishing = True
+            try:
+                yield file
+            finally:
+                self._finishing = False
+
+    def chain_reader(self, instance: int) -> Callable[[], int]:
+        """Returns work for a background thread: it reads the chain checksum after an instance that is in a file."""
+        there = self._there.copy()
+        return lambda: next(values_in(self._files, there, instance))[1]

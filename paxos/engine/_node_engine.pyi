@@ -220,6 +220,9 @@ class GroupEngine:
     def set_lease(self, lease_ns: int) -> None:
         """Asks the cluster to change the length of leases; 0 switches leases off. An event reports the chosen
         length."""
+    def abstain(self) -> None:
+        """Makes this node neither vote nor learn in this group, until it restarts. The node must not lead the group."""
+
     def allow_leading(self, may_lead: bool) -> None:
         """Sets whether this node may lead this group.
 

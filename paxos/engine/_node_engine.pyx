@@ -16,7 +16,7 @@ from paxos.engine._queues cimport (
     GroupQueue, GroupStatus, ORDER_ALLOW_LEADING, ORDER_CHAIN, ORDER_CHANGE, ORDER_CHECKPOINT, ORDER_DAMAGED_SEGMENT,
     ORDER_DELIVER, ORDER_GROUP_DROP, ORDER_GROUP_MAKE, ORDER_INSTALL, ORDER_LEASE, ORDER_MEMBERS,
     ORDER_PEER_MESSAGE, ORDER_PROMOTE_ONLY, ORDER_READ, ORDER_STAMPS, ORDER_STOP_VOTING, ORDER_TRANSFER, ORDER_TRIM_LOG,
-    ORDER_WALL,
+    ORDER_ABSTAIN, ORDER_WALL,
     REASONS, Status, clock_now, queues_add, queues_alive, queues_disk_full, queues_forget, queues_gather, queues_group,
     queues_leased, queues_members, queues_membership, queues_order, queues_poke, queues_remove, queues_status,
 )
@@ -619,6 +619,10 @@ cdef class GroupEngine:
     def allow_leading(self, bint may_lead):
         self.ensure_open()
         self.order(ORDER_ALLOW_LEADING, may_lead, 0, 0, NULL)
+
+    def abstain(self):
+        if not self.node.stopped:
+            self.order(ORDER_ABSTAIN, 0, 0, 0, NULL)
 
     # -- checkpoints and the log
 

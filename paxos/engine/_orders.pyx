@@ -14,7 +14,7 @@ from paxos.engine._queues cimport (
     EVENT_CHAIN, Event, ORDER_ALLOW_LEADING, ORDER_CHAIN, ORDER_CHANGE, ORDER_CHECKPOINT, ORDER_DAMAGED_SEGMENT,
     ORDER_DELIVER, ORDER_GROUP_DROP, ORDER_GROUP_MAKE, ORDER_INSTALL, ORDER_LEASE, ORDER_MEMBERS,
     ORDER_PEER_MESSAGE, ORDER_PROMOTE_ONLY, ORDER_READ, ORDER_STAMPS, ORDER_STEP_LOG, ORDER_STOP_VOTING, ORDER_TRANSFER,
-    ORDER_WALL,
+    ORDER_ABSTAIN, ORDER_WALL,
     ORDER_TRIM_LOG, Order, queues_event, queues_orders,
 )
 from paxos.engine._state cimport PEER_BACKLOG, Group, group_of
@@ -84,6 +84,8 @@ cdef void _for_group(Host *h, Group *g, const Order *o) noexcept nogil:
     if o.type == ORDER_ALLOW_LEADING:
         g.may_lead = o.node != 0
         group_stand(h, g)
+    elif o.type == ORDER_ABSTAIN:
+        g.abstains = True
     elif o.type == ORDER_STAMPS:
         g.stamps_wait = o.node != 0
         g.version = o.chain

@@ -92,6 +92,7 @@ cdef enum OrderType:
     ORDER_STAMPS = 18               # the stamps of new batches of this group. node: Group.stamps_wait; chain: Group.version
     ORDER_WALL = 19                 # instance: Host.wall_offset
     ORDER_PROMOTE_ONLY = 20         # node: Replica.admitted
+    ORDER_ABSTAIN = 21              # take no more values of this group into the log, until the process ends
 
 cdef struct Order:
     int type

@@ -163,7 +163,7 @@ cdef int round_frame(Host *h, const Frame *frame) noexcept nogil:
         receive_peer_message(h, frame)
         return ROUND_TAKEN
     if (frame.type != FRAME_LEARN and frame.type != FRAME_READ_INDEX_REPLY
-            and not log_takes(h, frame.length)):
+            and (g.abstains or not log_takes(h, frame.length))):
         # Without room in the log, this node must not promise or accept anything. The node still sends chosen values to
         # nodes that ask for them, and still handles the answers to its own reads.
         return ROUND_TAKEN

@@ -65,6 +65,7 @@ cdef struct Group:
     bint begun                      # true after the replica was started
     bint delivers                   # true while Python takes the chosen values
     bint may_lead                   # true if Python allows this replica to lead
+    bint abstains                   # true if this replica neither votes nor learns, as if the log had no room
     bint leased                     # true if Python was told that this node holds the lease
     bint outside                    # true while this node must still ask for its place in this group (rule 10)
     bint awaits_checkpoint          # true while new values must wait for a checkpoint if the log is at its budget

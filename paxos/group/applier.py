@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import threading
 from collections.abc import Callable, MutableMapping, Sequence
-from typing import TypeVar
+from typing import ClassVar, TypeVar
 
 from paxos.alarm import Alarms, ends_process
 from paxos.checkpoints.manifest import Manifest
@@ -34,10 +34,13 @@ class Applier(Receiver):
     kind of applier.
     """
 
+    #: Whether the methods of the state machines run on other threads.
+    own_thread: ClassVar[bool] = False
+
     # A node may have thousands of groups. With slots, the attributes share few cache lines.
     __slots__ = (
-        "_alarms", "_claimed", "_engine", "_last", "_proposals", "_rewinding", "machines", "restores", "resumes_from", "state",
-        "thread",
+        "_alarms", "_claimed", "_engine", "_last", "_proposals", "_rewinding", "_unanswered", "machines", "restores",
+        "resumes_from", "state", "suspended", "thread",
     )  # fmt: skip
 
     def __init__(
@@ -64,6 +67,9 @@ class Applier(Receiver):
         #: After a failure: the lowest instance of a checkpoint with which the group can continue. None: no checkpoint helps.
         self.resumes_from: int | None = None
         self._rewinding = False  # whether the engine may still deliver instances from before the order to go back
+        self._unanswered: dict[int, Settled] = {}  # the proposals of this node in the instances that were passed over
+        #: Whether the group applies nothing that the engine delivers; see :mod:`paxos.group.replay`.
+        self.suspended = False
         #: The other thread on which a method of the state machines runs now, or None.
         self.thread: threading.Thread | None = None
         if len(proposals.machines) == 1 and machines.results is None:
@@ -88,11 +94,36 @@ class Applier(Receiver):
         """Takes new events. Returns the events that the group must handle now."""
         return events
 
+    def keep(self, event: Event) -> None:
+        """Takes back an event that must wait for the end of a hang. ``admit`` returns it then."""
+        raise NotImplementedError("only a method on its own thread can hang while the group handles events")
+
+    def suspend(self) -> None:
+        """Stops applying what the engine delivers, because the next instances may leave the log, or have left it."""
+        self.suspended, self.fast_path = True, False
+        self._engine.poke()
+
+    def pass_over(self, instance: int, settled: Settled) -> None:
+        """Remembers the callers of an instance that is applied later. The engine names them only in its first delivery."""
+        if settled:
+            self._unanswered[instance] = settled
+            waiting = self._proposals.waiting
+            if len(self._unanswered) > 2 * len(waiting):  # most time limits end during a long hang
+                entries = self._unanswered.items()
+                self._unanswered = {at: each for at, each in entries if any([seq in waiting for seq, *_ in each])}
+
+    def continue_from(self, instance: int) -> None:
+        """Ends a suspension. The engine delivers the values again from ``instance`` on."""
+        self.suspended, self._rewinding = False, True
+        self._engine.deliver_after(instance - 1)
+
     # -- the fast path
 
     def open_fast_path(self) -> None:
         """Lets the engine apply the next instances itself, if they need no work of the library; see Receiver."""
         if self.apply_batch is not None and self.state.serves and self.machines.agreed.plain and not self._rewinding:
+            if self.suspended or self._unanswered:
+                return
             self.since = max(self._last.values())
             self.fast_path = not self.machines.skips.instances
 
@@ -111,13 +142,11 @@ class Applier(Receiver):
     def apply(self, instance: int, chain: int, runs: Runs, settled: Settled) -> None:
         """Applies an instance, and answers the callers whose proposals it contains."""
         if instance <= self.applied:
-            # The state machines have restored a checkpoint that contains this instance. So this node never learns the
-            # results of the proposals in this instance.
-            for seq, *_ in settled:
-                self._proposals.settle(seq, UNKNOWN)
+            self._end_without_results(settled)
             return
         if self._rewinding and instance > self.applied + 1:
-            return  # the engine delivers this instance again
+            self.pass_over(instance, settled)  # the engine delivers this instance again
+            return
         self.applying = True
         try:
             if instance != self.applied + 1:
@@ -130,14 +159,17 @@ class Applier(Receiver):
             self.applying = False
         self._applied(instance, chain, results, settled)
 
-    def replay(self, instance: int, chain: int, runs: Runs) -> None:
-        """Applies an instance on this thread, before the group starts."""
-        Applier.apply(self, instance, chain, runs, ())
+    def _end_without_results(self, settled: Settled) -> None:
+        """Ends the proposals in an instance that a restored checkpoint contains. This node never learns their results."""
+        for seq, *_ in settled:
+            self._proposals.settle(seq, UNKNOWN)
 
     def _applied(self, instance: int, chain: int, results: Sequence[Sequence[object]], settled: Settled) -> None:
         self.applied = instance
         self._rewinding = False
         self.checksum, self.chained = chain, True
+        if self._unanswered:
+            settled = self._unanswered.pop(instance, settled)
         if not settled:
             return
         # This instance contains a proposal of this process. So no state machine can have applied it before the process
@@ -251,6 +283,11 @@ class Applier(Receiver):
         return self.state.error is not None or self.state.sealed
 
     @property
+    def hangs(self) -> bool:
+        """Whether a method of the state machines hangs on its own thread."""
+        return self.state.hangs
+
+    @property
     def differs(self) -> bool:
         """Whether the values or results of this node differ from those of other nodes (rule 19)."""
         return self.state.differs
@@ -275,6 +312,8 @@ class Applier(Receiver):
         self.fast_path = False
         if min(self._last.values()) == last:
             self.applied, self.checksum, self.chained = last, manifest.chain, True
+        for instance in [instance for instance in self._unanswered if instance <= self.applied]:
+            self._end_without_results(self._unanswered.pop(instance))
         self.restores += 1
         self.state.need_checkpoint(False)
         if self.resumes_from is not None:

@@ -37,6 +37,7 @@ from paxos.group.divergence import Divergence
 from paxos.group.last_resort import LastResort
 from paxos.group.proposals import LATE, Proposals
 from paxos.group.reads import Reads
+from paxos.group.replay import Replay
 from paxos.group.rescue import Rescue
 from paxos.group.skip_vote import Skipping
 from paxos.group.state import GroupState, State, dropped, node_closed
@@ -48,6 +49,7 @@ from paxos.system.answers import Runs
 from paxos.system.records import SKIPS, Seal
 from paxos.tasks.background import Guard
 from paxos.tasks.completion import Completion, complete, complete_with, nanoseconds
+from paxos.tasks.messages import WITHOUT_STATE
 from paxos.tasks.peers import Peers
 from paxos.tasks.runner import Future, Signal, Tasks
 
@@ -73,6 +75,8 @@ class Group:
     alarms: Alarms
     guard: Guard
     tasks: Tasks
+    #: The tasks whose steps do not wait for the state machines. Without ``own_thread``, this is the same object as ``tasks``.
+    upkeep: Tasks
     peers: Peers
     proposals: Proposals
     applier: Applier
@@ -84,6 +88,7 @@ class Group:
     skip_vote: Skipping
     last_resort: LastResort
     rescue: Rescue
+    replay: Replay
     #: The events that the engine has delivered, but that are not handled yet.
     _events: deque[Event] = field(default_factory=deque, init=False)
     #: Notified when a master has taken over, or the group has failed.
@@ -130,29 +135,39 @@ class Group:
 
     def waits(self) -> bool:
         """Returns whether time limits must be watched, although there may be no events."""
-        return bool(self.proposals.waiting) or self.applier.applying
+        return bool(self.proposals.waiting) or self.applier.applying or self.applier.suspended
 
     # -- the start
 
     def start(self, recovered: Notify) -> None:
-        """Restores a checkpoint if the log lacks needed instances. Then calls ``recovered``, and starts the engine."""
+        """Restores a checkpoint if the log lacks needed instances. Then calls ``recovered``, and starts the engine.
+
+        A group with ``own_thread`` restores and applies after this method has returned, because its methods may hang. The
+        first group restores here in any case: the node needs its table of groups.
+        """
         applier = self.applier
         applier.machines.skips.begin(applier.last())
         log = self.engine.recovered()
-        manifest = self.checkpoints.open(applier.last())
-        if manifest is not None:
+        restores_later = applier.own_thread and self.id != 0
+        manifest = self.checkpoints.open(applier.last(), restore=not restores_later)
+        if manifest is not None and not restores_later:
             applier.restored(manifest)
-        if applier.applied + 1 < log.first_kept:
-            for instance, chain, runs in self.checkpoints.unapplied.values(applier.applied + 1):
-                self.skip_vote.learn(instance, runs)
-                self._find_seal(runs)
-                if not applier.stopped:
-                    applier.replay(instance, chain, runs)
-        self.state.need_checkpoint(applier.applied + 1 < log.first_kept and self.state.error is None)
+        if applier.applied + 1 < log.first_kept and not applier.own_thread:
+            while self.replay.apply_piece(self._read_records):
+                pass
+        first = max(applier.applied + 1, 0 if manifest is None else manifest.instance)
+        replays = applier.own_thread and first < log.first_kept <= self.checkpoints.unapplied.end(first)
+        restores_later = restores_later and manifest is not None
+        self.state.need_checkpoint(restores_later or (first < log.first_kept and not replays and self.error is None))
         recovered(self)
-        applier.started(self.engine.start(applier.applied))
-        if self.state.error is not None and applier.applied + 1 < log.first_kept:
-            self.engine.deliver_after(log.first_kept - 1)  # a failed group must still see the records that skip values
+        applier.started(self.engine.start(first - 1))
+        if replays:
+            applier.suspend()
+        if (replays or self.error is not None) and first < log.first_kept:
+            # The group must still see a seal, and the records that skip values.
+            self.engine.deliver_after(log.first_kept - 1)
+        if restores_later:
+            self.checkpoints.restore_newest()
         self.skip_vote.await_decisions()
         if manifest is not None and log.formed and manifest.instance > log.chosen:
             # An earlier process of this node has installed this checkpoint, but ended before the log recorded the
@@ -169,15 +184,18 @@ class Group:
         applier = self.applier
         applier.close_fast_path()  # until all these events are handled
         try:
-            for event in new if self.id else ():  # before `admit`, so that a group whose `apply` hangs can be dropped
-                if type(event) is Chosen:
-                    self._find_seal(event.runs)
-            new = applier.admit(new)
+            new = applier.admit(self._take_values(new))
+            if self.state.hangs:
+                self._handle_during_hang(new)
+                new = ()
             for event in new:
                 if type(event) is Chosen and (runs := event.runs) and (len(runs) > 1 or runs[0][0] == SKIPS):
                     self.guard(self.skip_vote.learn, event.instance, runs)
             self._events += new
             only_values = self._handle_events() and bool(new)
+            if applier.suspended and not applier.applying:
+                only_values = False
+                self.replay.advance(self._read_records)
             if applier.applying:
                 self._end_late()
                 applier.before_next_instance(partial(self.guard, notify, self), partial(self._continue, notify))
@@ -193,6 +211,39 @@ class Group:
         except BaseException:
             self.engine.poke()  # so that a later call handles the remaining events
             raise
+
+    def _take_values(self, new: Sequence[Event]) -> Sequence[Event]:
+        """Does what cannot wait for a slow method of the state machines. Returns the events that need more work."""
+        for event in new:
+            if type(event) is Chosen:
+                if self.id:
+                    self._find_seal(event.runs)
+                self.checkpoints.unapplied.take(event.instance, event.chain, event.runs)
+                if self.applier.suspended:
+                    self.applier.pass_over(event.instance, event.settled)
+        return [event for event in new if type(event) is not Chosen] if self.applier.suspended else new
+
+    def _handle_during_hang(self, new: Sequence[Event]) -> None:
+        """Handles the events that need no state machine. So the group keeps a master, and follows its members."""
+        self._events += new
+        while self._events:
+            event = self._events.popleft()
+            if type(event) is Chosen:
+                self.applier.pass_over(event.instance, event.settled)
+            elif type(event) is ChunkFailed:
+                self.proposals.settle(event.number, event.code)
+            elif type(event) is PeerMessage:  # the other nodes repeat the messages that are dropped here
+                self.guard(self.peers.receive, event.node, event.data, WITHOUT_STATE)
+            elif type(event) in (MasterChanged, MastershipChosen, MembershipChanged, FellBehind, LogLine):
+                self._handle_event(event)
+            else:
+                self.applier.keep(event)
+        self.guard(self.members.refresh)
+
+    def _read_records(self, instance: int, runs: Runs) -> None:
+        """Handles the records that a group reads without applying, in an instance from a file."""
+        self.skip_vote.learn(instance, runs)
+        self._find_seal(runs)
 
     def _find_seal(self, runs: Runs) -> None:
         """Stops the group if an instance has its seal (rule 41). No node applies it, so no checkpoint can hide the seal."""
@@ -219,8 +270,9 @@ class Group:
             # Take one event at a time. If an exception such as Ctrl-C ends this method, later events must not be lost.
             event = events.popleft()
             if type(event) is Chosen:
-                self.checkpoints.unapplied.take(event.instance, event.chain, event.runs)
-                if not applier.stopped:
+                if applier.suspended:
+                    applier.pass_over(event.instance, event.settled)
+                elif not applier.stopped:
                     applier.apply(event.instance, event.chain, event.runs, event.settled)
             elif type(event) is ChunkFailed:
                 self.proposals.settle(event.number, event.code)
@@ -256,7 +308,9 @@ class Group:
         elif type(event) is AppliedAhead:
             self.applier.fail_ahead(event.instance)
         elif type(event) is FellBehind:
-            if self.state.error is None:
+            if self.applier.suspended and event.first_kept <= self.engine.chosen():
+                return  # only the state machines lack instances, and the files may have these
+            if self.state.error is None or self.state.hangs:
                 self.guard(self.checkpoints.catch_up)
             else:
                 self.rescue.fell_behind(event.first_kept)
@@ -305,7 +359,7 @@ class Group:
         self.applier.close_fast_path()
         self.proposals.follow_state()
         if cause in (State.FAILED, State.RUNNING):
-            self.tasks.background.soon(self._follow_failure)
+            self.upkeep.background.soon(self._follow_failure)
         if cause is State.FAILED:
             self.proposals.end_all(self.state.failure)
             self._readiness.notify()
@@ -380,6 +434,7 @@ class Group:
         self.peers.close()
         self.checkpoints.close()
         self.tasks.background.close()
+        self.upkeep.background.close()
 
     def close(self, gone: Callable[[], PaxosError] = node_closed) -> None:
         """Stops the group, and ends all waiting calls with an error. Later calls raise ``gone()``."""
@@ -393,4 +448,5 @@ class Group:
         self.mastership.end()
         self.members.close()
         self.tasks.close(self.state.gone)
+        self.upkeep.close(self.state.gone)
         self.checkpoints.abandon()

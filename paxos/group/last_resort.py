@@ -1,4 +1,4 @@
-"""Lets a node with a failed state machine lead its group, as long as no other node does (rule 17).
+"""Lets a node whose state machine has failed or hangs lead its group, as long as no other node does (rule 17).
 
 A group needs a master for the records of the library, too: to change its members, to skip a value, and to be dropped. The
 protocol does not need the state machine of the master. So the preference for other nodes is only a matter of service.
@@ -21,7 +21,10 @@ PATIENCE: Final = 3
 
 
 class LastResort:
-    """Decides when a failed node stands for election. ``election_timeout`` is in seconds. Use it on the applying thread."""
+    """Decides when a failed node stands for election. A hang counts as a failure. Use it on the applying thread.
+
+    ``election_timeout`` is in seconds. The steps of ``tasks`` must not wait for the state machines.
+    """
 
     __slots__ = ("_changed", "_engine", "_mastership", "_patience", "_state", "_task", "_tasks")
 
@@ -45,7 +48,8 @@ class LastResort:
 
     def _failed(self) -> bool:
         # A node that differs from the others must not spread its values, and must not add any to a foreign state.
-        return self._state.error is not None and not self._state.differs and not self._state.closed
+        state = self._state
+        return (state.error is not None or state.hangs) and not state.differs and not state.closed
 
     async def _stays(self, master: int, patience: int | None = None) -> bool:
         """Returns whether ``master`` stays for ``patience`` ns, and this node stays failed. The master 0 is no master."""

@@ -1,11 +1,14 @@
 """Runs the state machines of a group on other threads than the rest of the node; see :attr:`StateMachine.own_thread`.
 
-Only ``apply_batch``, ``snapshot`` and ``snapshot_files`` run there. While such a method runs, its group does nothing else:
-events and callbacks wait until it has returned. So no other code of the group uses its state machines, sessions and
+Only ``apply_batch``, and the methods that write or restore a snapshot, run there. While such a method runs, the events and
+callbacks of its group wait until it has returned. So no other code of the group uses its state machines, sessions and
 results at the same time. The other groups go on.
 
 Time limits hold meanwhile. Only the applier notices that its state machine is slow. So the applier tells the engine when to
-pause the delivery of values, and when another node should lead.
+pause the delivery of values.
+
+After ``stuck_limit``, the method *hangs*. The group then does the work of a failed group until the method returns: it leads
+only as a last resort, follows changes of the members, and frees the log. See :mod:`paxos.group.replay` for the way back.
 """
 
 from __future__ import annotations
@@ -28,7 +31,7 @@ from paxos.group.state import GroupState
 from paxos.logs import logger
 from paxos.system.answers import Runs
 from paxos.system.machines import Machines
-from paxos.tasks.background import Guard
+from paxos.tasks.background import Background, Guard
 
 __all__ = ["ThreadApplier", "WorkerThreads", "Workers"]
 
@@ -37,6 +40,8 @@ T = TypeVar("T")
 
 #: The largest number of state machines that run at the same time. The methods of further ones wait for a thread.
 MOST: Final = 32
+#: A method that has run for this many seconds does not count for ``MOST``, because it may never return.
+LONG: Final = 0.1
 #: A group that has not applied this number of bytes gets no more values from the engine.
 KEPT_BYTES: Final = 16 << 20
 #: Each event counts as this many bytes, in addition to its values.
@@ -54,18 +59,21 @@ class Workers(Protocol):
 
 
 class WorkerThreads:
-    """The threads of one node that run methods of state machines. ``soon`` runs a function on the applying thread.
+    """The threads of one node that run methods of state machines. ``background`` leads back to the applying thread.
 
-    A method may hang for ever. So these threads do not keep the process alive.
+    A method may hang for ever. So these threads do not keep the process alive, and a slow method keeps no other one waiting.
+    A group runs one method at a time, so there are never more threads than groups.
     """
 
-    def __init__(self, soon: Callable[[Callable[[], object]], None]) -> None:
-        self._soon = soon
+    def __init__(self, background: Background) -> None:
+        self._background = background
         self._work: SimpleQueue[tuple[Callable[[], Any], Callable[[Any, BaseException | None], object]] | None]
         self._work = SimpleQueue()
         self._lock = threading.Lock()  # protects the fields below
-        self._threads: list[threading.Thread] = []
+        self._threads: set[threading.Thread] = set()
         self._busy = 0  # how many calls run, or wait for a thread
+        self._begun: dict[threading.Thread, float] = {}  # the time at which each running method began
+        self._timer = False  # whether a timer checks the waiting calls
 
     def run(self, work: Callable[[], T], done: Callable[[T | None, BaseException | None], object]) -> None:
         """Runs ``work`` on a thread. Then runs ``done(result, None)`` or ``done(None, error)`` on the applying thread.
@@ -74,40 +82,62 @@ class WorkerThreads:
         """
         with self._lock:
             self._busy += 1
-            if len(self._threads) < min(self._busy, MOST):
+            if (error := self._add_threads(MOST)) is not None and not self._threads:
+                self._busy -= 1
+                self._background.soon(partial(done, None, error))
+                return
+        self._work.put((work, done))
+
+    def _add_threads(self, most: int) -> Exception | None:
+        """Starts threads for the waiting calls, up to ``most`` in all. Returns the error if the system refuses one."""
+        try:
+            while len(self._threads) < min(self._busy, most):
                 thread = threading.Thread(
                     target=copy_context().run, args=(self._run,), name="paxos-state-machine", daemon=True
                 )
-                try:
-                    thread.start()
-                except Exception as error:
-                    if not self._threads:
-                        self._busy -= 1
-                        self._soon(partial(done, None, error))
-                        return
-                else:
-                    self._threads.append(thread)
-        self._work.put((work, done))
+                thread.start()
+                self._threads.add(thread)
+        except Exception as error:
+            return error
+        finally:
+            if 0 < len(self._threads) < self._busy and not self._timer:
+                self._timer = True
+                self._background.later(LONG, self._replace_slow_threads)
+        return None
+
+    def _replace_slow_threads(self) -> None:
+        with self._lock:
+            self._timer, now = False, time.monotonic()
+            if self._threads:  # otherwise the node has closed
+                self._add_threads(MOST + sum([now - begun >= LONG for begun in self._begun.values()]))
 
     def _run(self) -> None:
+        thread = threading.current_thread()
         while (task := self._work.get()) is not None:
             work, done = task
             result: object = None
             error: BaseException | None = None
+            with self._lock:
+                self._begun[thread] = time.monotonic()
             try:
                 result = work()
             except BaseException as caught:
                 error = caught
             with self._lock:
                 self._busy -= 1
-            self._soon(partial(done, result, error))
+                del self._begun[thread]
+                if surplus := len(self._threads) > self._busy + MOST:
+                    self._threads.discard(thread)
+            self._background.soon(partial(done, result, error))
             del task, work, done, result, error  # an idle thread must not keep a group alive
+            if surplus:
+                return
 
     def close(self, seconds: float) -> None:
         """Ends the threads. Waits up to ``seconds`` for the methods that are running."""
         until = time.monotonic() + min(seconds, threading.TIMEOUT_MAX)
         with self._lock:
-            threads, self._threads = self._threads, []
+            threads, self._threads = self._threads, set()
         for _ in threads:
             self._work.put(None)
         for thread in threads:
@@ -117,6 +147,8 @@ class WorkerThreads:
 class ThreadApplier(Applier):
     """An applier whose state machines run on ``workers``. After ``stuck_limit`` seconds in one method, another node should
     lead the group. For the other parameters, see :class:`Applier`."""
+
+    own_thread = True
 
     def __init__(
         self,
@@ -136,7 +168,6 @@ class ThreadApplier(Applier):
         self._guard = guard
         self._stuck_ns = int(stuck_limit * 1e9)
         self._begun = 0  # time when the present method began
-        self._stuck = False
         self._kept: list[Event] = []  # events that have arrived during the present method
         self._kept_bytes = 0
         self._paused = False  # whether the engine keeps the chosen values back
@@ -181,8 +212,7 @@ class ThreadApplier(Applier):
 
     def _catch_up(self) -> None:
         """Does everything that had to wait for a method of a state machine."""
-        if self._stuck:
-            self._stuck = False
+        if self.state.hangs:
             self.state.set_hanging(False)
         # The node must notice the applied instance before its callers do. A waiting callback may begin a long snapshot.
         if self._first is not None and not self.applying:
@@ -194,12 +224,24 @@ class ThreadApplier(Applier):
         if self._continue is not None and not self.applying:
             call, self._continue = self._continue, None
             call()
-        if self._paused and not self.applying and not self.state.closed:
+        if not self.applying and not self.state.closed:
+            self._end_pause()
+            if self.suspended:
+                self._engine.poke()
+
+    def _end_pause(self) -> None:
+        if self._paused:
             self._paused = False
-            self._engine.deliver_after(self.applied)
+            applies = not (self.stopped or self.suspended)  # otherwise the log may lack the next instance
+            self._engine.deliver_after(self.applied if applies else max(self.applied, self._engine.first_kept() - 1))
+
+    def keep(self, event: Event) -> None:
+        self._kept.append(event)
 
     def admit(self, events: Sequence[Event]) -> Sequence[Event]:
-        if not self.applying:
+        if self.state.hangs:
+            return events
+        if not self.applying or self._begins_to_hang():
             kept, self._kept, self._kept_bytes = self._kept, [], 0
             return [*kept, *events] if kept else events
         for event in events:
@@ -213,19 +255,20 @@ class ThreadApplier(Applier):
         if self._kept_bytes > KEPT_BYTES and not self._paused:
             self._paused = True
             self._engine.pause_delivery()
-        self._resign_if_stuck()
         return ()
 
-    def _resign_if_stuck(self) -> None:
-        waited = self._engine.now() - self._begun
-        if waited > self._stuck_ns and not self._stuck:
-            self._stuck = True
-            self._alarms.sound(
-                "stuck",
-                "a method of the state machine has not returned for %.1f s (stuck_limit): this node gives up the "
-                "mastership of the group until it returns. Other groups go on", waited / 1e9,
-            )  # fmt: skip
-            self.state.set_hanging(True)
+    def _begins_to_hang(self) -> bool:
+        if (waited := self._engine.now() - self._begun) <= self._stuck_ns:
+            return False
+        self._alarms.sound(
+            "stuck",
+            "a method of the state machine has not returned for %.1f s (stuck_limit): this node gives up the "
+            "mastership of the group until it returns, unless no other node can lead. Other groups go on", waited / 1e9,
+        )  # fmt: skip
+        self.state.set_hanging(True)
+        self.suspend()
+        self._end_pause()  # the group must see a seal, and the engine deletes only delivered values
+        return True
 
     def apply(self, instance: int, chain: int, runs: Runs, settled: Settled) -> None:
         if instance != self.applied + 1:  # there is nothing to apply

@@ -47,9 +47,8 @@ class GroupState:
     """
 
     __slots__ = (
-        "_dropping", "_engine", "_failure", "_hangs", "_last_resort", "_listeners", "_machines", "_may_lead", "closed",
-        "differs", "error", "gone", "lost_majority", "moved_away", "name", "needs_checkpoint", "node_id", "outside",
-        "sealed", "serves", "value",
+        "_engine", "_failure", "_last_resort", "_listeners", "_machines", "_may_lead", "closed", "differs", "error", "gone",
+        "hangs", "lost_majority", "moved_away", "name", "needs_checkpoint", "node_id", "outside", "sealed", "serves", "value",
     )  # fmt: skip
 
     def __init__(self, engine: GroupEngine, node_id: int, name: str, machines: Collection[int]) -> None:
@@ -75,7 +74,9 @@ class GroupState:
         self.closed = False
         #: Whether the group is closed here because other nodes hold it. If it returns, this node builds it again.
         self.moved_away = False
-        self._hangs = self._last_resort = self._dropping = False
+        #: Whether a method of a state machine has run on its own thread for longer than ``stuck_limit``.
+        self.hangs = False
+        self._last_resort = False
         self._may_lead = True  # what the engine was told last
         #: Returns the error for calls after the group was closed.
         self.gone: Callable[[], PaxosError] = node_closed
@@ -101,25 +102,22 @@ class GroupState:
 
     def _tell_engine(self) -> None:
         """Tells the engine whether this node may lead the group."""
-        able = not self.needs_checkpoint if self.error is None else self._last_resort and not self.differs
-        if (may_lead := able and (self._dropping or not self._hangs)) != self._may_lead and not self.closed:
+        works = self.error is None and not self.hangs
+        may_lead = not self.needs_checkpoint if works else self._last_resort and not self.differs
+        if may_lead != self._may_lead and not self.closed:
             self._may_lead = may_lead
             self._engine.allow_leading(may_lead)
 
     # -- new facts
 
     def set_hanging(self, hangs: bool) -> None:
-        """Notes whether a method of a state machine hangs on its own thread. This node must not lead meanwhile."""
-        self._hangs = hangs
+        """Notes whether a method of a state machine hangs on its own thread. Another node should lead meanwhile."""
+        self.hangs = hangs
         self._tell_engine()
-
-    def begin_drop(self) -> None:
-        """Notes that the group is being dropped. Its seal needs a master, even if the state machine hangs on all nodes."""
-        self._dropping = True
-        self._tell_engine()
+        self._change(State.RUNNING)
 
     def lead_as_last_resort(self, allowed: bool) -> None:
-        """Notes whether this node may lead although it has failed; see :mod:`paxos.group.last_resort`."""
+        """Notes whether this node may lead although it has failed or hangs; see :mod:`paxos.group.last_resort`."""
         self._last_resort = allowed
         self._tell_engine()
 

@@ -97,12 +97,13 @@ class StateMachine:
     own_thread: bool = False
     """Set this to True in your class if ``apply`` or ``snapshot`` may take long, for example because it waits for a database.
 
-    The node then calls :meth:`apply_batch`, :meth:`snapshot` and :meth:`snapshot_files` on other threads. So a slow method
-    delays only its own group. All other methods still run on the thread of the node. Two methods of one group never run at
-    the same time. Leave this off for a fast ``apply``, because each change of the thread takes time. On the other
-    threads, do not call a :class:`paxos.Node`.
+    The node then calls :meth:`apply_batch`, :meth:`snapshot`, :meth:`restore` and their forms for files on other threads. So a
+    slow method delays only its own group. All other methods still run on the thread of the node. Two methods of one group
+    never run at the same time. Leave this off for a fast ``apply``, because each change of the thread takes time. On the
+    other threads, do not call a :class:`paxos.Node`.
 
-    This attribute works in every group, including the first one. It also works in :mod:`paxos.testing`.
+    This attribute works in every group, including the first one, but ``open`` waits for the ``restore`` of the first group.
+    It also works in :mod:`paxos.testing`.
     """
 
     if TYPE_CHECKING:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import itertools
 from collections.abc import Mapping
 from functools import partial
+from operator import call
 
 from paxos.alarm import Alarms
 from paxos.checkpoints.checkpoint import CheckpointStore
@@ -20,6 +21,7 @@ from paxos.group.last_resort import LastResort
 from paxos.group.own_thread import ThreadApplier
 from paxos.group.proposals import Proposals
 from paxos.group.reads import Reads
+from paxos.group.replay import Replay
 from paxos.group.rescue import Rescue
 from paxos.group.skip_vote import Skipping
 from paxos.group.state import GroupState
@@ -142,15 +144,16 @@ class _GroupBuilder:
             applier = Applier(*parts)
         reads = Reads(engine, state, own, lambda: applier.applied + 1, platform.background, self._read_tokens)
 
-        # All other parts use the state machines. So their callbacks wait while a method of a state machine runs.
-        background = Shared(platform.background, applier.when_idle)
-        tasks, peers = Tasks(background, engine.now, guard.report), Peers(engine)
+        # Most other parts use the state machines. So their callbacks wait while a method of a state machine runs.
+        tasks, peers = Tasks(Shared(platform.background, applier.when_idle), engine.now, guard.report), Peers(engine)
+        # The checkpoints free the log, and the last resort gives the group a master. Both must work during a hang.
+        upkeep = Tasks(Shared(platform.background, call), engine.now, guard.report) if applier.own_thread else tasks
         members = KnownMembers(engine, peers, alarms, self._own)
         store = CheckpointStore(engine.files())
         directory = platform.directory / f"group-{id_}" if id_ else platform.directory
-        maker = platform.new_maker(engine, store, background, applier, directory, factory)
+        maker = platform.new_maker(engine, store, upkeep.background, applier, directory, factory)
         checkpoints = platform.manager(
-            engine, store, peers, tasks, applier, platform.policy, maker, directory, alarms,
+            engine, store, peers, upkeep, applier, platform.policy, maker, directory, alarms,
             partial(self._turns.may_begin, id_), platform.free_space,
         )  # fmt: skip
         diverged = partial(_diverged, state, checkpoints, alarms)
@@ -160,10 +163,11 @@ class _GroupBuilder:
         )
         skip_vote = Skipping(engine, peers, tasks, alarms, applier, proposals, members, checkpoints, diverged)
         mastership = Mastership(alarms)
-        last_resort = LastResort(engine, state, mastership, tasks, options.election_timeout)
+        last_resort = LastResort(engine, state, mastership, upkeep, options.election_timeout)
         return Group(
-            id_, kind, engine, state, alarms, guard, tasks, peers, proposals, applier, reads, mastership, members,
+            id_, kind, engine, state, alarms, guard, tasks, upkeep, peers, proposals, applier, reads, mastership, members,
             checkpoints, divergence, skip_vote, last_resort, Rescue(engine, tasks, applier, checkpoints),
+            Replay(engine, applier, checkpoints),
         )  # fmt: skip
 
 

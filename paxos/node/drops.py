@@ -72,7 +72,6 @@ class Drops:
         """Does the remaining steps. All nodes of the group do them, because any of these nodes may be cut off."""
         try:
             while id_ in self._table.dropping and (group := self._running.get(id_)) is not None:
-                group.state.begin_drop()
                 deadline = self._tasks.now() + ATTEMPT
                 with contextlib.suppress(PaxosError):  # the next attempt follows
                     if not group.state.sealed:

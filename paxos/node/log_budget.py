@@ -10,6 +10,7 @@ import logging
 from collections.abc import Mapping
 from typing import Final
 
+from paxos.checkpoints.manager import HUNG
 from paxos.engine._node_engine import NodeEngine
 from paxos.errors import group_title
 from paxos.group.group import Group
@@ -25,6 +26,15 @@ STOPPED: Final = (
     "the state machine of this group has stopped, and no other node has a newer checkpoint. Its values held back the deletion "
     "of the log of all groups, so this node has copied them to files beside its checkpoints. Correct the state machine, and "
     "restart the nodes: they apply these values then. If you do not need the group any more, drop it"
+)
+DIFFERS: Final = (
+    "this node differs from the others in this group. The values of the group held back the deletion of the log of all groups, "
+    "so this node has copied them to files beside its checkpoints. Follow the earlier alarm of the group"
+)
+ABSTAINS: Final = (
+    "this node neither votes nor learns in this group any more, until it restarts. It differs from the others, so it takes none "
+    "of their checkpoints, and its copied values take {size} bytes, more than the share of the group ({share} bytes). Follow "
+    "the earlier alarm of the group soon, because the group tolerates one failure less"
 )
 NO_ROOM: Final = (
     "this node takes no more values for this group. The group cannot make a checkpoint ({why}), and its values since the last "
@@ -48,6 +58,7 @@ class LogBudget:
         self._long_since: int | None = None  # the time from which on the log has been too long
         self._reported = 0  # the size of the log at the last alarm; 0: the log has been within its budget since then
         self._told: dict[int, Group] = {}  # the groups with files that have had their alarm, by id
+        self._abstaining: set[int] = set()
 
     def check(self) -> None:
         """Call this every second."""
@@ -60,9 +71,15 @@ class LogBudget:
         share = self._running[0].checkpoints.budget() // len(copying) if copying else 0
         for group in copying:
             group.guard(group.checkpoints.start_if_due)  # only a checkpoint frees the files
-            size, why = group.checkpoints.unapplied.size, group.checkpoints.failures.last
-            if group.error is not None:
-                text = STOPPED
+            size, why = group.checkpoints.unapplied.size, HUNG if group.state.hangs else group.checkpoints.failures.last
+            if group.state.differs and size > share and group.id not in self._abstaining:
+                # The other nodes go on writing. For them, this node is now down in this group, which is always safe.
+                self._abstaining.add(group.id)
+                group.engine.abstain()
+                told.pop(group.id, None)
+                text = ABSTAINS.format(size=size, share=share)
+            elif group.error is not None:
+                text = DIFFERS if group.state.differs else STOPPED
             elif why is not None and size > share and size != group.excused_bytes:
                 text = NO_ROOM.format(why=why, size=size, share=share)
                 group.proposals.refuse_values(text)
@@ -95,7 +112,7 @@ class LogBudget:
         else:
             title = group_title(group.name)
             why = group.checkpoints.obstacle() or (
-                "a method of its state machine has not returned"
+                HUNG
                 if group.applier.applying
                 else "its checkpoints do not keep up with the writes; raise log_budget, or write less"
             )

@@ -80,7 +80,7 @@ def open_node(
         )  # fmt: skip
 
     platform = Platform(
-        engine=engine, background=threads, workers=WorkerThreads(threads.soon), wall_clock=time.time_ns,
+        engine=engine, background=threads, workers=WorkerThreads(threads), wall_clock=time.time_ns,
         new_maker=new_maker, policy=CheckpointPolicy.of(options), directory=directory,
         addresses={node: address_text(*address) for node, address in book.items()},
         free_space=lambda: shutil.disk_usage(directory).free,

@@ -297,3 +297,4 @@ class NodeRuntime:
             group.state.close()
             group.stop()
             group.tasks.abandon()
+            group.upkeep.abandon()

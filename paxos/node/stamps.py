@@ -173,7 +173,7 @@ class Stamps:
         left = self._left(group)
         if left is None:
             return
-        if left <= 0 and group.leads():
+        if left <= 0 and group.leads() and not group.applier.suspended:  # else the stamp would not be applied
             with contextlib.suppress(PaxosError):  # the next timer tries again
                 group.proposals.submit_record(NOBODY, EMPTY, 1)
         self.update(group, AGAIN if left <= 0 else SOON)

@@ -48,6 +48,8 @@ class Offer(Answer, frozen=True):
     question: AskOffer
     master: bool  # whether the sender is the master
     instance: U64  # 0: the sender has no checkpoint
+    copied: U64 = 0  # the sender has files with the values from `instance` up to this instance; 0: it has none
+    table: Data = b""  # with `copied`: the members, encoded as in the log
 
 
 class AskManifestPart(Message, frozen=True):
@@ -71,6 +73,21 @@ class AskPiece(Message, frozen=True):
 class Piece(Answer, frozen=True):
     question: AskPiece
     data: Data  # empty: the sender no longer has the checkpoint
+
+
+class AskCopy(Message, frozen=True):
+    """Asks for a part of the file with copied values that has this instance; see checkpoints/unapplied_transfer.py."""
+
+    instance: U64
+    part: U32
+
+
+class CopyPart(Answer, frozen=True):
+    question: AskCopy
+    first: U64  # the first instance of the file
+    end: U64  # the instance after its last one; 0: the sender has no such file
+    size: U64  # the bytes of the file without its first block
+    data: Data
 
 
 # -- the comparison of nodes: group/divergence.py
@@ -173,7 +190,11 @@ class SpareMe(Message, frozen=True):
 
 ALL: Final = (
     AskOffer, Offer, AskManifestPart, ManifestPart, AskPiece, Piece, AskChain, Chain, ResultChecksums, AskSkip, SkipReply,
-    RequestChange, ChangeDone, ChangeRefused, AskMembers, MemberTable, AskReport, Report, SpareMe,
+    RequestChange, ChangeDone, ChangeRefused, AskMembers, MemberTable, AskReport, Report, SpareMe, AskCopy, CopyPart,
+)  # fmt: skip
+#: The messages that need no state machine. A group handles them also while a method of its state machines hangs.
+WITHOUT_STATE: Final = (
+    AskOffer, Offer, AskManifestPart, ManifestPart, AskPiece, Piece, AskCopy, CopyPart, AskMembers, MemberTable,
 )  # fmt: skip
 _DECODER: Final = msgspec.msgpack.Decoder(functools.reduce(operator.or_, ALL))
 

@@ -75,8 +75,11 @@ class Peers:
         finally:
             self._asking = tuple([other for other in self._asking if other is not asking])
 
-    def receive(self, node: int, data: bytes) -> None:
-        """Handles bytes from another node. Drops a malformed message, and a message for which nobody waits."""
+    def receive(self, node: int, data: bytes, only: tuple[type[Message], ...] = (Message,)) -> None:
+        """Handles bytes from another node.
+
+        Drops a malformed message, a message for which nobody waits, and a message of another type than ``only``.
+        """
         try:
             message = decode(data)
         except ValueError as error:
@@ -86,6 +89,8 @@ class Peers:
                     "node %d has sent a message that this node cannot read, perhaps because it runs a newer release. Such "
                     "messages are ignored: %.200r", node, error,
                 )  # fmt: skip
+            return
+        if not isinstance(message, only):
             return
         if isinstance(message, Answer):
             for asking in self._asking:

@@ -67,3 +67,45 @@ def test_a_failed_node_leads_only_while_no_other_node_can(name: str) -> None:
 
     with Failing(election_timeout=1) as sim:
         sim.run(story())
+
+
+@pytest.mark.parametrize(
+    ("name", "code", "wiped", "checkpoint"),
+    [
+        ("g", Fussy, False, True),
+        pytest.param("g", ThreadFussy, True, False, marks=pytest.mark.proof),
+        pytest.param("", Fussy, True, False, marks=pytest.mark.proof),
+        pytest.param("", ThreadFussy, True, True, marks=pytest.mark.proof),
+    ],
+)
+def test_a_new_node_joins_a_group_that_has_failed_everywhere_after_its_log_was_cut(
+    name: str, code: Any, wiped: bool, checkpoint: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Rules 17 and 26. The new node gets all values: with corrected code, it serves the group alone."""
+    monkeypatch.setattr("paxos.checkpoints.unapplied_transfer.PART", 50)
+    new = 3 if wiped else 4
+
+    async def story() -> None:
+        await sim.crash(4)
+        await sim.make(name, busy=True)
+        for node in (1, 2) if checkpoint else ():
+            await sim.total(node, name)
+            await sim.at(node, name).checkpoint()
+        await sim.at(1, name).propose(b"1000")
+        instance, _, _ = await sim.poison(name, 1, 2, 3)
+        await sim.cut_log(name, instance, 1, 2, 3)
+        await (sim.wipe if wiped else sim.crash)(3)
+        await sim.until(lambda: sim.node(1).master() and sim.node(1).master().node_id != 3)  # type: ignore[union-attr]
+        if not wiped:
+            await sim.node(1).replace(3, 4, "node4:1", timeout=30)
+        await sim.start(new)
+        await sim.until(lambda: sim.at(new, name).status().votes and sim.failed(new, name))
+        await sim.until(
+            lambda: {sim.node(1).members().voters, *(g.voters for g in sim.node(1).groups())} == {(1, 2, new)}
+        )
+        await sim.crash(2)
+        await sim.install(new, Sum)
+        assert await sim.total(new, name) == 1113
+
+    with Failing(code, nodes=4) as sim:
+        sim.run(story(), limit=200)

@@ -12,15 +12,12 @@ from unittest.mock import Mock
 import pytest
 
 import paxos
-from failing import Bug, Failing, Sum
+from failing import BUDGET, LARGE, Bug, Failing, Sum, copied, fill, longest
 from paxos.checkpoints.maker import Maker
 from paxos.checkpoints.progress import HANGS, STALLS
 from paxos.node.checkpoint_turns import MIRRORS
 from paxos.node.log_budget import LogBudget
 from paxos.testing.background import SimMaker, hang_while
-
-BUDGET = 1 << 20
-LARGE = b"0 " + b"x" * 30_000
 
 
 class Unsavable(Sum):
@@ -51,23 +48,6 @@ def play(story: Callable[[Failing], Awaitable[None]], code: Any = Sum, **options
 
     with Failing(code, **{"window": 8, "direct_io": True} | options) as sim:
         sim.run(run())
-
-
-def longest(sim: Failing) -> int:
-    return max(replica.status().log_size for replica in sim.cluster.replicas if replica.up)
-
-
-def copied(sim: Failing, node: int) -> int:
-    """Returns the bytes of the values that a node has copied out of its log."""
-    return sum(group.checkpoints.unapplied.size for group in sim.cluster.replicas[node - 1].groups.running.values())
-
-
-async def fill(sim: Failing, name: str, budgets: float, node: int = 1) -> None:
-    """Writes to a group. No log may reach twice its budget meanwhile."""
-    for _ in range(int(budgets * BUDGET / len(LARGE))):
-        await sim.at(node, name).propose(LARGE, timeout=20)
-        await asyncio.sleep(0.1)
-        assert longest(sim) < 2 * BUDGET
 
 
 async def start_busy(sim: Failing) -> None:

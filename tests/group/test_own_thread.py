@@ -9,6 +9,7 @@ from collections.abc import Callable
 from pathlib import Path
 from queue import SimpleQueue
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -16,6 +17,7 @@ import paxos
 from nodes import DEADLINE, SMALL, Cluster, book, run, until
 from paxos.engine.events import Chosen
 from paxos.group import own_thread, reads
+from paxos.tasks.background import Threads
 
 
 class Plain(paxos.StateMachine):
@@ -265,8 +267,7 @@ def test_a_group_that_hangs_on_all_nodes_is_dropped_without_force(tmp_path: Path
         call = slow.propose(b"stop", timeout=DEADLINE)
         try:
             groups = [node.group("slow")._group for node in c.nodes.values()]
-            await until(lambda: all(group.state._hangs for group in groups), "all nodes give up the mastership")
-            await until(lambda: all(group.engine.status().role != "master" for group in groups), "there is no master")
+            await until(lambda: all(group.state.hangs for group in groups), "all nodes give up the mastership")
             await c.nodes[1].drop_group("slow", timeout=DEADLINE / 2)
         finally:
             gate.open.set()
@@ -317,7 +318,7 @@ def test_work_waits_or_fails_if_no_thread_can_start(monkeypatch: pytest.MonkeyPa
 
     calls: SimpleQueue[Callable[[], object]] = SimpleQueue()
     outcomes: list[tuple[object, BaseException | None]] = []
-    workers = own_thread.WorkerThreads(calls.put)
+    workers = own_thread.WorkerThreads(Mock(soon=calls.put))
 
     def run(work: Callable[[], object]) -> None:
         workers.run(work, lambda result, error: outcomes.append((result, error)))
@@ -337,6 +338,33 @@ def test_work_waits_or_fails_if_no_thread_can_start(monkeypatch: pytest.MonkeyPa
         calls.get(timeout=DEADLINE)()
     assert outcomes == [(None, None), ("later", None)]
     workers.close(DEADLINE)
+
+
+def test_methods_that_hang_keep_no_other_method_waiting(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(own_thread, "MOST", 2)
+    monkeypatch.setattr(own_thread, "LONG", 0.01)
+    gate, woken, results = Gate(), threading.Event(), list[object]()
+    background = Threads(woken.set)
+    workers = own_thread.WorkerThreads(background)
+
+    def deliver_until(count: int) -> None:
+        while len(results) < count:
+            assert woken.wait(DEADLINE / 2), "a method waits for a thread"
+            woken.clear()
+            background.deliver()
+
+    try:
+        for work in [gate.pass_] * 7 + [lambda: "healthy"]:
+            workers.run(work, lambda result, error: results.append(error or result))
+        deliver_until(1)
+        gate.open.set()
+        deliver_until(8)
+        assert results == ["healthy"] + [None] * 7
+        assert len(workers._threads) == 2, "the additional threads end"
+    finally:
+        gate.open.set()
+        workers.close(DEADLINE)
+        background.close()
 
 
 def test_close_waits_only_for_a_while_for_a_slow_apply(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:

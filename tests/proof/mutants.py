@@ -498,8 +498,8 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
         "logs-past-the-reserve",
         "25: a node whose log has no room accepts more work that it must log",
         "engine/_round.pyx:round_frame",
-        "            and not log_takes(h, frame.length)):\n",
-        "            and False):\n",
+        "(g.abstains or not log_takes(h, frame.length))",
+        "g.abstains",
     ),
     Mutant(
         "overtakes-waiting-records",
@@ -656,7 +656,7 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "restores-what-is-ahead",
         "16: a checkpoint replaces a state machine that has applied more instances than the checkpoint",
-        "checkpoints/manager.py:_install",
+        "checkpoints/manager.py:_older",
         " if instance < manifest.instance - 1]",
         "]",
     ),

@@ -12,6 +12,8 @@ from paxos.config import NodeOptions
 from paxos.testing import SimCluster
 
 POISON = 13
+BUDGET = 1 << 20
+LARGE = b"0 " + b"x" * 30_000
 
 
 class Bug(Exception):
@@ -71,7 +73,7 @@ class Failing(SimCluster):
     def __init__(self, code: Any = Fussy, *, first: int = 3, **options: Any) -> None:
         self._first = first
         self.alarms: list[paxos.Alarm] = []
-        small = {"log_budget": 1 << 20, "segment_bytes": 1 << 17, "max_value": 1 << 15, "batch_bytes": 1 << 15}
+        small = {"log_budget": BUDGET, "segment_bytes": 1 << 17, "max_value": 1 << 15, "batch_bytes": 1 << 15}
         super().__init__(code, kinds={"shop": code, "sum": Sum}, on_alarm=self.alarms.append, **small | options)
 
     def _below(self, nodes: int, options: NodeOptions) -> tuple[list[bool], list[int], dict[str, Any]]:
@@ -135,7 +137,7 @@ class Failing(SimCluster):
         async with asyncio.timeout(100):
             while any(self.at(node, name).status().first_kept <= instance for node in nodes):
                 with contextlib.suppress(paxos.PaxosError):
-                    await self.at(nodes[0], "busy").propose(b"0 " + b"x" * 30_000)
+                    await self.at(nodes[0], "busy").propose(LARGE)
                 await asyncio.sleep(0.1)
 
     async def total(self, node: int, name: str) -> Any:
@@ -145,3 +147,20 @@ class Failing(SimCluster):
                 with contextlib.suppress(paxos.Refused):
                     return await self.at(node, name).read(None)
                 await asyncio.sleep(0.2)
+
+
+def longest(sim: Failing) -> int:
+    return max(replica.status().log_size for replica in sim.cluster.replicas if replica.up)
+
+
+def copied(sim: Failing, node: int) -> int:
+    """Returns the bytes of the values that a node has copied out of its log."""
+    return sum(group.checkpoints.unapplied.size for group in sim.cluster.replicas[node - 1].groups.running.values())
+
+
+async def fill(sim: Failing, name: str, budgets: float, node: int = 1) -> None:
+    """Writes to a group. No log may reach twice its budget meanwhile."""
+    for _ in range(int(budgets * BUDGET / len(LARGE))):
+        await sim.at(node, name).propose(LARGE, timeout=20)
+        await asyncio.sleep(0.1)
+        assert longest(sim) < 2 * BUDGET
