@@ -85,7 +85,7 @@ class Tally(StateMachine):
         self._count = 0
 
     def apply(self, instance: int, value: bytes) -> int:
-        if self._count > 3 and self._hits("apply hangs"):
+        if self._count > len(VALUES) and self._hits("apply hangs"):
             hang_while(partial(self._hits, "apply hangs"))
         self._count += 1
         return self._count
@@ -136,7 +136,6 @@ class TroubledTenant:
         nodes = [replica.id for replica in sim.cluster.replicas]
         self._troubles.begin(what, nodes if self._dice.random() < 0.6 else [self._dice.choice(nodes)])
         kind = TALLY if what == "snapshot fails" else THREAD_TALLY
-        values = VALUES if kind == TALLY else VALUES[:1]
         writes = []
         while sim.now < sim.seconds:
             with suppress(PaxosError):
@@ -144,12 +143,10 @@ class TroubledTenant:
                 if not self._made:
                     await node.create_group(TALLY, kind=kind, voters=self._voters(node), timeout=1)
                     self._made = True
-                writes.append(asyncio.create_task(self._write(id_, values)))
+                writes.append(asyncio.create_task(self._write(id_)))
                 await asyncio.wait(writes[-1:], timeout=0.05)  # a node that hangs gives no answer
             await asyncio.sleep(sim.seconds / 80)
         await asyncio.gather(*writes)
-        if kind == THREAD_TALLY:
-            self._troubles.end()
 
     async def recover(self) -> None:
         """Call this after the other groups and the logs were judged. Ends the trouble, and judges the group."""
@@ -185,11 +182,11 @@ class TroubledTenant:
                 self._hits["writes beside a node that hangs"] += self._troubles.met
                 return
 
-    async def _write(self, node: int, values: list[bytes]) -> None:
-        self._most += len(values)
+    async def _write(self, node: int) -> None:
+        self._most += len(VALUES)
         with suppress(PaxosError):
             try:
-                results = await self._sim.node(node).group(TALLY).propose_many(values, timeout=1)
+                results = await self._sim.node(node).group(TALLY).propose_many(VALUES, timeout=1)
             except DiskFull as error:
                 self._hits["values beyond a share"] += "share" in str(error)
             else:

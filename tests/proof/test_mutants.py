@@ -62,7 +62,7 @@ EXPLORED = {
 #: The workload "service" must find these mutants as well.
 FOUND_BY_THE_SERVICE = (
     "parts-not-in-checkpoints", "time-goes-back", "wanted-voters-forgotten", "force-ignores-groups",
-    "failed-node-takes-no-checkpoint", "one-clock-sets-the-time",
+    "failed-node-takes-no-checkpoint", "one-clock-sets-the-time", "hanging-group-holds-the-log",
 )  # fmt: skip
 
 

@@ -19,6 +19,7 @@ FEATURES = (
 #: Only some of the runs have these.
 RARE_FEATURES = (
     "tenants whose snapshot fails", "tenants whose apply hangs", "tenants whose snapshot hangs", "clocks a year ahead",
+    "writes beside a node that hangs",
     "calls while a node halts", "restarts between steps", "versions retired", "old values at a new disk", "late additions",
     "late replacements", "forced removals held up", "backups", "restores", "keys repeated after a restore",
     "late additions after a restore", "late replacements after a restore",
