@@ -14,6 +14,7 @@ import pytest
 from nodes import flip
 from paxos.alarm import Alarms
 from paxos.checkpoints.unapplied import Unapplied
+from paxos.errors import DamagedCheckpoint
 from paxos.log._data_dir import DataDir
 from paxos.log._files import Files
 from stub_engine import StubEngine
@@ -80,11 +81,40 @@ def test_the_next_start_finds_the_values_until_a_checkpoint_has_them(files: File
     assert files.names() == []
 
 
+def test_values_are_read_in_pieces(files: Files, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("paxos.checkpoints.unapplied.PIECE", 60)
+    unapplied = kept(Engine(), files)
+    pieces = [unapplied.values(first) for first in (4, 6, 8, 9, 5)]
+    assert pieces == [VALUES[:2], VALUES[2:4], VALUES[4:], [], VALUES[1:3]]
+
+
 def test_a_damaged_copy_of_values_does_not_replace_the_log(files: Files) -> None:
     """Rule 26."""
     engine: Any = Engine()
     kept(engine, files, lambda: flip(Path(files.path, "unapplied-0000000000000004.new"), 150))
     assert engine.covered == []
+
+
+def test_a_file_of_another_node_counts_only_after_it_was_verified(files: Files) -> None:
+    """Rule 26. The file gets the incarnation of the node that has fetched it."""
+    engine: Any = Engine()
+    source = kept(engine, files.part("g1-"))
+    first, end, size = source.file_with(6) or (0, 0, 0)
+    data = source.read(first, 0, size)
+    engine.incarnation = "08" * 16
+    here = Unapplied(engine, files, Mock(), Alarms(1))
+
+    def receive(sent: bytes) -> int:
+        with here.receiving(first, end) as file:
+            file.append(sent)
+            return here.commit(file, first, end)
+
+    with pytest.raises(DamagedCheckpoint):
+        receive(data[:-1] + b"?")
+    assert here.open(9) == 9
+    receive(data)
+    assert here.open(9) == 4
+    assert here.values(4) == VALUES
 
 
 def test_values_of_a_log_that_was_set_aside_are_ignored(files: Files, monkeypatch: pytest.MonkeyPatch) -> None:

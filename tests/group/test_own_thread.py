@@ -277,6 +277,33 @@ def test_a_group_that_hangs_on_all_nodes_is_dropped_without_force(tmp_path: Path
     run(tmp_path, story, kinds={"slow": gated(gate)}, stuck_limit=0.2)
 
 
+def test_a_restore_that_hangs_at_the_start_delays_only_its_own_group(tmp_path: Path) -> None:
+    gate = Gate()
+
+    class Slow(Plain):
+        own_thread = True
+
+        def restore(self, reader: paxos.SnapshotReader) -> None:
+            gate.pass_()
+            super().restore(reader)
+
+    async def story(c: Cluster) -> None:
+        slow, _ = await make(c, "slow", "plain")
+        await slow.propose(b"before", timeout=DEADLINE)
+        await slow.checkpoint()
+        await c.stop(1)
+        try:
+            await c.start(1)
+            await until(gate.reached.is_set, "the state machine stops at the gate")
+            assert await c.nodes[1].group("plain").execute(b"x", timeout=DEADLINE) == 1
+            read = c.nodes[1].group("slow").read(None, consistency="stale", timeout=DEADLINE)
+        finally:
+            gate.open.set()
+        assert await read == [b"before"]
+
+    run(tmp_path, story, kinds={"slow": Slow, "plain": Plain})
+
+
 def test_a_group_can_be_dropped_during_a_slow_apply(tmp_path: Path) -> None:
     gate = Gate()
 
