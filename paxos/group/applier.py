@@ -134,6 +134,7 @@ class Applier(Receiver):
     def raised(self, instance: int, values: list[bytes], place: int | None, error: BaseException) -> None:
         if place is not None:
             self.machines.blame(instance, place, values[place])
+        self.machines.complete_table(instance, ())  # an instance on the fast path has no records
         self._engine.poke()  # the fast path brings no event, but the group must do its due work after a failure
         self._apply_failed(instance, error)
 
@@ -179,9 +180,28 @@ class Applier(Receiver):
 
     # -- failures
 
+    def apply_cluster_records(self, instance: int, runs: Runs, settled: Settled) -> None:
+        """Takes an instance while the group is stopped. The table of groups goes on, so that the other groups can change."""
+        state, system = self.state, self.machines.system
+        if state.table_at is None or state.differs or instance <= state.table_at:
+            return
+        is_next = instance == state.table_at + 1  # not if the log continues after a checkpoint that was not restored
+        state.set_table_at(None)
+        if is_next:
+            results = system.apply_cluster_records(instance, runs)
+            if not system.torn:
+                state.set_table_at(instance)
+                self._proposals.answer_all(results, self._unanswered.pop(instance, settled))
+
+    @property
+    def table_applied(self) -> int:
+        """The last instance whose records the table of groups has."""
+        return self.applied if self.state.table_at is None else self.state.table_at
+
     def _apply_failed(self, instance: int, error: BaseException) -> None:
         # Ctrl-C counts as a failure, too, because only a part of the instance may have been applied.
         self.resumes_from = None if self._is_too_old(error) else instance + 1
+        self.state.set_table_at(self.machines.table_at)
         self._fail(instance, error, self.machines.failed)
         if ends_process(error):
             raise error
@@ -193,6 +213,7 @@ class Applier(Receiver):
 
     def restore_failed(self, manifest: Manifest, error: BaseException) -> None:
         """Stops applying values, because the state machines could not restore a fetched checkpoint."""
+        self.state.set_table_at(None)  # the table may be restored in part
         retired = isinstance(error, UnknownVersion) and not self._is_too_old(error)
         self.resumes_from = manifest.instance + 1 if retired else None
         if self.stopped and isinstance(error, UnknownVersion):

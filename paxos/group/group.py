@@ -274,6 +274,8 @@ class Group:
                     applier.pass_over(event.instance, event.settled)
                 elif not applier.stopped:
                     applier.apply(event.instance, event.chain, event.runs, event.settled)
+                else:
+                    applier.apply_cluster_records(event.instance, event.runs, event.settled)
             elif type(event) is ChunkFailed:
                 self.proposals.settle(event.number, event.code)
             else:

@@ -207,10 +207,17 @@ class Proposals(Callers):
         else:
             self.hand_over(completion, (record,), deadline, SYSTEM)
 
+    def submit_cluster_record(self, completion: Completion, record: bytes, timeout: float) -> None:
+        """Like ``submit_record``, for a record about the cluster. A first group that has failed still applies those."""
+        if self._state.follows_cluster:
+            self._submit_unchecked(completion, record, self._engine.now() + nanoseconds(timeout), SYSTEM)
+        else:
+            self.submit_record(completion, record, timeout)
+
     async def commit(self, record: bytes, deadline: int) -> Any:
-        """Proposes a record for a task, and returns its answer. ``deadline`` is a time of the engine in ns."""
+        """Proposes a record about the cluster for a task, and returns its answer. ``deadline`` is a time of the engine in ns."""
         answer: Future[Any] = Future()
-        self.submit_record(answer, record, max(deadline - self._engine.now(), 0) / 1e9)
+        self.submit_cluster_record(answer, record, max(deadline - self._engine.now(), 0) / 1e9)
         try:
             await answer.wait()
         except PaxosError as closing:
@@ -230,8 +237,11 @@ class Proposals(Callers):
 
     def propose_unapplied(self, completion: Completion, record: bytes, deadline: int) -> None:
         """Proposes a skip or a seal. Nodes read these records without applying, so a failed node may propose them, too."""
+        self._submit_unchecked(completion, record, deadline, SKIPS)
+
+    def _submit_unchecked(self, completion: Completion, record: bytes, deadline: int, into: int) -> None:
         with self.lock:
-            seq = self._engine.submit(SKIPS, (record,), deadline)
+            seq = self._engine.submit(into, (record,), deadline)
             self.waiting[seq] = completion, deadline, None
 
     def end_late(self, now: int) -> None:

@@ -62,6 +62,8 @@ class Replay:
             read_records(instance, runs)
             if not applier.stopped:
                 applier.apply(instance, chain, runs, ())
+            else:
+                applier.apply_cluster_records(instance, runs, ())
         return True
 
     def _wanted(self) -> int:

@@ -48,7 +48,8 @@ class GroupState:
 
     __slots__ = (
         "_engine", "_failure", "_last_resort", "_listeners", "_machines", "_may_lead", "closed", "differs", "error", "gone",
-        "hangs", "lost_majority", "moved_away", "name", "needs_checkpoint", "node_id", "outside", "sealed", "serves", "value",
+        "hangs", "lost_majority", "moved_away", "name", "needs_checkpoint", "node_id", "outside", "sealed", "serves",
+        "table_at", "value",
     )  # fmt: skip
 
     def __init__(self, engine: GroupEngine, node_id: int, name: str, machines: Collection[int]) -> None:
@@ -64,6 +65,9 @@ class GroupState:
         #: Why the group has stopped applying values. None: the group has not stopped.
         self.error: BaseException | None = None
         self._failure = ""
+        #: In a first group that has failed: the last instance whose records the table of groups has. None: the table stands
+        #: still, or the group has not failed.
+        self.table_at: int | None = None
         #: Whether the values or results of this node differ from those of other nodes (rule 19).
         self.differs = False
         #: Why this node is no member any more. None: this node is a member.
@@ -80,6 +84,11 @@ class GroupState:
         self._may_lead = True  # what the engine was told last
         #: Returns the error for calls after the group was closed.
         self.gone: Callable[[], PaxosError] = node_closed
+
+    @property
+    def follows_cluster(self) -> bool:
+        """Whether this is a first group that has failed, but still applies the records about the cluster (rule 17)."""
+        return self.table_at is not None and self.value is State.FAILED and not self.differs
 
     def watch(self, listener: Callable[[State], object]) -> None:
         """After each new fact, calls ``listener`` with the state that this fact alone would cause."""
@@ -116,6 +125,10 @@ class GroupState:
         self._tell_engine()
         self._change(State.RUNNING)
 
+    def set_table_at(self, instance: int | None) -> None:
+        """Sets ``table_at``."""
+        self.table_at = instance
+
     def lead_as_last_resort(self, allowed: bool) -> None:
         """Notes whether this node may lead although it has failed or hangs; see :mod:`paxos.group.last_resort`."""
         self._last_resort = allowed
@@ -142,7 +155,7 @@ class GroupState:
     def resume(self) -> None:
         """Notes that a checkpoint has replaced the failed state, so that the group applies values again."""
         assert not self.differs
-        self.error = None
+        self.error = self.table_at = None
         self._tell_engine()
         self._change(State.RUNNING)
 

@@ -209,7 +209,7 @@ class Cluster:
                 if not first.members.present().voters:
                     obstacle = self._not_formed()
                     continue
-                seen = first.applied
+                seen = first.applier.table_applied
                 early = table.newest == 0 and first.mastership.master_id not in table.kinds
                 asked = self._first_voters(name, voters)
                 leaving = self._leaving(asked, kind)

@@ -10,10 +10,11 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from paxos.errors import NotAvailable, Overloaded, UnknownGroup
+from paxos.errors import NotAvailable, OutcomeUnknown, Overloaded, StateMachineFailed, UnknownGroup
 from paxos.group.group import Group
 from paxos.group.reads import MAX_WAITING
 from paxos.node.groups import Groups
+from paxos.system.records import EMPTY
 from paxos.tasks.completion import Completion, complete, complete_with, nanoseconds
 from paxos.tasks.runner import Future, Tasks
 
@@ -171,10 +172,14 @@ class Lookups:
         first = self._groups.first
         answer: Future[object] = Future()
         try:
-            first.reads.submit(answer, (), False, first.proposals.machine, "linearizable", None, self._left(call))
+            if first.state.follows_cluster:  # a failed group answers no reads, so a record takes the place of the read
+                first.proposals.submit_cluster_record(answer, EMPTY, self._left(call))
+            else:
+                first.reads.submit(answer, (), False, first.proposals.machine, "linearizable", None, self._left(call))
             await answer
-        except NotAvailable as error:
-            why = first.state.refusal(None, "call") or "no master has answered in time. Try again, or try another node"
+        except (NotAvailable, OutcomeUnknown, StateMachineFailed) as error:
+            refusal = None if first.state.follows_cluster else first.state.refusal(None, "call")
+            why = refusal or "no master has answered in time. Try again, or try another node"
             raise NotAvailable(
                 f"this node must ask the first group which group has the name {call.reference.name!r}, but {why}"
             ) from error

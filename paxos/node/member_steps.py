@@ -202,7 +202,7 @@ class MemberSteps:
             self._asked[records] = now
             with contextlib.suppress(PaxosError):  # the next call tries again
                 for record in records:
-                    self._first.proposals.submit_record(NOBODY, record, 5.0)
+                    self._first.proposals.submit_cluster_record(NOBODY, record, 5.0)
 
     def any(self) -> bool:
         """Whether the cluster has other groups, or a program has asked for one.

@@ -195,14 +195,15 @@ class Versions:
         return rows.get(self._first.node_id) == Knows(self._first.node_id, self._incarnation, self.known)
 
     def _must_report(self) -> bool:
-        return not (self.starting or self.reported or self._first.error is not None)
+        first = self._first
+        return not (self.starting or self.reported) and (first.error is None or first.state.follows_cluster)
 
     async def _report(self) -> None:
         """Proposes the row of this node, until it is chosen."""
         while self._must_report():
             row = Knows(self._first.node_id, self._incarnation, self.known)
             with contextlib.suppress(PaxosError):  # the next round tries again
-                self._first.proposals.submit_record(NOBODY, row.encode(), AGAIN)
+                self._first.proposals.submit_cluster_record(NOBODY, row.encode(), AGAIN)
             await self._tasks.sleep(AGAIN)
 
     def admit_learner(self) -> None:
@@ -356,8 +357,9 @@ class Versions:
                 self._send(node, AskReport, self._engine.now())
 
     def _send(self, node: int, kind: type[Report], asked: int) -> None:
-        self._first.peers.send(
-            node, kind(asked, self._first.agreed.newest_format, self._first.applied, _PYTHON, self._code)
+        first = self._first
+        first.peers.send(
+            node, kind(asked, first.agreed.newest_format, first.applier.table_applied, _PYTHON, self._code)
         )
 
     def _receive(self, node: int, report: Report) -> None:

@@ -57,6 +57,8 @@ class Machines:
         #: The value that a state machine could not apply. None: there is none, or it is not known.
         self.failed: ValueId | None = None
         self._failed_at: tuple[int, int] | None = None  # the same value as (state machine, index in its batch)
+        #: The instance that has failed, if there is a table of groups and it has all records of this instance.
+        self.table_at: int | None = None
 
     @property
     def machines(self) -> dict[int, StateMachine]:
@@ -65,13 +67,10 @@ class Machines:
 
     def apply(self, instance: int, runs: Runs) -> list[Sequence[object]]:
         """Applies all values of an instance. Returns the results for each entry of ``runs``."""
-        if instance in self.skips.instances:
-            if (value := self.skips.undecided(instance)) is not None:
-                self.failed = value
-                raise StateMachineFailed("this node has agreed to skip the value, but the cluster has not decided yet")
-            runs = self.skips.leave_out(instance, runs)
         step, agreed = None, self.agreed
         try:
+            if instance in self.skips.instances:
+                runs = self._without_skipped(instance, runs)
             agreed.begin(instance, runs)
             # A stamp alone is no work for the system state machine. The fast path must give the same state as this method.
             stamped = bool(runs) and runs[-1][0] == SYSTEM and len(runs[-1][1]) == 1 and is_stamp(runs[-1][1][0])
@@ -94,7 +93,20 @@ class Machines:
             if self._failed_at is not None:
                 place = (step or Step.of(runs)).place(*self._failed_at)
                 self.blame(instance, place, [value for _, values in runs for value in values][place])
+            self.complete_table(instance, runs if step is None else ())
             raise
+
+    def complete_table(self, instance: int, runs: Runs) -> None:
+        """Call this after an instance has failed, with the ``runs`` whose records were not applied. Sets ``table_at``."""
+        if self.system.table is not None and not self.system.torn:
+            self.system.apply_cluster_records(instance, runs)
+            self.table_at = None if self.system.torn else instance
+
+    def _without_skipped(self, instance: int, runs: Runs) -> Runs:
+        if (value := self.skips.undecided(instance)) is not None:
+            self.failed = value
+            raise StateMachineFailed("this node has agreed to skip the value, but the cluster has not decided yet")
+        return self.skips.leave_out(instance, runs)
 
     def blame(self, instance: int, place: int, value: bytes) -> None:
         """Notes the value that a state machine could not apply."""
@@ -102,7 +114,7 @@ class Machines:
 
     def forget_failure(self) -> None:
         """Call this after a checkpoint has replaced the state in which a value has failed."""
-        self.failed = self._failed_at = None
+        self.failed = self._failed_at = self.table_at = None
 
     def _apply_runs(self, instance: int, runs: Runs) -> list[Sequence[object]]:
         """Calls ``apply_batch`` once per state machine. Returns the results for each entry of ``runs``."""

@@ -6,13 +6,15 @@ nodes, in mirrors, and in each replay.
 
 from __future__ import annotations
 
+import contextlib
 import struct
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Final
 
+from paxos.errors import UnknownVersion
 from paxos.machine.statemachine import RESERVED, SnapshotReader, SnapshotWriter, StateMachine, read_exactly
 from paxos.system import records as r
-from paxos.system.agreed import Agreed
+from paxos.system.agreed import Agreed, is_stamp
 from paxos.system.answers import DONE, LOST, MALFORMED, TAKEN, Runs, Step
 from paxos.system.group_table import GroupTable
 from paxos.system.parts import PartTable
@@ -44,6 +46,8 @@ class SystemMachine(StateMachine):
         self.table = table
         #: The values that this state lacks because they were skipped, each with the instance of its first record (rule 34).
         self.skipped: dict[ValueId, int] = {}
+        #: Whether an exception has interrupted the records of an instance. Only a restore repairs the state then.
+        self.torn = False
 
     def unwrap(self, instance: int, runs: Runs) -> Step:
         """Applies the system records of an instance. Returns the values for the other state machines, in their order.
@@ -52,6 +56,7 @@ class SystemMachine(StateMachine):
         """
         step = Step()
         index = 0
+        self.torn = True
         self.parts.expire(instance)
         for id_, values in runs:
             if id_ != r.SYSTEM:
@@ -62,7 +67,30 @@ class SystemMachine(StateMachine):
                 answers.append(self._dispatch(instance, index, r.decode(data), step))
                 index += 1
             step.add_answers(answers)
+        self.torn = False
         return step
+
+    def apply_cluster_records(self, instance: int, runs: Runs) -> list[Sequence[object]]:
+        """Applies only the records about the groups and the code of the nodes. Returns the answers for each entry of ``runs``.
+
+        These records depend on no state machine of the user. So a first group that has failed goes on with them (rule 17).
+        Afterwards this state fits no checkpoint. A record that this build does not know sets ``torn``.
+        """
+        results: list[Sequence[object]] = []
+        self.torn = True
+        with contextlib.suppress(UnknownVersion):  # the caller stops following the records, because `torn` stays set
+            if runs and runs[-1][0] == r.SYSTEM and is_stamp(stamp := runs[-1][1][-1]):
+                self.agreed.times.take(instance, stamp)
+            for id_, values in runs:
+                records = [r.decode(data) if id_ == r.SYSTEM else None for data in values]
+                results.append([self._cluster_answer(instance, record) for record in records])
+            self.torn = False
+        return results
+
+    def _cluster_answer(self, instance: int, record: r.Record | None) -> object:
+        if isinstance(record, r.TableRecord | r.Knows | r.Raise):
+            return self._dispatch(instance, 0, record, Step())
+        return DONE
 
     def _dispatch(self, instance: int, index: int, record: r.Record | None, step: Step) -> object:
         """Applies one record, and returns its answer. The most frequent records come first."""
@@ -129,3 +157,4 @@ class SystemMachine(StateMachine):
             self.skipped[ValueId(instance, place, f"{checksum:08x}")] = decided
         self.sessions = SessionTable.restored(take)
         self.parts = PartTable.restored(take)
+        self.torn = False

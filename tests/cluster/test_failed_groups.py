@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+import paxos
 from support.failing import Failing, Fussy, Sum, ThreadFussy, no_machine
 
 
@@ -36,6 +37,72 @@ def test_a_group_that_has_failed_everywhere_follows_a_change_of_the_members(name
         assert [group.voters for group in sim.node(1).groups()] == [(1, 2, 4)] * bool(name)
 
     with Failing(Fussy if code is no_machine else code, nodes=4) as sim:
+        sim.run(story())
+
+
+@pytest.mark.parametrize("code", [Fussy, ThreadFussy])
+def test_a_first_group_that_has_failed_everywhere_holds_up_no_other_group(code: Any) -> None:
+    """Rule 17. The table of groups is state of the first group, but it depends on no state machine of the user."""
+
+    def groups(node: int) -> list[tuple[str, tuple[int, ...]]]:
+        return [(group.name, group.voters) for group in sim.node(node).groups()]
+
+    async def story() -> None:
+        await sim.crash(4)
+        await sim.make("old", busy=True)
+        await sim.make("")
+        value = await sim.poison("", 1, 2, 3)
+        await sim.node(1).drop_group("old", timeout=30)
+        await sim.node(1).create_group("new", kind="sum", timeout=30)
+        assert await sim.at(2, "new").execute(b"5") == 5
+        with pytest.raises(paxos.UnknownGroup):
+            await sim.at(3, "old").read(None)
+        with pytest.raises(paxos.NotAvailable, match="has failed"):
+            await sim.node(1).execute(b"1")
+        await sim.cut_log("", value[0], 1, 2, 3)
+        await sim.restart(1, 2)
+        await sim.crash(3)
+        await sim.node(1).replace(3, 4, "node4:1", timeout=30)
+        await sim.start(4)
+        await sim.until(lambda: sim.node(1).members().ids == (1, 2, 4))
+        await sim.node(4).set_voters("new", [2, 4])
+        await sim.node(1).create_group("old", kind="sum", timeout=30)
+        wanted = [("busy", (1, 2, 4)), ("new", (2, 4)), ("old", (1, 2, 4))]
+        await sim.until(lambda: groups(1) == groups(2) == groups(4) == wanted)
+        await sim.node(1).skip(*value, timeout=20)
+        await sim.sleep(1)
+        await sim.restart(1, 2, 4)
+        assert [await sim.total(node, "") for node in (1, 2, 4)] == [100] * 3
+        assert groups(1) == groups(2) == groups(4) == wanted
+        assert await sim.total(4, "new") == 5
+
+    with Failing(code, nodes=4) as sim:
+        sim.run(story())
+
+
+def test_a_node_whose_first_group_has_failed_serves_new_groups_before_and_after_its_rescue() -> None:
+    """The checkpoint that rescues the node is older than the table of groups on this node."""
+
+    async def story() -> None:
+        for node in (2, 3):
+            await sim.install(node, Sum)
+        await sim.make("a")
+        await sim.poison("", 1)
+        await sim.crash(1)
+        await sim.node(2).execute(b"1")
+        await sim.node(2).checkpoint()
+        await sim.node(2).drop_group("a")
+        await sim.node(2).create_group("a", kind="sum", voters=[1, 2])
+        await sim.start(1)
+        await sim.until(lambda: [group.voters for group in sim.node(1).groups()] == [(1, 2)])
+        assert sim.failed(1, "")
+        group = sim.at(1, "a")
+        assert await group.execute(b"5") == 5
+        await sim.total(1, "")
+        assert await group.execute(b"1") == 6
+        assert await sim.at(1, "a").read(None) == 6
+
+    with Failing(log_hold=1 << 20) as sim:
         sim.run(story())
 
 

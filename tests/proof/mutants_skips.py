@@ -95,9 +95,9 @@ SKIPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "agreed-value-applied",
         "33: a restarted node applies a value that it has agreed to skip",
-        "system/machines.py:apply",
-        "            if (value := self.skips.undecided(instance)) is not None:\n",
-        "            if (value := self.skips.undecided(instance)) is not None and self.skips.add(value, 0):\n",
+        "system/machines.py:_without_skipped",
+        "        if (value := self.skips.undecided(instance)) is not None:\n",
+        "        if (value := self.skips.undecided(instance)) is not None and self.skips.add(value, 0):\n",
         hunt="test group/test_skip_vote.py::test_nodes_that_have_agreed_never_apply_the_value",
         more=(
             (
