@@ -16,7 +16,7 @@ from __future__ import annotations
 import dataclasses
 import itertools
 import threading
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field
 from typing import Final, Protocol
 
@@ -108,7 +108,7 @@ class MembershipChanges:
     """The requests to change the ``members`` of the cluster.
 
     ``request`` may be called on any thread. Use all other methods on the applying thread only. ``addresses`` are the addresses
-    in ``cluster=``, by node.
+    in ``cluster=``, by node. ``failed()`` says whether the state machine of the first group has failed on this node.
     """
 
     def __init__(
@@ -122,6 +122,7 @@ class MembershipChanges:
         place: OwnPlace,
         groups: OtherGroups,
         addresses: Mapping[int, str],
+        failed: Callable[[], bool],
     ) -> None:
         self._engine = engine
         self._peers = peers
@@ -132,6 +133,7 @@ class MembershipChanges:
         self._place = place
         self._groups = groups
         self._addresses = addresses
+        self._failed = failed
         self._node_id = engine.node.node_id
         # An answer to an earlier process of this node must not match a request of this process.
         self._numbers = itertools.count((engine.node.restart_count << 32) + 1)
@@ -350,7 +352,8 @@ class MembershipChanges:
 
         The repetition is necessary because the engine may ignore a change without a report.
         """
-        if change.removes and change.node_id == self._node_id:
+        # A failed node leads only because no other node can take over (rule 17). So it proposes its own removal.
+        if change.removes and change.node_id == self._node_id and not self._failed():
             if now - self._handing >= SECOND:
                 self._handing = now
                 logger.info("this node is the master and will be removed: it first hands over the mastership")

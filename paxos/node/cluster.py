@@ -72,8 +72,9 @@ class Cluster:
             first.engine, first.alarms, first.members, first.mastership, first.state.set_outside
         )
         self.changes = MembershipChanges(
-            first.engine, first.peers, first.tasks, tasks, first.mastership, first.members, place, self.steps, addresses
-        )
+            first.engine, first.peers, first.tasks, tasks, first.mastership, first.members, place, self.steps,
+            addresses, lambda: first.error is not None,
+        )  # fmt: skip
         self._drops = Drops(groups, tasks)
         self._reporting: Task | None = None
         self._old_below = (

@@ -40,6 +40,21 @@ def test_a_group_that_has_failed_everywhere_follows_a_change_of_the_members(name
         sim.run(story())
 
 
+@pytest.mark.parametrize("name", ["", "g"])
+def test_the_master_of_a_group_that_has_failed_everywhere_can_be_removed(name: str) -> None:
+    """No other node would take over, because all of them have failed."""
+
+    async def story() -> None:
+        await sim.make(name)
+        await sim.poison(name, 1, 2, 3)
+        await sim.sleep(10)
+        (master,) = leaders(sim, int(bool(name)))
+        assert master not in (await sim.node(master % 3 + 1).remove(master, timeout=30)).ids
+
+    with Failing() as sim:
+        sim.run(story())
+
+
 @pytest.mark.parametrize("code", [Fussy, ThreadFussy])
 def test_a_first_group_that_has_failed_everywhere_holds_up_no_other_group(code: Any) -> None:
     """Rule 17. The table of groups is state of the first group, but it depends on no state machine of the user."""
