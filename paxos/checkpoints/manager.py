@@ -45,7 +45,7 @@ from paxos.errors import (
     WrongDirectory,
 )
 from paxos.machine.statemachine import has_files, has_snapshot
-from paxos.members.membership import true_from
+from paxos.members.membership import Table, true_from
 from paxos.tasks.messages import AskCopy, AskOffer, Offer
 from paxos.tasks.peers import Peers
 from paxos.tasks.runner import Future, Task, Tasks
@@ -408,6 +408,10 @@ class CheckpointManager:
             return "nothing has been applied since the start, so there is no state for a checkpoint"
         if self._state.contains_skipped(applied + 1):
             return "the node has not yet applied the instance that has decided to skip a value"
+        membership = self._engine.membership()
+        if true_from(membership) > applied + 1 and Table.decode(membership).find(self._engine.node.node_id) is None:
+            # A member would wait for the missing instances. But no node sends them to a node that has left.
+            return "this node is not a member of the group, and lacks its newest instances. Use a node of the group"
         for id_, instance in self._state.last().items():
             if instance > applied:
                 # After a crash, a state machine that stores its own state may have lost fewer instances than others. A

@@ -423,3 +423,21 @@ async def test_a_change_says_which_change_it_waits_for(sim: Sim) -> None:
     await sim.node(1).replace(3, 4, "node4:7101")
     with pytest.raises(paxos.OutcomeUnknown, match=r"node 3 leaves first; node 4 cannot get its vote.*start it"):
         await sim.node(1).remove(2, timeout=2)
+
+
+@pytest.mark.parametrize("down", [False, True])
+def test_a_checkpoint_at_a_removed_node_ends(down: bool) -> None:
+    """The node knows the members without itself, but never gets the instances up to them."""
+
+    async def story() -> None:
+        await sim.node(4).execute(Account.add(1))
+        if down:
+            await sim.crash(4)
+        await sim.node(1).remove(4)
+        await sim.start(4)
+        await sim.sleep(3)
+        with pytest.raises(paxos.StorageError, match="not a member"):
+            await asyncio.wait_for(sim.node(4).checkpoint(), 10)
+
+    with SimCluster(Account, nodes=4) as sim:
+        sim.run(story())
