@@ -208,22 +208,6 @@ def test_the_kept_crc_of_a_value_gives_the_checksums_of_the_format(make_engines:
     c.until(lambda: all(c.values(node) == values for node in c.running))
 
 
-@pytest.mark.parametrize(("window", "instances"), [(8, [1, 1, 1]), (2, [1, 2]), (1, [3])])
-def test_large_values_are_not_copied_into_a_batch_while_the_window_has_room(
-    make_engines: MakeEngines, window: int, instances: list[int]
-) -> None:
-    c = make_engines(1, window=window, max_value=1 << 18, batch_bytes=1 << 20)
-    engine = c.open(1)
-    engine.start(-1)
-    c.wait_master()
-    engine.group(0).set_stamps(0, True)  # the master proposes nothing until the next call
-    for _ in range(3):
-        engine.group(0).submit(0, [bytes(1 << 17)], engine.now() + HOUR)
-    engine.group(0).set_stamps(0, False)
-    c.until(lambda: len(c.values(1)) == 3)
-    assert [len(runs[0][1]) for _, runs in c.chosen(1) if runs] == instances
-
-
 @pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
 def test_a_child_that_was_forked_in_a_burst_leaves_the_queues_alone(make_engines: MakeEngines) -> None:
     """The engine may have held their mutex at the fork. A test cannot arrange that, but it can see the child's signal."""

@@ -314,7 +314,8 @@ def test_a_client_goes_on_at_another_node(tmp_path: Path) -> None:
                 await nodes[0].close()
 
             await asyncio.gather(*[write(i) for i in range(8)], read(), close())
-            assert (await client.status()).node_id == 2
+            assert (await client.status()).node_id in (2, 3)  # the client also leaves a node that has no master yet
+            await nodes[1].read(b"count", timeout=DEADLINE)
             machine = nodes[1]._group.applier.by_id[0]
             assert isinstance(machine, Register)
             applied = machine.values
