@@ -40,9 +40,8 @@ class Replay:
         if not applier.stopped and self._checkpoints.newest > applier.applied + 1:
             self._checkpoints.restore_newest()
         elif not self.apply_piece(read_records):
-            if (
-                self._checkpoints.unapplied.stop_copying()
-            ):  # otherwise another file is about to replace a part of the log
+            # A file that is being verified or fetched is about to replace a part of the log, so the end waits for it.
+            if self._checkpoints.unapplied.stop_copying():
                 self._end()
             return
         if not applier.applying:
