@@ -44,6 +44,10 @@ class GroupInfo:
     """Whether a drop of the group has begun. The drop ends when a majority of ``voters`` answers."""
     wanted: int = 0
     """The number of voters that the group wants. It has fewer ``voters`` while the cluster has too few nodes."""
+    failed: bool = False
+    """Whether the group has stopped applying values on this node after an error, or its kind has raised an error here."""
+    hangs: bool = False
+    """Whether a method of the state machine hangs on this node; see :attr:`NodeStatus.hangs`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -172,6 +176,8 @@ class NodeStatus:
     certificate_expires: float = 0.0
     """The time when the certificate of this node or of its authority expires, in seconds since the epoch. 0: the node has
     no certificate. Only the status of the node has this time."""
+    hangs: bool = False
+    """Whether a method of a state machine with ``own_thread`` has run for more than ``stuck_limit``, and still runs."""
 
 
 @dataclass(frozen=True, slots=True)

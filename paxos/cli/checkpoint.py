@@ -38,7 +38,8 @@ def command(address: Target, group: str | None, timeout: float, as_json: bool) -
     """Make a checkpoint of each group on a running node. ADDRESS is that of its --resp or serve=.
 
     When the command ends, the checkpoints are on disk and were verified. The node then no longer needs the part of the log
-    that they cover. If a group fails, the other groups still get their checkpoints, and the exit status is 1.
+    that they cover. If a group fails or its state machine hangs, the other groups still get their checkpoints, and the exit
+    status is 1. With --group, the command waits for a state machine that hangs.
     """
     late = ". The node may still be making checkpoints. You may repeat the command"
     words = () if group is None else ("GROUP", group)

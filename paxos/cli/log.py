@@ -97,12 +97,12 @@ def _overview(node: StoppedNode, options: LogOptions, system: System) -> None:
         return
     newest = newest_checkpoint(node, options.group or 0)
     groups = node.groups()
-    fields = {"kind": "node", "outcome": found.outcome, **_fields(system), "checkpoint": newest,
+    fields = {"kind": "node", "outcome": node.outcome, **_fields(system), "checkpoint": newest,
               "group": options.group or 0, "groups": groups}  # fmt: skip
     if options.as_json:
         click.echo(json.dumps(fields))
     else:
-        for line in _lines(system, found.outcome, newest):
+        for line in _lines(system, node.outcome, newest):
             click.echo(line)
         if groups:
             shown = ", ".join(map(str, groups[:SHOWN])) + (" …" if len(groups) > SHOWN else "")

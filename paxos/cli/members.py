@@ -27,7 +27,7 @@ def print_members(fields: dict[str, str], reply: list[Any], as_json: bool, every
     told["pending"] = bool(told["pending"])
     told["members"] = [as_dict(row) for row in told["members"]]
     told["groups"] = [
-        {**group, "here": bool(group["here"]), "dropping": bool(group["dropping"])}
+        group | {flag: bool(group[flag]) for flag in ("here", "dropping", "failed", "hangs")}
         for group in map(as_dict, told.get("groups", ()))
     ]
     if "waiting" in told:
@@ -57,11 +57,12 @@ def _columns(rows: Sequence[Sequence[str]]) -> list[str]:
 
 
 def _groups(groups: list[dict[str, Any]], every: bool) -> Iterator[str]:
-    """Describes the groups. Groups with something under way come first, because they may delay a change."""
+    """Describes the groups. Those that have failed or hang come first, then those that may delay a change."""
     if not groups:
         return
     rows = [_group(group) for group in groups]
-    rows.sort(key=lambda row: not row[-1])
+    broken = {group["name"] for group in groups if group["failed"] or group["hangs"]}
+    rows.sort(key=lambda row: (row[0] not in broken, not row[-1]))
     yield ""
     yield f"groups besides the first one: {len(rows)}, with something under way: {sum(bool(row[-1]) for row in rows)}"
     if masters := Counter(group["master"] for group in groups if group["master"]):
@@ -75,6 +76,10 @@ def _group(group: dict[str, Any]) -> tuple[str, ...]:
     work = [f"node {node} joins" for node in group["joining"]] + [f"node {node} leaves" for node in group["leaving"]]
     if (missing := group["wanted"] - len(group["voters"])) > len(group["joining"]):
         work.append(f"misses {missing} of {group['wanted']} voters")
+    if group["failed"]:
+        work.append("HAS FAILED on this node")
+    if group["hangs"]:
+        work.append("HANGS on this node")
     if group["dropping"]:
         work.append("is being dropped")
     if group["here"] and not group["master"]:
@@ -101,8 +106,9 @@ def command(at: Target, every: bool, as_json: bool) -> None:
 
     The command fails until this node has joined a cluster.
 
-    If the cluster has groups, the command also shows their masters and voters. Groups that change their voters or have
-    no master come first. Lines that begin with "waiting" say what a change waits for.
+    If the cluster has groups, the command also shows their masters and voters. Groups that have failed or hang on
+    this node come first, then those that change their voters or have no master. Lines that begin with "waiting" say what a
+    change waits for.
 
     \b
     Roles:

@@ -125,8 +125,34 @@ cdef bint _superseded(const Host *h, const Group *g, uint32_t node, uint64_t inc
             and membership_has(&g.replica.members, node, inc_hi, inc_lo))
 
 
+cdef void _alarm_log_lost(Host *h) noexcept nogil:
+    cdef char text[256]
+    snprintf(text, sizeof(text),
+             "this node has an empty data directory, but it had a log in this cluster before. "
+             "It asks to join as a new incarnation of node %u, and does not vote until it has learned everything",
+             h.options.node)
+    queues_alarm(&h.queues, ALARM_LOG_LOST, 50, text)
+
+
+cdef void _check_earlier_log(Host *h) noexcept nogil:
+    """Raises the alarm log-lost if this node began empty, and the members name another incarnation of it.
+
+    The row of a node that was only added has no incarnation. The member that sent the WELCOME may be behind, so the check
+    is repeated until this node has its place.
+    """
+    cdef const Membership *members = &h.formation.members
+    if not h.met_formed or h.formation.state != STATE_FORMED:
+        return
+    if h.formation.lost or not formation_outside(&h.formation):     # round_hello has reported a log that is known as lost
+        h.met_formed = 0
+    elif not membership_has(members, h.options.node, 0, 0):
+        h.met_formed = 0
+        _alarm_log_lost(h)
+
+
 cdef int round_frame(Host *h, const Frame *frame) noexcept nogil:
     cdef Group *g
+    _check_earlier_log(h)           # before this frame can change the members
     if h.stopped_voting and frame.type != FRAME_PEER_MESSAGE:
         return ROUND_TAKEN
     if frame.type == FRAME_MEMBERS:
@@ -143,6 +169,7 @@ cdef int round_frame(Host *h, const Frame *frame) noexcept nogil:
     if frame.type < FRAME_PREVOTE:
         formation_receive(&h.formation, h.now, frame)
         execute_effects(h, &h.formation.out, NULL)
+        _check_earlier_log(h)
         if frame.type == FRAME_JOIN and frame.signature != 0 and formation_admits(&h.formation, frame):
             members_join(h, frame)
         return ROUND_TAKEN
@@ -185,7 +212,6 @@ cdef void round_arriving(Host *h, const Frame *frame) noexcept nogil:
 
 
 cdef int round_hello(Host *h, const Frame *frame) noexcept nogil:
-    cdef char text[256]
     cdef int reason = formation_receive(&h.formation, h.now, frame)
     execute_effects(h, &h.formation.out, NULL)
     if reason == HELLO_NEWER:
@@ -196,11 +222,10 @@ cdef int round_hello(Host *h, const Frame *frame) noexcept nogil:
         reason = copies_hello(h, frame)
     if h.formation.state == STATE_EMPTY and h.formation.met_formed and not h.met_formed:
         h.met_formed = h.formation.met_formed
-        snprintf(text, sizeof(text),
-                 "this node has an empty data directory, but the others belong to a formed cluster. "
-                 "It asks to join as a new incarnation of node %u, and does not vote until it has learned everything",
-                 h.options.node)
-        queues_alarm(&h.queues, ALARM_LOG_LOST, 50, text)
+        if h.formation.lost:
+            _alarm_log_lost(h)
+        else:
+            queues_log(&h.queues, 30, "this node has an empty data directory, and asks to join the cluster of the others")
     return reason
 
 

@@ -316,10 +316,17 @@ class Groups:
 
         Raises UnknownGroup, or NotAvailable if the group does not run on this node.
         """
+        row = self.table.find(name)
+        if row is not None and id_ not in (0, row.id):
+            # A restore gives each group a new id, and the table does not say why an id has ended.
+            behind = "" if self.table.was_dropped(id_) else ", or this node has not caught up"
+            raise UnknownGroup(
+                f"this handle is out of date: group {name!r} has been dropped and created again, or the cluster was restored "
+                f"or recovered{behind}. Call group({name!r}) for a new handle"
+            )
         if self.table.was_dropped(id_):
             raise dropped(name)
-        row = self.table.find(name)
-        if row is None or id_ not in (0, row.id):
+        if row is None:
             raise UnknownGroup(
                 f"there is no group {name!r} (known here: {len(self.table.rows)} groups). It was not created yet, or was "
                 "dropped, or this node has not caught up"
@@ -354,15 +361,18 @@ class Groups:
 
     def _info(self, row: GroupRow, staying: Iterable[int], count: int) -> GroupInfo:
         master = instance = size = None
+        failed, hangs = row.id in self._failed, False
         if (group := self.running.get(row.id)) is not None:
             master, instance, size = group.mastership.now, group.applied + 1, group.checkpoints.size
+            failed, hangs = group.error is not None, group.state.hangs
         wanted = {node for node in staying if row.everywhere or node in row.hosts}
         joining = tuple(sorted(wanted.difference(row.voters)))
         leaving = tuple(sorted({*row.voters, *self.table.joining.get(row.id, ())} - wanted))
         dropping = row.id in self.table.dropping
         return GroupInfo(
-            row.name, row.kind, row.id, row.voters, master, instance, size, joining, leaving, dropping, count
-        )
+            row.name, row.kind, row.id, row.voters, master, instance, size, joining, leaving, dropping, count,
+            failed, hangs,
+        )  # fmt: skip
 
 
 def _check_place(first: Group, group: Group) -> None:

@@ -249,7 +249,7 @@ class NodeRuntime:
             held_back_by=tuple(self._versions.held_back([group.kind] if group.kind else self._versions.known)),
             time=agreed.times.time / 1e9, steady_time=agreed.times.steady / 1e9,
             keys=len(agreed.keys), key_lifetime=agreed.keys.lifetime / 1e9,
-            epoch=agreed.epoch, certificate_expires=s.certificate_expires,
+            epoch=agreed.epoch, certificate_expires=s.certificate_expires, hangs=group.state.hangs,
         )  # fmt: skip
 
     # -- the end: `refuse_calls`, then `stop`, then the owner stops the engine, then `close`

@@ -218,6 +218,28 @@ class StoppedNode:
         return self._found
 
     @property
+    def outcome(self) -> str:
+        """The outcome of ``read()``, but ``good`` if only the old bytes of a recycled file follow the end of the log.
+
+        Recovery calls all bytes after the end torn, because it must erase them in any case (rule 14).
+        """
+        found = self.read()
+        if found.outcome != "torn" or found.drop or found.cut is None:
+            return found.outcome
+        number, cut = found.cut
+        _, offset, length = found.erase[-1]
+        # The old bytes end with the last write of an earlier segment, which takes one block.
+        earlier = self._written_for(number, offset + length - BLOCK)
+        recycled = earlier is not None and earlier < number
+        return "good" if recycled and self._written_for(number, cut) != number else "torn"
+
+    def _written_for(self, number: int, offset: int) -> int | None:
+        """Returns the segment that the head of a write in this block names. None: no write begins in the block."""
+        position, durable = _WRITE.unpack_from(self.bytes_of(number), offset)[8:10]
+        segment, own = self.place(position)
+        return segment if position == durable and own == offset else None
+
+    @property
     def end(self) -> tuple[int, int] | None:
         """(segment, offset) at which the undamaged part of the log ends; None if the log has no segment."""
         found = self.read()

@@ -254,7 +254,7 @@ class Survivor:
             self.id = found.node
             self.system = self.log.system(progress)
             self.incarnation = self.system.incarnation
-            self.state, self.why = ("damaged", found.why) if found.outcome == "damaged" else (found.outcome, "")
+            self.state, self.why = ("damaged", found.why) if found.outcome == "damaged" else (self.log.outcome, "")
             if found.outcome == "damaged" and found.where is not None:
                 self.why = f"{self.log.name_of(found.where[0])}, offset {found.where[1]}: {found.why}"
             self._walk(progress)

@@ -167,7 +167,7 @@ class _LogCheck:
             number, offset = node.place(record.position)
             what = f"the record here ({record.type}, instance {record.instance}) contradicts the records before it"
             self._report_damaged_log(node.name_of(number), offset, what)
-        elif log.outcome == "torn":
+        elif node.outcome == "torn":
             self._report_torn(log.cut or (0, 0), log.drop)
         self._list_segments()
 

@@ -61,6 +61,8 @@ _TIMEOUT: Final = 10.0
 _LONGEST: Final = 86400.0
 #: Number of groups that one command asks for a checkpoint at the same time. One slow group then delays no other group.
 _AT_ONCE: Final = 4
+#: Seconds between two checks whether the state machine of such a group hangs.
+_HANG_CHECK: Final = 0.25
 _ANY: Final = 1 << 30
 
 Words: TypeAlias = Sequence[bytes]
@@ -254,6 +256,22 @@ async def _checkpoint_of(group: PublicGroup, name: str) -> dict[str, object]:
     return {"name": name, "before": before.checkpoint, "checkpoint": 0 if empty else await _call(group.checkpoint)}
 
 
+async def _checkpoint_unless_hanging(group: PublicGroup, name: str) -> dict[str, object]:
+    """Like :func:`_checkpoint_of`, but raises CheckpointFailed as soon as a method of the state machine hangs."""
+    if not group.status().hangs:
+        making = asyncio.ensure_future(_checkpoint_of(group, name))
+        try:
+            while not (making.done() or group.status().hangs):
+                await asyncio.wait([making], timeout=_HANG_CHECK)
+            if making.done():
+                return making.result()
+        finally:
+            making.cancel()
+    raise CheckpointFailed(
+        "a method of its state machine has not returned within stuck_limit. If the method is only slow, --group waits for it"
+    )
+
+
 async def _checkpoint_all(node: PublicNode, groups: Sequence[GroupInfo]) -> dict[str, object]:
     """Tries all groups, also after a failure. Afterwards raises CheckpointFailed if a group has failed."""
     own = node.status().node_id
@@ -266,7 +284,7 @@ async def _checkpoint_all(node: PublicNode, groups: Sequence[GroupInfo]) -> dict
     async def work_through(waiting: Iterator[str]) -> None:
         for name in waiting:
             try:
-                made[name] = await _checkpoint_of(_group(node, name), name)
+                made[name] = await _checkpoint_unless_hanging(_group(node, name), name)
             except NodeClosed:
                 raise
             except UnknownGroup:  # the group was dropped meanwhile
@@ -463,6 +481,8 @@ def _group_reply(group: GroupInfo) -> dict[str, object]:
         "joining": group.joining,
         "leaving": group.leaving,
         "dropping": int(group.dropping),
+        "failed": int(group.failed),
+        "hangs": int(group.hangs),
     }
 
 

@@ -37,7 +37,7 @@ def test_groups_with_something_under_way_come_first(
             await group.propose(b"value", timeout=DEADLINE)
             assert json.loads((await members("--json"))[0])["groups"] == [
                 {"name": "calm", "kind": "journal", "id": 1, "here": True, "master": 1, "voters": [1],
-                 "wanted": 1, "joining": [], "leaving": [], "dropping": False}
+                 "wanted": 1, "joining": [], "leaving": [], "dropping": False, "failed": False, "hangs": False}
             ]  # fmt: skip
             (calm,) = nodes[1].groups()
             stuck = dataclasses.replace(calm, name="stuck", master=None, joining=(2,), leaving=(1,))

@@ -24,7 +24,10 @@ from nodes import cluster
 from paxos.cli import main
 from paxos.kv import KvServer, KvStateMachine
 from paxos.kv import values as v
+from paxos.log._segments import LogStore
 from paxos.offline import Record, StoppedNode
+from paxos.offline.newcluster import PROMISE
+from paxos.offline.records import ballot_bytes
 
 
 async def _live(path: Path) -> None:
@@ -135,6 +138,34 @@ def test_torn_writes_and_leftovers_are_not_damage(directory: Path, capsys: pytes
                       "001": "left over"}  # fmt: skip
     assert main(["verify", str(directory)]) == 0
     assert "a bad sector" in capsys.readouterr().out
+
+
+def test_the_old_bytes_of_a_recycled_segment_are_no_torn_write(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    def said() -> tuple[list[str], str]:
+        (report,) = lines(capsys, 0, "verify", tmp_path, "--json")
+        return [each["level"] for each in report["findings"]], lines(capsys, 0, "log", tmp_path, "--json")[0]["outcome"]
+
+    with LogStore(tmp_path, 1, segment_size=65536) as store:
+        oldest = 1
+        for round_ in range(1, 1000):
+            store.append(PROMISE, 0, 0, ballot_bytes(round_))
+            store.flush()
+            number, offset = store.position
+            if number > oldest:
+                store.recycle(oldest)
+                oldest += 1
+            file = tmp_path / "log" / f"{number:016x}.seg"
+            if any(file.read_bytes()[offset + 8192 :]):
+                break
+    with StoppedNode(tmp_path) as node:
+        assert node.read().erase, "the last segment is a recycled file"
+        assert node.end is not None
+        number, end = node.end
+    assert said() == ([], "good")
+    flip(tmp_path / "log" / f"{number:016x}.seg", end - 1)
+    assert said() == (["torn"], "torn")
 
 
 @pytest.mark.parametrize("command", ["verify", "log"])

@@ -59,6 +59,7 @@ class Site:
 
     def __init__(self, path: Path, port: str, capsys: pytest.CaptureFixture[str]) -> None:
         self.alarms: list[paxos.Alarm] = []
+        self.options: dict[str, Any] = {}  # for node 1
         self._path, self._capsys = path, capsys
         self._addresses = book(3)
         self.serves_clients = port == "serve"
@@ -75,7 +76,7 @@ class Site:
         async with contextlib.AsyncExitStack() as stack:
             stack.push_async_callback(self.cluster.stop)
             serve = self.at if self.serves_clients else None
-            await self.cluster.start(1, serve=serve, on_alarm=self.alarms.append)
+            await self.cluster.start(1, serve=serve, on_alarm=self.alarms.append, **self.options)
             for id_ in range(2, count + 1):
                 await self.cluster.start(id_)
             await self.cluster.ready()
@@ -168,6 +169,42 @@ async def test_failed_groups_keep_no_other_group_from_its_checkpoint(site: Site)
         said = await site.paxos("checkpoint", "--group", "bad-1", status=1)
         assert "of the snapshot" in said
         assert "no checkpoint of group 'bad-1' could be made" in said
+        assert re.findall(r"(?m)^(\S+) .*HAS FAILED on this node", await site.paxos("members")) == ["bad-0"]
+
+
+@story
+async def test_groups_that_hang_are_named_and_keep_no_other_group_from_its_checkpoint(site: Site) -> None:
+    release = threading.Event()
+
+    class Hanging(Words):
+        own_thread = True
+
+        def apply(self, instance: int, value: bytes) -> int:
+            if value == b"hang":
+                release.wait(2 * DEADLINE)
+            return super().apply(instance, value)
+
+        def snapshot(self, writer: paxos.SnapshotWriter) -> None:
+            release.wait(2 * DEADLINE)
+            super().snapshot(writer)
+
+    site.options = {"stuck_limit": 0.5}
+    async with site.running(words=Words, hanging=Hanging):
+        try:
+            names = [f"slow-{number}" for number in range(4)]  # as many as are asked at the same time
+            slow, good = [await site.group(name, "hanging") for name in names], await site.group("good")
+            for group in (*slow, good):
+                await group.execute(b"one", timeout=DEADLINE)
+            call = asyncio.ensure_future(slow[0].execute(b"hang", timeout=DEADLINE))
+            # The other groups hang later, in snapshot().
+            await until(lambda: slow[0].status().hangs, "the state machine hangs")
+            said = await site.paxos("checkpoint", "--timeout", DEADLINE, status=1)
+            assert good.status().checkpoint
+            assert re.findall(r"group '(\S+)': a method of its state machine has not returned", said) == names
+            assert re.findall(r"(?m)^(\S+) .*HANGS on this node", await site.paxos("members")) == names
+        finally:
+            release.set()
+        await asyncio.gather(call, return_exceptions=True)
 
 
 @story
@@ -179,6 +216,7 @@ async def test_a_group_whose_kind_raises_has_failed_and_is_not_elsewhere(site: S
         assert "group 'a' does not run on this node, because its kind raised" in await site.paxos(
             "checkpoint", status=1
         )
+        assert "HAS FAILED on this node" in await site.paxos("members")
 
 
 @story

@@ -13,6 +13,8 @@ import pytest
 import paxos
 from paxos.config import NodeOptions
 from paxos.node.snapshot import take_snapshot
+from paxos.system.parts import PartTable
+from paxos.system.records import JoinParts
 from paxos.testing import SimCluster
 
 
@@ -220,6 +222,59 @@ async def test_reads_are_fresh_after_a_group_has_returned(sim: Sim) -> None:
     await sim.sleep(2)
     assert await sim.node(2).group("a").execute(Account.add(1)) == 8
     assert await sim.node(1).group("a").read(Account.get()) == 8
+
+
+class Notebook(Account):
+    @paxos.command
+    def note(self, text: bytes) -> int:
+        return len(text)
+
+
+@simulated(3, 3, Notebook)
+async def test_large_values_get_new_numbers_after_a_group_has_returned(
+    sim: Sim, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Parts from before the move may still wait in the group. With the same number, they would count for a new value."""
+    numbers, join = set(), PartTable.join
+
+    def noting(table: PartTable, record: JoinParts) -> bytes | None:
+        numbers.add((record.node, record.number))
+        return join(table, record)
+
+    monkeypatch.setattr(PartTable, "join", noting)
+    await sim.make("a", [1, 2, 3])
+    (id_,) = sim.cluster.rows()
+
+    async def propose_in_parts() -> None:
+        group = sim.cluster.replicas[0].side(id_)
+        assert group is not None
+        group.proposals.large.above = group.proposals.large.part_size = 1000
+        assert await sim.node(1).group("a").propose(Notebook.note(bytes(3000))) == 3000
+
+    await propose_in_parts()
+    await sim.node(2).set_voters("a", [2, 3])
+    await sim.until(lambda: sim.cluster.replicas[0].side(id_) is None)
+    await sim.node(2).set_voters("a", [1, 2, 3])
+    await sim.sleep(2)
+    await propose_in_parts()
+    assert len(numbers) == 2
+
+
+@simulated(3, 4)
+async def test_only_a_node_that_had_a_log_says_that_it_is_lost(sim: Sim) -> None:
+    def lost() -> list[int]:
+        return [alarm.node_id for alarm in sim.alarms if alarm.kind == "log-lost"]
+
+    await sim.node(1).add(4, "node4:7101")
+    await sim.start(4)
+    await sim.until(lambda: sim.node(4).status().votes)
+    assert lost() == []
+    for node in (4, 2):
+        await sim.crash(node)
+        sim.cluster.world.wipe(node - 1)
+        await sim.start(node)
+        await sim.until(lambda: sim.node(node).status().votes)  # noqa: B023
+    assert lost() == [4, 2]
 
 
 @simulated(4, 4)

@@ -17,7 +17,8 @@ from failing import Sum
 from mirror_machines import Journal
 from nodes import DEADLINE, Cluster, book, run, until
 from paxos.cli import main
-from paxos.offline import Recovery, value_checksum
+from paxos.node import backup
+from paxos.offline import Recovery, restore, value_checksum
 
 KINDS: dict[str, Any] = {"sum": Sum, "journal": Journal}
 
@@ -377,8 +378,36 @@ def test_values_that_no_node_can_apply_outlive_the_log(tmp_path: Path, capsys: p
     run(tmp_path, story, kinds={"picky": Picky}, count=1)
 
 
-def test_a_backup_says_that_a_state_machine_hangs(tmp_path: Path) -> None:
+def test_an_old_handle_of_a_client_says_that_the_cluster_may_be_restored(tmp_path: Path) -> None:
+    async def main() -> None:
+        at = book(1)[1]
+        options: dict[str, Any] = {"node_id": 1, "cluster": book(1), "kinds": KINDS, "serve": at, "mirror": False}
+        async with contextlib.AsyncExitStack() as stack:
+            async with await paxos.Node.open(tmp_path / "old", **options) as node:
+                await node.create_group("a", kind="sum", timeout=DEADLINE)
+                client = await stack.enter_async_context(await paxos.connect(at))
+                old = client.group("a")
+                assert await old.propose(b"1", timeout=DEADLINE) == 1
+                await node.backup(tmp_path / "backup", timeout=DEADLINE)
+            await asyncio.to_thread(restore, tmp_path / "backup", to=tmp_path / "new", nodes=[1])
+            async with await paxos.Node.open(tmp_path / "new" / "1", **options):
+                assert await client.group("a").execute(b"1", timeout=DEADLINE) == 2
+                with pytest.raises(paxos.UnknownGroup, match=r"or the cluster was restored.* Call group\('a'\)"):
+                    await old.execute(b"1", timeout=DEADLINE)
+
+    asyncio.run(main())
+
+
+def test_a_backup_says_that_a_state_machine_hangs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     entered, release = threading.Event(), threading.Event()
+    catch_up = backup._Taking._catch_up
+
+    def with_own_limit(taking: Any, group: Any) -> None:
+        """Only the group that hangs gets a short time limit. On a busy machine, the first group may be slow."""
+        taking._timeout = 0.05 if group.name else DEADLINE
+        catch_up(taking, group)
+
+    monkeypatch.setattr(backup._Taking, "_catch_up", with_own_limit)
 
     class Hanging(Sum):
         own_thread = True
@@ -394,7 +423,7 @@ def test_a_backup_says_that_a_state_machine_hangs(tmp_path: Path) -> None:
         try:
             await until(entered.is_set, "the state machine hangs")
             with pytest.raises(paxos.BackupFailed, match="group 'a': a method of its state machine has not returned"):
-                await c.nodes[1].backup(tmp_path / "backup", timeout=1)
+                await c.nodes[1].backup(tmp_path / "backup")
         finally:
             release.set()
         assert await call == 1

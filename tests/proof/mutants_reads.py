@@ -120,6 +120,14 @@ READING: Final[tuple[Mutant, ...]] = (
         hunt="test protocol/test_read_index.py::test_an_answer_to_another_question_is_ignored",
     ),
     Mutant(
+        "read-tokens-begin-again",
+        "20: the questions of a group that has returned to a node get the numbers of earlier questions",
+        "node/assemble.py:_build",
+        "self._read_tokens",
+        "itertools.count(1)",
+        hunt="test cluster/test_group_voters.py::test_reads_are_fresh_after_a_group_has_returned",
+    ),
+    Mutant(
         "reads-not-asked-again",
         "20: a lost question is not asked again",
         "protocol/_read_index.pyx:read_index_pump",
