@@ -357,7 +357,8 @@ def test_values_that_no_node_can_apply_outlive_the_log(tmp_path: Path, capsys: p
             await group.propose(b"100", timeout=DEADLINE)
         (row,) = c.nodes[1].groups()
         file = tmp_path / "1" / "checkpoints" / f"g{row.id}-unapplied-{0:016x}"
-        while not file.exists():
+        segment = max((tmp_path / "1" / "log").glob("*.seg"))  # no later one has the value
+        while not file.exists() or segment.exists():
             await c.write(500)
         await c.stop()
         assert main(["verify", str(tmp_path / "1")]) == 0
