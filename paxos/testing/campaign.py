@@ -386,7 +386,15 @@ def _run_registers(plan: Plan, outcome: Outcome, inspect: Inspect | None) -> Non
         moves.begin(plan.seconds)
     groups = None
     if count:
-        groups = ManyGroups(seed, cluster, faults, count=count, machines=len(life.modes[0]), leased=leases is not None)
+        groups = ManyGroups(
+            seed,
+            cluster,
+            faults,
+            count=count,
+            machines=len(life.modes[0]),
+            leased=leases is not None,
+            changing=moves is not None,
+        )
         groups.begin(plan.seconds)
 
     def ended(replica: Replica) -> None:

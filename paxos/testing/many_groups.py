@@ -44,9 +44,10 @@ def groups_of(seed: int) -> int:
 
 
 class Majorities:
-    """Keeps faults from destroying the logs of a majority of any group."""
+    """Keeps faults from destroying the logs of a majority of any group. ``changing``: the members of the cluster change."""
 
-    def __init__(self, cluster: Cluster, faults: Faults) -> None:
+    def __init__(self, cluster: Cluster, faults: Faults, *, changing: bool) -> None:
+        self.changing = changing
         self.cluster = cluster
         self.faults = faults
         self.asked: list[tuple[int, ...]] = []  # the voters of the newest groups that are not on all nodes
@@ -66,6 +67,9 @@ class Majorities:
         sets = [*self.asked, *(row.voters for row in self.cluster.rows().values())]
         if (newest := self.cluster.newest()) is not None:  # the voters after the next node has left
             sets.append(tuple(set(newest.groups.first.members.now.voters) - newest.groups.table.leaving.keys()))
+        # A change of the members may bring any node into any group, even a node that has not noticed its damage yet.
+        if self.changing and any(2 * len(lost) >= len(voters) for voters in sets):
+            return False
         return (
             self.cluster.now >= self.no_rot_until
             and all(2 * len(lost.intersection(voters)) < len(voters) for voters in sets)
@@ -89,7 +93,15 @@ class ManyGroups:
     """Makes and drops groups during one simulated run, and runs their clients. ``hits`` counts what happened."""
 
     def __init__(
-        self, seed: int, cluster: Cluster, faults: Faults, *, count: int, machines: int, leased: bool = False
+        self,
+        seed: int,
+        cluster: Cluster,
+        faults: Faults,
+        *,
+        count: int,
+        machines: int,
+        leased: bool = False,
+        changing: bool = False,
     ) -> None:
         self.dice = random.Random(f"many groups {seed}")
         self.cluster = cluster
@@ -103,7 +115,7 @@ class ManyGroups:
         self.loads: dict[int, Workload] = {}  # by the id of the group
         self.end = 0
         self.spread = self.dice.choice([0.0, 0.5])  # the share of groups that are not on all nodes
-        self.majorities = Majorities(cluster, faults)
+        self.majorities = Majorities(cluster, faults, changing=changing)
 
     def begin(self, seconds: float) -> None:
         """Makes the groups as soon as there is a master. Drops some of them and makes new ones, until the faults end."""
@@ -129,7 +141,8 @@ class ManyGroups:
         voters = None
         assert replica.group is not None
         members = sorted(set(replica.group.members.now.voters).difference(self.faults.rotten))
-        if self.dice.random() < self.spread and len(members) > 1:
+        may_be_small = not (self.majorities.changing and self.faults.rotten)  # a damaged node may join a small group
+        if self.dice.random() < self.spread and len(members) > 1 and may_be_small:
             voters = tuple(self.dice.sample(members, min(len(members), self.dice.choice([2, 3, 3]))))
         self.majorities.note_new_group(voters)
         try:

@@ -308,7 +308,7 @@ class Service:
         self._rate = rate
         self._changing = changing
         self._leased = leased
-        self._majorities = Majorities(sim.cluster, sim.faults)
+        self._majorities = Majorities(sim.cluster, sim.faults, changing=changing)
         self.groups = [FIRST]  # the groups that were made, and that no client has tried to drop
         self.answers: defaultdict[str, Answers] = defaultdict(Answers)
         self._requests = itertools.count()
