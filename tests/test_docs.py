@@ -19,6 +19,8 @@ from pathlib import Path
 
 import pytest
 
+from marks import proofs
+
 TOP = Path(__file__).resolve().parent.parent
 RUN = {"python", "py", "sh", "bash", "shell", "console"}
 LIMIT = 120  # seconds for one block; a block that hangs is a failure
@@ -29,6 +31,8 @@ SHORTER = {
     "seeds=50,": "seeds=2,",
     "--paxos-seeds 5 ": "--paxos-seeds 1 ",
 }
+# The examples of these pages start many processes, so `make proofs` runs them.
+SLOW = {"docs/how-to/testing.md", "docs/how-to/run.md", "docs/explanation/benchmarks.md"}
 
 
 @dataclass(frozen=True)
@@ -128,7 +132,7 @@ def test_the_readme_has_python_examples() -> None:
 
 
 @pytest.mark.processes
-@pytest.mark.parametrize("block", examples(), ids=str)
+@pytest.mark.parametrize("block", [proofs(block)[0] if block.file in SLOW else block for block in examples()], ids=str)
 def test_each_documented_example_works(block: Block, tmp_path: Path) -> None:
     run = execute(shorter(block), tmp_path)
     assert run.returncode == 0, f"{block}\n{run.stdout}\n{run.stderr}"

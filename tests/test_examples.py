@@ -19,6 +19,7 @@ from typing import Any
 
 import pytest
 
+from marks import proofs
 from paxos.machine.statemachine import has_snapshot
 
 TOP = Path(__file__).resolve().parent.parent
@@ -67,7 +68,7 @@ def ask(server: subprocess.Popen[bytes], port: int, path: str, body: bytes | Non
 
 
 @pytest.mark.processes
-@pytest.mark.parametrize("name", [pytest.param("web.py", marks=pytest.mark.programs), "wsgi.py"])
+@pytest.mark.parametrize("name", [pytest.param("web.py", marks=pytest.mark.programs), *proofs("wsgi.py")])
 def test_web_workers_use_the_node_of_their_machine(
     name: str, tmp_path: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:

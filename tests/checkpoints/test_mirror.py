@@ -25,6 +25,7 @@ import pytest
 import mirror_machines as machines
 import paxos
 from descriptors import no_free_descriptors, use_up
+from marks import proofs
 from nodes import Cluster, cluster, until
 from paxos.checkpoints import mirror
 from paxos.checkpoints.checkpoint import CheckpointStore, Manifest
@@ -425,9 +426,11 @@ def test_a_mirror_starts_from_the_newest_checkpoint_that_verifies(tmp_path: Path
     [
         (machines.Poisoned, "ValueError: that was the poison"),
         (machines.Durable, "has already applied the instances up to 3.*in the node's own process"),
-        (machines.Bare, "Bare cannot be put into a checkpoint"),
-        (machines.Half, r"Half has snapshot\(\) but no restore\(\)"),
-        (machines.Linked, "neither a plain file nor a directory"),
+        *proofs(
+            (machines.Bare, "Bare cannot be put into a checkpoint"),
+            (machines.Half, r"Half has snapshot\(\) but no restore\(\)"),
+            (machines.Linked, "neither a plain file nor a directory"),
+        ),
         (functools.partial(machines.Killed, os.getpid()), "SIGKILL"),
         ({1: machines.Journal}, "has values for state machine 0"),
     ],
@@ -586,6 +589,7 @@ def test_a_state_machine_defined_in_a_script_can_be_mirrored(tmp_path: Path) -> 
     assert (tmp_path / "data" / "checkpoints").exists()
 
 
+@pytest.mark.proof
 def test_a_script_without_a_main_guard_gets_a_clear_error(tmp_path: Path) -> None:
     """The error says what to do. A state machine from another module gives no error, because the script is not imported
     then."""

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from marks import proofs
 from nodes import book
 
 RULES = """
@@ -44,9 +45,7 @@ COPY = "shutil.copy2('new/rules.py', 'old')"
     [
         ("", ""),
         ("", COPY),
-        (COPY, ""),
-        ("", "os.remove('current'); os.symlink('new', 'current')"),
-        ("", "shutil.rmtree('old')"),
+        *proofs((COPY, ""), ("", "os.remove('current'); os.symlink('new', 'current')"), ("", "shutil.rmtree('old')")),
     ],
     ids=["unchanged", "overwritten", "before-open", "link", "deleted"],
 )

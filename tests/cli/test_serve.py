@@ -18,6 +18,7 @@ import pytest
 import redis
 
 from commands import DEADLINE, one_line, run
+from marks import proofs
 from nodes import cluster, until
 from paxos.cli import main, serve
 from paxos.cli.processes import free_ports
@@ -212,7 +213,7 @@ def processes_that_name(path: Path) -> list[int]:
     return found
 
 
-@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
+@pytest.mark.parametrize("number", [signal.SIGINT, *proofs(signal.SIGTERM)])
 @pytest.mark.parametrize("command", ["demo", "bench"])
 def test_an_interrupted_demo_or_bench_ends_its_nodes(tmp_path: Path, command: str, number: signal.Signals) -> None:
     with subprocess.Popen(
@@ -235,7 +236,12 @@ def test_an_interrupted_demo_or_bench_ends_its_nodes(tmp_path: Path, command: st
 
 @pytest.mark.parametrize(
     "extra",
-    [[], ["--remote", "--batch", "5", "--clients", "4", "--loop", "uvloop"], ["--groups", "2", "--clients", "4"]],
+    [
+        [],
+        *proofs(
+            ["--remote", "--batch", "5", "--clients", "4", "--loop", "uvloop"], ["--groups", "2", "--clients", "4"]
+        ),
+    ],
 )
 def test_bench_counts_the_costs_of_a_value(extra: list[str]) -> None:
     done = run("bench", "--json", "--seconds", "0.3", "--warmup", "0.1", *extra)

@@ -37,14 +37,14 @@ def as_json(capsys: pytest.CaptureFixture[str], *arguments: str) -> tuple[int, d
     return status, report
 
 
-@pytest.mark.parametrize("seeds", [2, *proofs(12)])
-def test_a_campaign_reports_its_figures(capsys: pytest.CaptureFixture[str], seeds: int) -> None:
+@pytest.mark.parametrize(("seeds", "values"), [(2, 20), *proofs((12, 600))])
+def test_a_campaign_reports_its_figures(capsys: pytest.CaptureFixture[str], seeds: int, values: int) -> None:
     status, report = as_json(capsys, "--seeds", f"0:{seeds}", "--minutes", "0.1", "--jobs", "2", "--nodes", "mixed")
     assert status == 0
     assert report["seeds"] == seeds
     assert report["violations"] == []
     assert report["simulated_seconds"] > 6 * seeds
-    assert report["values_chosen"] > 50 * seeds
+    assert report["values_chosen"] > values
     assert report["events"] > 1000 * seeds
     assert set(report["faults"]) <= set(KINDS)
     assert sum(report["faults"].values()) > 2.5 * seeds

@@ -64,6 +64,7 @@ def test_a_node_recovers_from_a_power_loss_while_others_work(make_cluster: MakeC
     load.check(master)
 
 
+@pytest.mark.proof
 def test_a_disk_that_lies_loses_acknowledged_writes(make_cluster: MakeCluster, shim_library: Path) -> None:
     """The counter-check: if syncs keep nothing, the same check must fail."""
     cluster = make_cluster(library=shim_library, lie=True)

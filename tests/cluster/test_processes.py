@@ -135,6 +135,7 @@ def test_writes_go_on_while_nodes_restart_one_by_one(make_cluster: MakeCluster) 
         load.check(node)
 
 
+@pytest.mark.proof
 def test_reads_return_acknowledged_values_without_a_log_write(make_cluster: MakeCluster) -> None:
     cluster = make_cluster()
     cluster.wait_ready()
@@ -157,6 +158,7 @@ def test_reads_return_acknowledged_values_without_a_log_write(make_cluster: Make
     assert rounds >= 90, "each of these reads needed a round of its own"
 
 
+@pytest.mark.proof
 def test_a_node_without_a_majority_serves_only_stale_reads(make_cluster: MakeCluster) -> None:
     cluster = make_cluster(start=False, arguments=["--timeout", "1"])
     cluster.start()

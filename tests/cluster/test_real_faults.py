@@ -81,6 +81,7 @@ class Trial:
             self.workload.wait(self.choose.randint(5, 30), f"{what}: nodes {names}", tried=True)
 
 
+@pytest.mark.proof
 @pytest.mark.processes
 def test_histories_are_linearizable_while_nodes_are_killed(make_cluster: MakeCluster) -> None:
     with Trial(make_cluster(arguments=OPTIONS)) as trial:

@@ -355,7 +355,7 @@ def test_a_checkpoint_command_keeps_the_order_of_commands() -> None:
     [
         (paxos.StorageError("the disk is full"), "ERR the disk is full"),
         (paxos.NodeClosed("closed"), "ERR closed"),
-        (ZeroDivisionError("of the snapshot"), "ERR ZeroDivisionError: of the snapshot"),
+        (ZeroDivisionError("x"), "ERR no checkpoint of the first group could be made: ZeroDivisionError('x')"),
     ],
 )
 def test_a_failed_checkpoint_command_gives_the_reason(error: Exception, words: str) -> None:

@@ -208,6 +208,7 @@ def test_values_before_the_damage_are_recovered(tmp_path: Path) -> None:
     asyncio.run(story())
 
 
+@pytest.mark.proof
 @pytest.mark.processes
 def test_a_killed_service_is_recovered_by_the_command(make_cluster: MakeCluster, tmp_path: Path) -> None:
     """All nodes of a service die at once, and two of three are lost. The recovered cluster serves all acknowledged

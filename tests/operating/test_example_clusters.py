@@ -18,7 +18,6 @@ from string import Template
 import pytest
 import yaml
 
-from marks import proofs
 from nodes import DEADLINE
 from ports import free_port
 from process_cluster import wait_until
@@ -38,8 +37,9 @@ def arguments(section: str, id_: int) -> str:
     return re.sub(r"paxos-(\d)\.\$\(DOMAIN\)", r"10.0.0.\1", line).replace("mount=/var/lib/paxos", "mount=/")
 
 
+@pytest.mark.proof
 @pytest.mark.processes
-@pytest.mark.parametrize("section", ["systemd", *proofs("Kubernetes")])
+@pytest.mark.parametrize("section", ["systemd", "Kubernetes"])
 def test_the_example_forms_a_cluster_that_needs_the_password(tmp_path: Path, section: str) -> None:
     environment = {**os.environ, "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}"}
     prepare = PAGE.partition(f"\n## {section}\n")[2].split("```")[1].removeprefix("sh")

@@ -19,6 +19,7 @@ def test_a_thousand_idle_seconds_violate_no_lease() -> None:
     assert idle(50) == idle(50), "the seed determines the figures"
 
 
+@pytest.mark.proof
 def test_clocks_outside_the_allowed_drift_are_found() -> None:
     """The check works: with such clocks, the violation does occur."""
 

@@ -63,7 +63,7 @@ def with_server(
             await asyncio.gather(*(wire.writer.wait_closed() for wire in wires), return_exceptions=True)
 
     run(main())
-    gc.collect()
+    gc.collect(1)  # reports the sockets that this test has left open; its objects are still young
 
 
 async def until(condition: Callable[[], bool]) -> None:

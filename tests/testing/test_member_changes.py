@@ -43,6 +43,7 @@ def test_clusters_of_other_sizes_change_their_members(nodes: int, spares: int, c
     lives(Plan(nodes=nodes, spares=spares, seconds=15), 100, count)
 
 
+@pytest.mark.proof
 def test_many_changes_complete_without_faults() -> None:
     total = lives(Plan(nodes=3, spares=3, kinds=(), seconds=15), 200, 2)
     assert total.operations["memberships"] > 40

@@ -30,7 +30,7 @@ RARE_FEATURES = (
     ("spares", "first", "seeds"),
     [
         (0, 0, 6),
-        (2, 6, 3),
+        pytest.param(2, 6, 3, marks=pytest.mark.proof),
         pytest.param(0, 100, 120, marks=pytest.mark.proof),
         pytest.param(2, 300, 50, marks=pytest.mark.proof),
     ],
@@ -53,6 +53,7 @@ def test_all_features_together_keep_their_promises_under_faults(spares: int, fir
         assert [name for name in RARE_FEATURES if not total.operations[name]] == []
 
 
+@pytest.mark.proof
 def test_the_judge_of_the_logs_finds_a_group_that_holds_them_back(monkeypatch: pytest.MonkeyPatch) -> None:
     plan, seed = Plan(nodes=0, seconds=6, groups=None, workload="service"), 55
     outcome = run(plan, seed, schedule=[])
