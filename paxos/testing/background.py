@@ -194,6 +194,8 @@ class SimMaker(Maker):
         self._background.run(finish, done)
 
     def progress(self) -> tuple[int, int]:
+        if self._job is None:  # without a child process, a snapshot that hangs must stall as in a real node
+            return super().progress()
         return self._node.world.now if self.hangs_since is None else self.hangs_since, 0
 
     def break_off(self, why: str) -> None:

@@ -11,6 +11,7 @@ import pytest
 
 import paxos
 from failing import BUDGET, LARGE, Bug, Failing, Sum, copied, fill
+from paxos.checkpoints.progress import STALLS
 from paxos.testing.background import hang_while
 
 #: The methods that hang now, each with the class of its state machine.
@@ -222,3 +223,16 @@ def test_a_group_that_differs_keeps_its_values_within_its_share(name: str) -> No
         assert await sim.total(3, name) == 100
 
     play(story, Sum)
+
+
+def test_values_do_not_wait_for_a_snapshot_that_hangs() -> None:
+    """The disks of the simulator have no room beyond the budget. So all groups wait for a checkpoint, unless it stalls."""
+
+    async def story(sim: Failing) -> None:
+        await sim.make("shop", busy=True)
+        await hang(sim, "shop", "snapshot")
+        await sim.sleep(STALLS + 3)
+        for group in sides(sim, "shop"):
+            assert group.checkpoints.stalls
+
+    play(story)
