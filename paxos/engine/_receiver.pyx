@@ -8,6 +8,7 @@ All other events take the general path, through Group.handle.
 """
 import asyncio
 
+cimport cython
 from cpython.dict cimport PyDict_GetItem
 from cpython.object cimport PyObject, PyObject_Call
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
@@ -125,6 +126,8 @@ cdef class Callers:
             self.meter.errors[type(error)] = self.meter.errors.get(type(error), 0) + 1
         return error
 
+    # The results come from Python code. If they do not fit `settled`, that must be an exception and not a crash.
+    @cython.boundscheck(True)
     def answer_all(self, results, settled):
         cdef Wakeups wakeups = None
         if self.meter is not None:
@@ -132,6 +135,7 @@ cdef class Callers:
         for seq, run, start, count in settled:
             wakeups = self.answer(wakeups, seq, results[run], start, count)
 
+    @cython.boundscheck(True)
     cdef Wakeups answer(self, Wakeups wakeups, object seq, object results, Py_ssize_t start, Py_ssize_t count):
         """Gives a caller its results. For `wakeups` and the returned object, see complete_in_row."""
         entry = self.waiting.pop(seq, None)

@@ -13,7 +13,7 @@ from paxos.engine._node_engine import GroupEngine
 from paxos.engine._receiver import Receiver
 from paxos.engine.events import UNKNOWN, Event, Settled
 from paxos.errors import ConfigError, UnknownVersion, WrongDirectory
-from paxos.group.proposals import Proposals
+from paxos.group.proposals import SKIPPED, Proposals
 from paxos.group.state import GroupState
 from paxos.logs import logger
 from paxos.machine.statemachine import StateMachine
@@ -160,10 +160,10 @@ class Applier(Receiver):
             self.applying = False
         self._applied(instance, chain, results, settled)
 
-    def _end_without_results(self, settled: Settled) -> None:
-        """Ends the proposals in an instance that a restored checkpoint contains. This node never learns their results."""
+    def _end_without_results(self, settled: Settled, code: int = UNKNOWN) -> None:
+        """Ends the proposals in an instance whose results this node never learns, such as one in a restored checkpoint."""
         for seq, *_ in settled:
-            self._proposals.settle(seq, UNKNOWN)
+            self._proposals.settle(seq, code)
 
     def _applied(self, instance: int, chain: int, results: Sequence[Sequence[object]], settled: Settled) -> None:
         self.applied = instance
@@ -176,7 +176,11 @@ class Applier(Receiver):
         # This instance contains a proposal of this process. So no state machine can have applied it before the process
         # started.
         self.check_claim(instance)
-        self._proposals.answer_all(results, settled)
+        if instance in self.machines.skips.instances:
+            # A skipped value has no result, and `results` does not have the places that `settled` names (rule 34).
+            self._end_without_results(settled, SKIPPED)
+        else:
+            self._proposals.answer_all(results, settled)
 
     # -- failures
 

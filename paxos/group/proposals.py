@@ -21,8 +21,10 @@ from paxos.tasks.background import Background
 from paxos.tasks.completion import Completion, Many, Part, cuts, fail, nanoseconds
 from paxos.tasks.runner import Future
 
-__all__ = ["LATE", "Proposals"]
+__all__ = ["LATE", "SKIPPED", "Proposals"]
 
+#: The code for the proposals in an instance with a skipped value. No event of the engine has it.
+SKIPPED: Final = -1
 #: The errors of proposals that have ended without results, by the code in their event.
 SETTLED: Final[dict[int, tuple[type[PaxosError], str]]] = {
     1: (NotAvailable, "no master could be reached in time; the proposal was not executed"),
@@ -31,6 +33,10 @@ SETTLED: Final[dict[int, tuple[type[PaxosError], str]]] = {
     UNKNOWN: (
         OutcomeUnknown,
         "the time limit passed or the master changed while the proposal was under way; it may have been chosen",
+    ),
+    SKIPPED: (
+        OutcomeUnknown,
+        "an operator has skipped this value, or one that was chosen together with it. Read the state before you try again",
     ),
 }
 #: If the engine has not ended a proposal this many ns after its deadline, the group ends it.

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 import paxos
-from failing import BUDGET, LARGE, Bug, Failing, Sum, copied, fill
+from failing import BUDGET, LARGE, POISON, Bug, Failing, Fussy, Sum, copied, fill
 from paxos.checkpoints.progress import STALLS
 from paxos.testing.background import hang_while
 
@@ -236,3 +236,35 @@ def test_values_do_not_wait_for_a_snapshot_that_hangs() -> None:
             assert group.checkpoints.stalls
 
     play(story)
+
+
+class FussyHanging(Hanging, Fussy):
+    """Hangs like its first base class, and fails like the second."""
+
+
+class FussyLonely(FussyHanging):
+    """The code of a node that hangs alone."""
+
+
+@pytest.mark.parametrize("values", [[POISON], [1, POISON, 2], [POISON, 1, 2]], ids=str)
+def test_callers_at_a_slow_node_get_no_result_from_an_instance_with_a_skipped_value(values: list[int]) -> None:
+    """Rule 34. The node never fails at the value, so its callers still wait when it applies the instance."""
+
+    async def story(sim: Failing) -> None:
+        await sim.make("shop")
+        await sim.install(3, FussyLonely, FussyHanging)
+        await hang(sim, "shop", "apply", FussyLonely, (3,))
+        calls = [sim.at(3, "shop").propose(b"%d" % value, timeout=200) for value in values]
+        await sim.until(lambda: sim.failed(1, "shop") and sim.failed(2, "shop"))
+        alarm = [alarm for alarm in sim.alarms if alarm.kind == "apply-failed"][-1]
+        assert alarm.place == values.index(POISON), "all values are in one instance"
+        await sim.at(1, "shop").skip(alarm.instance, alarm.place, alarm.checksum, timeout=30)
+        await sim.restart(1, 2)
+        await sim.total(1, "shop")
+        HANGING.clear()
+        for call in calls:
+            with pytest.raises(paxos.OutcomeUnknown, match="skipped"):
+                await asyncio.wait_for(call, 10)
+        assert await sim.total(3, "shop") == 107 + sum(values) - POISON
+
+    play(story, FussyHanging)
