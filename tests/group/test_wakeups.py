@@ -30,6 +30,14 @@ def together(callers: Sequence[Any], gather: Any = None) -> None:
     waiting.answer_all([range(len(callers))], [(seq, 0, seq, 1) for seq in range(len(callers))])
 
 
+@pytest.mark.parametrize("place", [(1, 0), (0, 2)])
+def test_results_that_lack_the_place_of_a_caller_are_an_error(place: tuple[int, int]) -> None:
+    waiting = Callers()
+    waiting.waiting = {0: (Mock(), 0, None)}
+    with pytest.raises(IndexError):
+        waiting.answer_all([["a", "b"]], [(0, *place, 1)])
+
+
 def one_by_one(callers: Sequence[Any]) -> None:
     for index, caller in enumerate(callers):
         complete(caller, index)

@@ -59,6 +59,10 @@ def sleep(clock: Clock, directory: Path) -> None:
     c.start()
     c.propose(c.wait_master(), b"before")
     clock.jump(DAY)
+    # All timers are due at once, so the master may change. The first value may fail then, but it must not wait for ever.
+    group = c.running[1].group(0)
+    seq = group.submit(0, [b"first"], group.now() + DAY)
+    c.until(lambda: seq in c.settled(1))
     c.propose(c.wait_master(), b"after")
     c.wait_level()
     waits, begin = clock.waits.value, time.monotonic()
