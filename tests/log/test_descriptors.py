@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import os
 import time
 from pathlib import Path
@@ -59,6 +60,7 @@ def test_the_log_waits_while_no_file_can_be_opened(tmp_path: Path) -> None:
 
 
 def test_closing_the_log_frees_the_reserve(tmp_path: Path) -> None:
+    gc.collect()  # objects of earlier tests must not close their files in between
     before = len(os.listdir("/proc/self/fd"))
     LogStore(tmp_path, 1, segment_size=SEGMENT).close()
     assert len(os.listdir("/proc/self/fd")) == before

@@ -180,7 +180,7 @@ def test_invalid_names_and_names_of_the_log_are_refused(folder: DataDir, name: s
     assert files.names() == ["n" * 47]
 
 
-def test_closing_the_data_directory_closes_its_files(folder: DataDir) -> None:
+def test_closing_the_data_directory_closes_its_files(folder: DataDir, tmp_path: Path) -> None:
     files = folder.files()
     file, gone = files.create("a"), files.create("b")
     del gone
@@ -189,15 +189,16 @@ def test_closing_the_data_directory_closes_its_files(folder: DataDir) -> None:
     refused(errno.EBADF, "a", lambda: file.append(b"x"))
     refused(errno.EBADF, "a", lambda: files.open("a"))
     refused(errno.EBADF, "", files.sync_directory)
-    assert [name for name in descriptors() if "checkpoints" in name] == []
+    assert [name for name in descriptors(tmp_path) if "checkpoints" in name] == []
 
 
-def descriptors() -> list[str]:
-    return [os.readlink(entry.path) for entry in os.scandir("/proc/self/fd") if os.path.lexists(entry.path)]
+def descriptors(folder: Path) -> list[str]:
+    """The open files below a folder. Objects of earlier tests may hold other files, until the collector frees them."""
+    names = [os.readlink(entry.path) for entry in os.scandir("/proc/self/fd") if os.path.lexists(entry.path)]
+    return [name for name in names if Path(name).is_relative_to(folder)]
 
 
 def test_a_dropped_data_directory_leaves_no_open_descriptor(tmp_path: Path) -> None:
-    before = len(descriptors())
     for number in range(3):
         folder = DataDir(
             str(tmp_path / "data")
@@ -206,7 +207,7 @@ def test_a_dropped_data_directory_leaves_no_open_descriptor(tmp_path: Path) -> N
         with pytest.raises(FileExistsError):
             folder.files().create(f"{number}")
         del folder, file
-    assert len(descriptors()) == before
+    assert descriptors(tmp_path) == []
 
 
 @pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
@@ -214,12 +215,12 @@ def test_a_forked_child_that_abandons_the_log_closes_its_files(tmp_path: Path) -
     def in_child() -> None:
         log.abandon()
         refused(errno.EBADF, "a", file.sync)
-        assert not any("checkpoints" in name for name in descriptors())
+        assert not any("checkpoints" in name for name in descriptors(tmp_path))
 
     folder = DataDir(str(tmp_path / "data"))
     with LogStore(folder, 1, segment_size=65536) as log:
         file = folder.files().create("a")
-        assert any("checkpoints" in name for name in descriptors())
+        assert any("checkpoints" in name for name in descriptors(tmp_path))
         child = multiprocessing.get_context("fork").Process(target=in_child)
         child.start()
         child.join()
@@ -249,14 +250,14 @@ def test_a_running_call_ends_before_its_descriptor_is_closed(tmp_path: Path) -> 
         thread.start()
         assert begun.wait(DEADLINE)
         folder.close()  # close() holds the GIL, and the call runs without it
-        if files.path in descriptors():
+        if files.path in descriptors(tmp_path):
             break
         thread.join(DEADLINE)  # the call had not begun yet
     errors.clear()
     with open(f"{files.path}/pipe", "wb"):
         thread.join(DEADLINE)
     assert [error.errno for error in errors] == [errno.EBADF]
-    assert not any(files.path in name for name in descriptors())
+    assert not any(files.path in name for name in descriptors(tmp_path))
 
 
 def test_files_beside_the_log_do_not_affect_it() -> None:

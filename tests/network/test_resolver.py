@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import os
 import socket
 import stat
@@ -196,6 +197,7 @@ def test_a_lookup_leaves_no_descriptor_behind(c: Engines, names: Names) -> None:
     c.start()
     c.wait_master()
     c.stop()
+    gc.collect()  # objects of earlier tests must not close their files in between
     before = len(os.listdir("/proc/self/fd"))
     names.book["db3.test"] = ["127.0.0.1"]
     own = by_name(c)
