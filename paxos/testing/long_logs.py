@@ -33,7 +33,7 @@ __all__ = [
 #: The kind of the tenant, and the name of its group.
 TALLY: Final = "tally"
 THREAD_TALLY: Final = "tally with own_thread"
-#: What may go wrong in the tenant. A run has the first trouble whose number is above a random number from 0 to 1.
+#: The possible troubles of the tenant. Each run draws a number from 0 to 1, and gets the first trouble with a higher number.
 TROUBLES: Final = {"snapshot fails": 0.15, "apply hangs": 0.22, "snapshot hangs": 0.29}
 #: Each log must be within its budget this many simulated seconds after the last fault. A failed checkpoint is repeated after 60.
 TRIMMED_WITHIN: Final = 70
@@ -57,7 +57,7 @@ class SnapshotFault(Exception):
 
 @dataclass(slots=True)
 class Troubles:
-    """What goes wrong in the state machines of the troubled tenant, and on which nodes."""
+    """The failure or the hang of the state machines of the tenant, and the nodes that have it."""
 
     what: str = ""
     """One of ``TROUBLES``."""

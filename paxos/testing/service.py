@@ -254,7 +254,7 @@ class ServiceCluster(SimCluster):
         self.troubles = Troubles()
         self.alarms: Counter[str] = Counter()
         self._first_has_thread = dice.random() < 0.25
-        #: What the operator does after the last fault, if the state of the cluster allows it.
+        #: The operator follows this procedure after the last fault, if the state of the cluster allows it.
         (self.procedure,) = random.Random(f"procedure {seed}").choices(["retire", "change members", ""], [2, 3, 15])
         long_log = self.procedure == "retire"  # then the logs still have the values of version 1
         super().__init__(
