@@ -212,6 +212,7 @@ cdef class Receiver:
                 if settle(d, q, head.seq):
                     pending = proposal(q, head.seq)
                     admission_done(&q.admission, d.last_drain, pending.values, pending.bytes)
+        self.timeline.context.instance = e.instance
         batch = [values[0]] if len(values) == 1 else Batch(values)      # the state machine may change this list
         place = None
         cdef int64_t begun = 0 if meter is None else boottime()

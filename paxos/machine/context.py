@@ -1,4 +1,4 @@
-"""The times, the version and the epoch of a group. A state machine reads them from ``self.paxos``."""
+"""The instance, the times, the version and the epoch of a group. A state machine reads them from ``self.paxos``."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from typing import Final
 
 from paxos.machine.inspection import known_versions
 
-__all__ = ["COUNTER_BITS", "Context", "attach", "context_of"]
+__all__ = ["COUNTER_BITS", "Context", "attach", "context_of", "read_without_node"]
 
 #: The numbers of an epoch begin at ``epoch << COUNTER_BITS``. No group gives out so many numbers in a millisecond.
 COUNTER_BITS: Final = 22
@@ -20,8 +20,11 @@ class Context:
     changes them. In a unit test without a node, set them yourself: ``seats.paxos.steady = 100.0``.
     """
 
-    __slots__ = ("epoch", "now", "steady", "version")
+    __slots__ = ("epoch", "instance", "now", "steady", "version")
 
+    instance: int
+    """The number of the present instance; -1 before the first one. Several values may share an instance, and a number may come
+    again in a later epoch. So use :meth:`next_number` for ids. In ``restore`` it is the last instance of the snapshot."""
     now: float
     """The agreed time, in seconds since 1970. It follows the wall clocks of a majority, so it can jump forward. Use it for
     dates."""
@@ -36,6 +39,7 @@ class Context:
     clock in milliseconds, so two restores of one backup differ. The first group of a new cluster has the epoch 0."""
 
     def __init__(self, version: int = 1, epoch: int = 0) -> None:
+        self.instance = -1
         self.now = self.steady = 0.0
         self.version = version
         self.epoch = epoch
@@ -47,6 +51,12 @@ class Context:
         a signed 64-bit integer.
         """
         return max(last, self.epoch << COUNTER_BITS) + 1
+
+
+class _WithoutNode(Context):
+    """The context of a state machine that no node has taken."""
+
+    __slots__ = ()
 
 
 # The contexts by the id of their state machine. A context is no part of the state, so it must not be in ``vars(machine)``:
@@ -64,4 +74,9 @@ def attach(machine: object, context: Context) -> Context:
 
 def context_of(machine: object) -> Context:
     """Returns the context of a state machine. A state machine without a node gets a context of its own."""
-    return _contexts.get(id(machine)) or attach(machine, Context(known_versions(type(machine))[1]))
+    return _contexts.get(id(machine)) or attach(machine, _WithoutNode(known_versions(type(machine))[1]))
+
+
+def read_without_node(machine: object) -> bool:
+    """Returns whether some code has read the context of a state machine that no node has taken so far."""
+    return type(_contexts.get(id(machine))) is _WithoutNode

@@ -7,9 +7,10 @@ import dis
 import functools
 import hashlib
 import itertools
+import re
 from collections.abc import Iterator, Mapping
 from types import CodeType
-from typing import Any, Final
+from typing import Final
 
 from paxos.errors import ConfigError
 
@@ -19,8 +20,8 @@ __all__ = [
     "fingerprint",
     "known_versions",
     "of_library",
+    "plain_name",
     "span_text",
-    "uses_of",
 ]
 
 #: The lowest and the highest version of the rules that some code knows.
@@ -31,6 +32,11 @@ _PLAIN: Final = (int, float, str, bytes, bool, type(None))
 
 def span_text(span: Span) -> str:
     return f"only version {span[0]}" if span[0] == span[1] else f"the versions {span[0]} to {span[1]}"
+
+
+def plain_name(kind: type) -> str:
+    """Returns the name that all releases of a class share: ``Bank`` for ``Bank``, ``BankV1`` and ``BankV2``."""
+    return re.sub(r"(?<=.)V[0-9]+$", "", kind.__name__)
 
 
 def known_versions(factory: object) -> Span:
@@ -71,26 +77,6 @@ def _codes(found: object, depth: int = 8) -> Iterator[CodeType]:
                 inner.append(cell.cell_contents)
         for each in {id(each): each for each in inner}.values():
             yield from _codes(each, depth - 1)
-
-
-def _bodies(kind: type) -> list[Mapping[str, Any]]:
-    return [vars(each) for each in kind.__mro__ if each.__module__ not in ("builtins", "paxos.machine.statemachine")]
-
-
-@functools.lru_cache(maxsize=1024)
-def uses_of(kind: type, attribute: str, method: str | None = None) -> frozenset[str]:
-    """Returns how one method of a class, or all of them, use an attribute of ``self``: LOAD_ATTR, STORE_ATTR and so on."""
-    return frozenset(
-        step.opname
-        for body in _bodies(kind)
-        for name, found in body.items()
-        for code in _codes(found)
-        if attribute in code.co_names and method in (None, name)
-        for before, step in itertools.pairwise(
-            each for each in dis.get_instructions(code) if each.opname != "EXTENDED_ARG"
-        )
-        if step.argval == attribute and before.argrepr.rpartition(" ")[2] in ("self", *code.co_varnames[:1])
-    )
 
 
 def of_library(kind: type) -> bool:

@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING, Any, Final, Never, Protocol
 from weakref import WeakSet
 
 from paxos.errors import ConfigError, InvalidValue
-from paxos.machine.context import Context, context_of
-from paxos.machine.inspection import known_versions, of_library, uses_of
+from paxos.machine.context import Context, context_of, read_without_node
+from paxos.machine.inspection import known_versions, of_library
 
 __all__ = [
     "RESERVED",
@@ -81,8 +81,9 @@ class StateMachine:
     **Determinism.** The result of ``apply`` and the new state must depend on the old state and the value only. Do not
     use clocks, random numbers, ``hash()`` of strings, or the order of a set.
 
-    **Time.** ``self.paxos.now`` is the date of the present instance, and ``self.paxos.steady`` measures durations; see
-    :class:`paxos.Context`. Both are the same on all nodes and in each replay. See also :meth:`wake_at`.
+    **Time.** ``self.paxos.instance`` is the number of the present instance, and ``self.paxos.now`` is its date.
+    ``self.paxos.steady`` measures durations; see :class:`paxos.Context`. All three are the same on all nodes and in each
+    replay. See also :meth:`wake_at`.
 
     **Versions.** If new code gives a value another effect, it must keep the old rules, too. Write ``versions = (1, 2)`` into the
     class body, and let ``self.paxos.version`` decide. This is the version in force at the present instance. In ``restore`` it is
@@ -111,7 +112,7 @@ class StateMachine:
 
     @property
     def paxos(self) -> Context:
-        """The times, the version of the rules and the epoch of this group. Do not read them in ``__init__``."""
+        """The instance, the times, the version of the rules and the epoch of this group. Do not read them in ``__init__``."""
         return context_of(self)
 
     @paxos.setter
@@ -155,10 +156,8 @@ class StateMachine:
                 f"{name} has wake_at() but no wake(): define both, because one says when to call the other"
             )
         annotated = any("paxos" in vars(each).get("__annotations__", ()) for each in kind.__mro__)
-        if annotated or kind.paxos is not StateMachine.paxos or "STORE_ATTR" in uses_of(kind, "paxos"):
+        if annotated or kind.paxos is not StateMachine.paxos:
             raise _name_taken(kind)
-        if uses_of(kind, "paxos", "__init__"):
-            raise ConfigError(f"{name}.__init__ reads self.paxos, but the node sets it only afterwards")
         if kind.apply is StateMachine.apply and kind.apply_batch is StateMachine.apply_batch:
             near = difflib.get_close_matches("apply", [each for each in vars(kind) if callable(vars(kind)[each])], 1)
             hint = f". Is {near[0]}() misspelt?" if near else ""
@@ -339,6 +338,12 @@ def make_machines(factory: StateMachineFactory) -> dict[int, StateMachine]:
         if not isinstance(machine, StateMachine):
             raise ConfigError(
                 f"state_machine= made a {type(machine).__name__} for id {id_}; it must be a paxos.StateMachine"
+            )
+        if read_without_node(machine):
+            # A value that it has kept would be wrong, and a context that it has kept would never change.
+            raise ConfigError(
+                f"{type(machine).__name__}.__init__ reads self.paxos, or other code does so before the node has the object. "
+                "The node sets it only afterwards, so read it in the methods that the node calls"
             )
         machine.check()
     own = [type(machine) for machine in machines.values() if not of_library(type(machine))]

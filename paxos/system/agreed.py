@@ -39,6 +39,7 @@ class _Saved(msgspec.Struct):
     rows: dict[int, Knows]
     kinds: dict[str, int]
     epoch: int
+    instance: int
 
 
 def is_stamp(record: bytes) -> bool:
@@ -119,7 +120,7 @@ class Agreed:
 
     def begin(self, instance: int, runs: Runs) -> None:
         """Takes the stamp of an instance, which holds for all its values. Wakes the state machines whose time has come."""
-        self._instance = instance
+        self._instance = self._context.instance = instance
         if not runs or runs[-1][0] != SYSTEM or not is_stamp(stamp := runs[-1][1][-1]):
             return
         if version := self.times.take(instance, stamp):
@@ -230,7 +231,8 @@ class Agreed:
 
     def snapshot(self, write: Callable[[bytes], object]) -> None:
         """Writes the state to a checkpoint."""
-        text = msgspec.json.encode(_Saved(self.format, self.in_force, self.rows, self.kinds, self.epoch))
+        saved = _Saved(self.format, self.in_force, self.rows, self.kinds, self.epoch, self._context.instance)
+        text = msgspec.json.encode(saved)
         write(_SIZE.pack(len(text)) + text + self.times.save())
         self.keys.snapshot(write)
 
@@ -245,6 +247,7 @@ class Agreed:
         self.rows, self.kinds = saved.rows, saved.kinds
         self.times.restore(take(SAVED_BYTES))
         self._context.epoch = saved.epoch
+        self._context.instance = saved.instance
         self._resets_time = False
         self.keys = KeyTable.restored(take)
         self.news = True

@@ -104,7 +104,9 @@ def _replay(
             machine.snapshot(snapshot)
             snapshot.seek(0)
             machine = fresh()
+            machine.paxos.instance = instance - 1
             machine.restore(snapshot)
+        machine.paxos.instance = instance
         digest = getattr(machine, "digest", None)
         try:
             results = list(machine.apply_batch(instance, values))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import operator
 from pathlib import Path
 from typing import Any
 
@@ -219,8 +220,8 @@ def test_the_format_rises_only_when_all_members_know_it(monkeypatch: pytest.Monk
         world.run(story(world))
 
 
-def sets_the_name(self: Any) -> None:
-    self.paxos = 2
+def _reads_the_context(self: Any) -> None:
+    self.context = operator.attrgetter("paxos")(self)
 
 
 @pytest.mark.parametrize(
@@ -232,14 +233,14 @@ def sets_the_name(self: Any) -> None:
         ({"paxos": 2}, "the node sets `paxos`"),
         ({"__annotations__": {"paxos": int}}, "the node sets `paxos`"),
         ({"__init__": lambda self: setattr(self, "paxos", 2)}, "the node sets `paxos`"),
-        ({"later": sets_the_name}, "the node sets `paxos`"),
+        ({"__init__": _reads_the_context}, "__init__ reads self.paxos"),
         ({"__init__": lambda self: self.paxos.version and None}, "__init__ reads self.paxos"),
         ({"wake_at": lambda self: None}, r"no wake\(\)"),
     ],
 )
 def test_mistakes_with_versions_are_named(body: dict[str, object], words: str) -> None:
     with pytest.raises(paxos.ConfigError, match=words):
-        type("Wrong", (FeeBank,), body)().check()
+        make_machines(type("Wrong", (FeeBank,), body))
 
 
 def test_the_state_machines_of_a_group_name_the_same_versions() -> None:

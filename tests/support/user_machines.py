@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Sequence
 from typing import Any
 
 import paxos
@@ -50,3 +51,27 @@ async def clients(cluster: SimCluster, number: int = 3) -> None:
             await cluster.sleep(cluster.random.random() * 0.2)
 
     await asyncio.gather(*(client() for _ in range(number)))
+
+
+class Numbered(paxos.StateMachine):
+    """Fails if ``self.paxos.instance`` is wrong in any method."""
+
+    def __init__(self) -> None:
+        self.last = -1
+
+    def apply_batch(self, instance: int, values: Sequence[bytes]) -> Sequence[object]:
+        assert self.paxos.instance == instance
+        self.last = instance
+        return [instance] * len(values)
+
+    def read(self, query: object) -> int:
+        assert self.paxos.instance == self.last
+        return self.last
+
+    def snapshot(self, writer: paxos.SnapshotWriter) -> None:
+        assert self.paxos.instance == self.last
+        writer.write(b"%d" % self.last)
+
+    def restore(self, reader: paxos.SnapshotReader) -> None:
+        self.last = int(reader.read(100))
+        assert self.paxos.instance == self.last

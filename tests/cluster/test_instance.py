@@ -1,0 +1,91 @@
+"""``self.paxos.instance``: the number of the present instance, wherever a state machine runs."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from pathlib import Path
+
+import pytest
+
+import paxos
+from nodes import DEADLINE, book
+from paxos.checkpoints import maker
+from paxos.testing import SimCluster, check_determinism
+from user_machines import Numbered
+
+
+class NumberedOnThread(Numbered):
+    own_thread = True
+
+
+class Diary(paxos.Replicated):
+    seen: list[int]
+    at: float | None
+
+    def __init__(self) -> None:
+        self.seen, self.at = [], None
+
+    @paxos.command
+    def note(self) -> int:
+        self.at = self.paxos.steady + 0.1
+        return self.paxos.instance
+
+    @paxos.query
+    def wakes(self) -> list[int]:
+        return self.seen
+
+    def wake_at(self) -> float | None:
+        return self.at
+
+    def wake(self) -> None:
+        self.at = None
+        self.seen.append(self.paxos.instance)
+
+
+@pytest.mark.parametrize(("machine", "mirror"), [(Numbered, False), (Numbered, True), (NumberedOnThread, False)])
+def test_apply_read_and_restore_see_the_instance(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, machine: type[Numbered], mirror: bool
+) -> None:
+    monkeypatch.setattr(maker.Maker, "needs_mirror", lambda self, newest: mirror)
+
+    async def story() -> None:
+        cluster, last = book(1), -1
+        for _ in range(2):
+            async with paxos.Node.open(tmp_path, node_id=1, cluster=cluster, state_machine=machine) as node:
+                assert await node.read(None, consistency="stale") >= last
+                await node.wait_ready(DEADLINE)
+                for _ in range(3):  # on the fast path
+                    last = await node.propose(b"a", timeout=DEADLINE)
+                assert await node.execute(b"b", timeout=DEADLINE) > last  # on the general path
+                assert await node.read(None, timeout=DEADLINE) == node.status().applied - 1
+                await node.checkpoint()
+
+    asyncio.run(story())
+
+
+def test_commands_and_wake_see_the_same_instance_on_all_nodes() -> None:
+    async def story(world: SimCluster) -> None:
+        await world.settle()
+        instance = await world.node(1).execute(Diary.note())
+        await world.sleep(1)
+        await world.settle()
+        assert world.history[instance] == [Diary.note().data]
+        (woken,) = await world.node(2).read(Diary.wakes())
+        assert instance < woken < len(world.history)
+        assert await world.node(3).read(Diary.wakes()) == [woken]
+
+    with SimCluster(Diary) as world:
+        world.run(story(world))
+
+
+def test_check_determinism_sets_the_instance() -> None:
+    history: Sequence[Sequence[bytes]] = [[b"a"], [], [b"b", b"c"]]
+    check_determinism(Numbered, history, hash_seeds=(1,))
+
+
+def test_without_a_node_there_is_no_instance_and_no_way_to_replace_the_context() -> None:
+    machine = Numbered()
+    assert machine.paxos.instance == -1
+    with pytest.raises(paxos.ConfigError, match="the node sets `paxos`"):
+        machine.paxos = 2  # type: ignore[assignment]
