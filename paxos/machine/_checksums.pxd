@@ -1,0 +1,12 @@
+# cython: language_level=3
+from libc.stdint cimport int64_t, uint32_t, uint64_t
+
+# The stub _checksums.pyi explains the class.
+cdef class Tally:
+    cdef public uint32_t total
+    cdef public bint known
+    cdef public bint used
+    cdef public int64_t stop_at
+    cdef readonly bint enabled
+
+    cpdef int add(self, uint64_t instance, uint32_t machine, list results, bint typed) except -1

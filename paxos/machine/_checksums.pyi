@@ -1,0 +1,35 @@
+"""Checksums of Python objects that are the same in each process."""
+
+from typing_extensions import disjoint_base
+
+__test__: dict[str, str]
+
+def checksum_of(value: object) -> int:
+    """Returns a checksum of 32 bits.
+
+    These types count with their content: bytes, bytearray, str, int, bool, None, float, Decimal, tuple, list, dict, set and
+    frozenset. Dicts and sets count without their order. An exception counts with the name of its class. All other objects
+    count as equal.
+    """
+
+@disjoint_base
+class Tally:
+    """The checksum of the results in a range of instances. Unless it is ``enabled``, it computes nothing."""
+
+    def __init__(self, enabled: bool) -> None: ...
+    @property
+    def enabled(self) -> bool: ...
+    #: The checksum.
+    total: int
+    #: False if ``total`` lacks some results of the range.
+    known: bool
+    #: Whether the range has a value.
+    used: bool
+    #: This instance must not take the fast path, because a comparison follows it. -1: there is none.
+    stop_at: int
+    def add(self, instance: int, machine: int, results: list[object], typed: bool) -> int:
+        """Adds the results of one state machine for one instance, as :func:`checksum_of` counts them.
+
+        A container with more than 4096 items counts only with its length. If ``typed``, a result that begins with the byte
+        0xC1 counts only with its first 5 bytes.
+        """
