@@ -240,7 +240,7 @@ class AnyGroup:
             return typed(future, value, taker), value.data
         if isinstance(value, str):
             raise TypeError(f"propose() takes bytes, not the str {value[:40]!r}: encode it, or use a paxos.Replicated")
-        self._group.proposals.version_for((value,), machine)  # refuses bytes that are no command
+        self._group.proposals.check_commands((value,), machine)  # refuses bytes that are no command
         return future, value
 
     def _execute(

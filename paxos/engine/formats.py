@@ -12,5 +12,5 @@ from typing import Final
 __all__ = ["NEWEST", "OLDEST"]
 
 #: The oldest and the newest format that this build knows.
-OLDEST: Final = 4
-NEWEST: Final = 4
+OLDEST: Final = 5
+NEWEST: Final = 5

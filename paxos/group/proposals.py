@@ -117,10 +117,11 @@ class Proposals(Callers):
         """Returns a text that no other call of this method returns in this group, on any node."""
         return f"{self._start} {next(self._numbers)}"
 
-    def version_for(self, values: Sequence[bytes], machine: int) -> int:
-        """Returns the version of the rules that values need. Raises an error if they must be commands, but are none."""
-        taker = self.machines.get(machine)
-        return 1 if taker is None or taker.commands_of is None else max(map(taker.refuse, values), default=1)
+    def check_commands(self, values: Sequence[bytes], machine: int) -> None:
+        """Raises an error if values must be commands, but are none."""
+        if (taker := self.machines.get(machine)) is not None and taker.commands_of is not None:
+            for value in values:
+                taker.refuse(value)
 
     def submit(self, completion: Completion, value: bytes, timeout: float, machine: int) -> None:
         """Hands one value to the engine. ``completion`` receives the result of the value, or an error.

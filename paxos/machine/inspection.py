@@ -15,6 +15,7 @@ from typing import Final
 from paxos.errors import ConfigError
 
 __all__ = [
+    "NEWEST",
     "UNVERSIONED",
     "Span",
     "fingerprint",
@@ -27,6 +28,8 @@ __all__ = [
 #: The lowest and the highest version of the rules that some code knows.
 Span = tuple[int, int]
 UNVERSIONED: Final[Span] = 1, 1
+#: The end of a span that has no highest version.
+NEWEST: Final = 0xFFFF_FFFF
 _PLAIN: Final = (int, float, str, bytes, bool, type(None))
 
 

@@ -26,7 +26,7 @@ from paxos.machine.commands import (
     since_of,
     too_early,
 )
-from paxos.machine.inspection import UNVERSIONED, known_versions
+from paxos.machine.inspection import NEWEST, UNVERSIONED, Span, known_versions
 from paxos.machine.statemachine import SnapshotReader, SnapshotWriter, StateMachine, read_exactly
 
 __all__ = ["Replicated", "Since"]
@@ -216,11 +216,11 @@ class Replicated(StateMachine):
                 results.append(RAISED + _encode(("", (f"its result cannot be sent: {error}",), {})))
         return results
 
-    def refuse(self, value: bytes) -> int:
-        """Raises InvalidValue if bytes are no command of this class. Otherwise returns the version that the command needs."""
+    def refuse(self, value: bytes) -> Span:
+        """Raises InvalidValue if bytes are no command of this class. Otherwise returns the versions that take the command."""
         rules = self._rules()
         try:
-            return rules.commands[type(rules.decode(value))].since
+            return rules.commands[type(rules.decode(value))].since, NEWEST
         except msgspec.DecodeError as error:
             name = type(self).__name__
             if (since := since_of(value)) > known_versions(type(self))[1]:

@@ -11,7 +11,7 @@ from weakref import WeakSet
 
 from paxos.errors import ConfigError, InvalidValue
 from paxos.machine.context import Context, context_of, read_without_node
-from paxos.machine.inspection import known_versions, of_library
+from paxos.machine.inspection import NEWEST, Span, known_versions, of_library
 
 __all__ = [
     "RESERVED",
@@ -205,10 +205,13 @@ class StateMachine:
         proposes an empty instance. The rules for ``apply`` hold for this method, too.
         """
 
-    def refuse(self, value: bytes) -> int:
-        """Raises InvalidValue if the class takes only commands, and ``value`` is none of them. Otherwise returns the version
-        that the value needs."""
-        return 1
+    def refuse(self, value: bytes) -> Span:
+        """Raises InvalidValue if the class takes only commands, and ``value`` is none of them. Otherwise returns the lowest and
+        the highest version that take the value.
+
+        All versions between these two take the value, too. If the version in force takes it, this version is among them.
+        """
+        return 1, NEWEST
 
     def last_applied(self) -> int:
         """Returns the last instance that this state machine has applied, or -1 if it has applied none.

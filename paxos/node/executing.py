@@ -18,6 +18,7 @@ from paxos.errors import (
     VersionRefused,
 )
 from paxos.group.group import Group
+from paxos.machine.inspection import NEWEST
 from paxos.node.runtime import NodeRuntime
 from paxos.system.answers import Answer, Verdict
 from paxos.system.keys import MAX_KEYS, keyed_value
@@ -43,11 +44,6 @@ _ERRORS: Final[dict[Verdict, tuple[type[PaxosError], str]]] = {
     ),
     Verdict.EXPIRED: (NotAvailable, "the call has expired before its value was chosen"),
     Verdict.FULL: (Overloaded, f"the group keeps {MAX_KEYS} keys, which is the limit: wait, or shorten their lifetime"),
-    Verdict.TOO_EARLY: (
-        VersionRefused,
-        "the command needs a later version of the rules than the one in force. Nothing was "
-        "changed. When all nodes have the new code, call upgrade() at one of them",
-    ),
     Verdict.FENCED: (Fenced, "no node could apply this value, and an operator has skipped it"),
     Verdict.NOT_KEPT: (
         ResultNotKept,
@@ -164,8 +160,34 @@ class Executing(Timing):
                 f"{KEYED_HEAD} bytes for the key)"
             )
         group.proposals.validate((value,), machine)
-        self._since = group.proposals.version_for((value,), machine)
         self._value, self._key, self._machine, self._term = value, key, machine, term
+        self._version = 0
+        if group.proposals.machines[machine].commands_of is not None:
+            self._check_version()
+
+    def _check_version(self) -> VersionRefused | None:
+        """Checks the command for the version in force at this node. Returns the error if this version does not take it.
+
+        The record names this one version, because the node knows the schema of no later one. So a command that gets its key
+        always fits. A command that does not fit is proposed all the same: its key may have an outcome, or this node may be behind.
+        """
+        version, self._version = self._group.agreed.in_force, NEWEST
+        try:
+            low, high = self._group.proposals.machines[self._machine].refuse(self._value)
+        except VersionRefused as refusal:
+            return refusal
+        if version < low:
+            return VersionRefused(
+                f"the command needs version {low} of the rules, but version {version} is in force. Nothing was changed. When "
+                "all nodes have the new code, call upgrade() at one of them"
+            )
+        if version > high:
+            return VersionRefused(
+                f"the command needs version {high} of the rules or an earlier one, but version {version} is in force. Nothing "
+                "was changed. Give the caller the new code"
+            )
+        self._version = version
+        return None
 
     def _attempt(self) -> None:
         group = self._group
@@ -176,7 +198,7 @@ class Executing(Timing):
         if self._key is None:
             self._key = f"n{group.proposals.unique()} {self._term.kept}".encode()
             self._term = Term(0, self._term.expiry)
-        record = keyed_value(self._key, *self._term, self._machine, self._value, self._since).encode()
+        record = keyed_value(self._key, *self._term, self._machine, self._value, self._version).encode()
         group.proposals.submit_record(self, record, self._begin_proposal(), self._machine)
 
     def set_result(self, answer: Answer | None, /) -> None:
@@ -186,6 +208,12 @@ class Executing(Timing):
         self._stamps.note_answer(self._group, self._proposed_at)
         if answer.verdict is Verdict.DONE:
             complete(self._completion, answer.result)
+            return
+        if answer.verdict is Verdict.OTHER_VERSION:
+            if (refusal := self._check_version()) is None:
+                self.attempt()
+            else:
+                self.end(refusal)
             return
         kind, text = _ERRORS[answer.verdict]
         named = self._key is not None and self._key.startswith(b"k")

@@ -350,7 +350,7 @@ def _propose(
 ) -> None:
     into = int(machine)
     _check(group, into, classes)
-    group.proposals.version_for((value,), into)  # the client may run other code
+    group.proposals.check_commands((value,), into)  # the client may run other code
     if token:
         tokens.propose(group.proposals, reply, value, Token.parse(token.decode()), timeout, into)
     else:
@@ -359,7 +359,7 @@ def _propose(
 
 def _propose_many(group: Group, reply: _Reply, timeout: float, machine: bytes, classes: bytes, *values: bytes) -> None:
     _check(group, int(machine), classes)
-    group.proposals.version_for(values, int(machine))
+    group.proposals.check_commands(values, int(machine))
     group.proposals.submit_many(reply, values, timeout, int(machine))
 
 

@@ -62,8 +62,8 @@ class Verdict(enum.IntEnum):
     """Parts of the large value are missing. It was not applied, and never will be."""
     OTHER_VALUE = 12
     """The key belongs to another value. Nothing was applied."""
-    TOO_EARLY = 13
-    """The value with a key needs a later version of the rules. Nothing was applied."""
+    OTHER_VERSION = 13
+    """The value with a key was not checked for the version of the rules that is in force. Nothing was applied."""
 
 
 # Each value with a key makes an Answer and a Given. A struct is made ten times faster than a frozen dataclass.

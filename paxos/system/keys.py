@@ -46,10 +46,10 @@ def checked_key(key: object) -> bytes | None:
     return b"k" + (key if isinstance(key, bytes) else key.encode("utf-8", "surrogatepass"))
 
 
-def keyed_value(key: bytes, kept: int, expiry: int, machine: int, value: bytes, since: int = 1) -> KeyedValue:
+def keyed_value(key: bytes, kept: int, expiry: int, machine: int, value: bytes, version: int = 0) -> KeyedValue:
     """Returns the record for a value with a key. Computes the checksums of both."""
     checksum = _checksum(_checksum(value) + machine.to_bytes(4, "little"))
-    return KeyedValue(0, since, machine, kept, expiry, _checksum(key), checksum, value)
+    return KeyedValue(0, version, machine, kept, expiry, _checksum(key), checksum, value)
 
 
 def _encoded(result: object) -> bytes | Verdict:
@@ -116,8 +116,8 @@ class KeyTable:
             return entry.outcome if isinstance(entry.outcome, Given) else Answer(entry.outcome)
         if time > expiry:
             return EXPIRED
-        if record.since > version:
-            return Answer(Verdict.TOO_EARLY)
+        if record.version not in (0, version):
+            return Answer(Verdict.OTHER_VERSION)
         if entry is None and len(self._keys) >= MAX_KEYS:
             return FULL
         until = max(expiry, max(time, kept) + self.lifetime if kept else 0)

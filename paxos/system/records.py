@@ -153,9 +153,9 @@ class KeyedValue(_Fixed):
 
     skipped: int
     """1 if the cluster has skipped the value, else 0."""
-    since: int
-    """The version of the rules that the value needs. Before this version the key is not used up, so the caller can repeat
-    the call after an upgrade."""
+    version: int
+    """The version of the rules for which the proposer has checked the value. Under another version the value is not applied,
+    and the key is not used up. 0: each version takes the value."""
     machine: int
     kept: int
     """The time at which the lifetime of the key begins. 0: no later call will use this key, so the table keeps the key only

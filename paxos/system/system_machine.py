@@ -24,7 +24,7 @@ from paxos.system.skip_list import ValueId
 __all__ = ["SystemMachine"]
 
 #: The version of the snapshot.
-VERSION: Final = 2
+VERSION: Final = 3
 _VERSION: Final = struct.Struct("<I")
 _COUNT: Final = struct.Struct("<I")
 _SKIPPED: Final = struct.Struct("<QIIQ")  # instance, place, checksum, instance of the record

@@ -26,6 +26,7 @@ from paxos.engine.engine_status import EngineStatus
 from paxos.errors import DamagedLog, PaxosError, StorageError
 from paxos.group.group import Group
 from paxos.group.reads import Consistency
+from paxos.machine.inspection import Span
 from paxos.machine.statemachine import SnapshotReader, SnapshotWriter, StateMachine, StateMachineFactory, has_snapshot
 from paxos.members.mastership import Master
 from paxos.node.assemble import assemble
@@ -104,7 +105,7 @@ class Watched(StateMachine):
     def validate(self, value: bytes) -> None:
         self.inner.validate(value)
 
-    def refuse(self, value: bytes) -> int:
+    def refuse(self, value: bytes) -> Span:
         return self.inner.refuse(value)
 
     @property

@@ -481,8 +481,8 @@ def test_a_truncated_snapshot_is_refused_and_changes_nothing(size: int) -> None:
 
 def test_a_snapshot_of_an_unknown_format_is_refused() -> None:
     data = bytearray(state(filled()))
-    data[0] = 3
-    with pytest.raises(ValueError, match="has format 3; this release knows 2"):
+    data[0] = 4
+    with pytest.raises(ValueError, match="has format 4; this release knows 3"):
         system().restore(io.BytesIO(data))
     data = bytearray(state(filled()))
     data[-4 - 13 - 16 + 8] = 9  # the verdict of the first token; its result, a token and the parts follow
