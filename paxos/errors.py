@@ -224,6 +224,22 @@ class BackupFailed(PaxosError):
     """A backup could not be made, for the reason in the message. The node continues."""
 
 
+def error_repr(error: BaseException) -> str:
+    """Returns ``repr(error)`` for an exception of the user's code, whose ``__repr__`` may raise an exception, too."""
+    try:
+        return repr(error)
+    except Exception as second:
+        return f"{type(error).__name__}(<repr() has raised {type(second).__name__}>)"
+
+
+def error_text(error: BaseException) -> str:
+    """Like :func:`error_repr`, for ``str(error)``."""
+    try:
+        return str(error)
+    except Exception as second:
+        return f"<str() has raised {type(second).__name__}>"
+
+
 def group_title(name: str) -> str:
     """Returns the words for a group in a message."""
     return f"group {name!r}" if name else "the first group"

@@ -17,7 +17,8 @@ from paxos.api.opening import Opening
 from paxos.errors import NodeClosed, PartialOutcome, PaxosError, ValueTooLarge
 from paxos.group.reads import Consistency
 from paxos.group.tokens import LIFETIME, Outcome, Session, Token
-from paxos.machine.commands import Command, Query, method_for, typed, typed_many
+from paxos.machine.commands import Command, Query, method_for
+from paxos.machine.inspection import plain_name
 from paxos.members.mastership import Master, no_master
 from paxos.members.membership import Members
 from paxos.remote.addresses import give_up
@@ -28,7 +29,7 @@ from paxos.remote.replies import LARGEST, VERSION
 from paxos.status import NodeStatus
 from paxos.system.group_table import checked_name
 from paxos.system.keys import checked_key
-from paxos.tasks.completion import Completion
+from paxos.tasks.completion import Completion, Then, ThenEach, ThreadFuture
 
 __all__ = ["Client", "ClientGroup", "SyncClient", "SyncClientGroup", "connect", "connect_sync"]
 
@@ -42,30 +43,6 @@ _EXPLAIN_WITHIN: Final = 0.5  # seconds for which a late wait_ready() asks the n
 _status: Final = msgspec.json.Decoder(NodeStatus).decode
 _master: Final = msgspec.json.Decoder(Master | None).decode
 _members: Final = msgspec.json.Decoder(Members).decode
-
-
-class _Then:
-    """A completion that converts the result with ``form``, and passes it to another completion."""
-
-    __slots__ = ("_completion", "_form")
-
-    def __init__(self, completion: Completion, form: Callable[[Any], object]) -> None:
-        self._completion = completion
-        self._form = form
-
-    def done(self) -> bool:
-        return self._completion.done()
-
-    def set_result(self, result: Any, /) -> None:
-        try:
-            formed = self._form(result)
-        except Exception as error:
-            self._completion.set_exception(error)
-        else:
-            self._completion.set_result(formed)
-
-    def set_exception(self, error: BaseException, /) -> None:
-        self._completion.set_exception(error)
 
 
 def _outcomes(outcomes: list[object]) -> list[object]:
@@ -91,9 +68,14 @@ def _encoded(value: object, what: str) -> bytes:
     )
 
 
+def _form(value: object) -> Callable[[Any], object]:
+    """Returns the function that decodes the result of a proposal. Raises TypeError for a query."""
+    return method_for(value, None).result if isinstance(value, Command | Query) else lambda result: result
+
+
 def _classes(values: Sequence[object]) -> str:
     """The names of the classes whose commands or queries are among ``values``. The node checks that it takes them."""
-    return " ".join({value.method.owner.__name__ for value in values if isinstance(value, Command | Query)})
+    return " ".join({plain_name(value.method.owner) for value in values if isinstance(value, Command | Query)})
 
 
 def _sized(values: Sequence[bytes]) -> Sequence[bytes]:
@@ -123,7 +105,7 @@ class _Calls:
         else:
             data = _encoded(value, "propose()")
             if isinstance(value, Command | Query):
-                future, classes = typed(future, value, None), value.method.owner.__name__
+                future, classes = Then(future, _form(value)), plain_name(value.method.owner)
         if len(data) > LARGEST:
             _sized((data,))
         self._begin(Call(future, self._target, "PROPOSE", timeout, (machine, classes, str(token or ""), data), True))
@@ -131,26 +113,24 @@ class _Calls:
     def _execute(
         self, value: bytes | Command[Any], key: str | bytes | None, timeout: float, machine: int
     ) -> Callable[[Link], Coroutine[Any, Any, object]]:
-        """Checks the arguments of ``execute``. Returns a function that makes the call in the event loop of a link."""
+        """Checks the arguments of ``execute``. Returns a function that makes the call in the event loop of a link.
+
+        The caller must decode the result, because some exceptions of commands cannot leave a coroutine.
+        """
         (data,) = _sized((_encoded(value, "execute()"),))
-        method = method_for(value, None) if isinstance(value, Command | Query) else None
-        checked = checked_key(key)
-
-        async def call(link: Link) -> object:
-            result = await execute(link, self._target, checked, timeout, (machine, _classes([value]), data))
-            return result if method is None else method.result(result)
-
-        return call
+        checked, words = checked_key(key), (machine, _classes([value]), data)
+        return lambda link: execute(link, self._target, checked, timeout, words)
 
     def _propose_many(
         self, future: Completion, values: Sequence[bytes | Command[Any]], timeout: float, machine: int
     ) -> None:
+        values = list(values)  # the checks would use up an iterator
         classes = _classes(values)
         data = [_encoded(value, "propose_many()") for value in values]
         if classes:
-            future, _ = typed_many(future, values, None)
+            future = ThenEach(future, [_form(value) for value in values])
         words: tuple[Any, ...] = machine, classes, *_sized(data)
-        self._begin(Call(_Then(future, _outcomes), self._target, "PROPOSEMANY", timeout, words, True))
+        self._begin(Call(Then(future, _outcomes), self._target, "PROPOSEMANY", timeout, words, True))
 
     def _read(
         self,
@@ -180,13 +160,13 @@ class _Calls:
             return answers[0] if single else answers
 
         words = machine, _classes(queries), consistency, staleness, int(single), *data
-        self._begin(Call(_Then(future, formed), self._target, "READ", timeout, words, False))
+        self._begin(Call(Then(future, formed), self._target, "READ", timeout, words, False))
 
     def _open_session(self, future: Completion, lifetime: int, timeout: float) -> None:
         def opened(text: bytes) -> Session:
             return Session(Token.parse(text.decode()).session, lifetime)
 
-        self._begin(Call(_Then(future, opened), self._target, "OPENSESSION", timeout, (lifetime,), True))
+        self._begin(Call(Then(future, opened), self._target, "OPENSESSION", timeout, (lifetime,), True))
 
     def _close_session(self, future: Completion, session: Session | Token, timeout: float) -> None:
         token = session if isinstance(session, Token) else Token(session.id, 0)
@@ -194,7 +174,7 @@ class _Calls:
 
     def _outcome(self, future: Completion, token: Token, timeout: float) -> None:
         self._begin(
-            Call(_Then(future, lambda parts: Outcome(*parts)), self._target, "OUTCOME", timeout, (str(token),), True)
+            Call(Then(future, lambda parts: Outcome(*parts)), self._target, "OUTCOME", timeout, (str(token),), True)
         )
 
     def _reset_time(self, future: Completion, timeout: float) -> None:
@@ -204,7 +184,7 @@ class _Calls:
         self._begin(Call(future, self._target, "READY", _FOREVER if timeout is None else timeout, (), False))
 
     def _fact(self, future: Completion, name: str, decode: Callable[[Any], object], timeout: float) -> None:
-        self._begin(Call(_Then(future, decode), self._target, name, timeout, (), False))
+        self._begin(Call(Then(future, decode), self._target, name, timeout, (), False))
 
 
 class ClientGroup(_Calls):
@@ -299,7 +279,9 @@ class ClientGroup(_Calls):
 
         If the node is gone, the call continues at the next node.
         """
-        return await self._execute(value, key, timeout, machine)(self._link)
+        form = _form(value)
+        result = await self._execute(value, key, timeout, machine)(self._link)
+        return await self._start(lambda future: Then(future, form).set_result(result))
 
     async def open_session(self, *, lifetime: int = LIFETIME, timeout: float = 5.0) -> Session:
         """Opens a session, which gives out tokens for proposals; see :meth:`Node.open_session`."""
@@ -486,7 +468,7 @@ class SyncClientGroup(_Calls):
 
     def _ask(self, begin: Callable[[concurrent.futures.Future[T]], object]) -> T:
         self._thread.refuse_own_thread()
-        future: concurrent.futures.Future[T] = concurrent.futures.Future()
+        future: concurrent.futures.Future[T] = ThreadFuture()
         begin(future)
         return future.result()
 
@@ -503,7 +485,7 @@ class SyncClientGroup(_Calls):
     ) -> concurrent.futures.Future[Any]:
         """Proposes a value or a command, and returns at once with a future for the result; see
         :meth:`Client.propose`."""
-        future: concurrent.futures.Future[Any] = concurrent.futures.Future()
+        future: concurrent.futures.Future[Any] = ThreadFuture()
         self._propose(future, value, timeout, machine, token)
         return future
 
@@ -571,7 +553,8 @@ class SyncClientGroup(_Calls):
         self, value: bytes | Command[Any], *, key: str | bytes | None = None, timeout: float = 30.0, machine: int = 0
     ) -> Any:
         """Proposes a value until its outcome is known, and applies it only once; see :meth:`paxos.Node.execute`."""
-        return self._thread.run(self._execute(value, key, timeout, machine))
+        form = _form(value)
+        return form(self._thread.run(self._execute(value, key, timeout, machine)))
 
     def open_session(self, *, lifetime: int = LIFETIME, timeout: float = 5.0) -> Session:
         """Opens a session, which gives out tokens for proposals; see :meth:`Node.open_session`."""

@@ -16,7 +16,7 @@ from paxos.engine._receiver import plain_size
 from paxos.errors import NodeClosed, NotAvailable, PaxosError, UnknownGroup
 from paxos.group.group import Group
 from paxos.group.tokens import Token, propose
-from paxos.machine.commands import Command, Query, typed, typed_many
+from paxos.machine.commands import Command, Query, method_for
 from paxos.machine.statemachine import StateMachine
 from paxos.members.mastership import Master, no_master
 from paxos.members.membership import ChangeKind, Members, MembershipChange
@@ -28,7 +28,7 @@ from paxos.node.runtime import RUNTIMES, NodeRuntime
 from paxos.remote.server import Server
 from paxos.status import NodeStatus
 from paxos.system.keys import checked_key
-from paxos.tasks.completion import Completion
+from paxos.tasks.completion import Completion, Then, ThenEach
 
 if TYPE_CHECKING:
     from paxos.metrics.server import MetricsServer
@@ -237,7 +237,7 @@ class AnyGroup:
     ) -> tuple[Completion, bytes]:
         """Checks a value or a command. Returns the completion for its result, and its bytes."""
         if isinstance(value, _CALLS):
-            return typed(future, value, taker), value.data
+            return Then(future, method_for(value, taker).result), value.data
         if isinstance(value, str):
             raise TypeError(f"propose() takes bytes, not the str {value[:40]!r}: encode it, or use a paxos.Replicated")
         self._group.proposals.check_commands((value,), machine)  # refuses bytes that are no command
@@ -256,10 +256,14 @@ class AnyGroup:
         values = list(values)  # the checks would use up an iterator
         if taker is not None and taker.commands_of is not None:
             for value in values:
-                if not isinstance(value, _CALLS) or value.method.since > 1:
+                if not isinstance(value, _CALLS):
                     self._encoded(future, value, machine, taker)
         if plain_size(values) < 0 and any(isinstance(value, _CALLS) for value in values):
-            future, values = typed_many(future, values, taker)
+            forms = [method_for(value, taker).result if isinstance(value, _CALLS) else None for value in values]
+            future, values = (
+                ThenEach(future, forms),
+                [each.data if isinstance(each, _CALLS) else each for each in values],
+            )
         self._group.proposals.submit_many(future, cast("Sequence[bytes]", values), timeout, machine)
 
 

@@ -71,6 +71,10 @@ class NodeGroup(AnyGroup):
 
         Cancelling the future does not cancel the proposal.
 
+        If a command raises an exception that it declares, the future ends with this exception. asyncio cannot pass on
+        ``StopIteration``, ``GeneratorExit`` and ``CancelledError``. For these it ends with a RuntimeError that names the
+        exception, and has it in ``__cause__``. With threads, the caller gets the exception itself.
+
         With a token, the value is applied only once, even if you propose it several times or at several nodes. Each
         proposal gets the result of that single execution. The result must be ``bytes``. These errors are possible as
         well:
@@ -247,7 +251,8 @@ class NodeGroup(AnyGroup):
           ``"linearizable"``.
 
         The future ends with :exc:`NotAvailable` if the read was not confirmed in time, or if this node has not caught
-        up. If the state machine's ``read`` raises an exception, the future ends with this exception.
+        up. If the state machine's ``read`` raises an exception, the future ends with this exception, as
+        for a command; see :meth:`propose`.
 
         :param query: any object that the state machine's ``read`` accepts. The query does not leave this process.
         :param max_staleness: the largest age of the state in seconds, for ``"stale"`` only. None: any age.

@@ -41,7 +41,7 @@ from paxos.remote.server import Server
 from paxos.status import BackupInfo, GroupInfo
 from paxos.system.group_table import GroupRow
 from paxos.system.skip_list import value_id
-from paxos.tasks.completion import FOREVER, Completion
+from paxos.tasks.completion import FOREVER, Completion, ThreadFuture
 
 __all__ = ["SyncGroup", "SyncNode"]
 
@@ -78,6 +78,8 @@ class _Answer(Generic[T]):
         self._done = True
         self._outcomes.put((None, error))
 
+    set_raised = set_exception
+
     def wait(self, timeout: float, late: type[PaxosError] = OutcomeUnknown) -> T:
         """Returns the result, or raises the error. Raises ``late`` if there is neither soon after ``timeout`` seconds."""
         result: T
@@ -93,7 +95,7 @@ class _Answer(Generic[T]):
             del error  # otherwise the error and this frame would keep each other alive
 
 
-class _Reply(concurrent.futures.Future[T]):
+class _Reply(ThreadFuture[T]):
     """The future of a call with a time limit.
 
     Normally the node ends the future in time. If the thread that applies values is stuck, for example in ``apply``,
@@ -113,15 +115,6 @@ class _Reply(concurrent.futures.Future[T]):
             if timeout is not None and timeout < left:
                 raise
         return OutcomeUnknown(STUCK)
-
-    def result(self, timeout: float | None = None) -> T:
-        error = self.exception(timeout)
-        if error is None:
-            return super().result()
-        try:
-            raise error
-        finally:
-            del error, self  # otherwise the error and this frame would keep each other alive
 
     def add_done_callback(self, fn: Callable[[concurrent.futures.Future[T]], object]) -> None:
         super().add_done_callback(partial(self._alarms.run_callback, "the callback of a future", fn))

@@ -43,6 +43,8 @@ from paxos.errors import (
     StorageError,
     UnknownVersion,
     WrongDirectory,
+    error_repr,
+    error_text,
 )
 from paxos.machine.statemachine import has_files, has_snapshot
 from paxos.members.membership import Table, true_from
@@ -435,7 +437,8 @@ class CheckpointManager:
         if manifest is None:
             self._schedule.pause(MAKE_AGAIN)
             if not self._progress.given_up:  # otherwise the reason was reported already
-                self.failures.add(str(error) or repr(error), error)
+                assert error is not None
+                self.failures.add(error_text(error) or error_repr(error), error)
         else:
             self._alarms.log(
                 logging.INFO, "a checkpoint of instance %d is durable (%d bytes)", manifest.instance, manifest.stored

@@ -45,7 +45,7 @@ from paxos.checkpoints.same_code import Code
 from paxos.checkpoints.snapshot import Cut, Writing, restore_machines
 from paxos.checkpoints.unapplied import unapplied_in, values_in
 from paxos.children import search_path
-from paxos.errors import CheckpointFailed, ConfigError, DamagedCheckpoint, StorageError
+from paxos.errors import CheckpointFailed, ConfigError, DamagedCheckpoint, StorageError, error_text
 from paxos.log._data_dir import DataDir, segment_number
 from paxos.log._files import Files
 from paxos.log._logreader import LogReader
@@ -342,7 +342,7 @@ def _raise_oom_score() -> None:
 def _error_text(error: BaseException) -> str:
     if isinstance(error, SystemExit):
         return f"the main script ended while the child process imported it (status {error.code}): {GUARD}"
-    return f"{type(error).__name__}: {error}"
+    return f"{type(error).__name__}: {error_text(error)}"
 
 
 def _import_main(how: str, what: str) -> None:

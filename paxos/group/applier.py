@@ -12,7 +12,7 @@ from paxos.checkpoints.manifest import Manifest
 from paxos.engine._node_engine import GroupEngine
 from paxos.engine._receiver import Receiver
 from paxos.engine.events import UNKNOWN, Event, Settled
-from paxos.errors import ConfigError, UnknownVersion, WrongDirectory
+from paxos.errors import ConfigError, UnknownVersion, WrongDirectory, error_repr
 from paxos.group.proposals import SKIPPED, Proposals
 from paxos.group.state import GroupState
 from paxos.logs import logger
@@ -252,7 +252,7 @@ class Applier(Receiver):
             instance, which, self.applied + 1, way_out, instance=instance, place=value.place if value else None,
             checksum=value.checksum if value else None, error=error,
         )  # fmt: skip
-        text = f"the state machine of this node raised at instance {instance}: {error!r}"
+        text = f"the state machine of this node raised at instance {instance}: {error_repr(error)}"
         self.state.fail(error, text, differs=differs)
 
     def check_claim(self, instance: int) -> None:

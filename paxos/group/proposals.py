@@ -15,7 +15,8 @@ from paxos.engine.events import UNKNOWN
 from paxos.errors import DiskFull, NotAvailable, OutcomeUnknown, Overloaded, PaxosError, ValueTooLarge
 from paxos.group.large_values import Budget, InOrder, LargeValues
 from paxos.group.state import GroupState
-from paxos.machine.statemachine import RESERVED, StateMachine, refuse_invalid, validates
+from paxos.machine.statemachine import RESERVED, StateMachine, validates
+from paxos.machine.validation import validated
 from paxos.system.records import SKIPS, SYSTEM
 from paxos.tasks.background import Background
 from paxos.tasks.completion import Completion, Many, Part, cuts, fail, nanoseconds
@@ -138,7 +139,7 @@ class Proposals(Callers):
         if len(value) > self.max_value:
             raise self._too_large(value)
         if machine in self._validating:
-            self.validate((value,), machine)
+            (value,) = self.validate((value,), machine)
         if (refusal := self._refusal(machine)) is not None:
             raise self.counted(refusal)
         if len(value) > self.large.above:
@@ -160,28 +161,31 @@ class Proposals(Callers):
                 self.counted(error)
                 raise
         values = list(values)  # another thread may change the caller's list
+        if machine in self._validating:
+            values = list(self.validate(self._sized(values), machine))
         count, most = len(values), min(self.max_value, self._options.batch_bytes - 64, self.large.above)
         if (
             count <= self._options.batch_values and 0 < plain_size(values) <= most
         ):  # one chunk, so no loop over the values is needed
-            self.validate(values, machine)
             self.hand_over(
                 Part(Many(completion, count), 0, count), values, self._engine.now() + nanoseconds(timeout), machine
             )
             return
-        # Check all values before the first one is submitted. Otherwise an invalid value could end this call after other
-        # values were submitted.
-        values = [value if type(value) is bytes else memoryview(value).tobytes() for value in values]
-        for value in values:
-            if len(value) > self.max_value:
-                raise self._too_large(value)
-        self.validate(values, machine)
+        values = self._sized(values)
         many = Many(completion, len(values))
         if not values:
             completion.set_result([])
             return
         ends = cuts(values, self._options.batch_bytes - 64, self._options.batch_values, self.large.above)
         InOrder(self, many, values, ends, self._engine.now() + nanoseconds(timeout), machine).propose_next()
+
+    def _sized(self, values: Sequence[bytes]) -> list[bytes]:
+        """Returns the values as bytes. Checks them all, because an error must not end a call that has submitted some."""
+        values = [value if type(value) is bytes else memoryview(value).tobytes() for value in values]
+        for value in values:
+            if len(value) > self.max_value:
+                raise self._too_large(value)
+        return values
 
     def hand_over(self, entry: Completion | Part, values: Sequence[bytes], deadline: int, into: int) -> None:
         """Hands values to the engine. ``deadline`` is a time of the engine in ns. ``entry`` receives the results."""
@@ -196,10 +200,21 @@ class Proposals(Callers):
                 raise
             self.waiting[seq] = entry, deadline, begun
 
-    def validate(self, values: Sequence[bytes], machine: int) -> None:
-        """Raises InvalidValue if the state machine refuses one of the values before they are proposed."""
-        if machine in self._validating:
-            refuse_invalid(self.machines[machine], values)
+    def validate(self, values: Sequence[bytes], machine: int, head: int = 0) -> Sequence[bytes]:
+        """Returns the values to propose: the state machine may replace them. Raises InvalidValue if it refuses one.
+
+        A token or a key will add ``head`` bytes to each value. Raises ValueTooLarge if a replacement has no room then.
+        """
+        if machine not in self._validating:
+            return values
+        values = validated(self.machines[machine], values)
+        if (size := max(map(len, values), default=0)) > self.max_value - head:
+            less = f", less {head} bytes for the token or the key" if head else ""
+            raise ValueTooLarge(
+                f"validate() has returned a value of {size} bytes, which is above the limit of {self.max_value - head} "
+                f"(option max_value{less}). Nothing was proposed"
+            )
+        return values
 
     def submit_record(self, completion: Completion, record: bytes, timeout: float, machine: int | None = None) -> None:
         """Hands a record for the system state machine to the engine. ``completion`` receives its answer.

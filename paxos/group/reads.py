@@ -26,7 +26,7 @@ from paxos.alarm import ends_process
 from paxos.errors import ConfigError, NotAvailable, Overloaded
 from paxos.machine.statemachine import StateMachine
 from paxos.tasks.background import Background
-from paxos.tasks.completion import Completion, complete, complete_with, nanoseconds
+from paxos.tasks.completion import Completion, complete, complete_raised, complete_with, nanoseconds
 
 if TYPE_CHECKING:  # clients use this module, too, and must not load the engine
     from paxos.engine._node_engine import GroupEngine
@@ -223,7 +223,7 @@ class Reads:
         except BaseException as error:
             # The error is in the query or in the state machine's read(). A read does not change the state, so the node
             # can continue.
-            complete_with(read.completion, error)
+            complete_raised(read.completion, error)
             if ends_process(error):
                 self._engine.poke()  # so that the remaining reads are answered, too
                 raise

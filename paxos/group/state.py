@@ -7,7 +7,16 @@ from collections.abc import Callable, Collection
 from typing import TypeVar
 
 from paxos.engine._node_engine import GroupEngine
-from paxos.errors import ConfigError, Diverged, NodeClosed, NotAvailable, PaxosError, StateMachineFailed, UnknownGroup
+from paxos.errors import (
+    ConfigError,
+    Diverged,
+    NodeClosed,
+    NotAvailable,
+    PaxosError,
+    StateMachineFailed,
+    UnknownGroup,
+    error_repr,
+)
 from paxos.members.membership import Table
 
 __all__ = ["GroupState", "State", "dropped", "node_closed"]
@@ -201,7 +210,9 @@ class GroupState:
             return NotAvailable(f"{self.outside}, so it is not a member: {do} at another node")
         if self.error is not None:
             why = "differs from others" if isinstance(self.error, Diverged) else "has failed"
-            error = NotAvailable(f"the state machine of this node {why} ({self.error!r}); {do} at another node")
+            error = NotAvailable(
+                f"the state machine of this node {why} ({error_repr(self.error)}); {do} at another node"
+            )
             error.__cause__ = self.error
             return self.explain(error)
         if machine is None or machine in self._machines:

@@ -200,7 +200,7 @@ def propose(
             f"value of {len(value)} bytes is above the limit of {proposals.max_value - VALUE_HEAD} (option max_value, less "
             f"{VALUE_HEAD} bytes for the token)"
         )
-    proposals.validate((value,), machine)
+    (value,) = proposals.validate((value,), machine, VALUE_HEAD)
     record = TokenValue(*token.session, token.seq, token.acked, machine, value).encode()
     proposals.submit_record(_Settling(completion, f"token {token}", _result), record, timeout, machine)
 

@@ -37,6 +37,7 @@ def span_text(span: Span) -> str:
     return f"only version {span[0]}" if span[0] == span[1] else f"the versions {span[0]} to {span[1]}"
 
 
+@functools.lru_cache(maxsize=1024)
 def plain_name(kind: type) -> str:
     """Returns the name that all releases of a class share: ``Bank`` for ``Bank``, ``BankV1`` and ``BankV2``."""
     return re.sub(r"(?<=.)V[0-9]+$", "", kind.__name__)

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Never, Protocol
 from weakref import WeakSet
 
-from paxos.errors import ConfigError, InvalidValue
+from paxos.errors import ConfigError
 from paxos.machine.context import Context, context_of, read_without_node
 from paxos.machine.inspection import NEWEST, Span, known_versions, of_library
 
@@ -23,7 +23,6 @@ __all__ = [
     "has_snapshot",
     "make_machines",
     "read_exactly",
-    "refuse_invalid",
     "validates",
 ]
 
@@ -180,16 +179,21 @@ class StateMachine:
         apply = self.apply
         return [apply(instance, value) for value in values]
 
-    def validate(self, value: bytes) -> None:
-        """Raises an exception if ``value`` is not valid. Then the value is not proposed, and the caller gets
-        :exc:`InvalidValue`.
+    def validate(self, value: bytes) -> object:
+        """Checks a value before it is proposed. Returns None to keep the value, or ``bytes`` to propose in its place.
+
+        If this method raises an exception or returns something else, nothing is proposed, and the caller gets
+        :exc:`InvalidValue`. The limit ``max_value`` holds for both values. A :class:`paxos.Replicated` may return a command
+        or its bytes, but only the same command with other arguments.
 
         This method is optional. It runs only on the node where the value is proposed, on the thread of the caller. So
-        it must not use the state.
+        it must not use the state, but it may use clocks and random numbers. The key of ``execute`` belongs to the value of
+        the caller, so a repeated call gets the first result even if this method returns other bytes then.
 
         This method helps the caller, but it does not protect ``apply``. Another node may run an older release of your
         code, with another ``validate``. So ``apply`` must still return errors for values that are not valid.
         """
+        return None
 
     def wake_at(self) -> float | None:
         """Returns the value of ``self.paxos.steady`` at which :meth:`wake` should be called next, or None. This is optional.
@@ -303,21 +307,6 @@ def has_files(machine: StateMachine) -> bool:
 def validates(machine: StateMachine) -> bool:
     """Whether the state machine has its own ``validate``."""
     return type(machine).validate is not StateMachine.validate
-
-
-def refuse_invalid(machine: StateMachine, values: Sequence[bytes]) -> None:
-    """Calls ``validate`` for each value. Raises InvalidValue for the first value that is not valid."""
-    for i, value in enumerate(values):
-        value = value if type(value) is bytes else memoryview(value).tobytes()
-        try:
-            machine.validate(value)
-        except Exception as error:
-            which = f"value {i} of {len(values)}" if len(values) > 1 else "the value"
-            shown = f"{value[:40]!r}" + (f"... ({len(value)} bytes)" if len(value) > 40 else "")
-            name = type(getattr(machine, "__wrapped__", machine)).__name__  # the simulator wraps state machines
-            raise InvalidValue(
-                f"{name}.validate has refused {which}, {shown}: {type(error).__name__}: {error}. Nothing was proposed"
-            ) from error
 
 
 StateMachineFactory = Callable[[], StateMachine] | Mapping[int, Callable[[], StateMachine]]

@@ -29,6 +29,7 @@ from paxos.errors import (
     NotAvailable,
     PaxosError,
     UnknownGroup,
+    error_repr,
     group_title,
     listed,
 )
@@ -208,7 +209,7 @@ class _Taking:
                 except NodeClosed:
                     raise group.state.gone() from None  # perhaps only the group has ended
                 except Exception as error:  # snapshot() may raise any exception
-                    why = error if isinstance(error, PaxosError) else repr(error)
+                    why = error if isinstance(error, PaxosError) else error_repr(error)
                     raise BackupFailed(f"a backup needs a checkpoint of {group_title(group.name)}: {why}") from error
             self._pins.enter_context(store.pinned(range(instance, instance + 1)))
         return self._read(group, instance, partial(read_manifest, store.files, file_name(instance, MANIFEST)))

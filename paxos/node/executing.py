@@ -159,8 +159,8 @@ class Executing(Timing):
                 f"value of {len(value)} bytes is above the limit of {limit} (option max_value, less "
                 f"{KEYED_HEAD} bytes for the key)"
             )
-        group.proposals.validate((value,), machine)
-        self._value, self._key, self._machine, self._term = value, key, machine, term
+        (self._value,) = group.proposals.validate((value,), machine, KEYED_HEAD)
+        self._request, self._key, self._machine, self._term = value, key, machine, term
         self._version = 0
         if group.proposals.machines[machine].commands_of is not None:
             self._check_version()
@@ -169,7 +169,7 @@ class Executing(Timing):
         """Checks the command for the version in force at this node. Returns the error if this version does not take it.
 
         The record names this one version, because the node knows the schema of no later one. So a command that gets its key
-        always fits. A command that does not fit is proposed all the same: its key may have an outcome, or this node may be behind.
+        always fits. A command that does not fit is proposed all the same: its key may have an outcome, or this node may lag.
         """
         version, self._version = self._group.agreed.in_force, NEWEST
         try:
@@ -198,7 +198,7 @@ class Executing(Timing):
         if self._key is None:
             self._key = f"n{group.proposals.unique()} {self._term.kept}".encode()
             self._term = Term(0, self._term.expiry)
-        record = keyed_value(self._key, *self._term, self._machine, self._value, self._version).encode()
+        record = keyed_value(self._key, *self._term, self._machine, self._value, self._version, self._request).encode()
         group.proposals.submit_record(self, record, self._begin_proposal(), self._machine)
 
     def set_result(self, answer: Answer | None, /) -> None:

@@ -14,7 +14,7 @@ from typing import Final, Protocol
 from paxos.alarm import ends_process
 from paxos.engine._meter import Meter
 from paxos.engine._node_engine import NodeEngine
-from paxos.errors import NotAvailable, PaxosError, UnknownGroup
+from paxos.errors import NotAvailable, PaxosError, UnknownGroup, error_repr
 from paxos.group.applier import Applier
 from paxos.group.group import Group
 from paxos.group.state import State, dropped
@@ -211,7 +211,9 @@ class Groups:
         """
         try:
             group = self._builder.stand_in(row)
-            group.state.fail(error, f"the kind {row.kind!r} of group {row.name!r} has raised {error!r} on this node")
+            group.state.fail(
+                error, f"the kind {row.kind!r} of group {row.name!r} has raised {error_repr(error)} on this node"
+            )
             self._run(group)
         except Exception as again:
             logger.error("group %r holds back the deletion of old log, because this node cannot use its files: %s",

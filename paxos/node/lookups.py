@@ -15,7 +15,7 @@ from paxos.group.group import Group
 from paxos.group.reads import MAX_WAITING
 from paxos.node.groups import Groups
 from paxos.system.records import EMPTY
-from paxos.tasks.completion import Completion, complete, complete_with, nanoseconds
+from paxos.tasks.completion import Completion, complete, complete_raised, complete_with, nanoseconds
 from paxos.tasks.runner import Future, Tasks
 
 __all__ = ["Absent", "Begin", "Lookups", "Reference"]
@@ -89,6 +89,10 @@ class _Call:
     def set_result(self, result: object, /) -> None:
         self.reference.bind(self._group)
         complete(self._completion, result)
+
+    def set_raised(self, error: BaseException, /) -> None:
+        self.reference.bind(self._group)
+        complete_raised(self._completion, error)
 
     def set_exception(self, error: BaseException, /) -> None:
         if isinstance(error, UnknownGroup) and not self.confirmed and not self.reference.id:

@@ -12,7 +12,7 @@ from weakref import WeakKeyDictionary, ref
 
 from paxos.checkpoints.scrub import Scrub
 from paxos.engine.events import Event
-from paxos.errors import NodeClosed
+from paxos.errors import NodeClosed, error_repr
 from paxos.group.group import Group
 from paxos.group.state import node_closed
 from paxos.node.balancing import Balancer
@@ -243,7 +243,7 @@ class NodeRuntime:
             frames_sent=s.frames_sent, frames_received=s.frames_received, bytes_sent=s.bytes_sent,
             bytes_received=s.bytes_received, frames_refused=s.frames_refused, pending=s.pending_chunks,
             reads=group.reads.answered, read_rounds=s.read_rounds,
-            peers=s.peers, state_machine_error=repr(group.error) if group.error is not None else None,
+            peers=s.peers, state_machine_error=error_repr(group.error) if group.error is not None else None,
             alarms=group.alarms.counts, version=agreed.in_force, format=self.first.agreed.format,
             kind_versions={} if group.kind else self._versions.of_kinds(),
             held_back_by=tuple(self._versions.held_back([group.kind] if group.kind else self._versions.known)),

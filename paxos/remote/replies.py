@@ -10,9 +10,9 @@ from typing import Final
 
 from paxos import errors
 from paxos.config import BOUNDS
-from paxos.errors import Overloaded, PaxosError
+from paxos.errors import NodeClosed, NotAvailable, OutcomeUnknown, Overloaded, PaxosError, error_repr, error_text
 
-__all__ = ["LARGEST", "VERSION", "decode_error", "encode"]
+__all__ = ["LARGEST", "VERSION", "decode_error", "encode", "final"]
 
 #: Version of the calls in :mod:`paxos.remote.server`. A client sends it first.
 VERSION: Final = 3
@@ -46,10 +46,17 @@ def encode(reply: object) -> bytes:
     )
 
 
+def final(error: BaseException) -> BaseException:
+    """Returns the error to send for an exception of the user's code. A client must not take it for a reason to try again."""
+    if isinstance(error, NodeClosed | NotAvailable | Overloaded | OutcomeUnknown):
+        return PaxosError(f"the state machine has answered with {error_repr(error)}")
+    return error
+
+
 def _encode_error(error: BaseException) -> bytes:
-    name, text = type(error).__name__, str(error)
-    if name not in _ERRORS:  # for example, read() of the state machine may raise any exception
-        name, text = PaxosError.__name__, f"the node has raised {error!r}"
+    name, text = type(error).__name__, error_text(error)
+    if _ERRORS.get(name) is not type(error):  # for example, read() of the state machine may raise any exception
+        name, text = PaxosError.__name__, f"the node has raised {error_repr(error)}"
     if isinstance(error, Overloaded) and error.expected_wait is not None:
         text = f"{_WAIT}{error.expected_wait!r} {text}"
     # A line break would end the error early.

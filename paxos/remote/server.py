@@ -22,11 +22,12 @@ from typing import Any, Final, cast
 
 import msgspec
 
-from paxos.errors import PaxosError
+from paxos.errors import PartialOutcome, PaxosError
 from paxos.group import tokens
 from paxos.group.group import Group
 from paxos.group.tokens import Outcome, Session, Token
 from paxos.logs import logger
+from paxos.machine.inspection import plain_name
 from paxos.node.executing import Executing, Term, Timing, reset_time
 from paxos.node.lookups import Reference
 from paxos.node.runtime import NodeRuntime
@@ -34,8 +35,8 @@ from paxos.remote._requests import ProtocolError, RequestReader
 from paxos.remote.addresses import Endpoint, give_up
 from paxos.remote.listener import Listener
 from paxos.remote.operators import COMMANDS, Operator, PublicNode
-from paxos.remote.replies import LARGEST, VERSION, encode
-from paxos.tasks.completion import Completion
+from paxos.remote.replies import LARGEST, VERSION, encode, final
+from paxos.tasks.completion import Completion, complete_raised
 
 __all__ = ["Server"]
 
@@ -271,18 +272,22 @@ class _Reply:
         return self._ended
 
     def set_result(self, result: object, /) -> None:
+        if isinstance(result, BaseException):  # apply() may return an error as its result
+            result = final(result)
         try:
             data = encode(result if self._form is None else self._form(result))
-        except TypeError as error:
+        except (TypeError, RecursionError) as error:
             data = encode(error)
         self._send(data)
 
     def set_exception(self, error: BaseException, /) -> None:
-        outcomes = getattr(error, "outcomes", None)  # PartialOutcome
-        if outcomes is not None:
-            self.set_result([_sendable(outcome) for outcome in outcomes])
+        if isinstance(error, PartialOutcome):
+            self.set_result([_sendable(outcome) for outcome in error.outcomes])
         else:
             self._send(encode(error))
+
+    def set_raised(self, error: BaseException, /) -> None:
+        self._send(encode(final(error)))
 
     def _send(self, data: bytes) -> None:
         self._ended = True
@@ -310,6 +315,9 @@ class _Attempt(_Reply):
     def set_exception(self, error: BaseException, /) -> None:
         self._completion.set_exception(error)
 
+    def set_raised(self, error: BaseException, /) -> None:
+        complete_raised(self._completion, error)
+
 
 def _flat(pairs: list[tuple[object, object]]) -> list[object]:
     """Returns names and values in turn, which is how Redis clients expect a map."""
@@ -320,7 +328,7 @@ def _sendable(outcome: object) -> object:
     """Returns the outcome, or the error that says why it cannot be sent."""
     try:
         encode(outcome)
-    except TypeError as error:
+    except (TypeError, RecursionError) as error:
         return error
     return outcome
 
@@ -331,7 +339,7 @@ def _sendable(outcome: object) -> object:
 @functools.cache
 def _names(owner: type | None) -> frozenset[str]:
     """The names of the classes whose commands a state machine takes. ``owner`` is its class, or None if it takes bytes."""
-    return frozenset() if owner is None else frozenset(each.__name__ for each in owner.__mro__)
+    return frozenset() if owner is None else frozenset(map(plain_name, owner.__mro__))
 
 
 def _check(group: Group, machine: int, classes: bytes) -> None:

@@ -46,9 +46,14 @@ def checked_key(key: object) -> bytes | None:
     return b"k" + (key if isinstance(key, bytes) else key.encode("utf-8", "surrogatepass"))
 
 
-def keyed_value(key: bytes, kept: int, expiry: int, machine: int, value: bytes, version: int = 0) -> KeyedValue:
-    """Returns the record for a value with a key. Computes the checksums of both."""
-    checksum = _checksum(_checksum(value) + machine.to_bytes(4, "little"))
+def keyed_value(
+    key: bytes, kept: int, expiry: int, machine: int, value: bytes, version: int = 0, request: bytes | None = None
+) -> KeyedValue:
+    """Returns the record for a value with a key. Computes the checksums of both.
+
+    ``request`` is the value of the caller, if ``validate`` may have replaced it. Only that value is the same in each call.
+    """
+    checksum = _checksum(_checksum(value if request is None else request) + machine.to_bytes(4, "little"))
     return KeyedValue(0, version, machine, kept, expiry, _checksum(key), checksum, value)
 
 

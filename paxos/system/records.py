@@ -165,7 +165,7 @@ class KeyedValue(_Fixed):
     key: bytes
     """The checksum of the key."""
     checksum: bytes
-    """The checksum of the value and of ``machine``."""
+    """The checksum of ``machine``, and of the value as it was before ``validate``."""
     value: bytes
 
 

@@ -2,21 +2,28 @@
 
 from __future__ import annotations
 
+import asyncio
+import concurrent.futures
 import contextlib
 import threading
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from concurrent.futures import InvalidStateError
 from dataclasses import dataclass
-from typing import Any, Final, Protocol
+from typing import Any, Final, Protocol, TypeVar
 
-from paxos.errors import Fenced, KeyReused, OutcomeUnknown, PartialOutcome, PaxosError, Refused
+from paxos.alarm import ends_process
+from paxos.errors import Fenced, KeyReused, OutcomeUnknown, PartialOutcome, PaxosError, Refused, error_repr
 
 __all__ = [
     "NOBODY",
     "Completion",
     "Many",
     "Part",
+    "Then",
+    "ThenEach",
+    "ThreadFuture",
     "complete",
+    "complete_raised",
     "complete_with",
     "cuts",
     "fail",
@@ -24,6 +31,10 @@ __all__ = [
     "nanoseconds",
 ]
 
+T = TypeVar("T")
+
+#: asyncio takes these exceptions for the end of a coroutine. A caller would wait for ever, get None, or seem cancelled.
+_SIGNALS: Final = StopIteration, GeneratorExit, asyncio.CancelledError
 FOREVER = 10**17  # a time in ns that is longer than any time limit, but easily fits into 64 bits
 
 
@@ -36,7 +47,7 @@ def nanoseconds(timeout: float) -> int:
 
 
 class Completion(Protocol):
-    """An ``asyncio.Future`` or a ``concurrent.futures.Future``."""
+    """An ``asyncio.Future`` or a ``concurrent.futures.Future``. For the optional ``set_raised``, see :func:`complete_raised`."""
 
     def done(self) -> bool: ...
     def set_result(self, result: Any, /) -> None: ...
@@ -70,12 +81,111 @@ def complete(completion: Completion, result: object) -> None:
 
 def complete_with(completion: Completion, error: BaseException) -> None:
     """Gives a completion an error, unless its owner has cancelled it."""
-    if isinstance(error, StopIteration):  # an asyncio future refuses this error, so its owner would wait for ever
-        cause, error = error, RuntimeError(f"the state machine raised {error!r}")
+    if isinstance(error, _SIGNALS):
+        text = f"the state machine raised {error_repr(error)}, which asyncio cannot pass to a caller"
+        cause, error = error, RuntimeError(text)
         error.__cause__ = cause
     if not completion.done():
         with contextlib.suppress(InvalidStateError):
             completion.set_exception(error)
+
+
+def complete_raised(completion: Completion, error: BaseException) -> None:
+    """Gives a completion an exception that the user's code has raised for the caller.
+
+    Such an exception may have any class, even one of this library. It says nothing about the call, and must cause no retry. So
+    a completion that looks at errors has the method ``set_raised``. So has one for threads, which can take every exception.
+    """
+    set_raised = getattr(completion, "set_raised", None)
+    if set_raised is None:
+        complete_with(completion, error)
+    elif not completion.done():
+        with contextlib.suppress(InvalidStateError):
+            set_raised(error)
+
+
+class ThreadFuture(concurrent.futures.Future[T]):
+    """A future for threads that raises every exception. Its base class returns None instead of one that is false."""
+
+    def set_raised(self, error: BaseException, /) -> None:
+        self.set_exception(error)
+
+    def result(self, timeout: float | None = None) -> T:
+        error = self.exception(timeout)
+        if error is None:
+            return super().result()
+        try:
+            raise error
+        finally:
+            del error, self  # otherwise the error and this frame would keep each other alive
+
+
+class Then:
+    """A completion that passes ``form(result)`` to another one. ``form`` may raise the exception of a command."""
+
+    __slots__ = ("_form", "passes_to")
+
+    def __init__(self, completion: Completion, form: Callable[[Any], object]) -> None:
+        self.passes_to = completion  # engine/_wakeups.pyx reads this
+        self._form = form
+
+    def done(self) -> bool:
+        return self.passes_to.done()
+
+    def set_result(self, result: Any, /) -> None:
+        try:
+            formed = self._form(result)
+        except BaseException as error:
+            if ends_process(error):
+                raise
+            complete_raised(self.passes_to, error)
+        else:
+            self.passes_to.set_result(formed)
+
+    def set_exception(self, error: BaseException, /) -> None:
+        self.passes_to.set_exception(error)
+
+
+class ThenEach:
+    """Like :class:`Then`, for ``propose_many``. ``forms`` has an item for each value. None keeps its result as it is."""
+
+    __slots__ = ("_completion", "_forms")
+
+    def __init__(self, completion: Completion, forms: Sequence[Callable[[Any], object] | None]) -> None:
+        self._completion = completion
+        self._forms = forms
+
+    def done(self) -> bool:
+        return self._completion.done()
+
+    def set_result(self, results: Sequence[object], /) -> None:
+        outcomes, errors = self._formed(results)
+        if errors:
+            text = f"{errors} of {len(outcomes)} commands have raised an error; .outcomes has each result"
+            self._completion.set_exception(PartialOutcome(text, outcomes))
+        else:
+            self._completion.set_result(outcomes)
+
+    def set_exception(self, error: BaseException, /) -> None:
+        if isinstance(error, PartialOutcome):
+            error = PartialOutcome(str(error), self._formed(error.outcomes)[0])
+        self._completion.set_exception(error)
+
+    def _formed(self, results: Sequence[object]) -> tuple[list[object], int]:
+        """Returns the outcomes, and how many of them are exceptions of commands."""
+        outcomes: list[object] = []
+        errors = 0
+        for form, result in zip(self._forms, results, strict=True):
+            if form is not None and not isinstance(result, BaseException):
+                try:
+                    result = form(result)
+                except BaseException as error:
+                    if ends_process(error):
+                        raise
+                    result = error
+                    errors += 1
+            outcomes.append(result)
+        return outcomes, errors
 
 
 @dataclass(slots=True)

@@ -102,8 +102,8 @@ class Watched(StateMachine):
     def read(self, query: Any) -> object:
         return self.inner.read(query)
 
-    def validate(self, value: bytes) -> None:
-        self.inner.validate(value)
+    def validate(self, value: bytes) -> object:
+        return self.inner.validate(value)
 
     def refuse(self, value: bytes) -> Span:
         return self.inner.refuse(value)

@@ -19,6 +19,7 @@ from concurrent.futures import Executor
 from typing import Any, Final, TypeVar, TypeVarTuple
 
 from paxos.errors import PaxosError
+from paxos.tasks.completion import complete_with
 from paxos.testing._sim import World
 
 __all__ = ["Blocking", "NotEnded", "NotSimulated", "SimLoop"]
@@ -209,7 +210,7 @@ class SimLoop(asyncio.SelectorEventLoop):
         try:
             result = func(*args)
         except Exception as error:
-            future.set_exception(error)
+            complete_with(future, error)
         else:
             if isinstance(result, Blocking):
                 return result

@@ -34,6 +34,7 @@ from paxos.errors import (
     StorageError,
     UnknownGroup,
     ValueTooLarge,
+    error_repr,
 )
 from paxos.group.tokens import Token
 from paxos.machine.inspection import known_versions
@@ -428,7 +429,7 @@ class SimCluster:
         if isinstance(error, AssertionError):
             self._failure = error
         else:
-            self._failure = Violation(f"the state machine of node {replica.id} raised: {error!r}")
+            self._failure = Violation(f"the state machine of node {replica.id} raised: {error_repr(error)}")
             self._failure.__cause__ = error
 
     def _raise_failure(self) -> None:

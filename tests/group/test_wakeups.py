@@ -15,8 +15,7 @@ import pytest
 import uvloop
 
 from paxos.engine._receiver import Callers
-from paxos.machine.commands import _Typed
-from paxos.tasks.completion import Many, Part, complete
+from paxos.tasks.completion import Many, Part, Then, complete
 
 Answer = Callable[[Sequence[Any]], None]
 NAME: contextvars.ContextVar[int] = contextvars.ContextVar("name")
@@ -79,7 +78,7 @@ def test_tasks_wake_in_order_and_in_their_contexts(loop: asyncio.AbstractEventLo
     t.futures[1].add_done_callback(lambda _: t.seen.append("second callback"))
     callers: list[Any] = t.futures.copy()
     callers[3] = Part(Many(t.futures[3], 1), 0, 1)
-    callers[5] = _Typed(t.futures[5], Mock(result=str))
+    callers[5] = Then(t.futures[5], str)
     loop.call_soon(t.seen.append, "before")
     answer(callers)
     loop.call_soon(t.seen.append, "after")
@@ -125,7 +124,7 @@ def test_after_ctrl_c_in_a_callback_the_other_tasks_still_wake(loop: asyncio.Abs
 def test_after_ctrl_c_in_decoding_the_task_can_be_cancelled(loop: asyncio.AbstractEventLoop, answer: Answer) -> None:
     t = Tasks(loop, 2)
     with pytest.raises(KeyboardInterrupt):
-        answer([t.futures[0], _Typed(t.futures[1], Mock(result=Mock(side_effect=KeyboardInterrupt)))])
+        answer([t.futures[0], Then(t.futures[1], Mock(side_effect=KeyboardInterrupt))])
     t.tasks[1].cancel()
     run_once(loop)
     assert t.seen == [0]
@@ -138,7 +137,7 @@ def test_the_tasks_are_one_burst_except_in_debug_mode(
 ) -> None:
     loop.set_debug(debug)
     t = Tasks(loop, 3)
-    together([*t.futures[:2], _Typed(t.futures[2], Mock())], lambda begin: t.seen.append(str(begin)))
+    together([*t.futures[:2], Then(t.futures[2], str)], lambda begin: t.seen.append(str(begin)))
     run_once(loop)
     assert t.seen == seen
 

@@ -1,0 +1,70 @@
+"""Calls ``validate`` of a state machine, which may refuse a value or replace it."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+import msgspec
+
+from paxos.alarm import ends_process
+from paxos.errors import InvalidValue, error_text
+from paxos.machine.commands import Command
+from paxos.machine.statemachine import StateMachine
+
+__all__ = ["validated"]
+
+
+def validated(machine: StateMachine, values: Sequence[bytes]) -> list[bytes]:
+    """Calls ``validate`` once for each value, and returns the values to propose.
+
+    Raises InvalidValue for the first value that is refused, or whose replacement cannot take its place.
+    """
+    found = []
+    for i, value in enumerate(values):
+        value = value if type(value) is bytes else memoryview(value).tobytes()
+        try:
+            other = machine.validate(value)
+        except BaseException as error:  # a CancelledError would end the task or the connection of the caller
+            if ends_process(error):
+                raise
+            why = f"{type(error).__name__}: {error_text(error)}"
+            raise _invalid(machine, "refused", i, len(values), value, why) from error
+        if other is not None:
+            if isinstance(other, Command) and machine.commands_of is not None:
+                other = other.data
+            if not isinstance(other, bytes):
+                why = f"its result has the type {type(other).__name__}. Return None to keep the value, or bytes to replace it"
+                raise _invalid(machine, "not accepted", i, len(values), value, why)
+            other = bytes(memoryview(other))
+            if (wrong := _misfit(machine, value, other)) is not None:
+                raise _invalid(machine, "replaced", i, len(values), value, wrong)
+            value = other
+        found.append(value)
+    return found
+
+
+def _misfit(machine: StateMachine, value: bytes, other: bytes) -> str | None:
+    """Returns why ``other`` cannot take the place of a command, or None."""
+    if machine.commands_of is None:
+        return None
+    machine.refuse(value)  # only a command has a name
+    try:
+        machine.refuse(other)
+    except InvalidValue as error:
+        return str(error)
+    if (old := _command_name(value)) != (new := _command_name(other)):
+        return (
+            f"it has returned the command {new}, but the caller waits for a result of {old}. Change only the arguments"
+        )
+    return None
+
+
+def _command_name(command: bytes) -> str:
+    return msgspec.msgpack.decode(msgspec.msgpack.decode(command, type=list[msgspec.Raw])[0], type=str)
+
+
+def _invalid(machine: StateMachine, did: str, index: int, count: int, value: bytes, why: str) -> InvalidValue:
+    which = f"value {index} of {count}" if count > 1 else "the value"
+    shown = f"{value[:40]!r}" + (f"... ({len(value)} bytes)" if len(value) > 40 else "")
+    name = type(getattr(machine, "__wrapped__", machine)).__name__  # the simulator wraps state machines
+    return InvalidValue(f"{name}.validate has {did} {which}, {shown}: {why}. Nothing was proposed")

@@ -1,0 +1,230 @@
+"""Each exception of the user's code ends its call, on each path. No path takes it for an error of the library."""
+
+from __future__ import annotations
+
+import asyncio
+import concurrent.futures
+from collections import Counter
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from pathlib import Path
+from typing import Any
+
+import pytest
+import uvloop
+
+import paxos
+from nodes import DEADLINE, book
+from paxos.testing import SimCluster
+
+
+class Exhausted(StopIteration):
+    pass
+
+
+class CancelledInPool(concurrent.futures.CancelledError):
+    pass
+
+
+class Falsy(Exception):
+    def __bool__(self) -> bool:
+        return False
+
+
+class Unprintable(Exception):
+    def __str__(self) -> str:
+        raise ZeroDivisionError
+
+    __repr__ = __str__
+
+
+class WithOutcomes(Exception):
+    outcomes = (b"forged",)
+
+
+class Fatal(BaseException):
+    pass
+
+
+SIGNALS = StopIteration, GeneratorExit, asyncio.CancelledError
+KINDS: tuple[Any, ...] = (
+    *SIGNALS, Exhausted, StopAsyncIteration, TimeoutError, CancelledInPool,
+    concurrent.futures.InvalidStateError, Falsy, Unprintable, WithOutcomes, Fatal, paxos.OutcomeUnknown, paxos.NotAvailable,
+    paxos.NodeClosed, paxos.Overloaded, paxos.UnknownGroup,
+)  # fmt: skip
+#: How often the user's code has run, by the number of the call.
+RUNS: Counter[int] = Counter()
+
+
+def error_of(number: int) -> BaseException:
+    RUNS[number] += 1
+    error: BaseException = KINDS[number % len(KINDS)]("mine")
+    return error
+
+
+class Typed(paxos.Replicated):
+    @paxos.command(raises=KINDS)
+    def fail(self, number: int) -> None:
+        raise error_of(number)
+
+    @paxos.query
+    def ask(self, number: int) -> None:
+        raise error_of(number)
+
+
+class Plain(paxos.StateMachine):
+    def validate(self, value: bytes) -> None:
+        if value.isdigit():
+            raise error_of(int(value))
+
+    def apply(self, instance: int, value: bytes) -> object:
+        error = error_of(int(value[1:]))
+        if value.startswith(b"!"):
+            raise error
+        return error
+
+    def read(self, query: bytes) -> object:
+        raise error_of(int(query))
+
+
+class Batched(Plain):
+    def read_batch(self, queries: Sequence[bytes]) -> Sequence[object]:
+        return [self.read(query) for query in queries]
+
+
+MACHINES = {0: Typed, 1: Plain, 2: Batched}
+#: Each call gets a handle, its number and a token.
+CALLS: dict[str, Callable[[Any, int, paxos.Token], Any]] = {
+    "command": lambda at, n, token: at.propose(Typed.fail(n)),
+    "command, submit": lambda at, n, token: getattr(at, "submit", at.propose)(Typed.fail(n)),
+    "command, token": lambda at, n, token: at.propose(Typed.fail(n), token=token),
+    "command, many": lambda at, n, token: at.propose_many([Typed.fail(n)]),
+    "command, execute": lambda at, n, token: at.execute(Typed.fail(n)),
+    "read, query": lambda at, n, token: at.read(Typed.ask(n)),
+    "read": lambda at, n, token: at.read(b"%d" % n, machine=1),
+    "read, stale": lambda at, n, token: at.read(b"%d" % n, machine=1, consistency="stale"),
+    "read, batch": lambda at, n, token: at.read_many([b"%d" % n], machine=2),
+    "validate": lambda at, n, token: at.propose(b"%d" % n, machine=1),
+    "validate, token": lambda at, n, token: at.propose(b"%d" % n, machine=1, token=token),
+    "validate, many": lambda at, n, token: at.propose_many([b"%d" % n], machine=1),
+    "validate, execute": lambda at, n, token: at.execute(b"%d" % n, machine=1),
+}
+#: A client gets an exception that ``apply`` returns as an error.
+CLIENT_CALLS: dict[str, Callable[[Any, int, paxos.Token], Any]] = {
+    "returned": lambda at, n, token: at.propose(b"=%d" % n, machine=1),
+    "returned, execute": lambda at, n, token: at.execute(b"=%d" % n, machine=1),
+}
+
+
+def cases(client: bool) -> Iterator[tuple[str, Callable[[Any, int, paxos.Token], Any], int]]:
+    RUNS.clear()
+    for row, (name, call) in enumerate((CALLS | CLIENT_CALLS if client else CALLS).items()):
+        for index in range(len(KINDS)):
+            yield name, call, row * len(KINDS) + index
+
+
+def judge(name: str, number: int, error: BaseException | None, client: bool, threads: bool) -> None:
+    kind = KINDS[number % len(KINDS)]
+    what = f"{name}: {kind.__name__}"
+    assert RUNS[number] == 1, what
+    if name.startswith("validate"):
+        assert type(error) is paxos.InvalidValue, what
+        assert kind.__name__ in str(error), what
+    elif name == "command, many":
+        assert type(error) is paxos.PartialOutcome, what
+        assert list(map(type, error.outcomes)) == [kind], what
+    elif client and not name.startswith("command"):
+        assert isinstance(error, paxos.PaxosError), what
+        assert type(error) is kind or kind.__name__ in str(error), what
+    elif issubclass(kind, SIGNALS) and not threads:
+        assert type(error) is RuntimeError, what
+        assert kind.__name__ in str(error), what
+        assert type(error.__cause__) is kind, what
+    else:
+        assert type(error) is kind, what
+
+
+async def with_asyncio(handle: Callable[[], Any], client: bool) -> None:
+    async def error_in(call: Callable[[Any, int, paxos.Token], Awaitable[object]], number: int) -> BaseException | None:
+        try:
+            await call(handle(), number, session.token())
+        except BaseException as error:
+            return error
+        return None
+
+    session = await handle().open_session(timeout=DEADLINE)
+    for name, call, number in cases(client):
+        task = asyncio.ensure_future(error_in(call, number))
+        await asyncio.wait([task], timeout=DEADLINE)
+        assert task.done(), f"{name} hangs with {KINDS[number % len(KINDS)]}"
+        judge(name, number, task.result(), client, False)
+
+
+def with_threads(handle: Callable[[], Any], client: bool) -> None:
+    session = handle().open_session(timeout=DEADLINE)
+    for name, call, number in cases(client):
+        found = None
+        try:
+            if isinstance(future := call(handle(), number, session.token()), concurrent.futures.Future):
+                future.result(DEADLINE)
+        except BaseException as error:
+            found = error
+        judge(name, number, found, client, True)
+
+
+def handles(owner: Any, group: str) -> Callable[[], Any]:
+    """Each call gets a new handle, because only such a handle may look for its group again."""
+    return lambda: owner.group(group) if group else owner
+
+
+def options(path: Path) -> dict[str, Any]:
+    serve = f"unix:{path}/node.sock"
+    return {"node_id": 1, "cluster": book(1), "state_machine": MACHINES, "kinds": {"k": MACHINES}, "serve": serve}
+
+
+@pytest.mark.parametrize(("group", "new_loop"), [("", asyncio.new_event_loop), ("a", uvloop.new_event_loop)])
+def test_asyncio(tmp_path: Path, group: str, new_loop: Callable[[], asyncio.AbstractEventLoop]) -> None:
+    async def story(given: dict[str, Any]) -> None:
+        async with paxos.Node.open(tmp_path / "1", **given) as node, paxos.connect(given["serve"]) as client:
+            await node.wait_ready(DEADLINE)
+            await node.create_group("a", kind="k", timeout=DEADLINE)
+            await with_asyncio(handles(node, group), False)
+            await with_asyncio(handles(client, group), True)
+
+    with asyncio.Runner(loop_factory=new_loop) as runner:
+        runner.run(story(options(tmp_path)))
+
+
+@pytest.mark.parametrize("group", ["", "a"])
+def test_threads(tmp_path: Path, group: str) -> None:
+    given = options(tmp_path)
+    with paxos.SyncNode.open(tmp_path / "1", **given) as node, paxos.connect_sync(given["serve"]) as client:
+        node.wait_ready(DEADLINE)
+        node.create_group("a", kind="k", timeout=DEADLINE)
+        with_threads(handles(node, group), False)
+        with_threads(handles(client, group), True)
+
+
+def test_the_simulator() -> None:
+    async def story(world: SimCluster) -> None:
+        await world.settle()
+        await with_asyncio(lambda: world.node(1), False)
+        with pytest.raises(RuntimeError, match="StopIteration"):
+            await asyncio.to_thread(next, iter(()))
+
+    with SimCluster(MACHINES, nodes=1) as world:
+        world.run(story(world))
+
+
+def test_an_exception_that_stops_a_group_ends_its_calls(tmp_path: Path) -> None:
+    async def story() -> None:
+        async with paxos.Node.open(tmp_path, node_id=1, cluster=book(1), kinds={"k": Plain}) as node:
+            await node.wait_ready(DEADLINE)
+            for number, kind in enumerate(KINDS):
+                group = await node.create_group(f"g{number}", kind="k", timeout=DEADLINE)
+                with pytest.raises(paxos.StateMachineFailed, match=kind.__name__):
+                    await group.execute(b"!%d" % number, timeout=DEADLINE)
+                with pytest.raises(paxos.NotAvailable, match=kind.__name__):
+                    await group.propose(b"=0")
+                assert kind.__name__ in str(group.status().state_machine_error)
+
+    asyncio.run(story())
