@@ -8,6 +8,7 @@ import functools
 import hashlib
 import itertools
 import re
+import sys
 from collections.abc import Iterator, Mapping
 from types import CodeType
 from typing import Final
@@ -18,6 +19,7 @@ __all__ = [
     "NEWEST",
     "UNVERSIONED",
     "Span",
+    "annotated_names",
     "fingerprint",
     "known_versions",
     "of_library",
@@ -81,6 +83,17 @@ def _codes(found: object, depth: int = 8) -> Iterator[CodeType]:
                 inner.append(cell.cell_contents)
         for each in {id(each): each for each in inner}.values():
             yield from _codes(each, depth - 1)
+
+
+@functools.lru_cache(maxsize=1024)
+def annotated_names(kind: type) -> frozenset[str]:
+    """Returns the names that the body of one class annotates, even if their types cannot be evaluated."""
+    if sys.version_info >= (3, 14):  # annotations are no longer in the dict of the class
+        import annotationlib
+
+        return frozenset(annotationlib.get_annotations(kind, format=annotationlib.Format.FORWARDREF))
+    found = vars(kind).get("__annotations__")
+    return frozenset(found if isinstance(found, dict) else ())
 
 
 def of_library(kind: type) -> bool:

@@ -11,7 +11,7 @@ from weakref import WeakSet
 
 from paxos.errors import ConfigError
 from paxos.machine.context import Context, context_of, read_without_node
-from paxos.machine.inspection import NEWEST, Span, known_versions, of_library
+from paxos.machine.inspection import NEWEST, Span, annotated_names, known_versions, of_library
 
 __all__ = [
     "RESERVED",
@@ -154,7 +154,7 @@ class StateMachine:
             raise ConfigError(
                 f"{name} has wake_at() but no wake(): define both, because one says when to call the other"
             )
-        annotated = any("paxos" in vars(each).get("__annotations__", ()) for each in kind.__mro__)
+        annotated = any("paxos" in annotated_names(each) for each in kind.__mro__)
         if annotated or kind.paxos is not StateMachine.paxos:
             raise _name_taken(kind)
         if kind.apply is StateMachine.apply and kind.apply_batch is StateMachine.apply_batch:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Sequence
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -89,3 +90,11 @@ def test_without_a_node_there_is_no_instance_and_no_way_to_replace_the_context()
     assert machine.paxos.instance == -1
     with pytest.raises(paxos.ConfigError, match="the node sets `paxos`"):
         machine.paxos = 2  # type: ignore[assignment]
+
+
+def test_an_annotation_of_the_name_is_refused() -> None:
+    found: dict[str, Any] = {"Numbered": Numbered}
+    # Without `from __future__ import annotations`, Python 3.14 keeps annotations in another place.
+    exec(compile("class Wrong(Numbered):\n    paxos: int", "wrong", "exec", dont_inherit=True), found)
+    with pytest.raises(paxos.ConfigError, match="the node sets `paxos`"):
+        found["Wrong"]().check()
