@@ -34,6 +34,7 @@ Kind = Literal[
     "log-set-aside",
     "log-too-long",
     "majority-lost",
+    "mirror-differs",
     "newer-members",
     "old-copy",
     "place-taken",

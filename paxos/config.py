@@ -167,10 +167,13 @@ class Options:
     """Repair a node whose values differ from those of the majority. Such a node stops taking part in the cluster. At
     its next start it moves its log to ``quarantine/``, and fetches its data from the other nodes. If this option is
     False, the node starts with the same log again."""
-    check_results: bool = False
-    """Compare the results of ``apply`` between the nodes. If the state machine has a method ``digest()``, the results
-    of this method are compared as well. The comparison finds state machines that are not deterministic. It costs a
-    checksum of each result. Only the nodes with this option are compared."""
+    check_results: bool = True
+    """Compare checksums of the results and of the state with those of the other nodes, of the mirror, and of each replay. A node
+    that differs stops applying values. A node without this option is not compared. While such a node is the master, the log gets
+    no checksums."""
+    results_revision: int = _number(0, Bounds(0, 0xFFFF_FFFF, ""))
+    """Raise this number together with a harmless change of your code that gives old values other results, or another
+    ``digest()``. Keep the new number afterwards. A node compares only checksums that were computed with its own number."""
     mirror: bool = True
     """Make checkpoints in a child process, which has a second copy of the state machine. The node then continues to
     apply values. If this option is False, or if another process cannot import the state machine, the node calls
@@ -309,6 +312,7 @@ class NodeOptions(TypedDict, total=False):
     scrub_rate: int
     heal_divergence: bool
     check_results: bool
+    results_revision: int
     mirror: bool
     auto_upgrade: bool
     require_mount: str | None

@@ -26,6 +26,7 @@ NO_PARTS = {
     "paxos.logs": {"record"},  # of the standard library
     "paxos.machine.commands": {"make"},  # a function
     "paxos.testing.simulation": {"done"},  # a function
+    "paxos.system.results": {"self.tally"},  # its native part
     "paxos.system.agreed": {"self._context"},  # plain data that the state machines read as `self.paxos`
 }
 

@@ -390,6 +390,7 @@ class Node(NodeGroup, AnyNode):
         if self._server is not None:
             await self._server.stop()
         self._loop.remove_reader(self._engine.fileno())
+        self._group.guard(self._runtime.note_tails)
         await asyncio.to_thread(self._runtime.stop)
         await asyncio.to_thread(self._engine.stop)
         self._end_calls()

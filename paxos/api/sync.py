@@ -466,6 +466,7 @@ class SyncNode(SyncGroup, AnyNode):
         while not self._group.closed:
             poll.poll(1000)  # the groups end late calls, even if the engine reports nothing because its disk hangs
             self._group.alarms.run_callback("the thread that applies values", self._drain)
+        self._group.guard(self._runtime.note_tails)
 
     def _drain(self) -> None:
         self._runtime.drain()

@@ -15,7 +15,7 @@ import msgspec
 from paxos.alarm import ends_process
 from paxos.checkpoints.checkpoint import CheckpointStore
 from paxos.checkpoints.manifest import Manifest
-from paxos.checkpoints.mirror import Mirror, MirrorJob, OtherCode, obstacle
+from paxos.checkpoints.mirror import Mirror, MirrorDiffers, MirrorJob, OtherCode, obstacle
 from paxos.checkpoints.same_code import Code
 from paxos.checkpoints.snapshot import Cut, Writing
 from paxos.checkpoints.unapplied import reach, unapplied_in
@@ -23,6 +23,7 @@ from paxos.engine._node_engine import GroupEngine
 from paxos.errors import CheckpointFailed
 from paxos.logs import logger
 from paxos.machine.statemachine import StateMachine, StateMachineFactory, has_files
+from paxos.system.records import Check
 from paxos.tasks.background import Background
 
 __all__ = ["AppliedState", "Made", "Maker"]
@@ -64,6 +65,8 @@ class AppliedState(Protocol):
     def hangs(self) -> bool: ...
     @property
     def differs(self) -> bool: ...
+    def unproven(self) -> bool: ...
+    def own_check(self) -> Check | None: ...
     def last(self) -> Mapping[int, int]: ...
     def contains_skipped(self, instance: int) -> bool: ...
     def run(self, work: Callable[[], T], done: Callable[[T | None, BaseException | None], object]) -> None: ...
@@ -104,7 +107,8 @@ class Maker:
     machines keep their state in files, or if another process cannot create them. ``rate`` limits the bytes per second
     that the mirror writes.
 
-    If the files of ``code`` have changed, the checkpoint fails with OtherCode, and later ones are made without a mirror.
+    If the files of ``code`` have changed, the checkpoint fails with OtherCode, and later ones are made without a mirror. The
+    same holds for MirrorDiffers.
     """
 
     def __init__(
@@ -165,12 +169,23 @@ class Maker:
         if here or self._factory is None:
             self._make_here(cut, done)
             return
+        factory = self._factory
+
+        def checked(check: Check | None, error: BaseException | None) -> None:
+            if error is None:
+                self._make_in_mirror(cut, done, factory, check)
+            else:
+                done(None, error)
+
+        self._applied.run(self._applied.own_check, checked)
+
+    def _make_in_mirror(self, cut: Cut, done: Made, factory: StateMachineFactory, check: Check | None) -> None:
         status = self._engine.status()
         mirror = self._mirror = Mirror(
             MirrorJob(
                 str(self._directory.parent if self._engine.id else self._directory), status.node_id,
-                status.incarnation, cut, self._factory, self._rate, self._engine.id, self._code,
-                self._applied.first_epoch,
+                status.incarnation, cut, factory, self._rate, self._engine.id, self._code,
+                self._applied.first_epoch, check,
             )
         )  # fmt: skip
 
@@ -181,6 +196,8 @@ class Maker:
                 # With other code, the child may fail before it can check its files.
                 file = str(error) if isinstance(error, OtherCode) else self._code and self._code.replaced()
                 if not file:
+                    if isinstance(error, MirrorDiffers):
+                        self._factory = None
                     raise
                 self._factory = None
                 logger.warning(

@@ -28,7 +28,7 @@ from paxos.checkpoints.checkpoint import CheckpointStore
 from paxos.checkpoints.kept import KeptCheckpoints
 from paxos.checkpoints.maker import AppliedState, Made, Maker
 from paxos.checkpoints.manifest import Manifest
-from paxos.checkpoints.mirror import OtherCode
+from paxos.checkpoints.mirror import MirrorDiffers, OtherCode
 from paxos.checkpoints.policy import CheckpointPolicy, Schedule
 from paxos.checkpoints.progress import HANGS, STALLS, Failures, Progress
 from paxos.checkpoints.snapshot import Cut, has_checkpoints, restore_machines
@@ -334,6 +334,7 @@ class CheckpointManager:
             and not self._kept.doubted
             and not self._fetching
             and not self._state.suspended
+            and not self._state.unproven()
             and self._refusal() is None
         )
 
@@ -376,6 +377,9 @@ class CheckpointManager:
             return
         assert chain is not None
         membership = self._engine.membership()
+        if self._state.unproven():
+            self._postponed = here
+            return
         if true_from(membership) > applied + 1:
             # The membership is newer than the applied instances, so this checkpoint must wait. Otherwise a node that
             # installs the checkpoint could not vote until it has learned the missing instances. Perhaps no voter could
@@ -430,7 +434,16 @@ class CheckpointManager:
         self._schedule.note_end(manifest is not None)
         if self._closed:
             return
-        if isinstance(error, OtherCode):
+        if isinstance(error, MirrorDiffers):
+            self._alarms.sound(
+                "mirror-differs",
+                "%s are other ones in the child process that makes checkpoints, so its checkpoint was discarded. Until its "
+                "restart, this node makes checkpoints itself, and applies nothing meanwhile. Perhaps the state machine depends "
+                "on a setting that only main() makes, or restore() does not give back the whole state. See "
+                "docs/how-to/checks.md",
+                error, level=logging.ERROR,
+            )  # fmt: skip
+        if isinstance(error, OtherCode | MirrorDiffers):
             self._tell_engine()
             self._begin(here=True)
             return

@@ -4,7 +4,7 @@ The child has its own GIL and can use another core, so it does not delay the nod
 
 1. restores the newest checkpoint that verifies,
 2. reads all later values from the node's log (see ``log/_logreader.pyx``) and from the files of ``unapplied``, and applies them,
-3. compares its chain checksum with the chain checksum of the node,
+3. compares its chain checksum, and the checksums of its results and its state, with those of the node (rule 19),
 4. proves that it runs the code of the node,
 5. writes its state as a checkpoint, and ends.
 
@@ -55,9 +55,11 @@ from paxos.machine.statemachine import StateMachineFactory, make_machines
 from paxos.system.answers import Runs
 from paxos.system.group_table import GroupTable, files_of_group
 from paxos.system.machines import Machines
+from paxos.system.records import Check
+from paxos.system.results import OtherResults, Results
 from paxos.system.skip_list import SkipList
 
-__all__ = ["Mirror", "MirrorJob", "OtherCode", "obstacle", "refuse_in_child"]
+__all__ = ["Mirror", "MirrorDiffers", "MirrorJob", "OtherCode", "obstacle", "refuse_in_child"]
 
 
 NICE: Final = 10
@@ -84,6 +86,10 @@ class OtherCode(CheckpointFailed):
     """The child would not run the code of the node. The argument is a file that has changed."""
 
 
+class MirrorDiffers(CheckpointFailed):
+    """The child has computed other checksums than the node. The argument says which ones."""
+
+
 @dataclass(frozen=True, slots=True)
 class MirrorJob:
     """Describes one checkpoint to make."""
@@ -104,6 +110,8 @@ class MirrorJob:
     """The code of the node, which the child must run, too. None: it is not checked."""
     first_epoch: int = 0
     """The epoch of the group at instance 0."""
+    check: Check | None = None
+    """The checksums of the node at the instance of the checkpoint. None: no results are compared."""
 
     @property
     def work(self) -> Path:
@@ -254,6 +262,8 @@ class Mirror:
             kind, what, trace = ours.recv()
         if kind == "other code":
             raise OtherCode(what)
+        if kind == "other results":
+            raise MirrorDiffers(what)
         if kind != "made":
             error = self._failure(what)
             error.add_note(trace)
@@ -314,6 +324,9 @@ def _serve(connection: Connection) -> None:
     except OtherCode as error:
         status = 1
         answer = ("other code", str(error), "")
+    except OtherResults as error:
+        status = 1
+        answer = ("other results", error.what, "")
     except BaseException as error:  # includes SystemExit, because the main script may end during its import
         status = 1
         answer = ("failed", _error_text(error), traceback.format_exc())
@@ -363,6 +376,8 @@ def _make_checkpoint(job: MirrorJob) -> Manifest:
     with Writing(store, job.cut, job.work) as writing:
         state, first, chain = _restore_newest(job, store, SkipList(files))
         _replay(job, files, state, first, chain)
+        if job.check is not None:
+            state.compare(job.cut.instance, job.check)
         writing.take(state.machines)
         _check_code(job.code)  # again, because methods may import further modules
         return writing.commit()
@@ -395,7 +410,8 @@ def _new_machines(job: MirrorJob, skips: SkipList) -> Machines:
                 "itself. A second copy would overwrite the state of the first. Make its checkpoints in the node's own "
                 "process"
             )
-    return Machines(machines, {}, skips, table=None if job.group else GroupTable(), first_epoch=job.first_epoch)
+    results = Results(machines, None if job.check is None else job.check.revision)
+    return Machines(machines, {}, skips, results, None if job.group else GroupTable(), job.first_epoch)
 
 
 def _replay(job: MirrorJob, files: Files, state: Machines, first: int, chain: int) -> None:

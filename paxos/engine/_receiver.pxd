@@ -4,6 +4,7 @@ from paxos.engine._meter cimport Meter
 from paxos.engine._queues cimport Event, Queues
 from paxos.engine._timeline cimport Timeline
 from paxos.engine._wakeups cimport Wakeups
+from paxos.machine._checksums cimport Tally
 
 # The stub _receiver.pyi explains the fields of both classes.
 cdef class Callers:
@@ -28,6 +29,8 @@ cdef class Receiver:
     cdef public object apply_batch
     cdef public Callers callers
     cdef Timeline timeline
+    cdef Tally tally
+    cdef bint typed
 
     cdef bint takes(self, const Event *e) noexcept
     cdef int take(self, Queues *d, const Event *e) except -1

@@ -8,6 +8,7 @@ from typing_extensions import disjoint_base
 
 from paxos.engine._meter import Meter
 from paxos.engine._timeline import Timeline
+from paxos.machine._checksums import Tally
 
 __test__: dict[str, str]
 _E = TypeVar("_E", bound=BaseException)
@@ -60,7 +61,8 @@ class Receiver:
     Only the applying thread may change the fields.
     """
 
-    def __init__(self, callers: Callers, timeline: Timeline) -> None: ...
+    def __init__(self, callers: Callers, timeline: Timeline, tally: Tally, typed: bool) -> None:
+        """``tally`` gets all results. ``typed`` says whether the first state machine takes commands."""
     #: Whether the next chosen instance may take the fast path. False while something else has to happen first.
     fast_path: bool
     #: True while a method of the state machines is running.

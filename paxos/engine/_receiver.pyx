@@ -26,6 +26,7 @@ from paxos.engine._queues cimport (
 from paxos.engine._timeline cimport Timeline
 from paxos.engine._wakeups cimport Wakeups, complete, complete_in_row
 from paxos.log._values cimport chunk_head, chunk_values
+from paxos.machine._checksums cimport Tally
 from paxos.protocol._stamps cimport STAMP_KIND, stamp_at, stamp_read
 from paxos.protocol._types cimport VALUE_BATCH, ChunkHead, Stamp, value_unref
 
@@ -160,7 +161,9 @@ cdef class Callers:
 cdef class Receiver:
     """See the stub _receiver.pyi."""
 
-    def __init__(self, Callers callers not None, Timeline timeline not None):
+    def __init__(self, Callers callers not None, Timeline timeline not None, Tally tally not None, bint typed):
+        self.tally = tally
+        self.typed = typed
         self.timeline = timeline
         self.callers = callers
         self.machine = callers.machine
@@ -183,7 +186,7 @@ cdef class Receiver:
 
     cdef bint takes(self, const Event *e) noexcept:
         return (self.fast_path and <int64_t>e.instance == self.applied + 1 and <int64_t>e.instance > self.since
-                and _only_for(e, self.machine))
+                and <int64_t>e.instance != self.tally.stop_at and _only_for(e, self.machine))
 
     cdef int take(self, Queues *d, const Event *e) except -1:
         """Applies an instance, and answers the callers whose proposals it contains."""
@@ -228,6 +231,7 @@ cdef class Receiver:
                 name = type(self.apply_batch.__self__).__name__
                 raise TypeError(f"{name}.apply_batch returned {len(results)} results for {len(values)} values of "
                                 f"instance {e.instance}")
+            self.tally.add(e.instance, self.machine, results, self.typed)
         except BaseException as error:
             self.applying = False
             self.raised(e.instance, values, place, error)
@@ -257,6 +261,7 @@ cdef int _events_ahead(Queues *d, const Event *e, dict receivers) except -1:
     if next != NULL:
         prefetch(<void *>(<Receiver?>next).apply_batch, 1)
         prefetch(<void *>(<Receiver>next).callers, 128)
+        prefetch(<void *>(<Receiver>next).tally, 1)
     return 0
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import math
 import threading
 from collections.abc import Callable, MutableMapping, Sequence
 from typing import ClassVar, TypeVar
@@ -12,13 +13,16 @@ from paxos.checkpoints.manifest import Manifest
 from paxos.engine._node_engine import GroupEngine
 from paxos.engine._receiver import Receiver
 from paxos.engine.events import UNKNOWN, Event, Settled
-from paxos.errors import ConfigError, UnknownVersion, WrongDirectory, error_repr
+from paxos.errors import ConfigError, Diverged, UnknownVersion, WrongDirectory, error_repr
 from paxos.group.proposals import SKIPPED, Proposals
+from paxos.group.reads import GRACE
 from paxos.group.state import GroupState
 from paxos.logs import logger
 from paxos.machine.statemachine import StateMachine
 from paxos.system.answers import Runs
 from paxos.system.machines import Machines
+from paxos.system.records import Check
+from paxos.system.results import OtherResults, ways_on
 from paxos.system.skip_list import ValueId, advice
 
 __all__ = ["Applier"]
@@ -39,8 +43,8 @@ class Applier(Receiver):
 
     # A node may have thousands of groups. With slots, the attributes share few cache lines.
     __slots__ = (
-        "_alarms", "_claimed", "_engine", "_last", "_proposals", "_rewinding", "_unanswered", "machines", "restores",
-        "resumes_from", "state", "suspended", "thread",
+        "_alarms", "_claimed", "_engine", "_last", "_proof", "_proposals", "_rewinding", "_unanswered", "machines",
+        "restores", "resumes_from", "state", "suspended", "thread",
     )  # fmt: skip
 
     def __init__(
@@ -52,7 +56,8 @@ class Applier(Receiver):
         proposals: Proposals,
         alarms: Alarms,
     ) -> None:
-        super().__init__(proposals, machines.agreed.times)
+        typed = proposals.machines[proposals.machine].commands_of is not None
+        super().__init__(proposals, machines.agreed.times, machines.results.tally, typed)
         self._engine = engine
         self.state = state
         self.machines = machines
@@ -62,6 +67,9 @@ class Applier(Receiver):
         # The highest instance that a state machine claims to have applied before this process started.
         self._claimed = max(last.values())
         self.applied = min(last.values())
+        # None after the replay has passed all checksums; see `unproven`. Else: the instances that the log had at the start,
+        # those that the first master has reported, and the time until which the group waits for the latter.
+        self._proof: tuple[int, float, int] | None = None
         #: How often the state machines were restored from a checkpoint.
         self.restores = 0
         #: After a failure: the lowest instance of a checkpoint with which the group can continue. None: no checkpoint helps.
@@ -72,7 +80,7 @@ class Applier(Receiver):
         self.suspended = False
         #: The other thread on which a method of the state machines runs now, or None.
         self.thread: threading.Thread | None = None
-        if len(proposals.machines) == 1 and machines.results is None:
+        if len(proposals.machines) == 1:
             self.apply_batch = proposals.machines[self.machine].apply_batch
 
     # -- the thread of the state machines
@@ -203,12 +211,37 @@ class Applier(Receiver):
         return self.applied if self.state.table_at is None else self.state.table_at
 
     def _apply_failed(self, instance: int, error: BaseException) -> None:
+        if isinstance(error, OtherResults):
+            self.diverge(error.instance, self.explain(error))
+            return
         # Ctrl-C counts as a failure, too, because only a part of the instance may have been applied.
         self.resumes_from = None if self._is_too_old(error) else instance + 1
         self.state.set_table_at(self.machines.table_at)
         self._fail(instance, error, self.machines.failed)
         if ends_process(error):
             raise error
+
+    def explain(self, error: OtherResults) -> Diverged:
+        """Returns the error for a node whose checksums are not the expected ones, with the ways on."""
+        ways = ways_on(self.machines.results.revision or 0)
+        if error.own:
+            return Diverged(
+                f"{error.what} are not those that this node has computed before its restart. This node stops applying, but "
+                f"still votes. {ways}. If the code before the restart was the wrong one, stop the node, and delete the file "
+                "checkpoints/tails in its data directory"
+            )
+        return Diverged(
+            f"{error.what} are not those of the majority. This node stops applying, but still votes. {ways}. If this node "
+            "stops with the old code, too, the state machine is not deterministic, or other code has changed its state. Then "
+            "keep the node running, and let a node with a new id take its place: `paxos member replace`. Keep its data "
+            "directory until the new node votes"
+        )
+
+    def diverge(self, instance: int, error: Diverged) -> None:
+        """Stops a group whose values or results differ from those of the majority (rule 19)."""
+        self._alarms.sound("diverged", "%s", error, instance=instance)
+        text = f"this node differs from other nodes at instance {instance} and has stopped applying: {error}"
+        self.state.fail(error, text, differs=True)
 
     def _is_too_old(self, error: BaseException) -> bool:
         """Returns whether the code of this node lacks newer rules or formats. Then it can use no later checkpoint either."""
@@ -302,6 +335,25 @@ class Applier(Receiver):
         """The chain checksum after the last applied instance. None: the checksum is not known."""
         return self.checksum if self.chained else None
 
+    def unproven(self) -> bool:
+        """Returns whether the replay may still reach checksums that prove its state wrong (rule 19). Any thread may ask.
+
+        After a crash, the log may not say that its last record was chosen. A master knows. But stale reads and checkpoints need
+        no other node, so they wait for a master only for ``GRACE``.
+        """
+        if (proof := self._proof) is None:
+            return False
+        (own, heard, until), end = proof, self.applied + 1
+        if end < own or (end < heard and self._engine.now() < until and self.machines.results.unrecorded):
+            return True
+        self._proof = None
+        return False
+
+    def own_check(self) -> Check | None:
+        """Returns the checksums of the present state, for a mirror. None: this node computes none."""
+        results, end = self.machines.results, self.applied + 1
+        return None if results.revision is None else self.machines.own_check(end, results.choose(self.checksum))
+
     @property
     def stopped(self) -> bool:
         """Whether the group applies no more values."""
@@ -324,6 +376,18 @@ class Applier(Receiver):
     def contains_skipped(self, instance: int) -> bool:
         """Returns whether a checkpoint of this instance may contain the effects of a skipped value (rule 34)."""
         return self.machines.skips.contains_skipped(instance)
+
+    def begin_replay(self, chosen: int) -> None:
+        """Notes the number of instances that the log has at the start."""
+        results = self.machines.results
+        if chosen and results.revision is not None:
+            orderly = results.tally.stop_at + 1 == chosen
+            self._proof = chosen, chosen if orderly else math.inf, self._engine.now() + int(GRACE * 1e9)
+
+    def master_found(self) -> None:
+        """Call this when a master has taken over."""
+        if (proof := self._proof) is not None and proof[1] == math.inf:
+            self._proof = proof[0], max(self._engine.chosen(), self._engine.backlog()[0]), proof[2]
 
     def started(self, chain: int) -> None:
         """Takes the chain checksum after the last applied instance from the log. 0: the log does not know it."""

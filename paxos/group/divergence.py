@@ -20,7 +20,9 @@ still lead to a majority, a node first waits for them, for at most 10 comparison
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import enum
+from collections import Counter
+from collections.abc import Callable, Collection, Mapping
 from functools import partial
 from typing import Final
 
@@ -28,26 +30,64 @@ from paxos.alarm import Alarms
 from paxos.engine._node_engine import GroupEngine
 from paxos.errors import Diverged
 from paxos.members.membership import Table
-from paxos.system.results import UNDECIDED, Results, Verdict, decide
-from paxos.tasks.messages import AskChain, Chain, ResultChecksums
+from paxos.tasks.messages import AskChain, Chain
 from paxos.tasks.peers import Peers
 from paxos.tasks.runner import Future, Tasks
 
-__all__ = ["Divergence"]
+__all__ = ["UNDECIDED", "Divergence", "Verdict", "decide", "electorate"]
 
 #: Seconds between two comparisons. Each comparison waits this long for answers.
 EVERY: Final = 1.0
 #: Seconds between two attempts to mark a wrong log.
 MARK_AGAIN: Final = 10
+#: If this many comparisons in a row find a difference but no majority, a node stops waiting for missing answers.
+UNDECIDED: Final = 10
+
+
+class Verdict(enum.Enum):
+    """What a comparison of checksums says about this node (rule 19)."""
+
+    EQUAL = "all nodes that answered agree with this one"
+    RIGHT = "the majority agrees with this node"
+    WRONG = "the majority has another checksum"
+    OPEN = "no majority agrees yet, but the missing answers may lead to a majority"
+    NOBODY = "no majority agrees, and the missing answers cannot change that"
+    UNHEARD = "no voter has answered"
+
+
+def decide(own: int, answers: Mapping[int, int], voters: Collection[int], votes: bool) -> Verdict:
+    """Decides whether this node is wrong.
+
+    - ``own``: the checksum of this node.
+    - ``answers``: the checksums of the other nodes that have answered. Those of members without a vote are compared, but
+      do not count for the majority.
+    - ``voters``: the ids of the other voters.
+    - ``votes``: whether this node is a voter.
+    """
+    counted = Counter([own] * votes + [answer for node, answer in answers.items() if node in voters])
+    values = {*counted, own}
+    if len(values) == 1:
+        return Verdict.EQUAL if values == {own, *answers.values()} else Verdict.RIGHT if counted else Verdict.UNHEARD
+    value, count = counted.most_common(1)[0]
+    members = len(voters) + votes
+    majority = members // 2 + 1
+    if count >= majority:
+        return Verdict.RIGHT if value == own else Verdict.WRONG
+    return Verdict.OPEN if count + members - counted.total() >= majority else Verdict.NOBODY
+
+
+def electorate(engine: GroupEngine) -> tuple[frozenset[int], bool]:
+    """Returns the other voters of a group, and whether this node votes."""
+    own, all_ = engine.node.node_id, Table.decode(engine.membership()).voters
+    return all_ - {own}, own in all_
 
 
 class Divergence:
     """Compares this node's values in one group with the values of the other nodes. Use it on the applying thread only.
 
-    ``stop(instance, error)`` must make this node stop applying values. If ``results`` is given, the results of the state
-    machines are compared as well. If this node turns out to be wrong and ``heal`` is True, it writes a mark into its data
-    directory. Because of this mark, the next start sets the log aside. With ``timed``, a task compares once a second.
-    Otherwise the owner calls ``catch_up``, so that an idle group needs no timer.
+    ``stop(instance, error)`` must make this node stop applying values. If this node turns out to be wrong and ``heal`` is True,
+    it writes a mark into its data directory. Because of this mark, the next start sets the log aside. With ``timed``, a task
+    compares once a second. Otherwise the owner calls ``catch_up``, so that an idle group needs no timer.
     """
 
     def __init__(
@@ -58,7 +98,6 @@ class Divergence:
         alarms: Alarms,
         stop: Callable[[int, Diverged], object],
         *,
-        results: Results | None = None,
         heal: bool = True,
         timed: bool = True,
     ) -> None:
@@ -68,7 +107,6 @@ class Divergence:
         self._stop = stop
         self._alarms = alarms
         self._heal = heal
-        self.results = results
         self._number = 0  # number of the present comparison
         self._instance = -1  # the instance of the present comparison; -1: no comparison is running
         self._own = 0  # this node's chain checksum at `_instance`; 0: not known
@@ -84,8 +122,6 @@ class Divergence:
         self.diverged: Diverged | None = None
         peers.on(AskChain, self._on_question)
         peers.on(Chain, self._on_answer)
-        if results is not None:
-            peers.on(ResultChecksums, lambda node, message: results.receive(node, message.windows))
         if timed:
             tasks.start(self._compare_regularly())
 
@@ -106,7 +142,6 @@ class Divergence:
             return
         if self._instance >= 0:
             self._conclude()
-        self._compare_results()
         self.compare()
 
     def catch_up(self, chosen: int) -> bool:
@@ -128,7 +163,7 @@ class Divergence:
         if not self._engine.node.formed() or self._ended:
             return
         own = self._engine.chosen()
-        voters, votes = self._electorate()
+        voters, votes = electorate(self._engine)
         known = [chosen for node, chosen in self._chosen.items() if node in voters]
         if votes or not known:
             known.append(own)
@@ -143,28 +178,13 @@ class Divergence:
             self._peers.send(node, AskChain(self._number, self._instance))
         self._ask_engine(self._instance)
 
-    def _compare_results(self) -> None:
-        if self.results is None or self.diverged is not None:
-            return
-        if windows := self.results.newest():
-            for node in self._engine.node.peers():
-                self._peers.send(node, ResultChecksums(windows))
-        if (found := self.results.compare(*self._electorate())) is not None:
-            instance, self.diverged = found
-            self._stop(instance, self.diverged)
-
-    def _electorate(self) -> tuple[frozenset[int], bool]:
-        """Returns the other voters, and whether this node votes."""
-        own, all_ = self._engine.node.node_id, Table.decode(self._engine.membership()).voters
-        return all_ - {own}, own in all_
-
     def _conclude(self) -> None:
         """Ends the present comparison, and acts on its answers."""
         instance, self._instance = self._instance, -1
         self._chosen, answers = self._heard, self._answers
         if not self._own or not answers:
             return
-        voters, votes = self._electorate()
+        voters, votes = electorate(self._engine)
         verdict = decide(self._own, answers, voters, votes)
         self._undecided = self._undecided + 1 if verdict is Verdict.OPEN else 0
         if verdict is Verdict.EQUAL:

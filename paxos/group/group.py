@@ -33,6 +33,7 @@ from paxos.engine.events import (
 )
 from paxos.errors import OutcomeUnknown, PaxosError
 from paxos.group.applier import Applier
+from paxos.group.checks import Checks
 from paxos.group.divergence import Divergence
 from paxos.group.last_resort import LastResort
 from paxos.group.proposals import LATE, Proposals
@@ -85,6 +86,7 @@ class Group:
     members: KnownMembers
     checkpoints: CheckpointManager
     divergence: Divergence
+    checks: Checks
     skip_vote: Skipping
     last_resort: LastResort
     rescue: Rescue
@@ -148,6 +150,7 @@ class Group:
         applier = self.applier
         applier.machines.skips.begin(applier.last())
         log = self.engine.recovered()
+        applier.begin_replay(log.chosen)
         restores_later = applier.own_thread and self.id != 0
         manifest = self.checkpoints.open(applier.last(), restore=not restores_later)
         if manifest is not None and not restores_later:
@@ -334,6 +337,7 @@ class Group:
         self.last_resort.follow_changes()
         if not settled:
             return
+        self.applier.master_found()
         # A node that has taken over as master knows all instances that were chosen before it took over. So if this node
         # is the master, its watermark can prove the claims of the state machine wrong. The watermark of another master
         # proves nothing, because that master may have been replaced in the meantime.
@@ -363,6 +367,8 @@ class Group:
         if cause in (State.FAILED, State.RUNNING):
             self.upkeep.background.soon(self._follow_failure)
         if cause is State.FAILED:
+            if self.state.diverged:
+                self.checkpoints.withdraw()
             self.proposals.end_all(self.state.failure)
             self._readiness.notify()
         if cause is State.SEALED:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import itertools
 import threading
 from collections.abc import Callable, Mapping, Sequence
@@ -53,10 +54,12 @@ class Proposals(Callers):
 
     # A node may have thousands of groups. With slots, the attributes share few cache lines.
     __slots__ = (
+        "_background",
         "_engine",
         "_no_room",
         "_numbers",
         "_options",
+        "_rider",
         "_start",
         "_state",
         "_validating",
@@ -77,9 +80,11 @@ class Proposals(Callers):
     ) -> None:
         self._engine = engine
         self._state = state
+        self._background = background
         self.machines = machines
         self._options = options
         self._no_room: str | None = None  # why this node takes no values for the user's state machines
+        self._rider: tuple[Completion, bytes] | None = None  # a record that waits for the next proposal
         self.max_value = options.max_value
         self._start, self._numbers = start, itertools.count()
         self._validating = frozenset(id_ for id_, machine in machines.items() if validates(machine))
@@ -96,7 +101,7 @@ class Proposals(Callers):
     def follow_state(self) -> None:
         """Opens or closes the fast path, which does not ask for the state of the group."""
         fast = self._state.serves and self.machine not in self._validating and self._no_room is None
-        self.fast_limit = min(self.max_value, self.large.above) if fast else -1
+        self.fast_limit = min(self.max_value, self.large.above) if fast and self._rider is None else -1
 
     def refuse_values(self, why: str | None) -> None:
         """Makes new values fail with DiskFull, but not the records of the library. None: takes values again."""
@@ -194,11 +199,42 @@ class Proposals(Callers):
                 raise self.counted(refusal)
             begun = None if self.meter is None else self._engine.now()
             try:
-                seq = self._engine.submit(into, values, deadline)
+                if self._rider is None:
+                    seq = self._engine.submit(into, values, deadline)
+                else:
+                    seq = self._submit_with_rider(into, values, deadline)
             except PaxosError as error:
                 self.counted(error)
                 raise
             self.waiting[seq] = entry, deadline, begun
+
+    def _submit_with_rider(self, into: int, values: Sequence[bytes], deadline: int) -> int:
+        assert self._rider is not None
+        completion, record = self._rider
+        self.gather(True)
+        try:
+            seq = self._engine.submit(into, values, deadline)
+            with contextlib.suppress(PaxosError):  # the record then waits for another proposal
+                self.waiting[self._engine.submit(SYSTEM, (record,), deadline)] = completion, deadline, None
+                self._rider = None
+                self._background.soon(self.follow_state)
+        finally:
+            self.gather(False)
+        return seq
+
+    def add_rider(self, completion: Completion, record: bytes) -> None:
+        """Proposes a record together with the next proposal of this node, so that it needs no log write of its own."""
+        self._rider = completion, record
+        self.follow_state()
+
+    def call_back_rider(self) -> bytes | None:
+        """Returns the record of ``add_rider`` if it still waits. It is then not proposed."""
+        if self._rider is None:
+            return None
+        with self.lock:
+            rider, self._rider = self._rider, None
+        self.follow_state()
+        return None if rider is None else rider[1]
 
     def validate(self, values: Sequence[bytes], machine: int, head: int = 0) -> Sequence[bytes]:
         """Returns the values to propose: the state machine may replace them. Raises InvalidValue if it refuses one.

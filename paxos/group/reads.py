@@ -32,7 +32,7 @@ if TYPE_CHECKING:  # clients use this module, too, and must not load the engine
     from paxos.engine._node_engine import GroupEngine
     from paxos.group.state import GroupState
 
-__all__ = ["CONSISTENCIES", "Consistency", "Reads"]
+__all__ = ["CONSISTENCIES", "GRACE", "Consistency", "Reads"]
 
 #: The guarantee of a read; see :meth:`paxos.Node.read`.
 Consistency: TypeAlias = Literal["linearizable", "lease", "stale"]
@@ -41,6 +41,7 @@ CONSISTENCIES = ("linearizable", "lease", "stale")
 MAX_WAITING = 65536  # maximum number of waiting calls; further calls are refused
 ANSWERED_AT_ONCE = 2048  # maximum number of queries to answer before the event loop can run other tasks
 NO_READS: deque[Any] = deque()  # in place of empty queues, because most groups have no reads; it always stays empty
+GRACE = 2.0  # seconds after a crash for which stale reads wait for a master; see `Applier.unproven`
 TIMER_SLACK = 50_000_000  # a read may exceed its deadline by this many ns, so that several reads can share a timer
 
 
@@ -63,6 +64,9 @@ class Reads:
     ``known()`` returns the number of instances that this node has applied. The timers of ``background`` must also run during
     a slow ``apply``. ``tokens`` numbers the questions to the master. These numbers must rise as long as the process runs, also
     if the group moves away and returns. The master ignores a lower number, and gives its old answer to an equal one (rule 20).
+
+    While ``unproven()``, stale reads wait, because the next instances may show that the state is wrong (rule 19). All other
+    reads wait for these instances anyway.
     """
 
     def __init__(
@@ -73,6 +77,7 @@ class Reads:
         known: Callable[[], int],
         background: Background,
         tokens: Iterator[int],
+        unproven: Callable[[], bool] = bool,
     ) -> None:
         self._engine = engine
         self._machines = machines
@@ -92,6 +97,8 @@ class Reads:
         self._asked_at = 0
         self._fresh_at: int | None = None  # the state contains everything that was chosen before this time
         self._timer_at: int | None = None
+        self._unproven = unproven
+        self._poked = False  # whether a timer ends the wait for a master
         self.answered = 0
 
     def submit(
@@ -126,7 +133,11 @@ class Reads:
             # Check the lease before `_known`. If the lease ends after this line, `leased` is still correct for this
             # read, because the read arrived earlier.
             leased = self._engine.lease() if consistency == "lease" else -1
-            at_once = at_once and not self._now and (stale or 0 <= leased <= self._known())
+            held = stale and self._unproven()
+            if held and not self._poked:
+                self._poked = True
+                self._background.later(GRACE, self._engine.poke)
+            at_once = at_once and not self._now and not held and (stale or 0 <= leased <= self._known())
             if not at_once:
                 if self._waiting >= MAX_WAITING:
                     raise Overloaded(f"{self._waiting} reads are waiting already: try again later")
@@ -141,7 +152,7 @@ class Reads:
                     self._new.append(read)
                     if not self._asked:
                         self._ask()
-                if not stale and (self._timer_at is None or read.deadline + TIMER_SLACK < self._timer_at):
+                if (held or not stale) and (self._timer_at is None or read.deadline + TIMER_SLACK < self._timer_at):
                     self._expire_at(read.deadline)
         if at_once:
             self._answer(read)
@@ -182,7 +193,7 @@ class Reads:
     def answer(self) -> None:
         """Answers reads that the present state can answer, up to a limit. Do not call this while ``apply`` runs."""
         last = self.answered + ANSWERED_AT_ONCE
-        while self._now and self.answered < last:
+        while self._now and self.answered < last and not self._unproven():
             self._take(self._now)
         while self._ready and self._ready[0][1] <= self._known():
             asked_at, _, reads = self._ready[0]
@@ -243,6 +254,7 @@ class Reads:
         if timer != self._timer_at:
             return  # another timer has replaced this one, and handles all reads
         now = self._engine.now()
+        self.end_late(now)
         late: list[_Read] = []
 
         def living(reads: list[_Read]) -> list[_Read]:
@@ -260,7 +272,7 @@ class Reads:
             ready = [(at, index, deque(living(list(reads)))) for at, index, reads in self._ready]
             self._ready = deque(entry for entry in ready if entry[2])
             self._waiting -= len(late)
-            left = [*self._new, *self._asked, *(read for _, _, reads in self._ready for read in reads)]
+            left = [*self._now, *self._new, *self._asked, *(read for _, _, reads in self._ready for read in reads)]
             self._timer_at = None
             if left:
                 self._expire_at(min(read.deadline for read in left))
@@ -276,7 +288,7 @@ class Reads:
             )
 
     def end_late(self, now: int) -> None:
-        """Ends stale reads whose deadline has passed. They have no timer, because they only wait while ``apply`` runs."""
+        """Ends stale reads whose deadline has passed. Most have no timer, because they only wait while ``apply`` runs."""
         with self._lock:
             late = [read for read in self._now if read.deadline <= now]
             if late:
@@ -287,8 +299,8 @@ class Reads:
                 read.completion,
                 self._state.explain(
                     NotAvailable(
-                        "the state machine of this node was busy until the time limit of the read; nothing was read. Try "
-                        "again, or try another node"
+                        "the state machine of this node was busy until the time limit of the read, or had not replayed its log; "
+                        "nothing was read. Try again, or try another node"
                     )
                 ),
             )

@@ -56,8 +56,8 @@ class GroupState:
     """
 
     __slots__ = (
-        "_engine", "_failure", "_last_resort", "_listeners", "_machines", "_may_lead", "closed", "differs", "error", "gone",
-        "hangs", "lost_majority", "moved_away", "name", "needs_checkpoint", "node_id", "outside", "sealed", "serves",
+        "_engine", "_failure", "_last_resort", "_listeners", "_machines", "_may_lead", "closed", "differs", "diverged", "error",
+        "gone", "hangs", "lost_majority", "moved_away", "name", "needs_checkpoint", "node_id", "outside", "sealed", "serves",
         "table_at", "value",
     )  # fmt: skip
 
@@ -79,6 +79,8 @@ class GroupState:
         self.table_at: int | None = None
         #: Whether the values or results of this node differ from those of other nodes (rule 19).
         self.differs = False
+        #: Whether a comparison has shown this. No other node may then get a checkpoint of this node.
+        self.diverged = False
         #: Why this node is no member any more. None: this node is a member.
         self.outside: str | None = None
         #: Says that the group can never elect a master again. None: nothing of this kind is known.
@@ -158,6 +160,7 @@ class GroupState:
         if self.error is None:
             self._failure, self.error = text, error
         self.differs |= differs
+        self.diverged |= differs and isinstance(error, Diverged)
         self._tell_engine()
         self._change(State.FAILED)
 

@@ -122,6 +122,10 @@ class KvStateMachine(StateMachine):
     def __len__(self) -> int:
         return len(self._data)
 
+    def digest(self) -> tuple[int, int, int]:
+        """Returns the number of keys, their memory, and the memory limit. Nodes compare these, because most replies are OK."""
+        return len(self._data), self._used, self._state.limit
+
     def last_applied(self) -> int:
         """The last applied instance, or -1 if there is none."""
         return self._state.applied

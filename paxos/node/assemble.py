@@ -9,11 +9,10 @@ from operator import call
 
 from paxos.alarm import Alarms
 from paxos.checkpoints.checkpoint import CheckpointStore
-from paxos.checkpoints.manager import CheckpointManager
 from paxos.checkpoints.scrub import Scrub
 from paxos.config import Options
-from paxos.errors import Diverged
 from paxos.group.applier import Applier
+from paxos.group.checks import Checks
 from paxos.group.divergence import Divergence
 from paxos.group.group import Group
 from paxos.group.large_values import Budget
@@ -38,6 +37,7 @@ from paxos.node.kinds import Kinds
 from paxos.node.log_budget import LogBudget
 from paxos.node.platform import Platform
 from paxos.node.runtime import NodeRuntime
+from paxos.node.tails import Tails
 from paxos.node.versions import Versions
 from paxos.system.agreed import FIRST
 from paxos.system.group_table import GroupRow, GroupTable
@@ -56,7 +56,8 @@ def assemble(platform: Platform, options: Options, kinds: Kinds, alarms: Alarms)
     engine, background = platform.engine, platform.background
     running: dict[int, Group] = {}  # only Groups changes this dictionary
     turns = CheckpointTurns(engine, running)
-    builder = _GroupBuilder(platform, options, kinds, alarms, turns, running)
+    tails = Tails(engine.group(0).files(), engine.incarnation)
+    builder = _GroupBuilder(platform, options, kinds, alarms, turns, running, tails)
     changes = TableChanges()
     table = GroupTable(changes)
     first = running[0] = builder.first(table)
@@ -75,7 +76,7 @@ def assemble(platform: Platform, options: Options, kinds: Kinds, alarms: Alarms)
     hangs = Hangs(engine, groups, background, options.stuck_limit)
     log_budget = LogBudget(engine, running, table, platform.policy.budget)
     return NodeRuntime(
-        platform, tasks, groups, cluster, turns, Balancer(first, table, running, tasks), scrub, log_budget, hangs
+        platform, tasks, groups, cluster, turns, Balancer(first, table, running, tasks), scrub, log_budget, hangs, tails
     )
 
 
@@ -90,7 +91,9 @@ class _GroupBuilder:
         alarms: Alarms,
         turns: CheckpointTurns,
         running: Mapping[int, Group],
+        tails: Tails,
     ) -> None:
+        self._tails = tails
         self._platform = platform
         self._options = options
         self._kinds = kinds
@@ -130,7 +133,8 @@ class _GroupBuilder:
         guard = Guard(alarms, platform.strict)
         own = self._kinds.make(id_, kind, factory)
         last = {number: machine.last_applied() for number, machine in own.items()}
-        results = Results(own) if options.check_results else None
+        results = Results(own, options.results_revision if options.check_results else None, platform.engine.now)
+        results.expect(self._tails.of(id_))
         machines = Machines(own, last, SkipList(engine.files()), results, table, first_epoch)
 
         # Time limits must hold during a slow `apply`. So proposals and reads use the background of the node.
@@ -142,7 +146,9 @@ class _GroupBuilder:
             applier: Applier = ThreadApplier(*parts, platform.workers, guard, options.stuck_limit)
         else:
             applier = Applier(*parts)
-        reads = Reads(engine, state, own, lambda: applier.applied + 1, platform.background, self._read_tokens)
+        reads = Reads(
+            engine, state, own, lambda: applier.applied + 1, platform.background, self._read_tokens, applier.unproven
+        )
 
         # Most other parts use the state machines. So their callbacks wait while a method of a state machine runs.
         tasks, peers = Tasks(Shared(platform.background, applier.when_idle), engine.now, guard.report), Peers(engine)
@@ -156,29 +162,14 @@ class _GroupBuilder:
             engine, store, peers, upkeep, applier, platform.policy, maker, directory, alarms,
             partial(self._turns.may_begin, id_), platform.free_space,
         )  # fmt: skip
-        diverged = partial(_diverged, state, checkpoints, alarms)
+        diverged = applier.diverge
         # Each node has the first group, so its comparison is the one that never rests. An idle named group has no timer.
-        divergence = Divergence(
-            engine, peers, tasks, alarms, diverged, results=results, heal=options.heal_divergence, timed=not id_
-        )
+        divergence = Divergence(engine, peers, tasks, alarms, diverged, heal=options.heal_divergence, timed=not id_)
         skip_vote = Skipping(engine, peers, tasks, alarms, applier, proposals, members, checkpoints, diverged)
         mastership = Mastership(alarms)
         last_resort = LastResort(engine, state, mastership, upkeep, options.election_timeout)
         return Group(
             id_, kind, engine, state, alarms, guard, tasks, upkeep, peers, proposals, applier, reads, mastership, members,
-            checkpoints, divergence, skip_vote, last_resort, Rescue(engine, tasks, applier, checkpoints),
-            Replay(engine, applier, checkpoints),
+            checkpoints, divergence, Checks(engine, peers, applier, proposals), skip_vote, last_resort,
+            Rescue(engine, tasks, applier, checkpoints), Replay(engine, applier, checkpoints),
         )  # fmt: skip
-
-
-def _diverged(
-    state: GroupState, checkpoints: CheckpointManager, alarms: Alarms, instance: int, error: Diverged
-) -> None:
-    """Stops a group whose values or results differ from those of the majority (rule 19).
-
-    The node applies no more values, and offers no more checkpoints to other nodes.
-    """
-    alarms.sound("diverged", "%s", error, instance=instance)
-    text = f"this node differs from other nodes at instance {instance} and has stopped applying: {error}"
-    state.fail(error, text, differs=True)
-    checkpoints.withdraw()

@@ -24,6 +24,7 @@ from paxos.node.hangs import Hangs
 from paxos.node.log_budget import LogBudget
 from paxos.node.lookups import Lookups
 from paxos.node.platform import Platform
+from paxos.node.tails import Tails
 from paxos.status import NodeStatus
 from paxos.tasks.runner import Tasks
 
@@ -84,6 +85,7 @@ class NodeRuntime:
         scrub: Scrub,
         log_budget: LogBudget,
         hangs: Hangs,
+        tails: Tails,
     ) -> None:
         self.engine = platform.engine
         self._background = platform.background
@@ -100,6 +102,7 @@ class NodeRuntime:
         self._scrub = scrub
         self._log_budget = log_budget
         self._hangs = hangs
+        self._tails = tails
         self._comparisons = Comparisons(groups.running)
         self._appliers = groups.appliers
         # The events that their groups have not handled yet. None: the group has no event, but must watch its time limits.
@@ -210,6 +213,7 @@ class NodeRuntime:
         """Compares the values of the named groups, and adapts their members and masters."""
         active, written = self._active | self.groups.take_changed(), self._written
         self._active, self._written = {}, {}
+        self._comparisons.check_results(self.first)
         active.pop(0, None)
         written.pop(0, None)
         self._comparisons.continue_with(written | active)
@@ -252,12 +256,17 @@ class NodeRuntime:
             epoch=agreed.epoch, certificate_expires=s.certificate_expires, hangs=group.state.hangs,
         )  # fmt: skip
 
-    # -- the end: `refuse_calls`, then `stop`, then the owner stops the engine, then `close`
+    # -- the end: `refuse_calls`, `note_tails`, `stop`, then the owner stops the engine, then `close`
 
     def refuse_calls(self) -> None:
         """Makes all groups refuse new calls. May be called on any thread."""
         for group in self.groups.snapshot().values():
             group.state.close()
+
+    def note_tails(self) -> None:
+        """Call this on the applying thread, after the last ``drain``. ``stop`` then stores the newest checksums."""
+        if not self._ended:
+            self._tails.note(self.groups.snapshot(), self.groups.table.was_dropped, self.engine.now)
 
     def leave_behind(self, seconds: float) -> None:
         """Call this before ``stop`` if the applying thread has not ended within ``seconds``."""
@@ -280,6 +289,7 @@ class NodeRuntime:
             if group.applier.thread is not None:
                 group.leave_behind(seconds)
         self._background.close()
+        self._tails.write()
 
     def close(self) -> None:
         """Ends all groups and all waiting calls."""

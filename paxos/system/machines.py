@@ -6,6 +6,7 @@ Nodes and mirrors use the same code, so that both get the same state.
 from __future__ import annotations
 
 from collections.abc import Mapping, MutableMapping, Sequence
+from typing import Final
 
 from paxos.engine._receiver import Batch
 from paxos.errors import ConfigError, StateMachineFailed
@@ -14,12 +15,14 @@ from paxos.protocol._codec import checksum
 from paxos.system.agreed import is_stamp
 from paxos.system.answers import DONE, Runs, Step
 from paxos.system.group_table import GroupTable
-from paxos.system.records import SKIPS, SYSTEM
+from paxos.system.records import SKIPS, SYSTEM, Check, Checksums, Samples, decode
 from paxos.system.results import Results
 from paxos.system.skip_list import SkipList, ValueId, skipped_by
 from paxos.system.system_machine import SystemMachine
 
 __all__ = ["Machines"]
+
+_CHECK: Final = Check.BEGINNING
 
 
 class Machines:
@@ -42,9 +45,9 @@ class Machines:
         #: The id of the state machine, if there is only one.
         self._only = next(iter(machines)) if len(machines) == 1 else None
         self._last = last
-        #: Compares the results with those of other nodes. None: the results are not compared.
-        self.results = results
-        self.system = SystemMachine(machines, last, table)
+        self.system = SystemMachine(machines, last, table, results)
+        #: The checksums of the results and of the state.
+        self.results = self.system.results
         self.agreed = self.system.agreed
         #: The epoch at instance 0.
         self.first_epoch = first_epoch
@@ -66,7 +69,40 @@ class Machines:
         return {**self._machines, SYSTEM: self.system}
 
     def apply(self, instance: int, runs: Runs) -> list[Sequence[object]]:
-        """Applies all values of an instance. Returns the results for each entry of ``runs``."""
+        """Applies all values of an instance. Returns the results for each entry of ``runs``.
+
+        Raises OtherResults if this execution differs from an earlier one.
+        """
+        for id_, records in runs:
+            if id_ == SYSTEM:
+                for data in [data for data in records if data.startswith(_CHECK)]:
+                    if isinstance(record := decode(data), Check):
+                        self.results.apply(instance, record, self._comparable(instance))
+        if self.skips.instances and self.skips.voids(instance):
+            self.results.void()
+        results = self._apply(instance, runs)
+        if instance == self.results.tally.stop_at and self.results.tail is not None:
+            self.compare(instance + 1, self.results.tail)
+        return results
+
+    def _comparable(self, end: int) -> bool:
+        """Returns whether all correct nodes have this state after the instances below ``end``."""
+        return max(self._last.values()) < end and not self.skips.contains_skipped(end)
+
+    def checksums(self, end: int, samples: Samples) -> Checksums:
+        """Returns the checksums of the open range. ``end`` is the next instance."""
+        return self.results.until(end, samples, self._comparable(end))
+
+    def own_check(self, end: int, samples: Samples) -> Check:
+        """Returns all checksums that the log does not have, for :meth:`compare` at another copy of this state."""
+        self.checksums(end, samples)
+        return Check(self.results.first, self.results.revision or 0, samples, self.results.computed())
+
+    def compare(self, end: int, check: Check) -> None:
+        """Raises OtherResults if this state has other checksums than ``own_check`` has returned for the same ``end``."""
+        self.results.compare(end, check, self._comparable(end), own=True)
+
+    def _apply(self, instance: int, runs: Runs) -> list[Sequence[object]]:
         step, agreed = None, self.agreed
         try:
             if instance in self.skips.instances:
@@ -140,6 +176,8 @@ class Machines:
 
     def _apply_one(self, id_: int, instance: int, values: list[bytes]) -> Sequence[object]:
         if instance <= self._last[id_]:
+            if values:
+                self.results.void()
             return [None] * len(values)  # this state machine has applied the instance already
         batch = Batch(values) if len(values) != 1 else values.copy()
         try:
@@ -153,7 +191,7 @@ class Machines:
             raise TypeError(
                 f"{name}.apply_batch returned {len(results)} results for {len(values)} values of instance {instance}"
             )
-        if self.results is not None:
-            self.results.note(id_, instance, results)
         # Copy other sequence types into a list here, because a type with errors could raise exceptions in later code.
-        return results if type(results) is list else list(results)
+        results = results if type(results) is list else list(results)
+        self.results.tally.add(instance, id_, results, self._machines[id_].commands_of is not None)
+        return results

@@ -28,6 +28,8 @@ __all__ = [
     "SKIPS",
     "SYSTEM",
     "BeginDrop",
+    "Check",
+    "Checksums",
     "CloseSession",
     "CreateGroup",
     "DropGroup",
@@ -46,6 +48,7 @@ __all__ = [
     "Record",
     "ReportVoters",
     "ResetTime",
+    "Samples",
     "Seal",
     "SessionId",
     "SetHosts",
@@ -78,6 +81,30 @@ class SessionId(NamedTuple):
     """The index of the record that opened the session, among the system records of this instance."""
     mark: int
     """Made of the cluster's signature and the id of the group, so that a token is not valid in another group or cluster."""
+
+
+#: For some state machines: the id, and the bytes that name a sample of its state; see :mod:`paxos.machine.samples`.
+Samples = list[tuple[_Unsigned32, bytes]]
+
+
+class Checksums(NamedTuple):
+    """The checksums of the instances ``first`` to ``end - 1``; see :mod:`paxos.system.results`. None: not known."""
+
+    first: int
+    end: int
+    sample: _Unsigned32
+    """The checksum of the ``Samples`` that were taken."""
+    results: _Unsigned32 | None
+    state: _Unsigned32 | None
+
+    @property
+    def key(self) -> tuple[int, int, int]:
+        """Only checksums with the same key can be compared."""
+        return self.first, self.end, self.sample
+
+    def unknown(self) -> Checksums:
+        """Returns the same range without checksums."""
+        return self._replace(results=None, state=None)
 
 
 def _prefix(kind: int) -> bytes:
@@ -267,6 +294,21 @@ class ResetTime(_Tagged, frozen=True):
     """Sets the agreed time back to the wall clocks, after the instance of this record."""
 
 
+class Check(_Tagged, frozen=True):
+    """Ends a range of instances before its own instance, and has checksums on which a majority has agreed (rule 19)."""
+
+    BEGINNING: ClassVar[bytes] = _JSON + b'{"type":"Check",'
+
+    first: int
+    """The first instance of the range. If the open range begins elsewhere, the record has no effect."""
+    revision: _Unsigned32
+    """The option results_revision of the nodes that have computed the checksums."""
+    samples: Samples
+    """Each copy of the state takes these samples before the instance of this record."""
+    checksums: list[Checksums]
+    """For the range before this one, for this one, or for both."""
+
+
 class Skip(_Tagged, frozen=True):
     """Decides that all nodes skip a value (rule 33). The fields are those of :class:`paxos.system.skip_list.ValueId`."""
 
@@ -370,7 +412,7 @@ class ReportVoters(TableRecord, frozen=True):
 
 _Rare = (
     OpenSession | CloseSession | FenceToken | Knows | Raise | Lifetime | ResetTime | Skip | Seal | BeginDrop | NewEpoch
-    | CreateGroup | DropGroup | KnownKinds | NodeLeaving | SetHosts | SetVoters | NodeJoining | ReportVoters
+    | CreateGroup | DropGroup | KnownKinds | NodeLeaving | SetHosts | SetVoters | NodeJoining | ReportVoters | Check
 )  # fmt: skip
 Record = Stamp | TokenValue | KeyedValue | ValuePart | JoinParts | _Rare
 

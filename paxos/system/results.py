@@ -1,197 +1,220 @@
-"""Checks that the state machines of all nodes return the same results. Running nodes compare checksums of the results.
+"""Checks each repeated execution of the log against the checksums that the log records (rule 19).
 
-The chain checksum finds values that differ. This check finds state machines that are not deterministic. It also finds a
-state machine whose state was changed by other code.
+The chain checksum finds values that differ. This check finds the same values with another effect: a state machine that is not
+deterministic, changed code, or another setting of the process.
 
-- Each window of 64 instances has its own checksum. A node can be compared from the first window that begins after its
-  start.
-- If a state machine has a method ``digest()``, this method is called at the end of every 16th window. The checksum of
-  that window also covers the returned value.
-- Once a second, each node sends its newest checksums to the other nodes. ``decide`` finds out whether this node is
-  wrong. The comparison of chain checksums uses the same function.
-- Results are encoded with their types. Only bytes, str, int, bool, None, and tuples and lists of these are checked. The
-  first result of another type is logged, and ends the check for its state machine.
+:class:`paxos.system.records.Check` records divide the log into ranges. Each range has two checksums: one of all its results,
+and one of a sample of the state at its end. A record carries the checksums on which a majority of the voters has agreed, for
+the range that it ends or for the one before. :mod:`paxos.group.checks` writes the records. This module applies them, in a node,
+a mirror and a replay alike.
+
+A checksum is None if this copy of the state cannot know it. Such a checksum is never compared.
 """
 
 from __future__ import annotations
 
-import enum
-from collections import Counter
-from collections.abc import Collection, Iterable, Mapping, Sequence
+import struct
+from collections.abc import Callable, Iterable, Mapping
 from typing import Final
+
+import msgspec
 
 from paxos.errors import Diverged
 from paxos.logs import logger
+from paxos.machine import samples
+from paxos.machine._checksums import Tally, checksum_of
 from paxos.machine.statemachine import StateMachine
-from paxos.protocol._codec import checksum
+from paxos.system.records import Check, Checksums, Samples
 
-__all__ = ["UNDECIDED", "Results", "Verdict", "decide", "encode"]
+__all__ = ["NO_SAMPLE", "OtherResults", "Results", "describe", "ways_on"]
 
-
-WINDOW: Final = 64
-DIGEST_EVERY: Final = 16
-#: The number of windows that a node keeps for each state machine.
-KEPT: Final = 256
-#: The maximum number of windows for each state machine in one message.
-TOLD: Final = 64
-#: If this many comparisons in a row find a difference but no majority, a node stops waiting for missing answers.
-UNDECIDED: Final = 10
-DEEPEST: Final = 32  # maximum depth of nested tuples and lists in a result
+#: The field ``sample`` of the checksums of a range whose state is not compared.
+NO_SAMPLE: Final = checksum_of([])
+_SIZE: Final = struct.Struct("<I")  # bytes of the JSON text in a snapshot
+_LONGEST: Final = 1024  # bytes of this text
 
 
-class Verdict(enum.Enum):
-    """What a comparison of checksums says about this node (rule 19)."""
+class OtherResults(Diverged):
+    """This execution has other checksums than an earlier one. ``what`` comes from :func:`describe`."""
 
-    EQUAL = "all nodes that answered agree with this one"
-    RIGHT = "the majority agrees with this node"
-    WRONG = "the majority has another checksum"
-    OPEN = "no majority agrees yet, but the missing answers may lead to a majority"
-    NOBODY = "no majority agrees, and the missing answers cannot change that"
-    UNHEARD = "no voter has answered"
-
-
-def decide(own: int, answers: Mapping[int, int], voters: Collection[int], votes: bool) -> Verdict:
-    """Decides whether this node is wrong.
-
-    - ``own``: the checksum of this node.
-    - ``answers``: the checksums of the other nodes that have answered. Those of members without a vote are compared, but
-      do not count for the majority.
-    - ``voters``: the ids of the other voters.
-    - ``votes``: whether this node is a voter.
-    """
-    counted = Counter([own] * votes + [answer for node, answer in answers.items() if node in voters])
-    values = {*counted, own}
-    if len(values) == 1:
-        return Verdict.EQUAL if values == {own, *answers.values()} else Verdict.RIGHT if counted else Verdict.UNHEARD
-    value, count = counted.most_common(1)[0]
-    members = len(voters) + votes
-    majority = members // 2 + 1
-    if count >= majority:
-        return Verdict.RIGHT if value == own else Verdict.WRONG
-    return Verdict.OPEN if count + members - counted.total() >= majority else Verdict.NOBODY
+    def __init__(self, what: str, instance: int, *, own: bool = False) -> None:
+        super().__init__(what)
+        self.what = what
+        #: The first instance of the range.
+        self.instance = instance
+        #: Whether the other checksums are those of this node before its restart, and not those of a majority.
+        self.own = own
 
 
-def encode(result: object) -> bytes:
-    """Returns different bytes for different results. Raises TypeError if results of this type are not checked."""
-    _check_type(result, DEEPEST)
-    try:
-        return ascii(result).encode()
-    except ValueError as error:  # Python does not write numbers of more than 4300 digits
-        raise TypeError("very large int") from error
+class _Saved(msgspec.Struct, array_like=True):
+    revision: int
+    first: int
+    used: bool
+    total: int | None
+    closed: Checksums | None
 
 
-def _check_type(result: object, depth: int) -> None:
-    kind = type(result)
-    if isinstance(result, tuple | list) and kind in (tuple, list) and depth:
-        for item in result:
-            _check_type(item, depth - 1)
-    elif kind not in (bytes, str, int, bool, type(None)):
-        raise TypeError(kind.__name__)
+def describe(checksums: Checksums, field: str) -> str:
+    """Names one of the two checksums of a range. ``field`` is ``results`` or ``state``."""
+    instances = f"instances {checksums.first} to {checksums.end - 1}"
+    return f"the results of {instances}" if field == "results" else f"the contents of the state after {instances}"
 
 
-class _Windows:
-    """The checksums of this node's results for one state machine."""
+def _difference(own: Iterable[Checksums], others: Iterable[Checksums]) -> tuple[str, int] | None:
+    """Returns the first checksum that both sides know and that differs: its name, and the first instance of its range."""
+    by_key = {each.key: each for each in others}
+    for mine in own:
+        for field in ("results", "state") if mine.key in by_key else ():
+            pair = getattr(mine, field), getattr(by_key[mine.key], field)
+            if None not in pair and pair[0] != pair[1]:
+                return describe(mine, field), mine.first
+    return None
 
-    def __init__(self, machine: StateMachine) -> None:
-        self.machine = machine
-        digest = getattr(machine, "digest", None)
-        self.digest = digest if callable(digest) else None
-        self.next = -1  # the next instance of the open window; -1: no window is open
-        self.crc = 0
-        self.done: dict[int, int] = {}  # checksums of complete windows, by window
-        self.unchecked = False  # whether a result had a type that cannot be checked
+
+def ways_on(revision: int) -> str:
+    """Returns what an operator can do after the code has changed."""
+    return (
+        "If the code or its settings have changed, start the node with the old ones, or give the new rules a new version and "
+        f"keep the old rules. If you know that the change is harmless, give each node results_revision={revision + 1} together "
+        "with the new code, and keep this option. See docs/how-to/checks.md"
+    )
 
 
 class Results:
-    """Compares checksums of the results in one group between the nodes. Use it on the applying thread only."""
+    """The checksums of one copy of the state of a group. It is a part of the system state machine.
 
-    def __init__(self, machines: Mapping[int, StateMachine]) -> None:
-        self._windows = {id_: _Windows(machine) for id_, machine in machines.items()}
-        self._others: dict[tuple[int, int], dict[int, int]] = {}
-        self._undecided = 0
+    ``revision`` is the option results_revision. None: nothing is computed or compared. ``now()`` reads a clock in ns.
+    Use this object only while no other thread uses the state machines.
+    """
 
-    def note(self, id_: int, instance: int, results: Sequence[object]) -> None:
-        """Adds the results of a state machine for one instance to the checksum of the present window."""
-        windows = self._windows[id_]
-        if windows.unchecked:
-            return
-        if instance % WINDOW == 0:
-            windows.next, windows.crc = instance, 0
-        if instance != windows.next:
-            windows.next = -1
-            return
-        ends = (instance + 1) % WINDOW == 0
-        try:
-            data = encode(list(results))
-            if ends and windows.digest is not None and instance // WINDOW % DIGEST_EVERY == DIGEST_EVERY - 1:
-                data += encode(windows.digest())
-        except TypeError as error:
-            windows.unchecked = True
+    __slots__ = ("_machines", "_newest", "_now", "_warned", "closed", "cost", "first", "revision", "tail", "tally")
+
+    def __init__(
+        self, machines: Mapping[int, StateMachine], revision: int | None = 0, now: Callable[[], int] = int
+    ) -> None:
+        self._machines = machines
+        self.revision = revision
+        self._now = now
+        #: The open range begins with this instance, which has the last record.
+        self.first = 0
+        #: The results of the open range.
+        self.tally = Tally(revision is not None)
+        #: The range before the open one, if the log does not have its checksums yet.
+        self.closed: Checksums | None = None
+        #: What this node has computed before its restart, for instances that no record covered.
+        self.tail: Check | None = None
+        #: The ns that the last samples took.
+        self.cost = 0
+        self._newest: Checksums | None = None  # saves a second sample of the same state
+        self._warned = False
+
+    @property
+    def unrecorded(self) -> bool:
+        """Whether there are values whose checksums the log does not have."""
+        return self.tally.used or self.closed is not None
+
+    def void(self) -> None:
+        """Notes that some results of the open range are not known, or may differ for a good reason."""
+        self.tally.known, self.tally.used = False, True
+
+    # -- samples
+
+    def choose(self, seed: int, room: int = samples.LARGEST) -> Samples:
+        """Chooses a sample for each state machine that has one, as far as they fit into ``room`` bytes."""
+        chosen: Samples = []
+        ids = sorted(self._machines)
+        for turn in range(len(ids)):
+            id_ = ids[(seed + turn) % len(ids)]  # if there is too little room, the state machines take turns
+            try:
+                sample = samples.choose(self._bare(id_), seed)
+            except Exception as error:
+                self._warn(id_, error)
+                continue
+            if sample is not None and len(sample) <= room:
+                chosen.append((id_, sample))
+                room -= len(sample) + 16
+        return chosen
+
+    def _take(self, chosen: Samples) -> int | None:
+        if not chosen or self.revision is None or any([id_ not in self._machines for id_, _ in chosen]):
+            return None
+        begun, taken = self._now(), []
+        for id_, sample in chosen:
+            try:
+                taken.append(samples.take(self._bare(id_), sample))
+            except Exception as error:  # a check must not stop a node whose state may be right
+                self._warn(id_, error)
+                return None
+        self.cost = self._now() - begun
+        return checksum_of(taken)
+
+    def _bare(self, id_: int) -> StateMachine:
+        return getattr(self._machines[id_], "__wrapped__", self._machines[id_])  # the simulator wraps state machines
+
+    def _warn(self, id_: int, error: Exception) -> None:
+        if not self._warned:
+            self._warned = True
             logger.warning(
-                "check_results: %s has returned a %s, so its results are not compared between nodes. Only bytes, str, "
-                "int, bool, None, and tuples and lists of these can be compared", type(windows.machine).__name__, error,
+                "the state of %s is not compared, because a sample of it has raised %r", type(self._bare(id_)).__name__,
+                error,
             )  # fmt: skip
-            return
-        windows.crc = checksum(b"%d:" % instance + data, windows.crc)
-        windows.next = instance + 1
-        if ends:
-            windows.done[instance // WINDOW] = windows.crc
-            if len(windows.done) > KEPT:
-                del windows.done[next(iter(windows.done))]
 
-    def newest(self) -> list[tuple[int, int, int]]:
-        """Returns the newest windows of this node: the id of the state machine, the window, and its checksum."""
-        return [
-            (id_, window, windows.done[window])
-            for id_, windows in self._windows.items()
-            for window in list(windows.done)[-TOLD:]
-        ]
+    # -- checksums
 
-    def receive(self, node: int, checksums: Iterable[tuple[int, int, int]]) -> None:
-        """Takes the ``newest`` windows of another node. Ignores those much older or newer than the windows of this node."""
-        for id_, window, crc in checksums:
-            windows = self._windows.get(id_)
-            newest = max(windows.done, default=0) if windows is not None else 0
-            if windows is not None and newest - KEPT < window <= newest + KEPT:
-                self._others.setdefault((id_, window), {})[node] = crc
+    def until(self, end: int, chosen: Samples, comparable: bool) -> Checksums:
+        """Returns the checksums of the open range. The state machines must have applied exactly the instances below ``end``.
 
-    def compare(self, voters: Collection[int], votes: bool = True) -> tuple[int, Diverged] | None:
-        """Searches for the first window in which this node is wrong, or in which no majority agrees.
-
-        Returns the first instance of that window and the error, or None. ``voters`` are the ids of the other voters.
-        ``votes`` tells whether this node is a voter.
+        Unless the state is ``comparable``, takes no sample.
         """
-        undecided = False
-        for id_, window in sorted(self._others):
-            windows = self._windows[id_]
-            newest = max(windows.done, default=0)
-            if window <= newest - KEPT:
-                del self._others[id_, window]
-                continue
-            if window not in windows.done:
-                continue
-            verdict = decide(windows.done[window], self._others[id_, window], voters, votes)
-            undecided = undecided or verdict is Verdict.OPEN
-            late = verdict is Verdict.OPEN and self._undecided >= UNDECIDED
-            if verdict in (Verdict.WRONG, Verdict.NOBODY) or late:
-                return window * WINDOW, self._error(id_, window, verdict)
-        self._undecided = self._undecided + 1 if undecided else 0
-        return None
+        key = self.first, end, checksum_of(chosen)
+        if self._newest is None or self._newest.key != key:
+            total = self.tally.total if self.tally.known else None
+            self._newest = Checksums(*key, total, self._take(chosen) if comparable else None)
+        return self._newest
 
-    def _error(self, id_: int, window: int, verdict: Verdict) -> Diverged:
-        name = type(self._windows[id_].machine).__name__
-        where = (
-            f"the results of state machine {id_} ({name}) for instances {window * WINDOW} to "
-            f"{window * WINDOW + WINDOW - 1}"
-        )
-        if verdict is Verdict.WRONG:
-            return Diverged(
-                f"{where} are not those of the majority: the state machine is not deterministic, or other code has "
-                "changed its state. This node stops applying, but still votes. Keep it running, and let a node with a "
-                "new id take its place: `paxos member replace`. Keep its data directory until the new node votes"
-            )
-        return Diverged(
-            f"{where} differ between the nodes, and no majority agrees: the state machine is not deterministic. All "
-            "nodes stop applying, because it is not known which nodes are right. Correct the state machine: "
-            "paxos.testing.check_determinism helps to find the error"
-        )
+    def computed(self) -> list[Checksums]:
+        """Returns the checksums that were computed since the last record."""
+        return [each for each in (self.closed, self._newest) if each is not None]
+
+    def compare(self, end: int, check: Check, comparable: bool, *, own: bool = False) -> None:
+        """Raises OtherResults if ``check`` has other checksums. For ``end`` and ``comparable``, see :meth:`until`."""
+        self.until(end, check.samples, comparable)
+        if check.revision == self.revision and (found := _difference(self.computed(), check.checksums)) is not None:
+            raise OtherResults(*found, own=own)
+
+    def apply(self, instance: int, record: Check, comparable: bool) -> None:
+        """Applies a record, before everything else in its instance. Raises OtherResults."""
+        if record.first != self.first or instance == self.first:
+            return  # its master did not know the last record, so the checksums of that range would never be recorded
+        self.compare(instance, record, comparable)
+        recorded = any([each.end == instance for each in record.checksums])
+        self.closed = self._newest if self.tally.used and not recorded else None
+        self._begin(instance, False, 0)
+
+    def _begin(self, first: int, used: bool, total: int | None) -> None:
+        self.first, self._newest = first, None
+        self.tally.used, self.tally.total = used, total or 0
+        self.tally.known = self.tally.enabled and total is not None
+
+    def expect(self, tail: Check | None) -> None:
+        """Sets ``tail``. The last of its checksums ends where the earlier process has ended."""
+        self.tail = tail
+        self.tally.stop_at = -1 if tail is None else tail.checksums[-1].end - 1
+
+    # -- checkpoints
+
+    def snapshot(self, write: Callable[[bytes], object]) -> None:
+        """Writes the state to a checkpoint."""
+        total = self.tally.total if self.tally.known else None
+        text = msgspec.json.encode(_Saved(self.revision or 0, self.first, self.tally.used, total, self.closed))
+        write(_SIZE.pack(len(text)) + text)
+
+    def restore(self, take: Callable[[int], bytes]) -> None:
+        """Reads the state. ``take(size)`` returns the next bytes. Raises ValueError if the data is not valid."""
+        (size,) = _SIZE.unpack(take(_SIZE.size))
+        if size > _LONGEST:
+            raise ValueError(f"the checksums in the checkpoint have {size} bytes; the limit is {_LONGEST}")
+        saved = msgspec.json.decode(take(size), type=_Saved)
+        same = saved.revision == self.revision
+        self.closed = saved.closed if same or saved.closed is None else saved.closed.unknown()
+        self._begin(saved.first, saved.used, (saved.total if same else None) if saved.used else 0)

@@ -172,6 +172,10 @@ class SkipList:
         """
         return any([i < instance <= at for i, values in self.instances.items() for at in values.values()])
 
+    def voids(self, instance: int) -> bool:
+        """Whether the results of this instance may have been computed with a skipped value, and also without it."""
+        return any([i <= instance <= at for i, values in self.instances.items() for at in values.values()])
+
     def first_without_skipped(self, instance: int) -> int | None:
         """Returns the first instance from ``instance`` on for which ``contains_skipped`` is false.
 

@@ -18,6 +18,7 @@ from paxos.system.agreed import Agreed, is_stamp
 from paxos.system.answers import DONE, LOST, MALFORMED, TAKEN, Runs, Step
 from paxos.system.group_table import GroupTable
 from paxos.system.parts import PartTable
+from paxos.system.results import Results
 from paxos.system.sessions import SessionTable
 from paxos.system.skip_list import ValueId
 
@@ -38,9 +39,14 @@ class SystemMachine(StateMachine):
     """
 
     def __init__(
-        self, machines: Mapping[int, StateMachine], last: Mapping[int, int], table: GroupTable | None = None
+        self,
+        machines: Mapping[int, StateMachine],
+        last: Mapping[int, int],
+        table: GroupTable | None = None,
+        results: Results | None = None,
     ) -> None:
         self.agreed = Agreed(machines, last)
+        self.results = results or Results(machines)
         self.sessions = SessionTable()
         self.parts = PartTable()
         self.table = table
@@ -114,6 +120,8 @@ class SystemMachine(StateMachine):
             case r.Knows() | r.Raise() | r.Lifetime() | r.ResetTime():
                 self.agreed.change(record)
                 return DONE
+            case r.Check():
+                return DONE  # Machines.apply has applied it, because it concerns the state before the instance
             case r.NewEpoch():
                 self.agreed.raise_epoch(record.least)
                 return DONE
@@ -140,6 +148,7 @@ class SystemMachine(StateMachine):
             writer.write(_SKIPPED.pack(value.instance, value.place, int(value.checksum, 16), decided))
         self.sessions.snapshot(writer.write)
         self.parts.snapshot(writer.write)
+        self.results.snapshot(writer.write)
 
     def restore(self, reader: SnapshotReader) -> None:
         """Restores what :meth:`snapshot` has written. Raises ValueError if the data is not valid."""
@@ -157,4 +166,5 @@ class SystemMachine(StateMachine):
             self.skipped[ValueId(instance, place, f"{checksum:08x}")] = decided
         self.sessions = SessionTable.restored(take)
         self.parts = PartTable.restored(take)
+        self.results.restore(take)
         self.torn = False

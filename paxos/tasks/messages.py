@@ -107,10 +107,21 @@ class Chain(Message, frozen=True):
     chosen: U64  # the chosen watermark of the sender
 
 
-class ResultChecksums(Message, frozen=True):
-    """The newest checksums of the sender's results: the id of a state machine, a window, and its checksum."""
+# -- the comparison of results and states: group/checks.py
 
-    windows: Annotated[list[tuple[U32, U64, U32]], Meta(max_length=1 << 16)]
+
+class ResultChecksums(Message, frozen=True):
+    """The checksums of the sender for some ranges. The fields of each entry are those of ``records.Checksums``."""
+
+    revision: U32  # the option results_revision of the master
+    checksums: Annotated[list[tuple[U64, U64, U32, U32 | None, U32 | None]], Meta(max_length=2)]
+
+
+class AskResults(ResultChecksums, frozen=True):
+    """Has the checksums of the master, and asks each member to send its own to all members."""
+
+    end: U64  # not 0: the group is idle, and a node that has applied exactly the instances below this one takes the samples
+    samples: Annotated[list[tuple[U32, Annotated[bytes, Meta(max_length=1 << 16)]]], Meta(max_length=1 << 13)]
 
 
 # -- skipping a value: group/skip_vote.py
@@ -191,6 +202,7 @@ class SpareMe(Message, frozen=True):
 ALL: Final = (
     AskOffer, Offer, AskManifestPart, ManifestPart, AskPiece, Piece, AskChain, Chain, ResultChecksums, AskSkip, SkipReply,
     RequestChange, ChangeDone, ChangeRefused, AskMembers, MemberTable, AskReport, Report, SpareMe, AskCopy, CopyPart,
+    AskResults,
 )  # fmt: skip
 #: The messages that need no state machine. A group handles them also while a method of its state machines hangs.
 WITHOUT_STATE: Final = (

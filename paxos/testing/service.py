@@ -260,7 +260,7 @@ class ServiceCluster(SimCluster):
         super().__init__(
             _WITH_THREAD[code] if self._first_has_thread else code,
             kinds={KIND: code, THREAD_KIND: _WITH_THREAD[code], WITNESS: Witness},
-            nodes=nodes, seed=seed, seconds=seconds, schedule=schedule, check_results=dice.random() < 0.3,
+            nodes=nodes, seed=seed, seconds=seconds, schedule=schedule, check_results=dice.random() < 0.9,
             on_alarm=self._reopen_if_asked, log_budget=1 << (24 if long_log else 20), segment_bytes=1 << 17, max_value=1 << 15,
             batch_bytes=dice.choice([1 << 10, 1 << 14]),
             log_hold=dice.choice([0, 1000]) or 1000 * long_log, checkpoint_instances=dice.choice([0, 15, 40]),

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import asyncio
 import logging
-from collections.abc import Callable, Sequence
 from pathlib import Path
 
 import pytest
@@ -12,12 +10,11 @@ from proof._memory_disk import MemoryDisk
 
 import paxos
 from diverging import RIGHT, Net, wrong_from
-from mirror_machines import Journal
 from nodes import Cluster as RealCluster
 from nodes import other_than, run, until
 from paxos.errors import Diverged
+from paxos.group.divergence import Verdict, decide
 from paxos.log.quarantine_mark import NONE_WRONG, distrusted, mark, set_aside
-from paxos.system.results import KEPT, WINDOW, Results, Verdict, decide, encode
 from paxos.testing.cluster import Cluster
 from paxos.testing.workload import Registers
 from proof.wrongwriter import substitute
@@ -257,164 +254,6 @@ def test_a_log_with_a_wrong_value_is_found_and_set_aside(
         assert c.of(wrong).values[11] == b"value 11"
 
     run(tmp_path, story, heal_divergence=heal)
-
-
-class Shaky(Journal):
-    """Its results differ if ``wrong`` is set."""
-
-    wrong = False
-
-    def apply_batch(self, instance: int, values: Sequence[bytes]) -> Sequence[object]:
-        super().apply_batch(instance, values)
-        return [(instance, self.wrong and instance == 70) for _ in values]
-
-
-class Wrong(Shaky):
-    wrong = True
-
-
-def test_a_state_machine_with_different_results_is_found(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
-    async def main() -> None:
-        c = RealCluster(tmp_path, machine=Shaky, check_results=True)
-        try:
-            await c.start(1, 2)
-            c.machine = Wrong
-            await c.start(3)
-            for node in c.nodes.values():
-                await node.wait_ready(30)
-            for number in range(140):
-                await c.nodes[1].propose(b"%d" % number, timeout=10)
-            await until(
-                lambda: c.nodes[3].status().state_machine_error is not None, "the difference of node 3 is found"
-            )
-            assert "state machine 0 (Wrong) for instances 64 to 127 are not those of the majority" in caplog.text
-            assert "Keep its data directory until the new node votes" in caplog.text
-            await c.nodes[1].propose(b"the others go on", timeout=10)
-            assert c.nodes[1].status().state_machine_error is None
-            assert c.nodes[2].status().state_machine_error is None
-        finally:
-            await c.stop()
-
-    with caplog.at_level(logging.CRITICAL, "paxos"):
-        asyncio.run(main())
-
-
-# ---- checksums over results ----
-
-
-def test_results_of_different_types_or_shapes_are_encoded_differently() -> None:
-    different = [
-        None,
-        True,
-        False,
-        0,
-        1,
-        -1,
-        1 << 70,
-        b"",
-        b"1",
-        "",
-        "1",
-        "\ud800",
-        (),
-        [],
-        (1,),
-        [1],
-        ((1,),),
-        (1, 1),
-        ("1",),
-        (b"1",),
-        ("a", "b"),
-        ("ab",),
-        (("a",), "b"),
-        (None, None),
-        (None,),
-    ]
-    assert len({encode(result) for result in different}) == len(different)
-
-
-@pytest.mark.parametrize(
-    "result",
-    [1.5, pytest.param(10**5000, id="large"), {}, {1}, object(), [[1.5]], bytearray(b"x"), type("Own", (int,), {})(3)],
-)
-def test_results_of_unsupported_types_are_not_checked(result: object) -> None:
-    with pytest.raises(TypeError):
-        encode(result)
-
-
-def test_a_result_that_contains_itself_is_not_checked() -> None:
-    endless: list[object] = []
-    endless.append(endless)
-    with pytest.raises(TypeError):
-        encode(endless)
-
-
-class Digested(Registers):
-    """A state machine with a digest."""
-
-    said = b"one"
-
-    def digest(self) -> bytes:
-        return self.said
-
-
-def checked(machine: paxos.StateMachine, begin: int, end: int, result: Callable[[int], object] = str) -> Results:
-    results = Results({0: machine})
-    for instance in range(begin, end):
-        results.note(0, instance, [result(instance)])
-    return results
-
-
-def windows(results: Results) -> dict[int, int]:
-    return {window: crc for _, window, crc in results.newest()}
-
-
-def test_a_node_that_starts_late_is_compared_from_its_next_window() -> None:
-    whole, part = windows(checked(Registers(), 0, 4 * WINDOW)), windows(checked(Registers(), 70, 4 * WINDOW))
-    assert sorted(whole) == [0, 1, 2, 3]
-    assert sorted(part) == [2, 3]
-    assert part.items() <= whole.items()
-    gap = checked(Registers(), 0, 10)
-    for instance in range(11, 3 * WINDOW):
-        gap.note(0, instance, [str(instance)])
-    assert sorted(windows(gap)) == [1, 2]
-
-
-def test_a_different_result_changes_only_its_own_window() -> None:
-    whole = windows(checked(Registers(), 0, 4 * WINDOW))
-    other = windows(checked(Registers(), 0, 4 * WINDOW, lambda i: str(i) if i != 100 else 100))
-    assert [window for window in whole if whole[window] != other[window]] == [1]
-
-
-def test_a_different_digest_is_found_although_the_results_are_equal() -> None:
-    a, b = Digested(), Digested()
-    b.said = b"two"
-    left, right = windows(checked(a, 0, 16 * WINDOW)), windows(checked(b, 0, 16 * WINDOW))
-    assert [window for window in left if left[window] != right[window]] == [15]
-
-
-def test_unchecked_results_are_logged_once(caplog: pytest.LogCaptureFixture) -> None:
-    assert windows(checked(Registers(), 0, 4 * WINDOW, float)) == {}
-    assert caplog.text.count("has returned a float, so its results are not compared") == 1
-
-
-def test_the_majority_decides_each_window_and_distant_ones_are_dropped() -> None:
-    results = checked(Registers(), 0, 4 * WINDOW)
-    own = windows(results)
-    for window in range(KEPT * 3):
-        results.receive(2, [(0, window, own.get(window, 5))])
-    assert len(results._others) <= 2 * KEPT
-    assert results.compare((2, 3)) is None
-    results.receive(2, [(0, 2, 1)])
-    assert results.compare((2, 3)) is None, "node 3 may agree with this node"
-    results.receive(3, [(0, 2, 1)])
-    found = results.compare((2, 3))
-    assert found is not None
-    assert found[0] == 2 * WINDOW
-    results.receive(3, [(0, 2, 7)])
-    found = results.compare((2, 3))
-    assert found is not None
-    assert "no majority agrees" in str(found[1])
 
 
 # ---- the simulator ----
