@@ -180,8 +180,8 @@ class UnknownVersion(ConfigError):
 
 
 class Diverged(PaxosError):
-    """The values of this node differ from those of other nodes, so this node has stopped applying values. The message
-    names the instance."""
+    """The values, results or state of this node differ from those of other nodes, or from an earlier execution. So this node
+    has stopped applying values. The message names the instances."""
 
 
 class StorageError(PaxosError):

@@ -6,7 +6,7 @@ import logging
 import math
 import threading
 from collections.abc import Callable, MutableMapping, Sequence
-from typing import ClassVar, TypeVar
+from typing import ClassVar, Final, TypeVar
 
 from paxos.alarm import Alarms, ends_process
 from paxos.checkpoints.manifest import Manifest
@@ -29,6 +29,9 @@ __all__ = ["Applier"]
 
 
 T = TypeVar("T")
+
+#: A mirror exists so that the node does not pause. So the node takes a sample for it only if this takes fewer ns.
+QUICK_SAMPLE: Final = 25_000_000
 
 
 class Applier(Receiver):
@@ -352,7 +355,9 @@ class Applier(Receiver):
     def own_check(self) -> Check | None:
         """Returns the checksums of the present state, for a mirror. None: this node computes none."""
         results, end = self.machines.results, self.applied + 1
-        return None if results.revision is None else self.machines.own_check(end, results.choose(self.checksum))
+        if results.revision is None:
+            return None
+        return self.machines.own_check(end, results.choose(self.checksum) if results.cost < QUICK_SAMPLE else [])
 
     @property
     def stopped(self) -> bool:

@@ -119,15 +119,21 @@ class Checks:
                 self._propose(round_, rider, ride=False)
                 return True
         round_.proposed = None
-        if not applier.suspended and (idle or (round_.moved == now and now - round_.begun >= BUSY)):
+        if idle:  # this may be the last record for a long time, so it waits until it may have a sample
+            due = round_.asked is not None or self._may_sample(IDLE_SPACING)
+        else:
+            due = round_.moved == now and now - round_.begun >= BUSY
+        if due and not applier.suspended:
             self._ask(round_, idle)
         return True
 
-    def _choose(self, spacing: int) -> Samples:
-        now = self._engine.now()
-        if not self._results.tally.used or now - self._sampled < spacing * self._results.cost:
+    def _may_sample(self, spacing: int) -> bool:
+        return self._engine.now() - self._sampled >= spacing * self._results.cost
+
+    def _choose(self) -> Samples:
+        if not self._results.tally.used:
             return []
-        self._sampled = now
+        self._sampled = self._engine.now()
         room = min(LARGEST, (self._proposals.max_value - OVERHEAD) * 3 // 4)  # a record has them in base64
         return self._results.choose(self._applier.checksum, room)
 
@@ -135,7 +141,7 @@ class Checks:
         end = self._applier.applied + 1 if idle else 0
         if round_.asked is None or round_.asked.end != end:
             assert self._results.revision is not None
-            round_.asked = AskResults(self._results.revision, [], end, self._choose(IDLE_SPACING) if idle else [])
+            round_.asked = AskResults(self._results.revision, [], end, self._choose() if idle else [])
         self._compute(round_.asked, partial(self._send_question, round_, round_.asked))
 
     def _send_question(self, round_: _Round, question: AskResults) -> None:
@@ -165,7 +171,7 @@ class Checks:
                 values.append(value if count >= majority else None)
             agreed.append(Checksums(*own.key, *values))
         round_.asked = None
-        samples = question.samples if question.end else self._choose(SPACING)
+        samples = question.samples if question.end else self._choose() if self._may_sample(SPACING) else []
         record = Check(round_.first, question.revision, samples, agreed)
         self._propose(round_, record.encode(), ride=not question.end)
 

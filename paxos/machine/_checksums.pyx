@@ -1,5 +1,5 @@
 # cython: language_level=3
-"""Checksums of Python objects that are the same in each process. docs/reference/log-format.md defines them.
+"""Checksums of Python objects that are the same in each process. They are a part of the format of the log.
 
 No code of the user runs here. So a result cannot raise an exception, or change while it is read.
 """

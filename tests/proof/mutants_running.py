@@ -39,6 +39,38 @@ RUNNING: Final[tuple[Mutant, ...]] = (
         "self._ask_engine(question.instance,",
         "self._ask_engine(max(question.instance - 1, 0),",
     ),
+    Mutant(
+        "master-records-its-own-results",
+        "19: the master writes its checksums into the log without a majority",
+        "group/checks.py:_record_if_agreed",
+        "(len(voters) + votes) // 2 + 1",
+        "1",
+        hunt="test cluster/test_checks.py::test_a_node_that_differs_stops_alone",
+    ),
+    Mutant(
+        "replay-serves-before-its-records",
+        "19: a replay answers stale reads and makes checkpoints before it has reached the checksums in its log",
+        "group/applier.py:begin_replay",
+        "if chosen and results.revision is not None:",
+        "if False:",
+        hunt="test cluster/test_checks.py::test_a_replay_with_other_rules_serves_nothing",
+    ),
+    Mutant(
+        "mirror-not-compared",
+        "19: a mirror does not compare its checksums with those of its node",
+        "checkpoints/mirror.py:_make_checkpoint",
+        "state.compare(job.cut.instance, job.check)",
+        "pass",
+        hunt="test cluster/test_checks.py::test_the_checkpoint_of_a_mirror_that_differs_is_discarded",
+    ),
+    Mutant(
+        "skip-voids-no-checksum",
+        "19: results that were computed with a skipped value accuse a node that has left it out",
+        "system/machines.py:apply",
+        "self.results.void()",
+        "pass",
+        hunt="test system/test_results.py::test_a_skip_voids_the_checksums_up_to_its_record",
+    ),
     # -- more than three voters, and counters that have grown for years
     Mutant(
         "last-report-wins",

@@ -155,3 +155,28 @@ class Counted(Journal):
         first = len(self.values)
         super().apply_batch(instance, values)
         return [b"%d %b" % (number, value) for number, value in enumerate(values, first)]
+
+
+class Rounding(paxos.StateMachine):
+    """Adds a setting of the process to its total. A test changes the setting, so a mirror has another one."""
+
+    step = 1
+
+    def __init__(self, silent: bool = False) -> None:
+        self.total, self.silent = 0, silent
+
+    def apply(self, instance: int, value: bytes) -> int | None:
+        self.total += self.step
+        return None if self.silent else self.total
+
+    def read(self, query: object) -> int:
+        return self.total
+
+    def digest(self) -> int:
+        return self.total if self.silent else 0
+
+    def snapshot(self, writer: paxos.SnapshotWriter) -> None:
+        writer.write(b"%d" % self.total)
+
+    def restore(self, reader: paxos.SnapshotReader) -> None:
+        self.total = int(reader.read(100))

@@ -1,0 +1,290 @@
+"""Every repeated execution is checked: that of another node, of a mirror, and of a replay (rule 19)."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Awaitable, Callable
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import paxos
+from failing import Failing, Sum
+from mirror_machines import Rounding
+from nodes import Cluster
+from paxos.checkpoints import maker
+
+
+class Fee(Sum):
+    """Has other rules than Sum."""
+
+    def apply(self, instance: int, value: bytes) -> int:
+        self.total -= 1
+        return super().apply(instance, value)
+
+
+class HighFee(Fee):
+    def apply(self, instance: int, value: bytes) -> int:
+        self.total -= 1
+        return super().apply(instance, value)
+
+
+class Worded(Sum):
+    """Has the states of Sum, but other results."""
+
+    def apply(self, instance: int, value: bytes) -> Any:
+        return f"total: {super().apply(instance, value)}"
+
+
+def silent(code: type[Sum], thread: bool = False) -> type[Sum]:
+    class Silent(code):  # type: ignore[valid-type,misc]
+        own_thread = thread
+
+        def apply(self, instance: int, value: bytes) -> Any:
+            super().apply(instance, value)
+
+        def digest(self) -> int:
+            return int(self.total)
+
+    return Silent
+
+
+class Checked(Failing):
+    """Only the nodes compare their results here, and not the simulator."""
+
+    def __init__(self, code: Any = Sum, *, group: str = "", **options: Any) -> None:
+        super().__init__(code, **options)
+        self.cluster.compare = lambda *anything: None  # type: ignore[method-assign]
+        self.group = group
+
+    def play(self, story: Callable[[], Awaitable[None]]) -> None:
+        async def main() -> None:
+            if self.group:
+                await self.node(1).create_group(self.group, kind="shop")
+                await self.sleep(1)
+            await story()
+
+        with self:
+            self.run(main(), limit=300)
+
+    def at(self, node: int) -> Any:
+        return self.node(node).group(self.group) if self.group else self.node(node)
+
+    async def code(self, code: Any, *nodes: int, **options: Any) -> None:
+        """Starts these nodes again, all at once, with other code and other options."""
+        for node in nodes:
+            await self.crash(node)
+        before = self.cluster.node_options
+        self.cluster.node_options = replace(before, **options)
+        for node in nodes:
+            await self.deploy(node, code, kinds={"shop": code})
+        self.cluster.node_options = before
+
+    async def write(self, count: int = 3, pause: float = 0, at: int | None = None) -> None:
+        for _ in range(count):
+            await self.at(at or await self.leader()).propose(b"10", timeout=20)
+            await self.sleep(pause)
+
+    async def leader(self) -> int:
+        while True:
+            for node in self.nodes:
+                with contextlib.suppress(paxos.PaxosError):
+                    if self.at(id_ := node.status().node_id).is_master():
+                        return id_
+            await self.sleep(0.1)
+
+    def stopped(self) -> dict[int, str]:
+        return {alarm.node_id: alarm.text for alarm in self.alarms if alarm.kind == "diverged"}
+
+
+groups = pytest.mark.parametrize("group", ["", "a"])
+
+
+@groups
+@pytest.mark.parametrize("busy", [False, True])
+@pytest.mark.parametrize("leads", [False, True])
+@pytest.mark.parametrize("what", ["results", "state", "state on its own thread"])
+def test_a_node_that_differs_stops_alone(group: str, busy: bool, leads: bool, what: str) -> None:
+    right, wrong = (Sum, Fee) if what == "results" else (silent(code, what != "state") for code in (Sum, Fee))
+    c = Checked(right, group=group)
+
+    async def story() -> None:
+        await c.code(wrong, 3)
+        await c.sleep(2)
+        if (master := await c.leader()) != (wanted := 3 if leads else 1):
+            await c.at(master).transfer(wanted)
+        for _ in range(100 if busy else 1):
+            with contextlib.suppress(paxos.OutcomeUnknown):
+                await c.write(1, 0.1, at=1)
+        await c.sleep(0 if busy else 10)
+        assert list(c.stopped()) == [3]
+        assert ("the results of instances" if what == "results" else "the state after instances") in c.stopped()[3]
+        await c.write(at=1)
+        await c.sleep(5)
+        await c.code(right, 1, 2)  # the log has the checksums of the majority, and not those of the deviant
+        assert await c.at(1).read(None, timeout=10) % 10 == 0
+
+    c.play(story)
+
+
+@pytest.mark.parametrize("nodes", [2, 3])
+def test_without_a_majority_all_nodes_stop(nodes: int) -> None:
+    c = Checked()
+
+    async def story() -> None:
+        await c.code(Fee, 2)
+        await (c.code(HighFee, 3) if nodes == 3 else c.crash(3))
+        await c.sleep(3)
+        await c.write(at=1)
+        await c.sleep(20)
+        assert ["no majority agrees" in text for text in c.stopped().values()] == [True] * nodes
+
+    c.play(story)
+
+
+@groups
+@pytest.mark.parametrize("nodes", [1, 3])
+@pytest.mark.parametrize("end", ["crash after the record", "close before the record"])
+@pytest.mark.parametrize("hidden", [False, True])
+def test_a_replay_with_other_rules_serves_nothing(group: str, nodes: int, end: str, hidden: bool) -> None:
+    old, new = (silent(Sum), silent(Fee)) if hidden else (Sum, Fee)
+    c, ids = Checked(old, group=group, nodes=nodes, first=nodes), range(1, nodes + 1)
+
+    async def stale_read() -> object:
+        return await c.at(1).read(None, consistency="stale")
+
+    async def story() -> None:
+        await c.write()
+        await c.at(1).read(None)
+        await c.at(1).checkpoint()
+        await c.write()
+        await c.sleep(5 if end.startswith("crash") else 0.3)
+        if end.startswith("close"):
+            await asyncio.gather(*[node.close() for node in c.nodes])
+        for _ in range(2):  # a second start must not forget what the first one has found
+            await c.code(new, *ids)
+            while group and len(c.cluster.replicas[0].groups.running) < 2:
+                await asyncio.sleep(0.0001)
+            read, checkpoint = await asyncio.gather(stale_read(), c.at(1).checkpoint(), return_exceptions=True)
+            assert isinstance(read, paxos.NotAvailable)
+            assert isinstance(checkpoint, paxos.PaxosError)
+            await c.sleep(3)
+            assert sorted(c.stopped()) == list(ids)
+            assert "results_revision=1" in c.stopped()[1]
+            c.alarms.clear()
+            await asyncio.gather(*[node.close() for node in c.nodes])
+        await c.code(old, *ids)
+        await c.sleep(3)
+        assert [await c.at(node).read(None) for node in ids] == [60] * nodes
+
+    c.play(story)
+
+
+def test_a_stale_read_after_a_crash_needs_no_other_node() -> None:
+    c = Checked()
+
+    async def story() -> None:
+        await c.write()
+        await c.crash(2)
+        await c.crash(3)
+        await c.code(Sum, 1)
+        assert await c.at(1).read(None, consistency="stale") in (10, 20, 30)
+
+    c.play(story)
+
+
+@groups
+def test_a_harmless_change_is_rolled_out_with_a_new_revision(group: str) -> None:
+    c = Checked(group=group)
+
+    async def story() -> None:
+        for node in (1, 2, 3, 1):
+            await c.write(at=node)
+            await c.sleep(5)
+            await c.write(at=node)
+            if node == 2:
+                await c.at(node).checkpoint()
+            await c.node(node).close()
+            await c.code(Worded, node, results_revision=1)
+            await c.sleep(1)
+        await c.write()
+        await c.sleep(5)
+        assert not c.stopped()
+        await c.code(Fee, 3, results_revision=1)
+        await c.sleep(5)
+        assert list(c.stopped()) == [3], "the checks go on"
+
+    c.play(story)
+
+
+def test_nodes_without_the_option_are_not_compared_and_hold_up_no_record() -> None:
+    c = Checked()
+
+    async def story() -> None:
+        await c.code(Fee, 2, 3, check_results=False)
+        if (master := await c.leader()) != 1:
+            await c.at(master).transfer(1)
+        await c.write()
+        await c.sleep(6)
+        assert not c.stopped()
+        assert not c.cluster.replicas[0].runtime.first.applier.machines.results.unrecorded
+
+    c.play(story)
+
+
+@groups
+def test_records_ride_with_values_and_an_idle_group_writes_one(group: str) -> None:
+    c = Checked(silent(Sum), group=group, batch_bytes=1 << 16)
+
+    async def story() -> None:
+        await c.sleep(5)
+        master = c.at(await c.leader())
+        before = master.status()
+        await c.write(20, 0.5)
+        assert master.status().chosen == before.chosen + 20
+        assert master.status().commits > before.commits + 22, "the log has records"
+        await c.sleep(30)
+        assert master.status().chosen == before.chosen + 21
+        sides = [side for replica in c.cluster.replicas for side in replica.runtime.groups.running.values()]
+        assert all(side.checks._round is None for side in sides)
+
+    c.play(story)
+
+
+def test_values_of_other_nodes_are_checked_although_no_record_can_ride() -> None:
+    c = Checked()
+
+    async def story() -> None:
+        await c.code(Fee, 3)
+        await c.sleep(2)
+        if (master := await c.leader()) != 1:
+            await c.at(master).transfer(1)
+        await c.write(30, 0.5, at=2)
+        assert list(c.stopped()) == [3]
+
+    c.play(story)
+
+
+@pytest.mark.parametrize("hidden", [False, True])
+def test_the_checkpoint_of_a_mirror_that_differs_is_discarded(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, hidden: bool
+) -> None:
+    monkeypatch.setattr(Rounding, "step", 2)
+    monkeypatch.setattr(maker, "SMALL_IN_MEMORY", 0)
+    alarms: list[paxos.Alarm] = []
+
+    async def main() -> None:
+        async with Cluster(tmp_path, partial(Rounding, hidden), 1, on_alarm=alarms.append) as c:
+            await c.nodes[1].propose_many([b""] * 5)
+            await c.nodes[1].checkpoint()
+            await c.stop()
+            await c.start(1)
+            assert await c.nodes[1].read(None, timeout=30) == 10
+
+    asyncio.run(main())
+    assert [alarm.kind for alarm in alarms] == ["mirror-differs"]
+    assert ("the state after" if hidden else "the results of") in alarms[0].text
