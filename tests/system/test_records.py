@@ -56,6 +56,10 @@ WRITTEN: list[tuple[r.Record, bytes]] = [
     (r.ResetTime(), tagged('{"type":"ResetTime"}')),
     (r.NodeJoining(1, 2, 3), tagged('{"type":"NodeJoining","group":1,"version":2,"node":3}')),
     (r.ReportVoters(1, 2, [3], [4]), tagged('{"type":"ReportVoters","group":1,"version":2,"voters":[3],"learners":[4]}')),
+    (
+        r.Check(4, 1, [(0, b"k")], [r.Checksums(0, 4, 7, 8, None)]),
+        tagged('{"type":"Check","first":4,"revision":1,"samples":[[0,"aw=="]],"checksums":[[0,4,7,8,null]]}'),
+    ),
 ]  # fmt: skip
 
 

@@ -485,7 +485,9 @@ def test_a_snapshot_of_an_unknown_format_is_refused() -> None:
     with pytest.raises(ValueError, match="has format 4; this release knows 3"):
         system().restore(io.BytesIO(data))
     data = bytearray(state(filled()))
-    data[-4 - 13 - 16 + 8] = 9  # the verdict of the first token; its result, a token and the parts follow
+    data[data.rindex(b"[") - 4 - 4 - 13 - 16 + 8] = (
+        9  # a verdict; its result, a token, the parts and the checksums follow
+    )
     with pytest.raises(ValueError, match="a token of kind 9"):
         system().restore(io.BytesIO(data))
 
