@@ -1,0 +1,22 @@
+from typing_extensions import disjoint_base
+
+@disjoint_base
+class Checksum:
+    """A checksum of values that is the same in all processes, on all Pythons, and before and after a restore.
+
+    Types, values and order count. These things do not count: the order of a built-in set, the bits of a NaN, which objects
+    are shared, and attributes that are not stored. All values that cannot be stored count alike.
+
+    The work is bounded by ``steps``. A step takes some tens of nanoseconds. Values that come after the last step do not
+    count, but the length of each container that was reached counts.
+    """
+
+    def __init__(self, steps: int) -> None: ...
+    def add(self, value: object) -> None: ...
+    @property
+    def value(self) -> int:
+        """The checksum, in 64 bits."""
+
+    @property
+    def left(self) -> int:
+        """The steps that are left. If it is above 0, the checksum covers all values, down to 128 levels."""

@@ -1,0 +1,153 @@
+# cython: language_level=3
+"""A checksum of a value that all correct nodes agree on. See the stub _checksum.pyi."""
+cimport cython
+from cpython.dict cimport PyDict_Next
+from cpython.long cimport PyLong_AsLongLongAndOverflow
+from cpython.object cimport PyObject
+from cpython.unicode cimport PyUnicode_DATA, PyUnicode_KIND
+from libc.stdint cimport uint8_t, uint64_t
+from libc.string cimport memcpy
+from paxos.codec._objects cimport Access, access_of, int_bytes
+
+from paxos.codec.classes import plain_name
+from paxos.codec.errors import Unstorable
+from paxos.codec.leaves import LEAVES
+
+cdef enum:
+    DEEPEST = 128           # levels; this ends cycles, and limits the stack
+    STEP_BYTES = 128        # hashing so many bytes costs about as much as visiting a value
+    OBJECT_STEPS = 8        # an object or a leaf needs allocations and calls of Python code
+
+
+cdef class Checksum:
+    """See the stub _checksum.pyi."""
+
+    cdef readonly uint64_t value
+    cdef readonly Py_ssize_t left
+
+    def __init__(self, Py_ssize_t steps):
+        self.left = steps
+
+    def add(self, value):
+        self.visit(value, 0)
+
+    @cython.overflowcheck(False)
+    cdef inline void mix(self, uint64_t word) noexcept:
+        cdef uint64_t mixed = (self.value ^ word) + 0x9E3779B97F4A7C15ULL
+        mixed = (mixed ^ (mixed >> 32)) * 0xD6E8FEB86659FD93ULL
+        self.value = mixed ^ (mixed >> 29)
+
+    cdef void mix_bytes(self, uint64_t tag, const void *data, Py_ssize_t size) noexcept:
+        cdef uint64_t word
+        cdef Py_ssize_t at
+        self.mix(tag)
+        self.mix(<uint64_t>size)
+        if size // STEP_BYTES > self.left:
+            size = max(self.left, 0) * STEP_BYTES
+        self.left -= size // STEP_BYTES
+        for at in range(0, size, 8):
+            word = 0
+            memcpy(&word, <const uint8_t *>data + at, <size_t>min(8, size - at))
+            self.mix(word)
+
+    cdef inline void mix_blob(self, uint64_t tag, bytes data) noexcept:
+        self.mix_bytes(tag, <const char *>data, len(data))
+
+    cdef int visit(self, object value, int depth) except -1:
+        cdef int overflow = 0
+        cdef long long number
+        cdef double real
+        cdef uint64_t word = 0
+        cdef Py_ssize_t at = 0
+        cdef PyObject *key
+        cdef PyObject *item
+        if self.left <= 0:
+            return 0
+        self.left -= 1
+        kind = type(value)
+        if kind is str:
+            self.mix_bytes(1, PyUnicode_DATA(value), len(<str>value) * <Py_ssize_t>PyUnicode_KIND(value))
+        elif kind is int:
+            number = PyLong_AsLongLongAndOverflow(value, &overflow)
+            if overflow:
+                self.mix_blob(2, int_bytes(value))
+            else:
+                self.mix(3)
+                self.mix(<uint64_t>number)
+        elif kind is bytes:
+            self.mix_blob(4, <bytes>value)
+        elif kind is float:
+            real = value
+            memcpy(&word, &real, 8)
+            self.mix(5)
+            self.mix(word if real == real else 1)       # the sign of a computed NaN depends on the processor
+        elif value is None or kind is bool:
+            self.mix(6 if value is None else 7 if value else 8)
+        elif depth >= DEEPEST:
+            self.mix(9)
+        elif kind is list or kind is tuple:
+            self.mix(10 if kind is list else 11)
+            self.mix(<uint64_t>len(value))
+            self.visit_all(value, depth)
+        elif kind is dict:
+            self.mix(12)
+            self.mix(<uint64_t>len(<dict>value))
+            while self.left > 0 and PyDict_Next(value, &at, &key, &item):
+                held = <object>item
+                self.visit(<object>key, depth + 1)
+                self.visit(held, depth + 1)
+        elif isinstance(value, type):
+            self.mix_blob(13, plain_name(value).encode())
+        else:
+            self.left -= OBJECT_STEPS
+            try:
+                self.visit_object(value, depth)
+            except Unstorable:
+                self.mix(14)                            # the next checkpoint reports this value
+        return 0
+
+    cdef int visit_all(self, object items, int depth) except -1:
+        for each in items:
+            if self.left <= 0:
+                break
+            self.visit(each, depth + 1)
+        return 0
+
+    cdef int visit_object(self, object value, int depth) except -1:
+        cdef Access access = access_of(value)
+        cdef list values = []
+        self.mix_blob(15, access.name)
+        if access.leaf >= 0:
+            if type(value) is complex:
+                return self.visit_all((value.real, value.imag), depth)
+            self.mix_blob(16, LEAVES[access.leaf].encode(value))
+            return 0
+        if access.is_enum:
+            return self.visit(value._value_ if access.is_flag else value._name_, depth + 1)
+        if access.container is not None:
+            if hasattr(access.container.kind, "__len__"):
+                self.mix(<uint64_t>access.container.kind.__len__(value))
+            if access.is_set:
+                self.visit_set(value, access, depth)
+            else:
+                self.visit_all(access.container.items(value), depth)
+        for name, each in zip(access.gather(value, values), values):
+            self.visit(name, depth + 1)
+            self.visit(each, depth + 1)
+        return 0
+
+    cdef int visit_set(self, object value, Access access, int depth) except -1:
+        """Each item gets the same number of steps, so the order of the items has no effect."""
+        cdef Py_ssize_t size = access.container.kind.__len__(value), left = self.left, share
+        cdef uint64_t before = self.value, total = 0
+        if size == 0 or left < size:
+            return 0
+        share = left // size
+        for each in access.container.items(value):
+            self.value, self.left = 0, share
+            self.visit(each, depth + 1)
+            total ^= self.value
+            left -= share - self.left
+        self.value, self.left = before, left
+        self.mix(total)
+        return 0

@@ -1,0 +1,45 @@
+from collections.abc import Callable, Iterable
+from typing import Any, final
+
+@final
+class Misfit:
+    """The part of a value that does not fit its annotation."""
+
+    def __init__(self, value: object, expected: str) -> None: ...
+    @property
+    def value(self) -> object: ...
+    @property
+    def expected(self) -> str: ...
+    @property
+    def path(self) -> list[Any]:
+        """The steps to the part: the name of an attribute, or a list with one index or key."""
+
+@final
+class Shape:
+    """The values that an annotation allows. ``text`` is the annotation in a form that is the same on every Python.
+
+    A new shape allows all values. One call of a method below narrows it, and returns it. So a shape can contain itself.
+    Values must keep the limits of arguments, because the check recurses.
+    """
+
+    def __init__(self, text: str) -> None: ...
+    @property
+    def text(self) -> str: ...
+    def instance(self, classes: tuple[type, ...], fields: dict[type, dict[str, Shape]]) -> Shape:
+        """Objects of these classes. ``fields`` has the shapes of the attributes, by the class of the object."""
+
+    def union(self, choices: tuple[Shape, ...]) -> Shape: ...
+    def literal(self, values: tuple[object, ...]) -> Shape: ...
+    def items(self, classes: tuple[type, ...], item: Shape) -> Shape: ...
+    def positions(self, classes: tuple[type, ...], items: tuple[Shape, ...]) -> Shape:
+        """Tuples of a fixed length."""
+
+    def mapping(self, classes: tuple[type, ...], key: Shape, item: Shape) -> Shape: ...
+    def keys(self, items: dict[str, Shape], required: tuple[str, ...]) -> Shape:
+        """A TypedDict."""
+
+    def limited(self, inner: Shape, allows: Callable[[Any], bool]) -> Shape: ...
+    def misfit(self, value: object) -> Misfit | None: ...
+
+def first_misfit(shapes: tuple[Shape, ...], values: Iterable[object]) -> Misfit | None:
+    """Checks each value against its shape. The path of a misfit begins with the index of the value."""

@@ -1,0 +1,297 @@
+"""Finds out where the objects of a class keep their content, without making or calling one."""
+
+from __future__ import annotations
+
+import dataclasses
+import enum
+import functools
+import inspect
+import re
+import sys
+import types
+import typing
+from collections.abc import Callable, Iterator, Mapping
+from dataclasses import dataclass
+from typing import Annotated, Any, ClassVar, Final, TypeAlias, TypeVar
+
+import msgspec
+
+from paxos.codec.containers import CONTAINERS, Container
+from paxos.codec.errors import Unstorable
+
+__all__ = [
+    "FIELDS_SET",
+    "Description",
+    "Transient",
+    "annotations_of",
+    "describe",
+    "is_class_variable",
+    "is_foreign",
+    "is_transient",
+    "plain_name",
+    "resolved",
+    "without_version",
+]
+
+T = TypeVar("T")
+
+_TRANSIENT: Final = "paxos.Transient"
+Transient: TypeAlias = Annotated[T, _TRANSIENT]
+"""Marks an attribute that is no part of the state, such as an index or a callback: ``by_name: Transient[dict[str, User]]``.
+
+Checkpoints do not contain the attribute. The method ``after_restore`` of its class sets it again."""
+
+#: The one built-in set that may be in a state. Its order never shows.
+FIELDS_SET: Final = "__pydantic_fields_set__"
+#: Attributes that typing, attrs and msgspec add. A hash differs between processes.
+_NO_CONTENT: Final = frozenset({"__orig_class__", "__msgspec_cached_hash__", "_attrs_cached_hash"})
+_HEAP_TYPE, _IMMUTABLE_TYPE = 1 << 9, 1 << 8  # flags of classes
+_VERSION_SUFFIX: Final = re.compile(r"(?<=\w)V\d+\b")
+
+
+@dataclass(frozen=True, slots=True)
+class Description:
+    """What the codec knows about a class."""
+
+    kind: type
+    style: str
+    """Such as "a dataclass". It is a part of the schema."""
+    container: Container | None
+    slots: Mapping[str, Any]
+    """The descriptors of the attributes that are not in ``__dict__``."""
+    fields: Mapping[str, Any]
+    """The annotations of the stored attributes, or of the items of a named tuple. An object may have more attributes."""
+    defaults: Mapping[str, Callable[[], object]]
+    """Returns the default of a field. It has no factories of the user, because they must run only where an object is made."""
+    transient: frozenset[str]
+    cached: frozenset[str]
+    """The names of cached properties, which are not stored."""
+    frozen: bool
+    validates: bool = False
+    """Whether the class checks its fields itself, and may store other types than the annotated ones."""
+    private: tuple[Any, ...] = ()
+    """The annotations of the private attributes of a pydantic model."""
+
+    @property
+    def skipped(self) -> frozenset[str]:
+        """The attributes that are not stored."""
+        return self.transient | self.cached | _NO_CONTENT
+
+
+def is_foreign(kind: type) -> bool:
+    """Whether a class belongs to Python or to a library that the codec knows. Its inner parts may change with a release."""
+    package = kind.__module__.partition(".")[0]
+    if package in sys.stdlib_module_names:
+        # A class that a function such as make_dataclass has made claims one of these modules.
+        return getattr(sys.modules.get(kind.__module__), kind.__name__, None) is kind or package == "builtins"
+    if package == "pydantic" and "__pydantic_core_schema__" in vars(kind):
+        return getattr(sys.modules[kind.__module__], kind.__name__, None) is kind
+    return package in ("pydantic", "pydantic_core", "msgspec") or kind.__module__ == "paxos.codec.ordered_set"
+
+
+def without_version(name: str) -> str:
+    """Removes a suffix such as that of ``OrderV1``. New code keeps an old class under such a name."""
+    return _VERSION_SUFFIX.sub("", name)
+
+
+def plain_name(kind: type) -> str:
+    """Returns the name by which schemas and bytes know a class. It does not depend on the module of a user's class."""
+    if is_foreign(kind):
+        package = kind.__module__.partition(".")[0].lstrip("_")
+        return kind.__name__ if package == "builtins" else f"{package}.{kind.__name__}"
+    return without_version(kind.__qualname__.rpartition("<locals>.")[2])
+
+
+# -- annotations
+
+
+def resolved(hint: Any, module: str, names: Mapping[str, Any], what: str) -> Any:
+    """Returns an annotation without texts in it. Raises TypeError if it names something that does not exist."""
+    holder = type("Holder", (), {"__annotations__": {"hint": hint}})
+    try:
+        space = getattr(sys.modules.get(module), "__dict__", {})
+        return typing.get_type_hints(holder, space, dict(names), include_extras=True)["hint"]
+    except (NameError, AttributeError) as error:
+        raise TypeError(_unreadable(what, error)) from None
+
+
+def _unreadable(what: str, error: Exception) -> str:
+    return (
+        f"an annotation of {what} cannot be read: {error}. Define or import it at the top of the module, also outside "
+        "`if TYPE_CHECKING:`"
+    )
+
+
+def annotations_of(annotated: Any, owner: type) -> dict[str, Any]:
+    """Returns the own annotations of a class or a function that is in the body of ``owner``. Raises TypeError."""
+    names = {name: each for kind in owner.__mro__[::-1] for name, each in vars(kind).items() if isinstance(each, type)}
+    for each in (owner, *getattr(owner, "__type_params__", ()), *getattr(annotated, "__type_params__", ())):
+        names[each.__name__] = each
+    what = annotated.__qualname__
+    try:
+        written = inspect.get_annotations(annotated)
+    except NameError as error:  # from Python 3.14 on, this call evaluates the annotations
+        raise TypeError(_unreadable(what, error)) from None
+    return {name: resolved(hint, annotated.__module__, names, what) for name, hint in written.items()}
+
+
+def is_class_variable(hint: Any) -> bool:
+    return hint is ClassVar or typing.get_origin(hint) is ClassVar
+
+
+def is_transient(hint: Any) -> bool:
+    if typing.get_origin(hint) in (typing.Union, types.UnionType, Final):
+        return any(map(is_transient, typing.get_args(hint)))
+    return any(mark is _TRANSIENT for mark in getattr(hint, "__metadata__", ()))
+
+
+def _own_classes(kind: type) -> list[type]:
+    """Returns the user's classes among a class and its bases, the bases first."""
+    library = ("paxos.machine.statemachine", "paxos.machine.replicated")
+    return [each for each in kind.__mro__[::-1] if not is_foreign(each) and each.__module__ not in library]
+
+
+def _all_annotations(kind: type) -> dict[str, Any]:
+    hints = {name: hint for each in _own_classes(kind) for name, hint in annotations_of(each, each).items()}
+    return {
+        name: hint
+        for name, hint in hints.items()
+        if not (is_class_variable(hint) or isinstance(hint, dataclasses.InitVar) or hint is dataclasses.KW_ONLY)
+    }
+
+
+# -- descriptions
+
+
+def _container_of(kind: type) -> Container | None:
+    """Returns the built-in base that has the content. Raises Unstorable if a base keeps content that Python cannot see."""
+    for each in kind.__mro__[:-1]:
+        if each in CONTAINERS:
+            return CONTAINERS[each]
+        compiled = not each.__flags__ & _HEAP_TYPE or each.__flags__ & _IMMUTABLE_TYPE
+        makes_itself = isinstance(vars(each).get("__new__"), types.BuiltinFunctionType)
+        if makes_itself or (compiled and each.__basicsize__ > object.__basicsize__ and each is not typing.Generic):
+            break
+    else:
+        if kind is not object:
+            return None
+    if kind in (types.FunctionType, types.MethodType, types.BuiltinFunctionType):
+        raise Unstorable(
+            kind,
+            "is a function, which cannot be stored. As the factory of a defaultdict, use a class, or functools.partial "
+            "with a class, as in defaultdict(partial(defaultdict, int))",
+        )
+    raise Unstorable(kind, f"is of the class {kind.__name__}, whose content cannot be stored. Use plain data")
+
+
+def _slots(kind: type, container: Container | None) -> dict[str, Any]:
+    found = {
+        name: each
+        for base in kind.__mro__[::-1]
+        if "__slots__" in vars(base)
+        for name, each in sorted(vars(base).items(), key=lambda item: item[0])
+        if isinstance(each, types.MemberDescriptorType) and each.__objclass__ is base
+    }
+    if container is not None and "default_factory" in vars(container.kind):
+        found["default_factory"] = vars(container.kind)["default_factory"]
+    return found
+
+
+def _constant(value: object) -> Callable[[], object]:
+    return lambda: value
+
+
+def _written_defaults(kind: Any, fields: Mapping[str, Any]) -> Iterator[tuple[str, Any, Any, object]]:
+    """Yields the name, the default and the factory of each field, and the object that stands for no default."""
+    if dataclasses.is_dataclass(kind):
+        for field in dataclasses.fields(kind):
+            yield field.name, field.default, field.default_factory, dataclasses.MISSING
+    elif hasattr(kind, "__attrs_attrs__"):
+        for each in kind.__attrs_attrs__:
+            factory, nothing = getattr(each.default, "factory", None), sys.modules["attr"].NOTHING
+            yield each.name, nothing if factory or each.converter else each.default, factory, nothing
+    elif issubclass(kind, msgspec.Struct):
+        for name, default in zip(kind.__struct_fields__[::-1], kind.__struct_defaults__[::-1], strict=False):
+            factory = getattr(default, "factory", None)
+            yield name, msgspec.NODEFAULT if factory else default, factory, msgspec.NODEFAULT
+    elif _is_model(kind):
+        for name, info in kind.model_fields.items():
+            yield name, info.default, info.default_factory, sys.modules["pydantic_core"].PydanticUndefined
+    else:
+        for name in fields:
+            default = inspect.getattr_static(kind, name, dataclasses.MISSING)
+            yield name, dataclasses.MISSING if hasattr(default, "__get__") else default, None, dataclasses.MISSING
+
+
+def _defaults(kind: type, fields: Mapping[str, Any]) -> dict[str, Callable[[], object]]:
+    found: dict[str, Callable[[], object]] = {}
+    for name, default, factory, nothing in _written_defaults(kind, fields):
+        if type(default) in (list, dict) and not default:
+            factory = type(default)
+        if name in fields and (factory in (list, dict, tuple) or default is not nothing):
+            found[name] = factory if factory in (list, dict, tuple) else _constant(default)
+    return found
+
+
+def _is_model(kind: type) -> bool:
+    return hasattr(kind, FIELDS_SET)
+
+
+def _style(kind: Any) -> tuple[str, bool]:
+    """Returns the style of a class, and whether its objects are frozen."""
+    if _is_model(kind):
+        return "a pydantic model", bool(kind.model_config.get("frozen"))
+    if dataclasses.is_dataclass(kind):
+        return "a dataclass", kind.__dataclass_params__.frozen  # type: ignore[union-attr]
+    if hasattr(kind, "__attrs_attrs__"):
+        return "an attrs class", kind.__setattr__.__name__ == "_frozen_setattrs"
+    if issubclass(kind, msgspec.Struct):
+        return "a msgspec.Struct", kind.__struct_config__.frozen
+    if issubclass(kind, tuple) and hasattr(kind, "_fields"):
+        return f"a named tuple of {', '.join(kind._fields)}", True
+    return "a class", False
+
+
+def _model_annotations(kind: Any) -> tuple[dict[str, Any], tuple[Any, ...]]:
+    """Returns the annotations of the fields of a pydantic model, and those of its private attributes."""
+    if not kind.__pydantic_complete__:
+        kind.model_rebuild(raise_errors=False)
+    fields = {}
+    for name, info in kind.model_fields.items():
+        hint = resolved(info.annotation, kind.__module__, {kind.__name__: kind}, kind.__name__)
+        fields[name] = Transient[hint] if any(mark is _TRANSIENT for mark in info.metadata) else hint  # type: ignore[valid-type]
+    if not kind.__private_attributes__:
+        return fields, ()
+    private = tuple(hint for name, hint in _all_annotations(kind).items() if name in kind.__private_attributes__)
+    if any(map(is_transient, private)):
+        raise TypeError(f"{kind.__name__}: a private attribute of a pydantic model cannot be Transient. Use a property")
+    return fields, private
+
+
+@functools.cache
+def describe(kind: type) -> Description:
+    """Describes a class that is no enum.
+
+    Raises Unstorable if its objects cannot be stored, and TypeError if its annotations cannot be read.
+    """
+    assert not issubclass(kind, enum.Enum)
+    container = _container_of(kind)
+    slots = _slots(kind, container)
+    style, frozen = _style(kind)
+    hints, private = _model_annotations(kind) if _is_model(kind) else (_all_annotations(kind), ())
+    transient = frozenset(name for name, hint in hints.items() if is_transient(hint))
+    fields = {name: hint for name, hint in hints.items() if name not in transient}
+    cached = {
+        name for each in kind.__mro__ for name, found in vars(each).items() if isinstance(found, functools.cached_property)
+    }  # fmt: skip
+    if hasattr(kind, "__attrs_attrs__") and hasattr(kind, "__getattr__"):  # attrs moves cached properties into slots
+        cached |= slots.keys() - {each.name for each in kind.__attrs_attrs__} - _NO_CONTENT
+    if container is not None and not issubclass(kind, tuple):
+        style += f" derived from {container.kind.__name__}"
+    if not kind.__dictoffset__ and container is None and not issubclass(kind, msgspec.Struct):
+        style += " with slots"
+    validates = _is_model(kind) or hasattr(kind, "__pydantic_validator__")
+    defaults = _defaults(kind, fields)
+    return Description(
+        kind, style, container, slots, fields, defaults, transient, frozenset(cached), frozen, validates, private
+    )

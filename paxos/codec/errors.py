@@ -1,0 +1,34 @@
+"""The errors of the codec. Its callers turn them into errors for the user."""
+
+from __future__ import annotations
+
+__all__ = ["Malformed", "Unavailable", "Undeclared", "Unknown", "Unstorable"]
+
+
+class Unstorable(TypeError):
+    """A value could not be given back exactly. The text continues a sentence that begins with the path to the value."""
+
+    def __init__(self, value: object, why: str) -> None:
+        super().__init__(why)
+        self.value = value
+
+
+class Undeclared(Unstorable):
+    """No annotation names the class ``kind``."""
+
+    def __init__(self, value: object, kind: type) -> None:
+        name = kind.__name__
+        super().__init__(value, f"needs the class {name}, which no annotation names. Name {name} in the annotation")
+        self.kind = kind
+
+
+class Malformed(ValueError):
+    """Bytes cannot be decoded. All processes with the same schema say so."""
+
+
+class Unknown(Malformed):
+    """Bytes name a class, a field or a member that the schema does not have. Code of another version may know it."""
+
+
+class Unavailable(RuntimeError):
+    """This machine lacks something that a value needs, such as a time zone. Other machines may have it."""

@@ -1,0 +1,219 @@
+"""The classes that bytes may name. No other class is ever made, so neither a file nor a peer can run other code."""
+
+from __future__ import annotations
+
+import array
+import collections
+import enum
+import functools
+import inspect
+import random
+import types
+import zlib
+from collections.abc import Iterable, Mapping
+from decimal import Decimal
+from fractions import Fraction
+from typing import Any, Final
+
+import msgspec
+
+from paxos.codec._objects import attributes
+from paxos.codec._shapes import Shape
+from paxos.codec._values import Codec, Layout, set_attribute
+from paxos.codec.classes import FIELDS_SET, Description, describe, plain_name, without_version
+from paxos.codec.errors import Malformed, Undeclared, Unknown, Unstorable
+from paxos.codec.leaves import leaf_of
+from paxos.codec.ordered_set import FrozenOrderedSet, OrderedSet
+from paxos.codec.texts import brief
+
+__all__ = ["Table", "names_for"]
+
+#: Classes that need no annotation.
+_ALWAYS: Final = (
+    collections.defaultdict, collections.OrderedDict, collections.Counter, collections.deque, OrderedSet, FrozenOrderedSet,
+    set, frozenset, bytearray, array.array, functools.partial, random.Random, types.SimpleNamespace,
+)  # fmt: skip
+#: Classes that may be a value themselves, mostly as the factory of a defaultdict. Their objects have no layout.
+_FACTORIES: Final = (bool, int, float, str, bytes, list, tuple, dict, Decimal, Fraction)
+_ROOT: Final = ""  # the name of the state machine's class, which may be renamed at any time
+_ATTRS_HASH: Final = "_attrs_cached_hash"
+
+#: A layout in bytes: the name of the class, a checksum of the type of each field, and the names of the attributes.
+#: None stands for the names of the fields.
+_read_layout: Final = msgspec.msgpack.Decoder(tuple[str, dict[str, int], tuple[str, ...] | None]).decode
+
+
+def names_for(classes: Iterable[type]) -> dict[type, str]:
+    """Returns a name for each class. Raises TypeError if two classes have one name."""
+    plain = {kind: plain_name(kind) for kind in classes}
+    taken = collections.Counter(plain.values())
+    by_name: dict[str, type] = {}
+    for kind, name in plain.items():
+        if taken[name] > 1:  # AddressV4 and AddressV6
+            name = kind.__qualname__.rpartition("<locals>.")[2]
+        if (other := by_name.setdefault(name, kind)) is not kind:
+            raise TypeError(
+                f"two classes have the name {name}, in the modules {other.__module__} and {kind.__module__}. The log and the "
+                "checkpoints know a class by its name: rename one of them"
+            )
+    return {kind: name for name, kind in by_name.items()}
+
+
+def _setter(description: Description, name: str) -> object:
+    """Returns how an attribute is set; see :class:`Layout`."""
+    if name in description.slots:
+        return description.slots[name]
+    if not description.kind.__dictoffset__:
+        raise Unknown(f"{description.kind.__name__} has no attribute {name!r:.60}")
+    return True if hasattr(type(inspect.getattr_static(description.kind, name, None)), "__set__") else None
+
+
+def _is_plain(value: object) -> bool:
+    """Whether the bytes of a value are the same at each place, and equal bytes mean an equal value."""
+    if type(value) is tuple:
+        return all(map(_is_plain, value))
+    if type(value) in (list, dict):
+        return not value
+    return type(value) in (type(None), *_FACTORIES) or isinstance(value, enum.Enum) or leaf_of(type(value)) is not None
+
+
+class Table(Codec):
+    """A codec for some ``classes``. ``fields`` has the shapes of their fields. Any thread may use it.
+
+    With a ``root``, it is for the state of this class of state machines, and all fields must be as the writer had them.
+    Otherwise it is for arguments and results, whose writer may have another version. Then a field that only one side has must
+    have its default.
+    """
+
+    def __init__(
+        self, classes: Iterable[type], fields: Mapping[type, Mapping[str, Shape]], root: type | None = None
+    ) -> None:
+        self._names = names_for(dict.fromkeys([*_ALWAYS, *_FACTORIES, *classes]))
+        self._root = root
+        if root is not None:
+            self._names[root] = _ROOT
+        self._classes = {name: kind for kind, name in self._names.items()}
+        self._fields = fields
+
+    def encoded_default(self, value: object) -> bytes | None:
+        """Returns the bytes by which a writer knows a default, or None if it cannot."""
+        try:
+            return self.encode_arguments(b"", (value,), None) if _is_plain(value) else None
+        except Unstorable:
+            return None
+
+    def _types(self, kind: type) -> dict[str, int]:
+        return {name: zlib.crc32(shape.text.encode()) for name, shape in self._fields.get(kind, {}).items()}
+
+    # -- the compiled writer calls these methods
+
+    def name_of(self, kind: type, value: object) -> bytes:
+        if kind not in self._names:
+            raise Undeclared(value, kind)
+        return self._names[kind].encode()
+
+    @staticmethod
+    def member_name(member: enum.Enum) -> bytes:
+        if isinstance(member, enum.Flag):
+            return b"%x" % member._value_
+        if type(member).__members__.get(member._name_) is not member:
+            raise Unstorable(member, f"is no member of {type(member).__name__}. Add it to the enum")
+        return member._name_.encode()
+
+    def layout_to_write(self, value: object, names: tuple[Any, ...]) -> Layout:
+        kind = type(value)
+        name, description, types = self.name_of(kind, value), describe(kind), self._types(kind)
+        if not all(type(each) is str for each in names) or len(names) != len(attributes(value)):
+            raise Unstorable(value, "has an attribute whose name is no text, or two attributes with one name")
+        if description.container is not None and description.container.kind is tuple:
+            types = dict.fromkeys(getattr(kind, "_fields", ()), 0)
+        try:
+            text = msgspec.msgpack.encode((name.decode(), types, None if names == (*types,) else names))
+        except UnicodeError:
+            raise Unstorable(value, "has an attribute whose name is not valid Unicode") from None
+        made = description.defaults
+        defaults = tuple(self.encoded_default(made[each]()) if each in made else None for each in names)
+        return Layout(kind, description.container, text, names, names, defaults if any(defaults) else None, (), False)
+
+    # -- the compiled reader calls these methods
+
+    def class_named(self, name: bytes) -> type:
+        text = name.decode()
+        kind = self._classes.get(text) or self._classes.get(without_version(text))
+        if kind is None:
+            raise Unknown(f"there is no class {text!r:.80}")
+        return kind
+
+    def member_named(self, name: bytes, member: bytes) -> enum.Enum:
+        kind = self.class_named(name)
+        if not issubclass(kind, enum.Enum):
+            raise Unknown(f"{kind.__name__} is no enum")
+        if not issubclass(kind, enum.Flag):
+            found = kind.__members__.get(member.decode())
+        else:
+            try:
+                found = kind(int(member, 16))
+            except ValueError:
+                found = None
+        if not isinstance(found, kind) or (isinstance(found, enum.Flag) and self.member_name(found) != member):
+            raise Unknown(f"{kind.__name__} has no member {member.decode()!r:.80}")
+        return found
+
+    def layout_to_read(self, text: bytes) -> Layout:
+        name, theirs, names = _read_layout(text)
+        kind = self.class_named(name.encode())
+        if kind in _FACTORIES or issubclass(kind, enum.Enum):
+            raise Unknown(f"{kind.__name__} has no fields")
+        description, own = describe(kind), self._types(kind)
+        names = (*theirs,) if names is None else names
+        if description.container is not None and description.container.kind is tuple:
+            if (*theirs,) != getattr(kind, "_fields", ()):
+                raise Unknown(f"{kind.__name__} has other fields than {', '.join(theirs):.200}")
+            own = theirs
+        unknown = [each for each in theirs if each not in own]
+        missing = [each for each in own if each not in theirs and kind is not self._root]
+        changed = [each for each in own if theirs.get(each, own[each]) != own[each]]
+        if self._root is not None and (differing := [*unknown, *missing, *changed]):
+            raise Unknown(f"the field {kind.__name__}.{differing[0]:.80} was added, removed or changed since then")
+        if lacking := [each for each in missing if each not in description.defaults and each not in names]:
+            raise Unknown(f"the field {kind.__name__}.{lacking[0]} is missing")
+        if skipped := description.skipped.intersection(names).difference(unknown):
+            raise Unknown(f"{kind.__name__}.{min(skipped)} is not stored")
+        setters = [
+            f"field {kind.__name__}.{each:.80}" if each in unknown else _setter(description, each) for each in names
+        ]
+        resets = (_ATTRS_HASH,) if _has_cached_hash(description) else ()
+        rebuilds = bool(description.transient) and kind is not self._root
+        adapt = functools.partial(self._adapt, description, missing, changed) if unknown or missing or changed else None
+        return Layout(kind, description.container, text, names, tuple(setters), None, resets, rebuilds, adapt)
+
+    def _adapt(
+        self, description: Description, missing: list[str], changed: list[str], target: object, values: dict[str, Any]
+    ) -> None:
+        """Sets the attributes of an object that another version has written."""
+        kind = description.kind
+        for name in changed if description.validates else ():  # other classes are checked with the whole argument
+            if name in values and not self._fits(kind, name, values[name]):
+                raise Unknown(f"the field {kind.__name__}.{name} cannot be {brief(values[name])}")
+        for name in missing:
+            if name not in values:
+                values[name] = description.defaults[name]()
+        if FIELDS_SET in values:
+            values[FIELDS_SET] &= {*description.fields, *(values.get("__pydantic_extra__") or ())}
+        for name in dict.fromkeys([*description.fields, *values]):
+            if name in values:
+                set_attribute(target, name, _setter(description, name), values[name])
+
+    def _fits(self, kind: type, name: str, value: object) -> bool:
+        try:
+            self.encode_arguments(b"", (value,), None)  # a check needs a value within the limits of arguments
+        except Unstorable as error:
+            raise Malformed(f"the field {kind.__name__}.{name} {error}") from None
+        return self._fields[kind][name].misfit(value) is None
+
+
+def _has_cached_hash(description: Description) -> bool:
+    """Whether attrs keeps the hash in each object. It computes the hash again if the attribute is None."""
+    kind = description.kind
+    hashing = getattr(getattr(kind, "__attrs_props__", None), "hashability", None)
+    return _ATTRS_HASH in description.slots or getattr(hashing, "name", "") == "HASHABLE_CACHED"
