@@ -14,7 +14,7 @@ from paxos.codec.errors import Unstorable
 from paxos.codec.leaves import LEAVES
 
 cdef enum:
-    DEEPEST = 128           # levels; this ends cycles, and limits the stack
+    DEEPEST = 128           # levels; this limits the stack
     STEP_BYTES = 128        # hashing so many bytes costs about as much as visiting a value
     OBJECT_STEPS = 8        # an object or a leaf needs allocations and calls of Python code
 
@@ -24,6 +24,7 @@ cdef class Checksum:
 
     cdef readonly uint64_t value
     cdef readonly Py_ssize_t left
+    cdef PyObject *path[DEEPEST]        # the containers and objects that lead to the present value
 
     def __init__(self, Py_ssize_t steps):
         self.left = steps
@@ -83,7 +84,7 @@ cdef class Checksum:
             self.mix(word if real == real else 1)       # the sign of a computed NaN depends on the processor
         elif value is None or kind is bool:
             self.mix(6 if value is None else 7 if value else 8)
-        elif depth >= DEEPEST:
+        elif not self.enters(value, depth):
             self.mix(9)
         elif kind is list or kind is tuple:
             self.mix(10 if kind is list else 11)
@@ -105,6 +106,18 @@ cdef class Checksum:
             except Unstorable:
                 self.mix(14)                            # the next checkpoint reports this value
         return 0
+
+    cdef bint enters(self, object value, int depth) noexcept:
+        """Returns False at the end of a cycle, and at the deepest level."""
+        cdef int level
+        if depth >= DEEPEST:
+            return False
+        for level in range(depth):
+            if self.path[level] == <PyObject *>value:
+                self.mix(<uint64_t>level)
+                return False
+        self.path[depth] = <PyObject *>value
+        return True
 
     cdef int visit_all(self, object items, int depth) except -1:
         for each in items:

@@ -13,7 +13,6 @@ from cpython.mem cimport PyMem_Free, PyMem_Realloc
 from cpython.object cimport PyObject, PyObject_GenericSetAttr, PyTypeObject
 from cpython.ref cimport Py_INCREF, Py_XDECREF
 from cpython.tuple cimport PyTuple_GET_ITEM, PyTuple_New, PyTuple_SET_ITEM
-from cpython.type cimport PyType_GenericAlloc
 from cpython.unicode cimport PyUnicode_DATA, PyUnicode_DecodeUTF8
 from libc.stdint cimport int64_t, uint8_t, uint64_t
 from libc.string cimport memcmp, memcpy, memmove
@@ -31,6 +30,7 @@ from paxos.codec.leaves import LEAVES
 from paxos.codec.ordered_set import FrozenOrderedSet, OrderedSet, in_order
 
 cdef extern from "Python.h":
+    object PyType_GenericAlloc(PyTypeObject *kind, Py_ssize_t items)
     bint PyUnicode_IS_ASCII(object text)
     Py_ssize_t references "Py_REFCNT"(PyObject *value)
     object PyObject_GenericGetDict(object value, void *context)
@@ -530,7 +530,7 @@ cdef inline int _check_key(object mapping, object key) except -1:
 
 cdef int _raise_malformed(object error) except -1:
     """Bytes that are not valid may make any call fail. But some errors say nothing about the bytes."""
-    if isinstance(error, (Malformed, Unavailable, MemoryError, RecursionError, OSError)):
+    if isinstance(error, (Malformed, Unavailable, MemoryError, RecursionError)):
         raise error
     raise Malformed(f"{type(error).__name__}: {error}") from error
 
@@ -546,6 +546,7 @@ cdef class Reader:
     cdef const uint8_t *at
     cdef const uint8_t *end
     cdef object source, root
+    cdef bint in_source         # whether an exception comes from `source`
     cdef Py_ssize_t promised    # the values that have a place in memory, but were not read yet
     cdef list shared, layouts
     cdef object waiting
@@ -563,10 +564,7 @@ cdef class Reader:
         pieces = [PyBytes_FromStringAndSize(<const char *>self.at, self.end - self.at)]
         cdef uint64_t copied = there
         while there < size or there < 2 * copied:       # the second test limits how often a byte is copied
-            try:
-                piece = <bytes?>self.source()
-            except Exception as error:
-                raise Unavailable(str(error)) from error
+            piece = self.next_piece()
             if not piece:
                 self.source = None
                 break
@@ -576,6 +574,12 @@ cdef class Reader:
         self.at = <const uint8_t *><const char *>self.buffer
         self.end = self.at + len(self.buffer)
         return self.need(size)
+
+    cdef bytes next_piece(self):
+        self.in_source = True
+        piece = self.source()
+        self.in_source = False
+        return piece
 
     cdef inline int byte(self) except -1:
         if self.at == self.end:
@@ -622,6 +626,8 @@ cdef class Reader:
             value = self.value(0)
             self.finish()
         except Exception as error:
+            if self.in_source:
+                raise
             _raise_malformed(error)
         self.complete()
         return value
@@ -630,7 +636,7 @@ cdef class Reader:
         while self.waiting:
             target, count, layout = self.waiting.popleft()
             self.content(target, count, layout, 0)
-        if self.at != self.end or (self.source is not None and self.source()):
+        if self.at != self.end or (self.source is not None and self.next_piece()):
             raise Malformed("more bytes follow the value")
         return 0
 
@@ -750,9 +756,10 @@ cdef class Reader:
         self.in_fields_set = False
         if self.root is not None and isinstance(self.root, layout.kind) and len(self.layouts) == 1 and index == 0:
             target = self.root
+        elif layout.is_struct:              # it has no __new__ that leaves out its defaults and its __post_init__
+            target = PyType_GenericAlloc(<PyTypeObject *>layout.kind, 0)
         elif container is None:
-            # A Struct has no __new__ that leaves out its defaults and its __post_init__.
-            target = PyType_GenericAlloc(<type>layout.kind, 0) if layout.is_struct else object.__new__(layout.kind)
+            target = object.__new__(layout.kind)
         else:
             count = self.count()
             if container.kind is tuple:

@@ -101,6 +101,16 @@ class Annotations:
         self._checked: dict[type, dict[str, Shape]] = {}  # the fields that are checked in arguments
         self._named: dict[tuple[object, bool], Shape] = {}  # an annotation with a name may contain itself
 
+    def copy(self) -> Annotations:
+        """Returns an object that has these annotations, and can get more of them."""
+        other = Annotations()
+        vars(other).update({name: found.copy() for name, found in vars(self).items()})
+        return other
+
+    def or_none(self, shape: Shape) -> Shape:
+        """Returns a shape with the same text that also allows None."""
+        return Shape(shape.text).union((shape, Shape("None").literal((None,))))
+
     def shape(self, hint: Any, place: Place) -> Shape:
         """Returns the shape of an annotation, and declares its classes."""
         origin, arguments = typing.get_origin(hint), typing.get_args(hint)
@@ -144,7 +154,8 @@ class Annotations:
         if (alias, place.in_state) not in self._named:
             shape = self._named[alias, place.in_state] = Shape(alias.__name__)
             inner = self.shape(resolved(alias.__value__, alias.__module__, {}, str(place)), place)
-            self.aliases[alias.__name__] = shape.union((inner,)) and inner.text
+            shape.union((inner,))
+            self.aliases[alias.__name__] = inner.text
         named = self._named[alias, place.in_state]
         return Shape(f"{named.text}[{', '.join(texts)}]").union((named,)) if texts else named
 
@@ -220,7 +231,7 @@ class Annotations:
     def _field(self, description: Description, name: str, place: Place) -> Shape:
         shape = self.shape(description.fields[name], place.within(f"{description.kind.__name__}.{name}"))
         if name in description.defaults and description.defaults[name]() is None:  # `note: str = None`
-            return Shape(shape.text).union((shape, self.shape(None, place)))
+            return self.or_none(shape)
         return shape
 
 

@@ -6,11 +6,13 @@ import dataclasses
 import enum
 import functools
 import inspect
+import logging
 import re
+import struct
 import sys
 import types
 import typing
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Annotated, Any, ClassVar, Final, TypeAlias, TypeVar
 
@@ -18,18 +20,21 @@ import msgspec
 
 from paxos.codec.containers import CONTAINERS, Container
 from paxos.codec.errors import Unstorable
+from paxos.codec.leaves import leaf_of
 
 __all__ = [
     "FIELDS_SET",
     "Description",
     "Transient",
     "annotations_of",
+    "class_constants",
     "describe",
-    "is_class_variable",
     "is_foreign",
-    "is_transient",
+    "is_immutable",
+    "own_classes",
     "plain_name",
     "resolved",
+    "slots_in",
     "without_version",
 ]
 
@@ -45,6 +50,11 @@ Checkpoints do not contain the attribute. The method ``after_restore`` of its cl
 FIELDS_SET: Final = "__pydantic_fields_set__"
 #: Attributes that typing, attrs and msgspec add. A hash differs between processes.
 _NO_CONTENT: Final = frozenset({"__orig_class__", "__msgspec_cached_hash__", "_attrs_cached_hash"})
+#: Classes whose objects no command changes.
+_UNCHANGING: Final = (
+    type(None), bool, int, float, str, bytes, enum.Enum, type, types.FunctionType, types.MappingProxyType, re.Pattern,
+    struct.Struct, logging.Logger,
+)  # fmt: skip
 _HEAP_TYPE, _IMMUTABLE_TYPE = 1 << 9, 1 << 8  # flags of classes
 _VERSION_SUFFIX: Final = re.compile(r"(?<=\w)V\d+\b")
 
@@ -135,29 +145,43 @@ def annotations_of(annotated: Any, owner: type) -> dict[str, Any]:
     return {name: resolved(hint, annotated.__module__, names, what) for name, hint in written.items()}
 
 
-def is_class_variable(hint: Any) -> bool:
-    return hint is ClassVar or typing.get_origin(hint) is ClassVar
-
-
-def is_transient(hint: Any) -> bool:
+def _is_transient(hint: Any) -> bool:
     if typing.get_origin(hint) in (typing.Union, types.UnionType, Final):
-        return any(map(is_transient, typing.get_args(hint)))
+        return any(map(_is_transient, typing.get_args(hint)))
     return any(mark is _TRANSIENT for mark in getattr(hint, "__metadata__", ()))
 
 
-def _own_classes(kind: type) -> list[type]:
+def own_classes(kind: type) -> list[type]:
     """Returns the user's classes among a class and its bases, the bases first."""
     library = ("paxos.machine.statemachine", "paxos.machine.replicated")
     return [each for each in kind.__mro__[::-1] if not is_foreign(each) and each.__module__ not in library]
 
 
+def _inherited_annotations(kind: type) -> dict[str, Any]:
+    return {name: hint for each in own_classes(kind) for name, hint in annotations_of(each, each).items()}
+
+
 def _all_annotations(kind: type) -> dict[str, Any]:
-    hints = {name: hint for each in _own_classes(kind) for name, hint in annotations_of(each, each).items()}
+    """Returns the annotations of the attributes that the objects of a class have."""
+    apart = class_constants(kind)
     return {
         name: hint
-        for name, hint in hints.items()
-        if not (is_class_variable(hint) or isinstance(hint, dataclasses.InitVar) or hint is dataclasses.KW_ONLY)
+        for name, hint in _inherited_annotations(kind).items()
+        if not (name in apart or isinstance(hint, dataclasses.InitVar) or hint is dataclasses.KW_ONLY)
     }
+
+
+def class_constants(kind: type) -> frozenset[str]:
+    """Returns the names that are annotated as ClassVar, or as Final with a value in the class body."""
+    if _is_model(kind):
+        return frozenset(kind.__class_vars__)  # type: ignore[attr-defined]
+    fields = getattr(kind, "__dataclass_fields__", ())
+    return frozenset(
+        name
+        for name, hint in _inherited_annotations(kind).items()
+        if (origin := typing.get_origin(hint) or hint) is ClassVar
+        or (origin is Final and name not in fields and not hasattr(getattr(kind, name, property), "__get__"))
+    )
 
 
 # -- descriptions
@@ -184,14 +208,18 @@ def _container_of(kind: type) -> Container | None:
     raise Unstorable(kind, f"is of the class {kind.__name__}, whose content cannot be stored. Use plain data")
 
 
-def _slots(kind: type, container: Container | None) -> dict[str, Any]:
-    found = {
+def slots_in(classes: Sequence[type]) -> dict[str, Any]:
+    """Returns the descriptors of the slots in a class and its bases, by name."""
+    return {
         name: each
-        for base in kind.__mro__[::-1]
-        if "__slots__" in vars(base)
+        for base in classes[::-1]
         for name, each in sorted(vars(base).items(), key=lambda item: item[0])
         if isinstance(each, types.MemberDescriptorType) and each.__objclass__ is base
     }
+
+
+def _slots(kind: type, container: Container | None) -> dict[str, Any]:
+    found = slots_in([base for base in kind.__mro__ if "__slots__" in vars(base) and base not in CONTAINERS])
     if container is not None and "default_factory" in vars(container.kind):
         found["default_factory"] = vars(container.kind)["default_factory"]
     return found
@@ -262,8 +290,8 @@ def _model_annotations(kind: Any) -> tuple[dict[str, Any], tuple[Any, ...]]:
         fields[name] = Transient[hint] if any(mark is _TRANSIENT for mark in info.metadata) else hint  # type: ignore[valid-type]
     if not kind.__private_attributes__:
         return fields, ()
-    private = tuple(hint for name, hint in _all_annotations(kind).items() if name in kind.__private_attributes__)
-    if any(map(is_transient, private)):
+    private = tuple(hint for name, hint in _inherited_annotations(kind).items() if name in kind.__private_attributes__)
+    if any(map(_is_transient, private)):
         raise TypeError(f"{kind.__name__}: a private attribute of a pydantic model cannot be Transient. Use a property")
     return fields, private
 
@@ -279,7 +307,7 @@ def describe(kind: type) -> Description:
     slots = _slots(kind, container)
     style, frozen = _style(kind)
     hints, private = _model_annotations(kind) if _is_model(kind) else (_all_annotations(kind), ())
-    transient = frozenset(name for name, hint in hints.items() if is_transient(hint))
+    transient = frozenset(name for name, hint in hints.items() if _is_transient(hint))
     fields = {name: hint for name, hint in hints.items() if name not in transient}
     cached = {
         name for each in kind.__mro__ for name, found in vars(each).items() if isinstance(found, functools.cached_property)
@@ -295,3 +323,13 @@ def describe(kind: type) -> Description:
     return Description(
         kind, style, container, slots, fields, defaults, transient, frozenset(cached), frozen, validates, private
     )
+
+
+def is_immutable(value: Any) -> bool:
+    """Whether several objects may share a value, because nobody can change it or its parts."""
+    kind = type(value)
+    if isinstance(value, _UNCHANGING) or kind is object or leaf_of(kind) is not None:
+        return True
+    if isinstance(value, tuple | frozenset) or plain_name(kind) == "paxos.FrozenOrderedSet":
+        return all(map(is_immutable, value))
+    return _style(kind)[1] and all(is_immutable(getattr(value, name, None)) for name in describe(kind).fields)

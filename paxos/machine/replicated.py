@@ -2,114 +2,44 @@
 
 from __future__ import annotations
 
-import hashlib
+import functools
 import inspect
+import io
 import struct
-import typing
-from collections.abc import Callable, Iterable, Sequence
-from dataclasses import dataclass
-from functools import cached_property
-from typing import Any, ClassVar, Final
+import weakref
+from collections import defaultdict
+from collections.abc import Sequence
+from typing import Any, Final, TypeVar
 
-import msgspec
-from msgspec.structs import astuple
-
+from paxos.codec._checksum import Checksum
+from paxos.codec._objects import attributes
+from paxos.codec.classes import describe
+from paxos.codec.errors import Malformed, Unavailable, Unknown, Unstorable
 from paxos.errors import ConfigError, InvalidValue, VersionRefused
-from paxos.machine.commands import (
-    RAISED,
-    CommandMethod,
-    Method,
-    Query,
-    QueryMethod,
-    contains,
-    hints_of,
-    since_of,
-    too_early,
-)
-from paxos.machine.inspection import NEWEST, UNVERSIONED, Span, known_versions
+from paxos.machine import outcomes
+from paxos.machine.commands import ANSWERING, Query, takes_calls_of
+from paxos.machine.context import attach, read_without_node
+from paxos.machine.conversion import convert, rehearse
+from paxos.machine.inspection import Span
+from paxos.machine.methods import Declaration, name_in
+from paxos.machine.rules import CONVERT, Rules, rules_of
+from paxos.machine.state import State, state_of
 from paxos.machine.statemachine import SnapshotReader, SnapshotWriter, StateMachine, read_exactly
 
-__all__ = ["Replicated", "Since"]
+__all__ = ["Replicated", "serving", "states_of"]
 
-_encode: Final = msgspec.msgpack.Encoder().encode
-#: The state of these types is written to checkpoints in pieces.
-_PIECEWISE: Final = (dict, list, set, frozenset)
-_SETS: Final = msgspec.inspect.SetType, msgspec.inspect.FrozenSetType
-#: Results of these types cannot change, so they need no copy.
-_FIXED: Final = frozenset({int, str, bytes, float, bool, type(None)})
-_VERSION: Final = 1  # of the snapshots
-_HEAD: Final = struct.Struct("<II")  # version, number of attributes
-_PIECE: Final = 4096  # items of a dict or list that are written to a snapshot together
+M = TypeVar("M", bound=StateMachine)
 
-
-@dataclass(frozen=True, slots=True)
-class Since:
-    """Marks an attribute of the state that a later version of the rules has added: ``fees: Annotated[int, Since(2)]``.
-
-    Checkpoints contain it only after this version is in force, so that the old code can still read them. Until then,
-    commands must not change it.
-    """
-
-    version: int
-
-
-class _Rules:
-    """The commands, the queries and the state of a class, in the form in which its objects use them."""
-
-    def __init__(self, owner: type) -> None:
-        self.queries: dict[str, Method] = {}
-        self.commands: dict[type, Method] = {}
-        for name in dir(owner):
-            found = inspect.getattr_static(owner, name)
-            if isinstance(found, CommandMethod):
-                method = found.method(owner)
-                self.commands[method.arguments] = method
-            elif isinstance(found, QueryMethod):
-                self.queries[name] = found.method(owner)
-        if not self.commands:
-            raise TypeError(
-                f"{owner.__name__} has no commands: mark the methods that change its state with @paxos.command"
-            )
-        self.decode = msgspec.msgpack.Decoder(typing.Union[tuple(self.commands)]).decode  # noqa: UP007
-        asked = tuple(method.arguments for method in self.queries.values())
-        self.decode_query = msgspec.msgpack.Decoder(typing.Union[asked]).decode if asked else None  # noqa: UP007
-        self.state: dict[str, tuple[type, Callable[[bytes], Any]]] = {}
-        #: The versions that have added attributes of the state.
-        self.since: dict[str, int] = {}
-        known = known_versions(owner)
-        for name, hint in hints_of(owner, owner.__name__).items():
-            if typing.get_origin(hint) is ClassVar or hint is ClassVar or name in StateMachine.__annotations__:
-                continue
-            if name == "versions" and known != UNVERSIONED:
-                continue
-            for mark in getattr(hint, "__metadata__", ()):
-                if isinstance(mark, Since):
-                    self.since[name], hint = mark.version, typing.get_args(hint)[0]
-            kind = typing.get_origin(hint) or hint
-            inner = typing.get_args(hint) if kind in (set, frozenset) else (hint,)
-            if any(contains(msgspec.inspect.type_info(each), _SETS, set()) for each in inner if each is not ...):
-                raise TypeError(
-                    f"{owner.__name__}.{name} contains sets, whose order differs between the nodes. Use a dict with None as "
-                    "its values"
-                )
-            self.state[name] = kind, msgspec.msgpack.Decoder(hint).decode
-        if isinstance(version := getattr(owner, "version", None), int) and "version" not in self.state:
-            raise TypeError(
-                f"{owner.__name__} has `version = {version}`. List all versions instead, as in `versions = (1, 2)`"
-            )
-        for name, since in {**self.since, **{method.name: method.since for method in self.commands.values()}}.items():
-            if since > known[1]:
-                raise TypeError(
-                    f"{owner.__name__}.{name} belongs to version {since}: write `versions = "
-                    f"{tuple(range(known[0], since + 1))}` into the body of {owner.__name__}"
-                )
+_FORMAT: Final = 2  # of the snapshots
+_HEAD: Final = struct.Struct("<I?")  # the format, and whether the state was ever changed
+_DIGEST_STEPS: Final = 1 << 24
 
 
 class Replicated(StateMachine):
     """The base class of state machines with typed methods.
 
-    Annotate each attribute of the state in the class body, and set it in ``__init__``. Then checkpoints work by themselves.
-    Mark the methods that change the state with :func:`command`, and those that read it with :func:`query`:
+    The attributes of the object are its state, and checkpoints give them back exactly. Annotate them in the class body, and set
+    them in ``__init__``. Mark the methods that change the state with :func:`command`, and those that read it with :func:`query`:
 
     >>> from paxos import command
     >>> class Bank(Replicated):
@@ -127,11 +57,13 @@ class Replicated(StateMachine):
     >>> Bank().deposit("alice", 10)
     10
 
-    All nodes call the same commands in the same order. So a command must not use clocks, random numbers or the order of a
-    set.
-    """
+    All nodes call the same commands in the same order. So a command must not use clocks or random numbers.
 
-    _own_rules: ClassVar[dict[type, _Rules]] = {}
+    **New versions.** The cluster stores the *schema* of the class: its state, its commands, and all classes in them. To change
+    the schema, keep the old class as ``BankV1``. Give the new class ``versions = (1, 2)``, and a method
+    ``def upgrade_from(self, old: BankV1) -> None``. An object of the old class serves until version 2 is in force. Then each node
+    calls this method on a new object, which already has the attributes whose annotations are the same in both classes.
+    """
 
     def __init_subclass__(cls, **kwargs: Any) -> None:
         super().__init_subclass__(**kwargs)
@@ -142,199 +74,291 @@ class Replicated(StateMachine):
                 "@paxos.command and @paxos.query, or derive the class from paxos.StateMachine"
             )
         for name, found in vars(cls).items():
-            if (
-                isinstance(found, CommandMethod | QueryMethod)
-                and hasattr(Replicated, name)
-                and (name != "wake" or cls.wake_at is not StateMachine.wake_at)
-            ):
+            taken = name == CONVERT or hasattr(Replicated, name)
+            if isinstance(found, Declaration) and taken and (name != "wake" or cls.wake_at is not StateMachine.wake_at):
                 raise TypeError(
                     f"{cls.__name__}.{name}: every paxos.Replicated has a method {name}(). Use another name"
                 )
 
-    @classmethod
-    def _rules(cls) -> _Rules:
-        """Returns the compiled commands, queries and state. Raises TypeError if the class has a mistake."""
-        rules = Replicated._own_rules.get(cls)
-        if rules is None:
-            rules = Replicated._own_rules[cls] = _Rules(cls)
-        return rules
+    def after_restore(self) -> None:
+        """Sets the :data:`Transient` attributes again, for example an index. Override it if you have such attributes.
+
+        The node calls it after a checkpoint or an upgrade has replaced the state. Transient attributes still have their old values
+        then. It must not change the state.
+        """
 
     def check(self) -> None:
-        """Raises ConfigError if the class has a mistake, or if its attributes are not the annotated ones."""
+        """Raises ConfigError if the class has a mistake, or if checkpoints would lose a part of this new object."""
         super().check()
-        name = type(self).__name__
         try:
-            declared = self._rules().state
+            if id(self) not in _running:
+                _start(self, self, newest=True)
         except TypeError as error:
             raise ConfigError(str(error)) from error
-        for attribute in vars(self).keys() - declared.keys():
-            if isinstance(getattr(type(self), attribute, None), cached_property):
-                raise ConfigError(
-                    f"{name}.{attribute} is a cached_property, which a command may make wrong: use a property"
-                )
-            raise ConfigError(
-                f"{name}.{attribute} is not annotated, so checkpoints would lose it: write `{attribute}: ...` with its type "
-                f"into the body of {name}"
-            )
-        for attribute, (kind, _) in declared.items():
-            if attribute not in vars(self) and type(getattr(self, attribute, self)) not in _FIXED:
-                raise ConfigError(f"{name}.{attribute} is annotated, but has no value of its own: set it in __init__")
-            value = getattr(self, attribute)
-            if kind in _PIECEWISE and type(value) is not kind:
-                raise ConfigError(
-                    f"{name}.{attribute} is a {type(value).__name__}, but annotated as {kind.__name__}. After a restart it "
-                    f"would be a {kind.__name__}, and commands could behave differently"
-                )
 
     def apply_batch(self, instance: int, values: Sequence[bytes]) -> Sequence[object]:
-        rules = self._rules()
+        if not values:
+            return []
+        machine = serving(self, changes=True)
+        rules = rules_of(type(machine))
+        decode, encode = rules.commands.decode, rules.results.encode_result
         results = []
         for value in values:
             try:
-                arguments = rules.decode(value)
-            except msgspec.DecodeError as error:
-                if since_of(value) > (version := self.paxos.version):
-                    results.append(too_early(version))
-                    continue
-                # Another node knows the command, so leaving it out would make the states differ.
-                raise ValueError(
-                    f"this node runs code of {type(self).__name__} that does not know the command {value[:60]!r} ({error}). "
-                    "Install the code that has proposed it, and start the node again"
-                ) from None
-            method = rules.commands[type(arguments)]
-            if method.since > 1 and method.since > self.paxos.version:
-                results.append(too_early(self.paxos.version))
+                plan, arguments = decode(value)
+            except Malformed as error:
+                results.append(outcomes.refused(_not_in_force(self, error, "Nothing was changed")))
                 continue
             try:
-                result = method.call(self, arguments) if method.keywords else method.function(self, *astuple(arguments))
-            except method.raises as error:
-                results.append(method.raised(error))
+                result = plan.run(machine, *arguments)
+            except plan.method.raises as error:
+                results.append(outcomes.raised(error, rules.results))
                 continue
             try:
-                results.append(_encode(result))
-            except Exception as error:
-                results.append(RAISED + _encode(("", (f"its result cannot be sent: {error}",), {})))
+                results.append(encode(result, True))
+            except Unstorable as error:
+                results.append(outcomes.unsendable(result, error))
         return results
 
     def refuse(self, value: bytes) -> Span:
-        """Raises InvalidValue if bytes are no command of this class. Otherwise returns the versions that take the command."""
-        rules = self._rules()
-        try:
-            return rules.commands[type(rules.decode(value))].since, NEWEST
-        except msgspec.DecodeError as error:
-            name = type(self).__name__
-            if (since := since_of(value)) > known_versions(type(self))[1]:
-                raise VersionRefused(
-                    f"the command needs version {since} of the rules, but this node has older code of {name}. Nothing was "
-                    "proposed"
-                ) from None
-            raise InvalidValue(f"{value[:40]!r} is no command of {name}: {error}. Propose {name}.method(...)") from None
+        """Raises an error if no version of this class takes a value. Otherwise returns the versions that take it."""
+        chain = rules_of(type(self)).chain
+        errors = [_misfit(rules, value) for rules in chain]
+        spans: list[Span] = []  # the oldest first
+        for rules, error in zip(chain[::-1], errors[::-1], strict=True):
+            if error is None:
+                joins = spans and spans[-1][1] + 1 == rules.versions.start
+                spans.append((spans.pop()[0] if joins else rules.versions.start, rules.versions[-1]))
+        if spans:
+            return spans[0] if len(spans) == 1 else next((each for each in spans if self.paxos.version <= each[1]), spans[-1])
+        name = type(self).__name__
+        if isinstance(errors[0], Unknown):
+            raise VersionRefused(
+                f"the call of {name_in(value)} does not fit the code of {name} on this node: {errors[0]}. The caller may run "
+                "the code of another version. Nothing was proposed"
+            )
+        raise InvalidValue(f"{value[:40]!r} is no command of {name}: {errors[0]}. Propose {name}.method(...)")
 
     def read(self, query: Any) -> object:
-        if isinstance(query, bytes):
-            return self._read_encoded(query)
+        if isinstance(query, bytes):  # from another process
+            return _answer(self, query)
+        name = type(self).__name__
         if not isinstance(query, Query):
-            name = type(self).__name__
             raise TypeError(f"{name} answers queries such as {name}.method(...), not a {type(query).__name__}")
-        method = self._rules().queries.get(query.method.name)
-        if method is None:
-            raise TypeError(f"{type(self).__name__} has no query {query.method.name!r}")
-        result = method.call(self, method.decode(query.data))
-        return result if type(result) in _FIXED else method.result(_encode(result))
-
-    def _read_encoded(self, query: bytes) -> bytes:
-        """Answers a query of another process: takes :attr:`Query.data`, and returns the encoded result."""
-        rules = self._rules()
-        if rules.decode_query is None:
-            raise TypeError(f"{type(self).__name__} has no queries")
-        try:
-            arguments = rules.decode_query(query)
-        except msgspec.DecodeError as error:
-            raise TypeError(f"{type(self).__name__} has no such query: {error}") from None
-        return _encode(rules.queries[type(arguments).__name__].call(self, arguments))
+        if query.method.owner is not type(self) and not takes_calls_of(type(self), query.method.owner):
+            raise TypeError(f"{query!r} was asked, but the state machine is a {name}")
+        return query.method.result(_answer(self, query.data))
 
     def snapshot(self, writer: SnapshotWriter) -> None:
-        self.check()
-        rules = self._rules()
-        later = [name for name, since in rules.since.items() if since > self.paxos.version]
-        state = {name: each for name, each in rules.state.items() if name not in later}
-        writer.write(_HEAD.pack(_VERSION, len(state)))
-        for name, (kind, decode) in state.items():
-            value = getattr(self, name)
-            parts: Iterable[Any]
-            if kind is dict:
-                items = list(value.items())
-                parts = (dict(items[i : i + _PIECE]) for i in range(0, len(items), _PIECE))
-            elif kind is list:
-                parts = (value[i : i + _PIECE] for i in range(0, len(value), _PIECE))
-            else:
-                parts = [value]
-            self._write(writer, name.encode())
-            for part in parts:
-                data = (
-                    msgspec.msgpack.encode(part, order="deterministic") if kind in (set, frozenset) else _encode(part)
-                )
-                self._same(name, part, data, decode)
-                self._write(writer, data)
-            self._write(writer, b"")
-
-    def _same(self, name: str, value: object, data: bytes, decode: Callable[[bytes], object]) -> None:
-        """Raises TypeError if a restored node would not get the same value."""
-        try:
-            same = decode(data) == value
-            why = "the values do not fit the annotation, or their class does not compare them"
-        except msgspec.ValidationError as error:
-            same, why = False, str(error)
-        if not same:
-            raise TypeError(
-                f"{type(self).__name__}.{name} cannot be in a checkpoint, because it would be restored differently: {why}. "
-                "Correct the annotation or the values"
-            )
-
-    def digest(self) -> str:
-        """Returns a checksum of the whole state. :func:`paxos.testing.simulate` compares it between the nodes."""
-        checksum = hashlib.blake2b(digest_size=16)
-
-        class Writer:
-            write = checksum.update
-
-        self.snapshot(Writer())
-        return checksum.hexdigest()
-
-    @staticmethod
-    def _write(writer: SnapshotWriter, data: bytes) -> None:
-        writer.write(len(data).to_bytes(8, "little"))
-        if data:
-            writer.write(data)
+        machine = serving(self)
+        running = _running_of(machine)
+        running.state.check_class_values(running.class_values)
+        writer.write(_HEAD.pack(_FORMAT, running.changed))
+        running.state.write(machine, writer)
 
     def restore(self, reader: SnapshotReader) -> None:
-        def take(size: int) -> bytes:
-            return read_exactly(reader, size, f"the values of {type(self).__name__}")
+        number, changed = _HEAD.unpack(read_exactly(reader, _HEAD.size, f"the values of {type(self).__name__}"))
+        if number != _FORMAT:
+            raise ValueError(f"the state in the checkpoint has format {number}; this release knows {_FORMAT}")
+        _running_of(self).old = None
+        machine = serving(self)
+        running = _running_of(machine)
+        running.changed = changed
+        running.state.read(machine, reader)
+        machine.after_restore()
 
-        def piece() -> bytes:
-            size = int.from_bytes(take(8), "little")
-            return take(size) if size else b""
+    def digest(self) -> str:
+        """Returns a checksum of the state. :func:`paxos.testing.simulate` compares it between the nodes."""
+        checksum = Checksum(_DIGEST_STEPS)
+        checksum.add(attributes(serving(self)))
+        return f"{checksum.value:016x}"
 
-        version, count = _HEAD.unpack(take(_HEAD.size))
-        if version != _VERSION:
-            raise ValueError(f"the state in the checkpoint has format {version}; this release knows {_VERSION}")
-        rules = self._rules()
-        found: dict[str, Any] = {}
-        for _ in range(count):
-            name = piece().decode()
-            if name not in rules.state:
-                raise ValueError(
-                    f"the checkpoint has a value for {name!r}, which {type(self).__name__} does not declare. If newer code has "
-                    "added this attribute, run that code here. Mark new attributes with paxos.Since"
-                )
-            kind, decode = rules.state[name]
-            value: Any = {} if kind is dict else [] if kind is list else None
-            while part := piece():
-                if kind is dict:
-                    value.update(decode(part))
-                elif kind is list:
-                    value += decode(part)
-                else:
-                    value = decode(part)
-            found[name] = value
-        self.__dict__.update(found)
+
+class _Running:
+    """What the library keeps for one object. It is not in the object, whose attributes are the state."""
+
+    __slots__ = ("changed", "class_values", "new", "old", "state")
+
+    def __init__(self, state: State, new: bytes) -> None:
+        self.state = state
+        #: The bytes of the new object, with which a conversion begins. Empty if the class has no older one.
+        self.new = new
+        self.class_values = state.class_values()
+        #: Whether a command or ``wake`` has ever run, also in an older version.
+        self.changed = False
+        #: The object of the older class, while it serves.
+        self.old: Replicated | None = None
+
+
+_running: Final[dict[int, _Running]] = {}  # by the id of the object
+
+
+def _start(machine: Replicated, new: Replicated, *, newest: bool) -> _Running:
+    """Checks a ``new`` object, and prepares ``machine``, which has the same class. Raises TypeError."""
+    kind = type(machine)
+    state = state_of(new, newest=newest)
+    if not state.rules.commands.methods:
+        raise TypeError(f"{kind.__name__} has no commands: mark the methods that change its state with @paxos.command")
+    _check_transients(new)
+    written = io.BytesIO()
+    if state.rules.older is not None:
+        state.write(new, written)
+    running = _running[id(machine)] = _Running(state, written.getvalue())
+    weakref.finalize(machine, _running.pop, id(machine), None).atexit = False
+    if state.rules.older is not None:
+        try:
+            _rehearse(machine, running, state.rules.older)
+        except TypeError:
+            del _running[id(machine)]
+            raise
+    return running
+
+
+def _running_of(machine: Replicated) -> _Running:
+    running = _running.get(id(machine))
+    if running is None:  # no node has this object, and it may not be new any more
+        running = _start(machine, type(machine)() if _needs_no_arguments(type(machine)) else machine, newest=False)
+    return running
+
+
+def _check_transients(machine: Replicated) -> None:
+    kind = type(machine)
+    for name in sorted(describe(kind).transient) if kind.after_restore is Replicated.after_restore else ():
+        if isinstance(getattr(machine, name, None), dict | list | set):
+            raise TypeError(
+                f"{kind.__name__}.{name} is Transient, so it would not fit a restored state. Give {kind.__name__} a method "
+                "after_restore(self) that sets it again"
+            )
+
+
+@functools.cache
+def _needs_no_arguments(kind: type) -> bool:
+    try:
+        inspect.signature(kind).bind()
+    except TypeError:
+        return False
+    return True
+
+
+# -- older versions
+
+
+def _new_old(rules: Rules) -> Replicated:
+    """Returns a new object of an older class. Raises TypeError."""
+    name = rules.owner.__name__
+    if not _needs_no_arguments(rules.owner):
+        raise TypeError(f"the node makes the old state machine as {name}(): give the parameters of {name}.__init__ defaults")
+    old: Replicated = rules.owner()
+    if read_without_node(old):
+        raise TypeError(f"{name}.__init__ reads self.paxos, but the node sets it only afterwards")
+    StateMachine.check(old)
+    _start(old, old, newest=False)
+    return old
+
+
+_rehearsed: Final[set[State]] = set()
+
+
+def _rehearse(machine: Replicated, running: _Running, older: Rules) -> None:
+    """Tries the conversion on new objects, once for each class. A mistake at the upgrade would stop all nodes."""
+    if running.state in _rehearsed:
+        return
+    old, trial = _new_old(older), object.__new__(type(machine))
+    for name in describe(type(machine)).transient:
+        if hasattr(machine, name):
+            value = getattr(machine, name)
+            object.__setattr__(trial, name, value.copy() if isinstance(value, dict | list | set) else value)
+    running.state.read(trial, io.BytesIO(running.new))
+    rehearse(old, _running_of(old).state, trial, running.state)
+    _rehearsed.add(running.state)
+
+
+def states_of(machine: StateMachine) -> list[State]:
+    """Returns the state of a typed state machine, and then those of its older classes."""
+    assert isinstance(machine, Replicated)
+    return _states(_running_of(machine).state)
+
+
+@functools.cache
+def _states(state: State) -> list[State]:
+    older = state.rules.older
+    return [state] if older is None else [state, *states_of(_new_old(older))]
+
+
+def serving(machine: M, *, changes: bool = False) -> M:
+    """Returns the object that has the state in the version in force. This may be an object of an older class.
+
+    Converts the state if a later class has come into force. ``changes`` says that the caller is going to change the state.
+    """
+    if not isinstance(machine, Replicated):
+        return machine
+    running = _running.get(id(machine)) or _running_of(machine)
+    rules = running.state.rules
+    if rules.older is not None:
+        context = machine.paxos
+        if context.version < rules.versions.start:
+            if running.old is None:
+                running.old = _new_old(rules.older)
+                attach(running.old, context)
+            return serving(running.old, changes=changes)  # type: ignore[return-value]
+        if running.old is not None:
+            _take_over(machine, running, serving(running.old))
+    if changes:
+        running.changed = True
+    return machine
+
+
+def _take_over(machine: Replicated, running: _Running, old: Replicated) -> None:
+    before = _running_of(old)
+    running.state.read(machine, io.BytesIO(running.new))  # a checkpoint may have taken this node back to the old version
+    # Code that has retired the old class begins such a group with a new object. So all nodes must.
+    if before.changed:
+        convert(old, before.state, machine, running.state)
+    running.old, running.changed = None, before.changed
+    machine.after_restore()
+
+
+def _not_in_force(machine: Replicated, error: Malformed, outcome: str) -> str:
+    version = machine.paxos.version
+    if version < rules_of(type(machine)).versions.start:
+        advice = "When all nodes have the new code, call upgrade() at one of them"
+    else:
+        advice = "The caller may run the code of another version"
+    return f"does not fit version {version} of the rules, which is in force: {error}. {outcome}. {advice}"
+
+
+def _misfit(rules: Rules, value: bytes) -> Exception | None:
+    try:
+        rules.commands.decode(value)
+    except (Malformed, Unavailable) as error:
+        return error
+    return None
+
+
+# -- queries
+
+
+def _answer(root: Replicated, query: bytes) -> bytes:
+    """Runs a query, and returns its outcome."""
+    machine = serving(root)
+    rules = _running_of(machine).state.rules
+    try:
+        plan, arguments = rules.queries.decode(query)
+    except Malformed as error:
+        if len(rules_of(type(root)).chain) == 1:
+            raise TypeError(f"{type(root).__name__} has no such query: {error}") from None
+        return outcomes.refused(_not_in_force(root, error, "Nothing was read"))
+    # `self.votes[name]` adds a key to a defaultdict. That must not happen on one node only.
+    sizes = [(each, len(each)) for each in attributes(machine).values() if isinstance(each, defaultdict)]
+    ANSWERING[id(machine)] = plan.method
+    try:
+        result = plan.run(machine, *arguments)
+        try:
+            return rules.results.encode_result(result, False)
+        except Unstorable as error:
+            return outcomes.unsendable(result, error)
+    finally:
+        del ANSWERING[id(machine)]
+        for mapping, size in sizes:
+            while len(mapping) > size:
+                mapping.popitem()

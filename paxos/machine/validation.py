@@ -4,11 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-import msgspec
-
 from paxos.alarm import ends_process
-from paxos.errors import InvalidValue, error_text
+from paxos.errors import InvalidValue, VersionRefused, error_text
 from paxos.machine.commands import Command
+from paxos.machine.methods import name_in
 from paxos.machine.statemachine import StateMachine
 
 __all__ = ["validated"]
@@ -50,17 +49,13 @@ def _misfit(machine: StateMachine, value: bytes, other: bytes) -> str | None:
     machine.refuse(value)  # only a command has a name
     try:
         machine.refuse(other)
-    except InvalidValue as error:
+    except (InvalidValue, VersionRefused) as error:
         return str(error)
-    if (old := _command_name(value)) != (new := _command_name(other)):
+    if (old := name_in(value)) != (new := name_in(other)):
         return (
             f"it has returned the command {new}, but the caller waits for a result of {old}. Change only the arguments"
         )
     return None
-
-
-def _command_name(command: bytes) -> str:
-    return msgspec.msgpack.decode(msgspec.msgpack.decode(command, type=list[msgspec.Raw])[0], type=str)
 
 
 def _invalid(machine: StateMachine, did: str, index: int, count: int, value: bytes, why: str) -> InvalidValue:

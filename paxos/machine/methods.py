@@ -1,0 +1,274 @@
+"""The parameters of commands and queries, and their calls in bytes.
+
+A call is a head such as ``transfer(source,target,amount)``, and then a value of the codec for each name in the head. It does not
+depend on the class that has made it. So the class of another version takes the call if the names and the values fit.
+"""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any, ClassVar, Final, NamedTuple
+
+from paxos.codec._shapes import Misfit, Shape, first_misfit
+from paxos.codec.annotations import Annotations, Place
+from paxos.codec.classes import annotations_of, is_immutable
+from paxos.codec.errors import Malformed, Unknown, Unstorable
+from paxos.codec.table import Table
+from paxos.codec.texts import brief, path_text, path_to
+from paxos.errors import InvalidValue
+from paxos.machine import outcomes
+
+__all__ = ["Calls", "Declaration", "Method", "Signature", "name_in"]
+
+_CACHED: Final = 1024  # heads
+_LONGEST_HEAD: Final = 1 << 16  # bytes
+_NO_DEFAULT: Final = inspect.Parameter.empty
+
+
+class Declaration:
+    """A method with ``@command`` or ``@query``."""
+
+    is_query: ClassVar[bool]
+
+    def __init__(self, function: Callable[..., object], raises: tuple[type[BaseException], ...]) -> None:
+        self.function = self.__wrapped__ = function
+        self.raises = raises
+        self.__doc__ = function.__doc__
+
+
+@dataclass(frozen=True, slots=True)
+class Parameter:
+    name: str
+    shape: Shape
+    default: object
+    by_name: bool
+    """Whether the method takes it only by name."""
+
+    @property
+    def required(self) -> bool:
+        return self.default is _NO_DEFAULT
+
+
+class Signature:
+    """The parameters and the result of a method. It declares their classes in ``annotations``. Raises TypeError."""
+
+    def __init__(self, owner: type, name: str, declaration: Declaration, annotations: Annotations) -> None:
+        self.what = what = f"{owner.__name__}.{name}"
+        function = inspect.unwrap(declaration.function)
+        if not inspect.isfunction(function):
+            raise TypeError(f"{what} must be a plain method, not a {type(declaration.function).__name__}")
+        if any(test(function) for test in (inspect.iscoroutinefunction, inspect.isasyncgenfunction)) or (
+            inspect.isgeneratorfunction(declaration.function)
+        ):
+            raise TypeError(f"{what} must be a plain method, not `async def` or a generator")
+        hints = annotations_of(function, owner)
+        written = list(inspect.signature(function).parameters.values())[1:]
+        self.binding = inspect.Signature(written)
+        self.parameters: dict[str, Parameter] = {}
+        for each in written:
+            if each.kind in (each.VAR_POSITIONAL, each.VAR_KEYWORD):
+                raise TypeError(f"{what}: {each} is not possible here: name each parameter, and annotate it")
+            if each.name not in hints:
+                raise TypeError(f"{what}: annotate the parameter {each.name!r}, for example {each.name}: int")
+            shape = annotations.shape(hints[each.name], Place(f"the parameter {each.name} of {what}", False))
+            if each.default is None:  # `note: str = None`
+                shape = annotations.or_none(shape)
+            self.parameters[each.name] = Parameter(each.name, shape, each.default, each.kind is each.KEYWORD_ONLY)
+        if "return" not in hints:
+            raise TypeError(f"{what}: annotate the result, for example -> None")
+        self.result = annotations.shape(hints["return"], Place(f"the result of {what}", False))
+
+
+class _Form(NamedTuple):
+    """The calls of a method that give the same parameters."""
+
+    head: bytes
+    names: tuple[str, ...]
+    shapes: tuple[Shape, ...]
+    defaults: tuple[bytes | None, ...] | None
+
+
+class Method:
+    """A command or a query of a class. ``table`` is for its arguments.
+
+    ``results`` has the tables for its result: that of its class, and then those of the older classes.
+    """
+
+    def __init__(
+        self, owner: type, name: str, declaration: Declaration, signature: Signature, table: Table, results: Sequence[Table]
+    ) -> None:
+        self.owner, self.name, self.what = owner, name, signature.what
+        self.function, self.raises = declaration.function, declaration.raises
+        self.signature = signature
+        self.table = table
+        self._results = results
+        self._forms: dict[tuple[str, ...], _Form] = {}
+
+    def _form(self, names: tuple[str, ...]) -> _Form:
+        if names not in self._forms:
+            given = [self.signature.parameters[name] for name in names]
+            defaults = tuple(None if each.required else self.table.encoded_default(each.default) for each in given)
+            head = f"{self.name}({','.join(names)})".encode()
+            self._forms[names] = _Form(head, names, tuple(each.shape for each in given), defaults if any(defaults) else None)
+        return self._forms[names]
+
+    def maker(self, makes: Callable[[Method, bytes], object]) -> Callable[..., Any]:
+        """Returns a function that takes the arguments of a call, and returns a Command or a Query.
+
+        It raises TypeError if the call does not fit the signature, and InvalidValue for a bad argument.
+        """
+        parameters, encode, owner = self.signature.parameters, self.table.encode_arguments, self.owner
+        whole = self._form(tuple(parameters))
+        count = -1 if any(each.by_name for each in parameters.values()) else len(parameters)
+        orders: dict[tuple[object, ...], tuple[_Form, list[int]]] = {}
+
+        def make(*values: Any, **named: Any) -> object:
+            form = whole
+            if values and isinstance(values[0], owner):  # a subclass calls the method of its base
+                return self.function(*values, **named)
+            if named or len(values) != count:
+                if (key := (len(values), *named)) not in orders:
+                    orders[key] = self._order(len(values), tuple(named))
+                form, order = orders[key]
+                values += tuple(named.values())
+                values = tuple([values[index] for index in order])
+            try:
+                data = encode(form.head, values, form.defaults)
+            except Unstorable as error:
+                raise self._invalid(self._where(form, values, error)) from None
+            if (misfit := first_misfit(form.shapes, values)) is not None:
+                raise self._invalid(_misfit_text(form.names, misfit))
+            return makes(self, data)
+
+        make.__name__, make.__qualname__, make.__doc__ = self.name, self.what, self.function.__doc__
+        return make
+
+    def _order(self, count: int, names: tuple[str, ...]) -> tuple[_Form, list[int]]:
+        """Returns the form of a call with so many values and these keywords, and the index of each parameter in them."""
+        try:
+            bound = self.signature.binding.bind(*range(count), **{name: count + at for at, name in enumerate(names)})
+        except TypeError as error:
+            raise TypeError(f"{self.what}: {error}") from None
+        return self._form(tuple(bound.arguments)), list(bound.arguments.values())
+
+    def _where(self, form: _Form, values: tuple[object, ...], error: Unstorable) -> str:
+        for name, value in zip(form.names, values, strict=True):
+            try:
+                self.table.encode_arguments(b"", (value,), None)
+            except Unstorable as own:
+                return f"the argument {name}{path_to(own.value, value)} {own}"
+        return f"the call {error}"
+
+    def _invalid(self, why: str) -> InvalidValue:
+        return InvalidValue(f"{self.what}: {why}. Nothing was proposed")
+
+    def result(self, data: object) -> Any:
+        """Decodes an outcome of this method. Raises the exception that it may contain."""
+        if type(data) is not bytes:
+            raise TypeError(f"{self.what} got the result {brief(data)}, which does not come from a paxos.Replicated")
+        return outcomes.decoded(data, self.what, self._results, self.raises)
+
+    def shown(self, data: bytes) -> str:
+        """Returns a call as Python code."""
+        end = data.index(b")") + 1
+        names = _parsed(data[:end])[1]
+        given = zip(names, self.table.decode_arguments(data, end, (None,) * len(names)), strict=True)
+        return f"{self.what}({', '.join(f'{name}={_shown(value)}' for name, value in given)})"
+
+
+def _shown(value: object) -> str:
+    try:
+        return repr(value)
+    except ValueError:  # Python does not write numbers of more than 4,300 digits
+        return brief(value)
+
+
+def _misfit_text(names: Sequence[str], misfit: Misfit) -> str:
+    index, *steps = misfit.path
+    kind = type(misfit.value).__name__
+    shown = brief(misfit.value)
+    found = shown if shown == "None" else f"a {kind}" if shown.startswith("<") else f"the {kind} {shown}"
+    return f"the argument {names[index]}{path_text(steps)} must be {misfit.expected}, but is {found}"
+
+
+def _parsed(head: bytes) -> tuple[str, list[str]]:
+    """Returns the name of the method and the names of the parameters. Raises Malformed."""
+    name, _, inner = head.decode("utf-8", "replace").removesuffix(")").partition("(")
+    names = inner.split(",") if inner else []
+    if not all(map(str.isidentifier, (name, *names))) or len(set(names)) < len(names) or b"(" not in head:
+        raise Malformed("it does not begin with the name of a method")
+    return name, names
+
+
+def name_in(call: bytes) -> str:
+    """Returns the name of the method in a valid call."""
+    return call[: call.index(b"(")].decode()
+
+
+class Plan(NamedTuple):
+    """How to read and run the calls with one head."""
+
+    method: Method
+    wanted: tuple[str | None, ...]
+    names: tuple[str, ...]
+    """The parameters in the head that the method has."""
+    shapes: tuple[Shape, ...]
+    run: Callable[..., object]
+    """Takes the state machine, and a value for each of ``names``."""
+
+
+class Calls:
+    """Decodes the calls of the commands of a class, or of its queries. ``noun`` says which. Any thread may use it."""
+
+    def __init__(self, noun: str, methods: Mapping[str, Method], table: Table) -> None:
+        self.methods = methods
+        self._noun = noun
+        self._table = table
+        self._plans: dict[bytes, Plan] = {}
+
+    def decode(self, call: bytes) -> tuple[Plan, list[Any]]:
+        """Returns the plan and the arguments. Raises Malformed if the call does not fit; that depends only on the schema."""
+        head = call[: call.find(b")", 0, _LONGEST_HEAD) + 1]
+        plan = self._plans.get(head) or self._plan(head)
+        values = self._table.decode_arguments(call, len(head), plan.wanted)
+        if (misfit := first_misfit(plan.shapes, values)) is not None:
+            raise Malformed(_misfit_text(plan.names, misfit))
+        return plan, values
+
+    def _plan(self, head: bytes) -> Plan:
+        name, given = _parsed(head)
+        if name not in self.methods:
+            raise Unknown(f"there is no {self._noun} {name:.80}")
+        method = self.methods[name]
+        parameters = method.signature.parameters
+        if missing := [each.name for each in parameters.values() if each.required and each.name not in given]:
+            raise Unknown(f"the argument {missing[0]} is missing")
+        names = tuple(each for each in given if each in parameters)
+        wanted = tuple(None if each in parameters else f"parameter {each:.80}" for each in given)
+        direct = names == tuple(parameters) and not any(each.by_name for each in parameters.values())
+        run = method.function if direct else self._runner(method, names)
+        if len(self._plans) >= _CACHED:
+            self._plans.clear()
+        plan = self._plans[head] = Plan(method, wanted, names, tuple(parameters[each].shape for each in names), run)
+        return plan
+
+    def _runner(self, method: Method, names: tuple[str, ...]) -> Callable[..., object]:
+        parameters, table = method.signature.parameters.values(), self._table
+        defaults = {each.name: each.default for each in parameters if each.name not in names}
+        # A command may put a default such as [] into the state. So each call gets a copy.
+        copied = {
+            name: table.encode_arguments(b"", (default,), None)
+            for name, default in defaults.items()
+            if not is_immutable(default) or type(default) is frozenset
+        }
+        ordered = [each.name for each in parameters if not each.by_name]
+
+        def run(machine: object, *values: object) -> object:
+            named = defaults | dict(zip(names, values, strict=True))
+            for name, data in copied.items():
+                (named[name],) = table.decode_arguments(data, 0, (None,))
+            return method.function(machine, *[named.pop(name) for name in ordered], **named)
+
+        return run

@@ -1,0 +1,148 @@
+"""The outcome of a command in bytes: its result, an exception that it declares, or the reason why it did not run.
+
+A plain result is a value of the codec. Any other outcome begins with ``SUMMED``, four bytes that nodes compare, and a letter.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import zlib
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Any, Final
+
+from paxos.codec._values import SUMMED
+from paxos.codec.classes import plain_name, slots_in
+from paxos.codec.errors import Malformed, Unavailable, Unknown, Unstorable
+from paxos.codec.table import Table
+from paxos.codec.texts import path_to
+from paxos.errors import StateMachineFailed, VersionRefused, error_text
+
+__all__ = ["decoded", "raised", "refused", "unsendable"]
+
+_VALUE, _RAISED, _REFUSED, _UNSENDABLE = b"v", b"e", b"r", b"u"
+_HEAD: Final = 6  # bytes
+_GROUPS: Final = 8  # levels of exception groups
+
+
+def _outcome(letter: bytes, compared: str, rest: bytes) -> bytes:
+    return SUMMED + zlib.crc32(letter + compared.encode()).to_bytes(4, "little") + letter + rest
+
+
+def refused(why: str) -> bytes:
+    """Returns the outcome of a command that does not fit the version in force."""
+    return _outcome(_REFUSED, "", why.encode("utf-8", "replace"))
+
+
+def unsendable(result: object, error: Unstorable) -> bytes:
+    """Returns the outcome of a command or a query whose result cannot be encoded."""
+    return _outcome(_UNSENDABLE, "", f"its result{path_to(error.value, result)} {error}".encode("utf-8", "replace"))
+
+
+def raised(error: BaseException, table: Table) -> bytes:
+    """Returns the outcome of a command that has raised an exception. Nodes compare only the class."""
+    return _outcome(_RAISED, plain_name(type(error)), table.encode_result(_parts(error, table, _GROUPS), False))
+
+
+def _parts(error: BaseException, table: Table, levels: int) -> tuple[object, ...]:
+    """Returns the classes, the text, the arguments, the attributes and the members of an exception."""
+
+    def sendable(value: object) -> bytes:
+        try:
+            return table.encode_result(value, False)
+        except Unstorable:
+            return table.encode_result(error_text(value) if isinstance(value, BaseException) else _shown(value), False)
+
+    classes = [(kind.__module__, plain_name(kind)) for kind in type(error).__mro__ if issubclass(kind, BaseException)]
+    attributes = dict(vars(error))
+    for name, slot in _slots(type(error)).items():
+        with contextlib.suppress(AttributeError):  # the slot has no value
+            if (value := slot.__get__(error)) is not None or slot.__objclass__.__module__ != "builtins":
+                attributes[name] = value
+    members = None
+    if isinstance(error, BaseExceptionGroup):
+        members = [_parts(each, table, levels - 1) for each in error.exceptions] if levels else []
+    arguments = error.args[:1] if members is not None else error.args
+    named = {name: sendable(value) for name, value in attributes.items() if type(name) is str}
+    return classes, error_text(error), [*map(sendable, arguments)], named, members
+
+
+def _shown(value: object) -> str:
+    try:
+        return repr(value)
+    except Exception:  # a bug in a __repr__ must not stop the nodes
+        return f"<{type(value).__name__}>"
+
+
+def _slots(kind: type) -> dict[str, Any]:
+    """Returns the attributes of an exception that are not in its dict, such as ``errno``."""
+    skipped = (BaseException, BaseExceptionGroup)
+    return {name: slot for name, slot in slots_in(kind.__mro__).items() if slot.__objclass__ not in skipped}
+
+
+def decoded(data: bytes, what: str, tables: Sequence[Table], declared: Sequence[type[BaseException]]) -> Any:
+    """Returns the result in an outcome, or raises its exception. It uses the first table that knows the classes."""
+    if data[:1] != SUMMED:
+        return _value(data, 0, what, tables)
+    letter = data[_HEAD - 1 : _HEAD]
+    if letter == _VALUE:
+        return _value(data, _HEAD, what, tables)
+    if letter == _RAISED:
+        raise _exception(_value(data, _HEAD, what, tables), what, tables, declared)
+    text = data[_HEAD:].decode("utf-8", "replace")
+    if letter == _REFUSED:
+        raise VersionRefused(f"{what} {text}")
+    raise TypeError(f"{what} has run, but {text}")
+
+
+def _value(data: bytes, start: int, what: str, tables: Sequence[Table]) -> Any:
+    for index, table in enumerate(tables):
+        try:
+            return table.decode_result(data, start)
+        except (Malformed, Unavailable) as error:
+            if not isinstance(error, Unknown) or index == len(tables) - 1:
+                advice = ". Run the code of the cluster's version here" * isinstance(error, Unknown)
+                raise TypeError(f"{what} has run, but this process cannot read its result: {error}{advice}") from None
+    raise AssertionError("there is no table")
+
+
+def _family(classes: Iterable[type[BaseException]]) -> Iterator[type[BaseException]]:
+    for kind in classes:
+        yield kind
+        yield from _family(kind.__subclasses__())
+
+
+def _exception(parts: Any, what: str, tables: Sequence[Table], declared: Sequence[type[BaseException]]) -> BaseException:
+    """Makes an exception of the class that was raised, or else of its nearest base. It calls no ``__init__`` of the user."""
+
+    def value(data: bytes) -> object:
+        try:
+            return _value(data, 0, what, tables)
+        except TypeError as error:  # the exception matters more than one of its parts
+            return f"<{error}>"
+
+    classes, text, arguments, attributes, members = parts
+    arguments = [*map(value, arguments)]
+    if members is not None:
+        arguments.append([_exception(each, what, tables, [Exception]) for each in members])
+    family = [*_family(declared)]
+    for index, (module, name) in enumerate(classes):
+        named = [kind for kind in family if plain_name(kind) == name]
+        for kind in sorted(named, key=lambda kind: kind.__module__ != module):
+            try:
+                return _made(kind, arguments if index == 0 else [text], {key: value(each) for key, each in attributes.items()})
+            except (TypeError, ValueError):
+                continue  # a compiled class may need more than its arguments
+    return StateMachineFailed(f"{what} has raised {classes[0][1]}: {text}. This process does not know that class")
+
+
+def _made(kind: type[BaseException], arguments: list[Any], attributes: dict[str, Any]) -> BaseException:
+    built_in: Any = next(each for each in kind.__mro__ if each.__module__ == "builtins")
+    error: BaseException = built_in.__new__(kind, *arguments)
+    BaseException.args.__set__(error, tuple(arguments))  # type: ignore[attr-defined]
+    slots = _slots(kind)
+    for name, value in attributes.items():
+        if name in slots:
+            slots[name].__set__(error, value)
+        else:
+            vars(error)[name] = value
+    return error

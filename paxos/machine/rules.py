@@ -1,0 +1,197 @@
+"""What a class of typed state machines declares: its commands, its queries, its state, and its older class."""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import inspect
+from collections.abc import Iterator
+from typing import Any, Final, get_args
+
+from paxos.codec._shapes import Shape
+from paxos.codec.annotations import Annotations, Place
+from paxos.codec.classes import annotations_of, describe, is_foreign, is_immutable, plain_name
+from paxos.codec.errors import Unstorable
+from paxos.codec.table import Table
+from paxos.machine.inspection import UNVERSIONED, known_versions
+from paxos.machine.methods import Calls, Declaration, Method, Signature
+
+__all__ = ["CONVERT", "Rules", "classes_of", "rules_of"]
+
+#: The name of the method that converts the state of the older class.
+CONVERT: Final = "upgrade_from"
+#: Attributes that configure a state machine.
+_SETTINGS: Final = frozenset({"own_thread", "commands_of"})
+
+
+class Rules:
+    """The commands, the queries and the annotated state of a class. Raises TypeError if the class has a mistake."""
+
+    def __init__(self, owner: type) -> None:
+        self.owner = owner
+        #: The rules of the class that serves the older versions, or None.
+        self.older = _older_rules(owner)
+        lowest, highest = known_versions(owner)
+        #: The versions that this class serves itself.
+        self.versions = range(lowest if self.older is None else self.older.versions.stop, highest + 1)
+        #: These rules, and then all older ones.
+        self.chain: tuple[Rules, ...] = (self, *(self.older.chain if self.older else ()))
+        #: The names in the class body that are no state.
+        self.settings = _SETTINGS | ({"versions"} if getattr(owner, "versions", None) in _all(lowest, highest) else set())
+        declarations = _declarations(owner)
+
+        #: The annotations of the state and of the commands. They are the schema.
+        self.logged = Annotations()
+        self.hints, self.attributes = self._state(self.logged)
+        commands = {name: each for name, each in declarations.items() if not each.is_query}
+        signatures = {name: Signature(owner, name, each, self.logged) for name, each in commands.items()}
+        # Whether a command fits must depend only on the schema. So its table has no other classes.
+        arguments = Table(self.logged.classes, self.logged.fields)
+
+        #: Also the subclasses that the state may contain.
+        self.stored = self.logged.copy()
+        _declare_subclasses(self.stored, owner)
+
+        known = self.stored.copy()
+        queries = {name: each for name, each in declarations.items() if each.is_query}
+        signatures |= {name: Signature(owner, name, each, known) for name, each in queries.items()}
+        for error in {error: None for each in commands.values() for error in each.raises}:
+            _declare_attributes(known, error)
+        #: The table for results, exceptions and queries.
+        self.results = Table(known.classes, known.fields)
+        tables = [each.results for each in self.chain]
+
+        def calls(noun: str, found: dict[str, Declaration], table: Table) -> Calls:
+            methods = {name: Method(owner, name, each, signatures[name], table, tables) for name, each in found.items()}
+            for method in methods.values():
+                _check_defaults(method)
+            return Calls(noun, methods, table)
+
+        self.commands = calls("command", commands, arguments)
+        self.queries = calls("query", queries, self.results)
+
+    def _state(self, annotations: Annotations) -> tuple[dict[str, Any], dict[str, Shape]]:
+        name = self.owner.__name__
+        try:
+            description = describe(self.owner)
+        except Unstorable:
+            description = None
+        if description is None or description.container is not None:
+            raise TypeError(f"{name} must not be derived from a built-in class. Keep the content in an attribute")
+        for base in self.owner.__mro__:  # class Orders(Store[Order])
+            for hint in [hint for generic in vars(base).get("__orig_bases__", ()) for hint in get_args(generic)]:
+                annotations.shape(hint, Place(name, True))
+        hints = {each: hint for each, hint in description.fields.items() if each not in self.settings}
+        return hints, {each: annotations.shape(hint, Place(f"{name}.{each}", True)) for each, hint in hints.items()}
+
+    def method(self, name: str) -> Method:
+        """Returns a command or a query."""
+        return self.commands.methods.get(name) or self.queries.methods[name]
+
+
+@functools.cache
+def rules_of(owner: type) -> Rules:
+    """Returns the rules of a class. Annotations are read at the first call, so they may name classes that come later."""
+    return Rules(owner)
+
+
+def classes_of(owner: type) -> list[type]:
+    """Returns a class, and then the classes that serve its older versions."""
+    return [each.owner for each in rules_of(owner).chain]
+
+
+def _all(lowest: int, highest: int) -> tuple[object, ...]:
+    """Returns the ways to write some versions."""
+    versions = range(lowest, highest + 1)
+    return versions, tuple(versions), list(versions)
+
+
+def _older_rules(owner: type) -> Rules | None:
+    convert = getattr(owner, CONVERT, None)
+    if convert is None:
+        return None
+    name, (lowest, highest) = owner.__name__, known_versions(owner)
+    parameters = list(inspect.signature(convert).parameters) if inspect.isfunction(convert) else []
+    old = annotations_of(inspect.unwrap(convert), owner).get(parameters[1]) if len(parameters) == 2 else None
+    if not isinstance(old, type) or getattr(old, "commands_of", None) is not old or inspect.iscoroutinefunction(convert):
+        raise TypeError(
+            f"{name}.{CONVERT} must name the old class, which is a paxos.Replicated: "
+            f"`def {CONVERT}(self, old: {plain_name(owner)}V1) -> None`"
+        )
+    first, last = known_versions(old)
+    if last >= highest:
+        raise TypeError(
+            f"{name} needs a higher version than {old.__name__}: write `versions = {tuple(range(first, last + 2))}` into the "
+            f"body of {name}"
+        )
+    if lowest > last:  # the old versions are retired
+        return None
+    if lowest < first:
+        known = "only version 1" if (first, last) == UNVERSIONED else f"the versions from {first} on"
+        raise TypeError(f"{name}.versions has version {lowest}, but {old.__name__} knows {known}. Correct one of them")
+    return rules_of(old)
+
+
+def _declarations(owner: type) -> dict[str, Declaration]:
+    """Returns the commands and queries by name. A subclass removes one by setting its name to None."""
+    found: dict[str, Declaration] = {}
+    for base in owner.__mro__[::-1]:
+        for name, each in vars(base).items():
+            what = f"{base.__name__}.{name}"
+            if isinstance(each, Declaration):
+                found[name] = each
+            elif inspect.isfunction(each) and isinstance(getattr(each, "__wrapped__", None), Declaration):
+                raise TypeError(f"{what}: write @paxos.command or @paxos.query above all other decorators")
+            elif each is None:
+                found.pop(name, None)
+    for name, declaration in found.items():
+        if inspect.getattr_static(owner, name) is not declaration:
+            noun = "query" if declaration.is_query else "command"
+            raise TypeError(
+                f"{owner.__name__}.{name} overrides a {noun}, but is none. Write @paxos.{noun} above it, and annotate it"
+            )
+    return found
+
+
+def _check_defaults(method: Method) -> None:
+    for each in method.signature.parameters.values():
+        if not each.required and not is_immutable(each.default):
+            try:
+                method.table.encode_arguments(b"", (each.default,), None)
+            except Unstorable as error:
+                raise TypeError(f"{method.what}: the default of {each.name} {error}") from None
+
+
+def _subclasses(kind: type) -> Iterator[type]:
+    for each in type.__subclasses__(kind):
+        yield each
+        yield from _subclasses(each)
+
+
+def _declare_subclasses(annotations: Annotations, owner: type) -> None:
+    """Declares the subclasses of the classes in the state. Other nodes surely have those in the same modules."""
+    done: set[type] = set()
+    while waiting := [kind for kind in annotations.in_state if kind not in done]:
+        done.update(waiting)
+        for kind in waiting:
+            for each in () if is_foreign(kind) else _subclasses(kind):
+                # `Order(OrderV1)` is of another version. A decorator that adds slots leaves its first class behind.
+                new = plain_name(each) not in map(plain_name, annotations.classes) and _is_current(each)
+                if new and each.__module__ in (kind.__module__, owner.__module__):
+                    annotations.declare(each, annotations.in_state[kind].within(each.__name__))
+
+
+def _is_current(kind: type) -> bool:
+    """Whether no later class with the same name has replaced a class."""
+    namesakes = [each for each in type.__subclasses__(kind.__bases__[0]) if each.__qualname__ == kind.__qualname__]
+    return [each for each in namesakes if each.__module__ == kind.__module__][-1] is kind
+
+
+def _declare_attributes(annotations: Annotations, error: type) -> None:
+    """Declares the classes that the annotations of an exception and of its subclasses name."""
+    for kind in (error, *(each for each in _subclasses(error) if each.__module__ == error.__module__)):
+        for annotated in () if is_foreign(kind) else (kind, *filter(inspect.isfunction, [kind.__init__])):  # type: ignore[misc]
+            with contextlib.suppress(TypeError):  # such an attribute reaches the caller as text
+                for hint in annotations_of(annotated, kind).values():
+                    for each in (annotations.copy(), annotations):  # a failure must leave nothing behind
+                        each.shape(hint, Place(kind.__name__, False))

@@ -1,0 +1,205 @@
+"""The state of a typed state machine: what it may contain, and its bytes in a checkpoint."""
+
+from __future__ import annotations
+
+import enum
+import functools
+import inspect
+import struct
+import sys
+from collections.abc import Iterator
+from typing import Any, Final
+
+from paxos.codec._objects import attributes
+from paxos.codec.annotations import Annotations, Place
+from paxos.codec.classes import class_constants, describe, is_foreign, is_immutable, own_classes
+from paxos.codec.errors import Malformed, Undeclared, Unstorable
+from paxos.codec.table import Table
+from paxos.codec.texts import path_to
+from paxos.machine.rules import Rules, rules_of
+from paxos.machine.statemachine import SnapshotReader, SnapshotWriter, StateMachine, read_exactly
+
+__all__ = ["State", "state_of"]
+
+_SIZE: Final = struct.Struct("<I")  # of a piece
+_LARGEST_PIECE: Final = 8 << 20  # bytes
+#: Attributes that abc, namedtuple and pydantic put into classes.
+_OF_LIBRARIES: Final = frozenset({"_abc_impl", "_field_defaults", "model_config", "model_fields", "model_computed_fields"})
+_TRANSIENT: Final = "If it is no part of the state, annotate it as paxos.Transient[...]"
+
+
+class State:
+    """The state of the objects of one class. Raises TypeError if checkpoints would lose a part of it.
+
+    A new object may show more than the annotations do: the ``unannotated`` attributes, and the ``shown`` classes.
+    """
+
+    def __init__(self, rules: Rules, unannotated: tuple[str, ...], shown: tuple[type, ...]) -> None:
+        self.rules, self.unannotated = rules, unannotated
+        owner = rules.owner
+        #: The annotations that belong to the schema, and those of all classes that may be stored.
+        self.logged, self.stored = rules.logged.copy(), rules.stored.copy()
+        for kind in shown:
+            for annotations in (self.logged, self.stored):
+                annotations.declare(kind, Place(f"a new {owner.__name__}", True))
+        self._table = Table(self.stored.classes, {**self.stored.fields, owner: rules.attributes}, owner)
+        #: The attributes of classes that a command might assign by mistake, with their classes.
+        self._in_classes = [
+            (base, name)
+            for kind in (owner, *self.stored.in_state)
+            for base, name in _class_attributes(kind)
+            if kind is not owner or name not in rules.settings
+        ]
+
+    def class_values(self) -> tuple[object, ...]:
+        """Returns the values of the attributes that are in classes, and so in no checkpoint."""
+        return tuple([vars(base).get(name) for base, name in self._in_classes])
+
+    def check_class_values(self, before: tuple[object, ...]) -> None:
+        """Raises TypeError if one of these values is not the one from an earlier call of :meth:`class_values`."""
+        for (base, name), old, new in zip(self._in_classes, before, self.class_values(), strict=True):
+            if old is not new:
+                raise TypeError(
+                    f"{base.__name__}.{name} was assigned on the class, so a checkpoint would lose it. Keep it in an attribute "
+                    f"of the {self.rules.owner.__name__} object. If no command uses it, annotate it as ClassVar"
+                )
+
+    def check_new(self, machine: object) -> None:
+        """Raises TypeError if a new object shares a value with its class. Raises Unstorable if it cannot be written."""
+        self._table.write_state(machine, len)
+        own = attributes(machine)
+        for base, name in self._in_classes:
+            value = vars(base).get(name)
+            if is_immutable(value) or (name in own and base in type(machine).__mro__):
+                continue
+            raise TypeError(
+                f"{base.__name__}.{name} is a {type(value).__name__} in the class body, so all objects share it, and a "
+                f"checkpoint would lose its changes. Set `self.{name} = ...` in __init__. If no command changes it, annotate "
+                "it as ClassVar"
+            )
+
+    def write(self, machine: object, writer: SnapshotWriter) -> None:
+        """Writes the state. Raises TypeError with the path to a value that could not be given back exactly."""
+
+        def write(piece: bytes) -> None:
+            writer.write(_SIZE.pack(len(piece)))
+            writer.write(piece)
+
+        try:
+            self._table.write_state(machine, write)
+        except Unstorable as error:
+            raise TypeError(_refusal(machine, error)) from None
+        writer.write(_SIZE.pack(0))
+
+    def read(self, machine: Any, reader: SnapshotReader) -> None:
+        """Replaces the state. Raises ValueError if the bytes do not fit. Transient attributes stay as they are."""
+        name = self.rules.owner.__name__
+
+        def more() -> bytes:
+            (size,) = _SIZE.unpack(read_exactly(reader, _SIZE.size, f"the values of {name}"))
+            if size > _LARGEST_PIECE:
+                raise ValueError(f"the checkpoint has a piece of {size} bytes; the limit is {_LARGEST_PIECE}")
+            return read_exactly(reader, size, f"the values of {name}") if size else b""
+
+        description = describe(type(machine))
+        for each in (*attributes(machine), *description.cached):
+            if each in description.slots:
+                description.slots[each].__delete__(machine)
+            else:
+                vars(machine).pop(each, None)
+        try:
+            self._table.read_state(machine, more)
+        except Malformed as error:
+            raise ValueError(f"the state in the checkpoint does not fit {name}: {error}") from error.__cause__
+
+
+def _refusal(machine: object, error: Unstorable) -> str:
+    return f"{type(machine).__name__}{path_to(error.value, machine)} {error}"
+
+
+_state: Final = functools.cache(State)
+
+
+def state_of(machine: object, *, newest: bool) -> State:
+    """Returns the state for a new object. Raises TypeError if the object or its class has a mistake.
+
+    ``newest`` is False for an object of an old class, which its author can no longer change.
+    """
+    owner: type = type(machine)
+    rules, own = rules_of(owner), attributes(machine)
+    unannotated = tuple(sorted(own.keys() - rules.attributes.keys()))
+    _check_caches(owner)
+    shown: tuple[type, ...] = ()
+    while True:
+        state = _state(rules, unannotated, shown)
+        try:
+            state.check_new(machine)
+            break
+        except Unstorable as error:
+            if not isinstance(error, Undeclared) or error.kind in shown or not _is_data(error.kind):
+                raise TypeError(_first_refusal(machine, error)) from None
+            shown += (error.kind,)
+    # Only such a value does not show what the attribute will hold.
+    open_ended = [name for name in unannotated if own[name] is None or not is_immutable(own[name]) or own[name] == ()]
+    if newest and open_ended and (other := next(_undeclared(owner, state.stored), None)) is not None:
+        raise TypeError(
+            f"{owner.__name__}.{open_ended[0]} has no annotation in the class body, so it could not hold a {other.__name__}: "
+            f"a checkpoint contains only annotated classes. Write `{open_ended[0]}: ...` with its type into the body of "
+            f"{owner.__name__}. {_TRANSIENT}"
+        )
+    return state
+
+
+def _is_data(kind: type) -> bool:
+    """Whether a new object declares a class by containing it. A logger, for example, would lead to half of the process."""
+    return not is_foreign(kind) and not issubclass(kind, StateMachine)
+
+
+def _first_refusal(machine: object, error: Unstorable) -> str:
+    if isinstance(error, Undeclared) and not _is_data(error.kind):
+        error = Unstorable(error.value, f"is a {error.kind.__name__}. If it is plain data, name its class in the annotation")
+    return f"{_refusal(machine, error)}. {_TRANSIENT}"
+
+
+def _undeclared(owner: type, annotations: Annotations) -> Iterator[type]:
+    """Yields the classes for data that the module of a state machine has, but that no annotation names."""
+    for kind in list(getattr(sys.modules.get(owner.__module__), "__dict__", {}).values()):
+        if not isinstance(kind, type) or kind in annotations.classes or not _is_data(kind):
+            continue
+        is_record = any(hasattr(kind, mark) for mark in ("__match_args__", "model_fields", "__members__"))
+        is_own = kind.__module__ == owner.__module__ and not getattr(kind, "_is_protocol", False)
+        is_base = kind in owner.__mro__ or any(kind in each.__mro__ for each in annotations.classes)
+        if (is_record or is_own) and not issubclass(kind, BaseException | dict) and not is_base:
+            yield kind
+
+
+@functools.cache
+def _check_caches(owner: type) -> None:
+    description = describe(owner)
+    for name in sorted(description.cached - description.transient):
+        raise TypeError(
+            f"{owner.__name__}.{name} is a cached_property, which would be out of date on some nodes. Use a property"
+        )
+    for base in own_classes(owner):
+        for name, found in vars(base).items():
+            if hasattr(inspect.unwrap(found, stop=lambda each: hasattr(each, "cache_clear")), "cache_clear") and not (
+                isinstance(found, staticmethod | classmethod)
+            ):
+                raise TypeError(
+                    f"{base.__name__}.{name} has a cache, which would be out of date on some nodes. Remove the decorator, or "
+                    "keep the results in a Transient attribute"
+                )
+    if type(version := vars(owner).get("version")) is int and "version" not in description.fields:
+        raise TypeError(f"{owner.__name__} has `version = {version}`. List all versions instead, as in `versions = (1, 2)`")
+
+
+def _class_attributes(kind: type) -> Iterator[tuple[type, str]]:
+    """Yields the data in the bodies of a class and its bases, except for what is annotated as no part of an object."""
+    if issubclass(kind, enum.Enum) or is_foreign(kind):
+        return
+    apart = class_constants(kind) | describe(kind).transient | _OF_LIBRARIES
+    for base in own_classes(kind):
+        for name, value in vars(base).items():
+            is_code = callable(value) or hasattr(type(value), "__get__")
+            if not is_code and name not in apart and not (name.startswith("__") and name.endswith("__")):
+                yield base, name
