@@ -21,13 +21,15 @@ if TYPE_CHECKING:
     from paxos.api.node import Node
     from paxos.api.node_group import NodeGroup
     from paxos.api.sync import SyncGroup, SyncNode
+    from paxos.codec.classes import Transient
+    from paxos.codec.ordered_set import FrozenOrderedSet, OrderedSet
     from paxos.config import Options, parse_address
     from paxos.errors import *
     from paxos.group.reads import Consistency
     from paxos.group.tokens import Outcome, Session, Token
     from paxos.machine.commands import Command, Query, command, query
     from paxos.machine.context import Context
-    from paxos.machine.replicated import Replicated, Since
+    from paxos.machine.replicated import Replicated
     from paxos.machine.statemachine import SnapshotReader, SnapshotWriter, StateMachine
     from paxos.members.mastership import Master
     from paxos.members.membership import Member, Members
@@ -60,6 +62,7 @@ __all__ = [
     "DiskFull",
     "Diverged",
     "Fenced",
+    "FrozenOrderedSet",
     "GroupInfo",
     "GroupRefused",
     "InvalidValue",
@@ -74,6 +77,7 @@ __all__ = [
     "NodeStatus",
     "NotAvailable",
     "Options",
+    "OrderedSet",
     "Outcome",
     "OutcomeUnknown",
     "Overloaded",
@@ -86,7 +90,6 @@ __all__ = [
     "ResultNotKept",
     "Session",
     "SessionExpired",
-    "Since",
     "SnapshotReader",
     "SnapshotWriter",
     "StateMachine",
@@ -97,6 +100,7 @@ __all__ = [
     "SyncGroup",
     "SyncNode",
     "Token",
+    "Transient",
     "UnknownGroup",
     "UnknownVersion",
     "ValueTooLarge",
@@ -113,6 +117,8 @@ __all__ = [
 _MODULES = (
     "errors",
     "machine.context",
+    "codec.classes",
+    "codec.ordered_set",
     "machine.statemachine",
     "machine.commands",
     "machine.replicated",

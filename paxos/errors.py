@@ -92,7 +92,7 @@ class ValueTooLarge(Refused):
 
 
 class InvalidValue(Refused):
-    """The method ``validate`` of the state machine has refused the value. Its exception is in ``__cause__``."""
+    """An argument of a command is bad, or ``validate`` has refused the value. Its exception then is in ``__cause__``."""
 
 
 class NodeClosed(Refused):

@@ -11,6 +11,7 @@ from sources import TOP, imports
 #: From the top down. The modules of the layers "words" and "_core" are in ``paxos/`` itself.
 LAYERS = (
     "words",
+    "codec",
     "machine",
     "protocol",
     "_core",

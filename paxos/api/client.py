@@ -14,11 +14,11 @@ from typing import Any, Final, Self, TypeVar, overload
 import msgspec
 
 from paxos.api.opening import Opening
+from paxos.codec.classes import plain_name
 from paxos.errors import NodeClosed, PartialOutcome, PaxosError, ValueTooLarge
 from paxos.group.reads import Consistency
 from paxos.group.tokens import LIFETIME, Outcome, Session, Token
 from paxos.machine.commands import Command, Query, method_for
-from paxos.machine.inspection import plain_name
 from paxos.members.mastership import Master, no_master
 from paxos.members.membership import Members
 from paxos.remote.addresses import give_up

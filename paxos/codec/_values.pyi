@@ -45,7 +45,9 @@ class Codec:
     A subclass says which classes exist: see :class:`paxos.codec.table.Table`.
     """
 
-    def encode_arguments(self, head: bytes, values: tuple[object, ...], defaults: tuple[bytes | None, ...] | None) -> bytes:
+    def encode_arguments(
+        self, head: bytes, values: tuple[object, ...], defaults: tuple[bytes | None, ...] | None
+    ) -> bytes:
         """Returns ``head`` and the values. Built-in sets become ordered sets. ``defaults`` are those of the parameters."""
 
     def decode_arguments(self, data: bytes, start: int, wanted: tuple[str | None, ...]) -> list[Any]:

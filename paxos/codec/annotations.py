@@ -206,7 +206,9 @@ class Annotations:
         """Declares a class, and the classes of its fields."""
         if kind in (self.in_state if place.in_state else self.classes) or kind in _PLAIN or leaf_of(kind) is not None:
             return
-        if is_foreign(kind) and (inspect.isabstract(kind) or any(map(_is_leaf, kind.__subclasses__())) or kind is enum.Enum):
+        if is_foreign(kind) and (
+            inspect.isabstract(kind) or any(map(_is_leaf, kind.__subclasses__())) or kind is enum.Enum
+        ):
             return  # such as Sequence, Path or tzinfo
         self.classes[kind] = None
         if place.in_state:
@@ -248,7 +250,9 @@ def _check_class(description: Description, place: Place) -> None:
     if is_foreign(kind):
         return
     if issubclass(kind, set | frozenset):
-        raise TypeError(f"{place}: {name} is a built-in set, whose order differs. Derive it from paxos.OrderedSet instead")
+        raise TypeError(
+            f"{place}: {name} is a built-in set, whose order differs. Derive it from paxos.OrderedSet instead"
+        )
     if description.transient and not hasattr(kind, "after_restore"):
         raise TypeError(
             f"{name}.{min(description.transient)} is Transient, so a copy of the object lacks it. Give {name} a method "

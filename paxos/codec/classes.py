@@ -104,6 +104,7 @@ def without_version(name: str) -> str:
     return _VERSION_SUFFIX.sub("", name)
 
 
+@functools.cache
 def plain_name(kind: type) -> str:
     """Returns the name by which schemas and bytes know a class. It does not depend on the module of a user's class."""
     if is_foreign(kind):

@@ -94,7 +94,9 @@ def _named_zone(data: bytes) -> zoneinfo.ZoneInfo:
     try:
         return zoneinfo.ZoneInfo(key)
     except (KeyError, ValueError, OSError) as error:
-        raise Unavailable(f"this machine does not know the time zone {key!r:.80}: install the package tzdata") from error
+        raise Unavailable(
+            f"this machine does not know the time zone {key!r:.80}: install the package tzdata"
+        ) from error
 
 
 def _zone_bytes(value: datetime | time) -> bytes:

@@ -7,7 +7,6 @@ import dis
 import functools
 import hashlib
 import itertools
-import re
 import sys
 from collections.abc import Iterator, Mapping
 from types import CodeType
@@ -23,7 +22,6 @@ __all__ = [
     "fingerprint",
     "known_versions",
     "of_library",
-    "plain_name",
     "span_text",
 ]
 
@@ -37,12 +35,6 @@ _PLAIN: Final = (int, float, str, bytes, bool, type(None))
 
 def span_text(span: Span) -> str:
     return f"only version {span[0]}" if span[0] == span[1] else f"the versions {span[0]} to {span[1]}"
-
-
-@functools.lru_cache(maxsize=1024)
-def plain_name(kind: type) -> str:
-    """Returns the name that all releases of a class share: ``Bank`` for ``Bank``, ``BankV1`` and ``BankV2``."""
-    return re.sub(r"(?<=.)V[0-9]+$", "", kind.__name__)
 
 
 def known_versions(factory: object) -> Span:

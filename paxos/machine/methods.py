@@ -97,7 +97,13 @@ class Method:
     """
 
     def __init__(
-        self, owner: type, name: str, declaration: Declaration, signature: Signature, table: Table, results: Sequence[Table]
+        self,
+        owner: type,
+        name: str,
+        declaration: Declaration,
+        signature: Signature,
+        table: Table,
+        results: Sequence[Table],
     ) -> None:
         self.owner, self.name, self.what = owner, name, signature.what
         self.function, self.raises = declaration.function, declaration.raises
@@ -111,7 +117,9 @@ class Method:
             given = [self.signature.parameters[name] for name in names]
             defaults = tuple(None if each.required else self.table.encoded_default(each.default) for each in given)
             head = f"{self.name}({','.join(names)})".encode()
-            self._forms[names] = _Form(head, names, tuple(each.shape for each in given), defaults if any(defaults) else None)
+            self._forms[names] = _Form(
+                head, names, tuple(each.shape for each in given), defaults if any(defaults) else None
+            )
         return self._forms[names]
 
     def maker(self, makes: Callable[[Method, bytes], object]) -> Callable[..., Any]:

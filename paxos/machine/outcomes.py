@@ -111,7 +111,9 @@ def _family(classes: Iterable[type[BaseException]]) -> Iterator[type[BaseExcepti
         yield from _family(kind.__subclasses__())
 
 
-def _exception(parts: Any, what: str, tables: Sequence[Table], declared: Sequence[type[BaseException]]) -> BaseException:
+def _exception(
+    parts: Any, what: str, tables: Sequence[Table], declared: Sequence[type[BaseException]]
+) -> BaseException:
     """Makes an exception of the class that was raised, or else of its nearest base. It calls no ``__init__`` of the user."""
 
     def value(data: bytes) -> object:
@@ -129,7 +131,9 @@ def _exception(parts: Any, what: str, tables: Sequence[Table], declared: Sequenc
         named = [kind for kind in family if plain_name(kind) == name]
         for kind in sorted(named, key=lambda kind: kind.__module__ != module):
             try:
-                return _made(kind, arguments if index == 0 else [text], {key: value(each) for key, each in attributes.items()})
+                return _made(
+                    kind, arguments if index == 0 else [text], {key: value(each) for key, each in attributes.items()}
+                )
             except (TypeError, ValueError):
                 continue  # a compiled class may need more than its arguments
     return StateMachineFailed(f"{what} has raised {classes[0][1]}: {text}. This process does not know that class")

@@ -83,8 +83,8 @@ class Replicated(StateMachine):
     def after_restore(self) -> None:
         """Sets the :data:`Transient` attributes again, for example an index. Override it if you have such attributes.
 
-        The node calls it after a checkpoint or an upgrade has replaced the state. Transient attributes still have their old values
-        then. It must not change the state.
+        The node calls it after a checkpoint or an upgrade has replaced the state. Transient attributes still have their old
+        values then. It must not change the state.
         """
 
     def check(self) -> None:
@@ -130,7 +130,11 @@ class Replicated(StateMachine):
                 joins = spans and spans[-1][1] + 1 == rules.versions.start
                 spans.append((spans.pop()[0] if joins else rules.versions.start, rules.versions[-1]))
         if spans:
-            return spans[0] if len(spans) == 1 else next((each for each in spans if self.paxos.version <= each[1]), spans[-1])
+            return (
+                spans[0]
+                if len(spans) == 1
+                else next((each for each in spans if self.paxos.version <= each[1]), spans[-1])
+            )
         name = type(self).__name__
         if isinstance(errors[0], Unknown):
             raise VersionRefused(
@@ -247,7 +251,9 @@ def _new_old(rules: Rules) -> Replicated:
     """Returns a new object of an older class. Raises TypeError."""
     name = rules.owner.__name__
     if not _needs_no_arguments(rules.owner):
-        raise TypeError(f"the node makes the old state machine as {name}(): give the parameters of {name}.__init__ defaults")
+        raise TypeError(
+            f"the node makes the old state machine as {name}(): give the parameters of {name}.__init__ defaults"
+        )
     old: Replicated = rules.owner()
     if read_without_node(old):
         raise TypeError(f"{name}.__init__ reads self.paxos, but the node sets it only afterwards")
@@ -310,7 +316,9 @@ def serving(machine: M, *, changes: bool = False) -> M:
 
 def _take_over(machine: Replicated, running: _Running, old: Replicated) -> None:
     before = _running_of(old)
-    running.state.read(machine, io.BytesIO(running.new))  # a checkpoint may have taken this node back to the old version
+    running.state.read(
+        machine, io.BytesIO(running.new)
+    )  # a checkpoint may have taken this node back to the old version
     # Code that has retired the old class begins such a group with a new object. So all nodes must.
     if before.changed:
         convert(old, before.state, machine, running.state)

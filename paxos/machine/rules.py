@@ -37,7 +37,9 @@ class Rules:
         #: These rules, and then all older ones.
         self.chain: tuple[Rules, ...] = (self, *(self.older.chain if self.older else ()))
         #: The names in the class body that are no state.
-        self.settings = _SETTINGS | ({"versions"} if getattr(owner, "versions", None) in _all(lowest, highest) else set())
+        self.settings = _SETTINGS | (
+            {"versions"} if getattr(owner, "versions", None) in _all(lowest, highest) else set()
+        )
         declarations = _declarations(owner)
 
         #: The annotations of the state and of the commands. They are the schema.
@@ -113,7 +115,11 @@ def _older_rules(owner: type) -> Rules | None:
     name, (lowest, highest) = owner.__name__, known_versions(owner)
     parameters = list(inspect.signature(convert).parameters) if inspect.isfunction(convert) else []
     old = annotations_of(inspect.unwrap(convert), owner).get(parameters[1]) if len(parameters) == 2 else None
-    if not isinstance(old, type) or getattr(old, "commands_of", None) is not old or inspect.iscoroutinefunction(convert):
+    if (
+        not isinstance(old, type)
+        or getattr(old, "commands_of", None) is not old
+        or inspect.iscoroutinefunction(convert)
+    ):
         raise TypeError(
             f"{name}.{CONVERT} must name the old class, which is a paxos.Replicated: "
             f"`def {CONVERT}(self, old: {plain_name(owner)}V1) -> None`"

@@ -70,12 +70,17 @@ def _class_places(place: str, kind: type, annotations: Annotations) -> Iterator[
         yield from ((f"{place}{_PART}member {name}", exact(each._value_)) for name, each in kind.__members__.items())
     else:
         description = None if typing_extensions.is_typeddict(kind) else describe(kind)
-        bases = sorted(plain_name(base) for base in kind.__mro__[1:] if base in annotations.classes and not is_foreign(base))
+        bases = sorted(
+            plain_name(base) for base in kind.__mro__[1:] if base in annotations.classes and not is_foreign(base)
+        )
         derived = "".join(f", derived from {name}" for name in bases if name != plain_name(kind))
         yield place, "a TypedDict" if description is None else description.style + derived
         defaults = {} if description is None else description.defaults
         for name, shape in annotations.fields[kind].items():
-            yield f"{place}{_PART}field {name}", shape.text + (f" = {exact(defaults[name]())}" if name in defaults else "")
+            yield (
+                f"{place}{_PART}field {name}",
+                shape.text + (f" = {exact(defaults[name]())}" if name in defaults else ""),
+            )
 
 
 def differences(stored: Schema, own: Schema) -> list[str]:

@@ -24,7 +24,9 @@ __all__ = ["State", "state_of"]
 _SIZE: Final = struct.Struct("<I")  # of a piece
 _LARGEST_PIECE: Final = 8 << 20  # bytes
 #: Attributes that abc, namedtuple and pydantic put into classes.
-_OF_LIBRARIES: Final = frozenset({"_abc_impl", "_field_defaults", "model_config", "model_fields", "model_computed_fields"})
+_OF_LIBRARIES: Final = frozenset(
+    {"_abc_impl", "_field_defaults", "model_config", "model_fields", "model_computed_fields"}
+)
 _TRANSIENT: Final = "If it is no part of the state, annotate it as paxos.Transient[...]"
 
 
@@ -40,8 +42,8 @@ class State:
         #: The annotations that belong to the schema, and those of all classes that may be stored.
         self.logged, self.stored = rules.logged.copy(), rules.stored.copy()
         for kind in shown:
-            for annotations in (self.logged, self.stored):
-                annotations.declare(kind, Place(f"a new {owner.__name__}", True))
+            for each in (self.logged, self.stored):
+                each.declare(kind, Place(f"a new {owner.__name__}", True))
         self._table = Table(self.stored.classes, {**self.stored.fields, owner: rules.attributes}, owner)
         #: The attributes of classes that a command might assign by mistake, with their classes.
         self._in_classes = [
@@ -157,7 +159,9 @@ def _is_data(kind: type) -> bool:
 
 def _first_refusal(machine: object, error: Unstorable) -> str:
     if isinstance(error, Undeclared) and not _is_data(error.kind):
-        error = Unstorable(error.value, f"is a {error.kind.__name__}. If it is plain data, name its class in the annotation")
+        error = Unstorable(
+            error.value, f"is a {error.kind.__name__}. If it is plain data, name its class in the annotation"
+        )
     return f"{_refusal(machine, error)}. {_TRANSIENT}"
 
 
@@ -190,7 +194,9 @@ def _check_caches(owner: type) -> None:
                     "keep the results in a Transient attribute"
                 )
     if type(version := vars(owner).get("version")) is int and "version" not in description.fields:
-        raise TypeError(f"{owner.__name__} has `version = {version}`. List all versions instead, as in `versions = (1, 2)`")
+        raise TypeError(
+            f"{owner.__name__} has `version = {version}`. List all versions instead, as in `versions = (1, 2)`"
+        )
 
 
 def _class_attributes(kind: type) -> Iterator[tuple[type, str]]:

@@ -48,15 +48,15 @@ class Changes:
 class Dict(Replicated):
     """A state machine that is a dict. Keys are strings of up to 1,000 characters. ``None`` means that there is no value.
 
-    Values are plain data: numbers, strings, bytes, dates, lists and dicts. Other types become plain data, for example a
-    tuple becomes a list.
+    Values are plain data, such as numbers, strings, bytes, dates, tuples, lists and dicts. They come back exactly. A class of
+    your own is refused, because the nodes do not know it.
 
     :meth:`on` returns the dict with methods for asyncio. With threads, use the commands and queries:
     ``node.propose(Dict.set("color", "blue"))``.
     """
 
-    # Both dicts are in the order of the numbers, the newest last. Values are encoded, so that NaN equals itself.
-    _entries: dict[str, tuple[int, bytes]]
+    # Both dicts are in the order of the numbers, the newest last.
+    _entries: dict[str, tuple[int, Any]]
     _deleted: dict[str, int]
     _newest: int
     _forgotten: int  # the number of the newest deletion that is not in `_deleted` any more
@@ -81,7 +81,10 @@ class Dict(Replicated):
     @command
     def compare_and_set(self, key: Key, expected: Any, value: Any) -> bool:
         """Stores ``value`` if the present value is ``expected``. Returns whether it was. ``None`` stands for no value."""
-        same: bool = self.get(key) == expected
+        try:
+            same: bool = self.get(key) == expected
+        except ArithmeticError:  # Decimal("sNaN") refuses to be compared
+            same = False
         if same:
             self._put(key, value)
         return same
@@ -95,7 +98,7 @@ class Dict(Replicated):
             self._gaps.append((last, self._newest))
         self._deleted.pop(key, None)
         if value is not None:
-            self._entries[key] = self._newest, msgspec.msgpack.encode(value)
+            self._entries[key] = self._newest, value
             return there
         self._deleted[key] = self._newest
         if len(self._deleted) > REMEMBERED:
@@ -106,7 +109,7 @@ class Dict(Replicated):
     def get(self, key: str) -> Any:
         """Returns the value of a key, or None."""
         entry = self._entries.get(key)
-        return None if entry is None else msgspec.msgpack.decode(entry[1])
+        return None if entry is None else entry[1]
 
     @query
     def items(self, prefix: str) -> list[tuple[str, Any]]:
@@ -123,7 +126,7 @@ class Dict(Replicated):
             if number <= after:
                 break
             if key.startswith(prefix):
-                found.append(Change(key, msgspec.msgpack.decode(value), number))
+                found.append(Change(key, value, number))
         for key, number in reversed(self._deleted.items()):
             if number <= after or not after:
                 break

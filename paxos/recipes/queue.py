@@ -27,9 +27,9 @@ class Job:
     """How often the item was taken, this time included."""
 
 
-class _Entry(msgspec.Struct, array_like=True):
+class _Entry(msgspec.Struct):
     queue: str
-    item: bytes  # encoded, so that NaN equals itself
+    item: Any
     attempts: int = 0
     taken: bool = False
 
@@ -55,7 +55,7 @@ class Queue(Replicated):
     def put(self, name: str, item: Any) -> int:
         """Adds an item to a queue, and returns its id."""
         self._newest = self.paxos.next_number(self._newest)
-        self._entries[self._newest] = _Entry(name, msgspec.msgpack.encode(item))
+        self._entries[self._newest] = _Entry(name, item)
         self._ready.setdefault(name, []).append(self._newest)
         return self._newest
 
@@ -71,7 +71,7 @@ class Queue(Replicated):
         entry.attempts += 1
         entry.taken = True
         heapq.heappush(self._taken, (self.paxos.steady + visibility, id_))
-        return Job(id_, msgspec.msgpack.decode(entry.item), entry.attempts)
+        return Job(id_, entry.item, entry.attempts)
 
     @command
     def ack(self, job: int) -> bool:

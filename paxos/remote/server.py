@@ -22,12 +22,13 @@ from typing import Any, Final, cast
 
 import msgspec
 
+from paxos.codec.classes import plain_name
 from paxos.errors import PartialOutcome, PaxosError
 from paxos.group import tokens
 from paxos.group.group import Group
 from paxos.group.tokens import Outcome, Session, Token
 from paxos.logs import logger
-from paxos.machine.inspection import plain_name
+from paxos.machine.rules import classes_of
 from paxos.node.executing import Executing, Term, Timing, reset_time
 from paxos.node.lookups import Reference
 from paxos.node.runtime import NodeRuntime
@@ -339,7 +340,7 @@ def _sendable(outcome: object) -> object:
 @functools.cache
 def _names(owner: type | None) -> frozenset[str]:
     """The names of the classes whose commands a state machine takes. ``owner`` is its class, or None if it takes bytes."""
-    return frozenset() if owner is None else frozenset(map(plain_name, owner.__mro__))
+    return frozenset(plain_name(base) for kind in (classes_of(owner) if owner else ()) for base in kind.__mro__)
 
 
 def _check(group: Group, machine: int, classes: bytes) -> None:

@@ -17,6 +17,8 @@ from paxos.engine._timeline import SAVED_BYTES, Timeline
 from paxos.errors import UnknownVersion
 from paxos.machine.context import Context, attach
 from paxos.machine.inspection import UNVERSIONED, Span, known_versions, span_text
+from paxos.machine.replicated import serving
+from paxos.machine.rules import classes_of
 from paxos.machine.statemachine import StateMachine
 from paxos.system.answers import Answer, Given, Runs, Step
 from paxos.system.keys import KeyTable
@@ -47,8 +49,13 @@ def is_stamp(record: bytes) -> bool:
     return len(record) == Stamp.LAYOUT.size and record.startswith(Stamp.PREFIX)
 
 
+def _has_timers(machine: StateMachine) -> bool:
+    classes = [type(machine)] if machine.commands_of is None else classes_of(type(machine))
+    return any(kind.wake_at is not StateMachine.wake_at for kind in classes)  # type: ignore[attr-defined]
+
+
 def _wake_at(machine: StateMachine) -> float:
-    at = machine.wake_at()
+    at = serving(machine).wake_at()
     if not isinstance(at, int | float | None):
         raise TypeError(
             f"{type(machine).__name__}.wake_at() must return a steady time in seconds, or None, but not {at!r:.80}"
@@ -71,9 +78,8 @@ class Agreed:
         self._context = Context()
         for machine in bare.values():
             attach(machine, self._context)
-        self._with_timers = {
-            id_: machine for id_, machine in bare.items() if type(machine).wake_at is not StateMachine.wake_at
-        }
+        self._machines = bare
+        self._with_timers = {id_: machine for id_, machine in bare.items() if _has_timers(machine)}
         self._last = last
         self._instance = -1
         #: Whether the state has changed since the last call of :meth:`clear_news`.
@@ -130,13 +136,15 @@ class Agreed:
         for id_, machine in self._with_timers.items():
             if self._applies(id_) and _wake_at(machine) <= self._context.steady:
                 self.check_values([id_])
-                machine.wake()
+                serving(machine, changes=True).wake()
 
     def _put_in_force(self) -> None:
         self.in_force = self._next
         if self.in_force > self.known[1]:
             raise self._unknown(f"since instance {self._instance}, the cluster uses")
         self._context.version = self.in_force
+        for machine in self._machines.values():
+            serving(machine)  # converts the state, if another class serves this version
 
     def _applies(self, machine: int) -> bool:
         return self._instance > self._last.get(machine, -1)

@@ -140,7 +140,10 @@ class NewLedger(Ledger):
     def rules(self) -> int:
         return self.paxos.version
 
-    @command(since=2)
+    def upgrade_from(self, old: Ledger) -> None:
+        """Both attributes stay as they are."""
+
+    @command
     def enter_new(self, request: str, payload: bytes) -> Entry:
         return self.note(request, payload)
 

@@ -12,7 +12,7 @@ import pytest
 
 import paxos
 from nodes import DEADLINE, book
-from paxos.machine.inspection import plain_name
+from paxos.codec.classes import plain_name
 from paxos.testing import SimCluster
 
 LIMIT = 3 << 20

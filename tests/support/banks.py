@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import Annotated
-
 import paxos
 
 
@@ -27,20 +25,22 @@ class FeeBank(Bank):
     """In version 2, each deposit costs 1."""
 
     versions = (1, 2)
-    fees: Annotated[int, paxos.Since(2)]
+    fees: int
 
     def __init__(self) -> None:
         super().__init__()
         self.fees = 0
 
+    def upgrade_from(self, old: Bank) -> None:
+        """The total stays, and there are no fees yet."""
+
     @paxos.command
     def deposit(self, amount: int) -> int:
-        fee = 1 if self.paxos.version >= 2 else 0
-        self.fees += fee
-        self.total += amount - fee
+        self.fees += 1
+        self.total += amount - 1
         return self.total
 
-    @paxos.command(since=2)
+    @paxos.command
     def collect(self) -> int:
         fees, self.fees = self.fees, 0
         return fees
