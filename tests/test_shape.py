@@ -17,14 +17,14 @@ from sources import TOP
 #: The largest number of attributes of a class. A class with more of them has more than one subject.
 MOST_ATTRIBUTES = 25
 #: Names of the standard library that are public, although they begin with an underscore.
-PUBLIC = {"_replace", "_asdict", "_fields", "_make", "_exit", "_getframe", "_current_frames"}
+PUBLIC = {"_replace", "_asdict", "_fields", "_make", "_exit", "_getframe", "_current_frames", "_name_", "_value_"}
 #: By module: the objects whose attributes it assigns, because they are no parts of the package.
 NO_PARTS = {
     "paxos.kv.machine": {"state", "self._state"},  # the data of the service, without methods
     "paxos.offline.recover": {"found", "report"},  # the report that it is writing
     "paxos.kv.tls": {"context"},  # of the standard library
     "paxos.logs": {"record"},  # of the standard library
-    "paxos.machine.commands": {"make"},  # a function
+    "paxos.machine.methods": {"make"},  # a function
     "paxos.testing.simulation": {"done"},  # a function
     "paxos.system.results": {"self.tally"},  # its native part
     "paxos.system.agreed": {"self._context"},  # plain data that the state machines read as `self.paxos`

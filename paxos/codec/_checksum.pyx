@@ -9,9 +9,11 @@ from libc.stdint cimport uint8_t, uint64_t
 from libc.string cimport memcpy
 from paxos.codec._objects cimport Access, access_of, int_bytes
 
+from paxos.codec import leaves
 from paxos.codec.classes import plain_name
 from paxos.codec.errors import Unstorable
-from paxos.codec.leaves import LEAVES
+
+cdef tuple LEAVES = leaves.LEAVES
 
 cdef enum:
     DEEPEST = 128           # levels; this limits the stack

@@ -22,11 +22,9 @@ from collections import deque
 
 import msgspec
 
+from paxos.codec import classes, containers, leaves
 from paxos.codec._checksum import Checksum
-from paxos.codec.classes import FIELDS_SET
-from paxos.codec.containers import CONTAINERS
 from paxos.codec.errors import Malformed, Unavailable, Unknown, Unstorable
-from paxos.codec.leaves import LEAVES
 from paxos.codec.ordered_set import FrozenOrderedSet, OrderedSet, in_order
 
 cdef extern from "Python.h":
@@ -56,7 +54,9 @@ SUMMED = b"\xc1"
 
 #: Stands in a container until the item is read. The garbage collector stops tracking a tuple that holds only None.
 cdef list UNREAD = []
-cdef object DICTS = CONTAINERS[dict]
+cdef object DICTS = containers.CONTAINERS[dict]
+cdef tuple LEAVES = leaves.LEAVES
+cdef str FIELDS_SET = classes.FIELDS_SET
 cdef object TOO_DEEP = f"is nested more than {DEEPEST} levels deep, or contains itself"
 
 
@@ -222,6 +222,7 @@ cdef bint _fits(object value, int depth, Py_ssize_t *left) except -1:
 
 
 @cython.final
+@cython.internal
 @cython.freelist(4)
 cdef class Writer:
     """Writes one state, one result, or the arguments of one call.
@@ -536,6 +537,7 @@ cdef int _raise_malformed(object error) except -1:
 
 
 @cython.final
+@cython.internal
 @cython.freelist(4)
 cdef class Reader:
     """Reads one state, one result, or the arguments of one call. The bytes may come from an enemy."""

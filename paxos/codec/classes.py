@@ -18,6 +18,7 @@ from typing import Annotated, Any, ClassVar, Final, TypeAlias, TypeVar
 
 import msgspec
 
+from paxos.codec.caching import cached
 from paxos.codec.containers import CONTAINERS, Container
 from paxos.codec.errors import Unstorable
 from paxos.codec.leaves import leaf_of
@@ -104,7 +105,7 @@ def without_version(name: str) -> str:
     return _VERSION_SUFFIX.sub("", name)
 
 
-@functools.cache
+@cached
 def plain_name(kind: type) -> str:
     """Returns the name by which schemas and bytes know a class. It does not depend on the module of a user's class."""
     if is_foreign(kind):
@@ -288,7 +289,7 @@ def _model_annotations(kind: Any) -> tuple[dict[str, Any], tuple[Any, ...]]:
     fields = {}
     for name, info in kind.model_fields.items():
         hint = resolved(info.annotation, kind.__module__, {kind.__name__: kind}, kind.__name__)
-        fields[name] = Transient[hint] if any(mark is _TRANSIENT for mark in info.metadata) else hint  # type: ignore[valid-type]
+        fields[name] = Annotated[hint, _TRANSIENT] if any(mark is _TRANSIENT for mark in info.metadata) else hint
     if not kind.__private_attributes__:
         return fields, ()
     private = tuple(hint for name, hint in _inherited_annotations(kind).items() if name in kind.__private_attributes__)
@@ -297,7 +298,7 @@ def _model_annotations(kind: Any) -> tuple[dict[str, Any], tuple[Any, ...]]:
     return fields, private
 
 
-@functools.cache
+@cached
 def describe(kind: type) -> Description:
     """Describes a class that is no enum.
 
@@ -310,11 +311,11 @@ def describe(kind: type) -> Description:
     hints, private = _model_annotations(kind) if _is_model(kind) else (_all_annotations(kind), ())
     transient = frozenset(name for name, hint in hints.items() if _is_transient(hint))
     fields = {name: hint for name, hint in hints.items() if name not in transient}
-    cached = {
+    caches = {
         name for each in kind.__mro__ for name, found in vars(each).items() if isinstance(found, functools.cached_property)
     }  # fmt: skip
     if hasattr(kind, "__attrs_attrs__") and hasattr(kind, "__getattr__"):  # attrs moves cached properties into slots
-        cached |= slots.keys() - {each.name for each in kind.__attrs_attrs__} - _NO_CONTENT
+        caches |= slots.keys() - {each.name for each in kind.__attrs_attrs__} - _NO_CONTENT
     if container is not None and not issubclass(kind, tuple):
         style += f" derived from {container.kind.__name__}"
     if not kind.__dictoffset__ and container is None and not issubclass(kind, msgspec.Struct):
@@ -322,7 +323,7 @@ def describe(kind: type) -> Description:
     validates = _is_model(kind) or hasattr(kind, "__pydantic_validator__")
     defaults = _defaults(kind, fields)
     return Description(
-        kind, style, container, slots, fields, defaults, transient, frozenset(cached), frozen, validates, private
+        kind, style, container, slots, fields, defaults, transient, frozenset(caches), frozen, validates, private
     )
 
 

@@ -59,7 +59,7 @@ def _pieces(buffer: Any) -> Iterator[bytes]:
 
 
 def _make_array(subclass: type, items: list[Any]) -> object:
-    return array.array.__new__(subclass, items[0], b"".join(items[1:]))  # type: ignore[type-var]
+    return array.array.__new__(subclass, items[0], b"".join(items[1:]))
 
 
 def _fill_partial(partial: Any, items: list[Any]) -> None:

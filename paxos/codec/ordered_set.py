@@ -67,7 +67,7 @@ class _Ordered(Set[T]):
 
     def union(self, *others: Iterable[T]) -> Self:
         """Returns the items of this set, and then those of the others."""
-        return type(self)([item for each in (self, *others) for item in in_order(each)])
+        return type(self)([*self, *(item for each in others for item in in_order(each))])
 
     def intersection(self, *others: Iterable[object]) -> Self:
         """Returns the items that all others have, too."""
@@ -111,7 +111,11 @@ class _Ordered(Set[T]):
     def __rsub__(self, other: Set[Any]) -> Self:
         return type(self)(other) - self if isinstance(other, Set) else NotImplemented
 
-    __rand__, __rxor__ = __and__, __xor__
+    def __rand__(self, other: Set[Any]) -> Self:
+        return self & other
+
+    def __rxor__(self, other: Set[Any]) -> Self:  # type: ignore[override]
+        return self ^ other
 
     @classmethod
     def __get_pydantic_core_schema__(cls, source: Any, handler: Callable[[Any], Any]) -> Any:
@@ -184,11 +188,11 @@ class OrderedSet(_Ordered[T], MutableSet[T]):
         """Keeps the items that only one of the two has."""
         self._items = dict.fromkeys(self.symmetric_difference(other))
 
-    def __ior__(self, other: Set[T]) -> Self:  # type: ignore[override]
+    def __ior__(self, other: Set[Any]) -> Self:
         self.update(other)
         return self
 
-    def __ixor__(self, other: Set[T]) -> Self:  # type: ignore[override]
+    def __ixor__(self, other: Set[Any]) -> Self:
         self.symmetric_difference_update(other)
         return self
 

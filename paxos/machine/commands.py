@@ -7,10 +7,10 @@ commands can call each other, and unit tests need no node.
 
 from __future__ import annotations
 
-import functools
 from collections.abc import Callable
 from typing import Any, ClassVar, Concatenate, Final, Generic, ParamSpec, TypeVar, overload
 
+from paxos.codec.caching import cached
 from paxos.machine.methods import Declaration, Method
 from paxos.machine.rules import classes_of, rules_of
 from paxos.machine.statemachine import StateMachine
@@ -101,7 +101,7 @@ class QueryMethod(_Descriptor[S, P, R]):
         return (self._made.get(owner) or self._make(owner)) if machine is None else self.function.__get__(machine)
 
 
-@functools.cache
+@cached
 def takes_calls_of(owner: type, caller: type) -> bool:
     """Whether calls of the class ``caller`` are meant for the class ``owner``: it is a base, or another version."""
     return any(issubclass(own, other) for own in classes_of(owner) for other in classes_of(caller))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import types
 from typing import Any
 
 from paxos.codec._objects import attributes
@@ -53,7 +54,9 @@ def rehearse(old: object, before: State, machine: Any, after: State) -> None:
 
     _carry(old, machine, carried)
     body = {"__slots__": (), "__getattribute__": read, "__module__": kind.__module__}
-    object.__setattr__(old, "__class__", type(kind)(kind.__name__, (kind,), body))
+    object.__setattr__(
+        old, "__class__", types.new_class(kind.__name__, (kind,), exec_body=lambda space: space.update(body))
+    )
     try:
         getattr(machine, CONVERT)(old)
     except Exception as error:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import functools
 import inspect
 import io
 import struct
@@ -13,6 +12,7 @@ from typing import Any, Final, TypeVar
 
 from paxos.codec._checksum import Checksum
 from paxos.codec._objects import attributes
+from paxos.codec.caching import cached
 from paxos.codec.classes import describe
 from paxos.codec.errors import Malformed, Unavailable, Unknown, Unstorable
 from paxos.errors import ConfigError, InvalidValue, VersionRefused
@@ -235,7 +235,7 @@ def _check_transients(machine: Replicated) -> None:
             )
 
 
-@functools.cache
+@cached
 def _needs_no_arguments(kind: type) -> bool:
     try:
         inspect.signature(kind).bind()
@@ -285,7 +285,7 @@ def states_of(machine: StateMachine) -> list[State]:
     return _states(_running_of(machine).state)
 
 
-@functools.cache
+@cached
 def _states(state: State) -> list[State]:
     older = state.rules.older
     return [state] if older is None else [state, *states_of(_new_old(older))]

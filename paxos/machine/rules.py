@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import contextlib
-import functools
 import inspect
 from collections.abc import Iterator
 from typing import Any, Final, get_args
 
 from paxos.codec._shapes import Shape
 from paxos.codec.annotations import Annotations, Place
+from paxos.codec.caching import cached
 from paxos.codec.classes import annotations_of, describe, is_foreign, is_immutable, plain_name
 from paxos.codec.errors import Unstorable
 from paxos.codec.table import Table
@@ -33,7 +33,7 @@ class Rules:
         self.older = _older_rules(owner)
         lowest, highest = known_versions(owner)
         #: The versions that this class serves itself.
-        self.versions = range(lowest if self.older is None else self.older.versions.stop, highest + 1)
+        self.versions: range = range(lowest if self.older is None else self.older.versions.stop, highest + 1)
         #: These rules, and then all older ones.
         self.chain: tuple[Rules, ...] = (self, *(self.older.chain if self.older else ()))
         #: The names in the class body that are no state.
@@ -91,7 +91,7 @@ class Rules:
         return self.commands.methods.get(name) or self.queries.methods[name]
 
 
-@functools.cache
+@cached
 def rules_of(owner: type) -> Rules:
     """Returns the rules of a class. Annotations are read at the first call, so they may name classes that come later."""
     return Rules(owner)
@@ -114,7 +114,7 @@ def _older_rules(owner: type) -> Rules | None:
         return None
     name, (lowest, highest) = owner.__name__, known_versions(owner)
     parameters = list(inspect.signature(convert).parameters) if inspect.isfunction(convert) else []
-    old = annotations_of(inspect.unwrap(convert), owner).get(parameters[1]) if len(parameters) == 2 else None
+    old: Any = annotations_of(inspect.unwrap(convert), owner).get(parameters[1]) if len(parameters) == 2 else None
     if (
         not isinstance(old, type)
         or getattr(old, "commands_of", None) is not old
@@ -169,7 +169,8 @@ def _check_defaults(method: Method) -> None:
 
 
 def _subclasses(kind: type) -> Iterator[type]:
-    for each in type.__subclasses__(kind):
+    direct: list[type] = type.__subclasses__(kind)
+    for each in direct:
         yield each
         yield from _subclasses(each)
 
@@ -189,14 +190,15 @@ def _declare_subclasses(annotations: Annotations, owner: type) -> None:
 
 def _is_current(kind: type) -> bool:
     """Whether no later class with the same name has replaced a class."""
-    namesakes = [each for each in type.__subclasses__(kind.__bases__[0]) if each.__qualname__ == kind.__qualname__]
-    return [each for each in namesakes if each.__module__ == kind.__module__][-1] is kind
+    siblings: list[type] = type.__subclasses__(kind.__bases__[0])
+    name = kind.__module__, kind.__qualname__
+    return [each for each in siblings if (each.__module__, each.__qualname__) == name][-1] is kind
 
 
 def _declare_attributes(annotations: Annotations, error: type) -> None:
     """Declares the classes that the annotations of an exception and of its subclasses name."""
     for kind in (error, *(each for each in _subclasses(error) if each.__module__ == error.__module__)):
-        for annotated in () if is_foreign(kind) else (kind, *filter(inspect.isfunction, [kind.__init__])):  # type: ignore[misc]
+        for annotated in () if is_foreign(kind) else (kind, inspect.getattr_static(kind, "__init__")):
             with contextlib.suppress(TypeError):  # such an attribute reaches the caller as text
                 for hint in annotations_of(annotated, kind).values():
                     for each in (annotations.copy(), annotations):  # a failure must leave nothing behind

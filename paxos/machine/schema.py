@@ -6,13 +6,13 @@ Queries and declared exceptions are no part of it, because neither the log nor a
 from __future__ import annotations
 
 import enum
-import functools
 from collections.abc import Iterator, Mapping
 from typing import Final
 
 import typing_extensions
 
 from paxos.codec.annotations import Annotations
+from paxos.codec.caching import cached
 from paxos.codec.classes import describe, is_foreign, plain_name
 from paxos.codec.table import names_for
 from paxos.codec.texts import exact
@@ -38,7 +38,7 @@ def schemas_of(machine: StateMachine) -> Mapping[int, Schema]:
     return _schemas(*states_of(getattr(machine, "__wrapped__", machine)))  # the simulator wraps state machines
 
 
-@functools.cache
+@cached
 def _schemas(*states: State) -> dict[int, Schema]:
     lowest = known_versions(states[0].rules.owner)[0]
     found = [(state.rules.versions, dict(_places(state))) for state in states[::-1]]

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import enum
-import functools
 import inspect
 import struct
 import sys
@@ -12,6 +11,7 @@ from typing import Any, Final
 
 from paxos.codec._objects import attributes
 from paxos.codec.annotations import Annotations, Place
+from paxos.codec.caching import cached
 from paxos.codec.classes import class_constants, describe, is_foreign, is_immutable, own_classes
 from paxos.codec.errors import Malformed, Undeclared, Unstorable
 from paxos.codec.table import Table
@@ -119,7 +119,7 @@ def _refusal(machine: object, error: Unstorable) -> str:
     return f"{type(machine).__name__}{path_to(error.value, machine)} {error}"
 
 
-_state: Final = functools.cache(State)
+_state: Final = cached(State)
 
 
 def state_of(machine: object, *, newest: bool) -> State:
@@ -177,7 +177,7 @@ def _undeclared(owner: type, annotations: Annotations) -> Iterator[type]:
             yield kind
 
 
-@functools.cache
+@cached
 def _check_caches(owner: type) -> None:
     description = describe(owner)
     for name in sorted(description.cached - description.transient):

@@ -1,0 +1,16 @@
+"""A cache for functions of classes."""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Callable
+from typing import TypeVar, cast
+
+__all__ = ["cached"]
+
+F = TypeVar("F", bound=Callable[..., object])
+
+
+def cached(function: F) -> F:
+    """Is ``functools.cache``, but keeps the signature. Type checkers do not believe that a class can be hashed."""
+    return cast("F", functools.cache(function))
