@@ -88,6 +88,7 @@ __all__ = [
     "Refused",
     "Replicated",
     "ResultNotKept",
+    "SchemaDiffers",
     "Session",
     "SessionExpired",
     "SnapshotReader",

@@ -35,6 +35,7 @@ __all__ = [
     "RecoveryRefused",
     "Refused",
     "ResultNotKept",
+    "SchemaDiffers",
     "SessionExpired",
     "StateMachineFailed",
     "StorageError",
@@ -177,6 +178,11 @@ class ConfigError(PaxosError, ValueError):
 
 class UnknownVersion(ConfigError):
     """The code of this node does not know the version of the rules that its data needs, so the node applies nothing."""
+
+
+class SchemaDiffers(UnknownVersion):
+    """The commands, results or state of a class differ from the schema that the cluster has stored for a version, so the node
+    applies nothing. The message names the places, and says what to write."""
 
 
 class Diverged(PaxosError):

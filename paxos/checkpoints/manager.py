@@ -48,6 +48,7 @@ from paxos.errors import (
 )
 from paxos.machine.statemachine import has_files, has_snapshot
 from paxos.members.membership import Table, true_from
+from paxos.system.schemas import SchemaPending
 from paxos.tasks.messages import AskCopy, AskOffer, Offer
 from paxos.tasks.peers import Peers
 from paxos.tasks.runner import Future, Task, Tasks
@@ -200,7 +201,8 @@ class CheckpointManager:
         time.
 
         ``last`` contains the result of ``last_applied()`` for each state machine. This method returns the manifest of
-        the restored checkpoint, or None. Without ``restore``, the caller must then call ``restore_newest``.
+        the restored checkpoint, or None. Without ``restore``, or if the group now waits for a schema, the caller must then
+        call ``restore_newest``.
         """
         log = self._engine.recovered()
         first_kept = self.unapplied.open(log.first_kept)
@@ -227,7 +229,10 @@ class CheckpointManager:
         ):
             return None
         if restore:
-            self._restore(chosen, [id_ for id_, instance in last.items() if instance < chosen.instance - 1])
+            try:
+                self._restore(chosen, [id_ for id_, instance in last.items() if instance < chosen.instance - 1])
+            except SchemaPending as pending:
+                self._state.await_schema(pending.version)
         if not log.formed:
             self._foreign = chosen
         return chosen
@@ -258,6 +263,9 @@ class CheckpointManager:
         def done(raised: BaseException | None, no_thread: BaseException | None) -> None:
             if (error := raised or no_thread) is None:
                 self._state.restored(manifest)
+            elif isinstance(error, SchemaPending):
+                self._state.await_schema(error.version)  # afterwards the replay restores the checkpoint
+                error = None
             elif self._state.suspended and self.newest > manifest.instance:
                 # The node has fetched a newer checkpoint during a hang, and may have deleted this one.
                 self._alarms.log(

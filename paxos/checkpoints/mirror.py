@@ -52,6 +52,7 @@ from paxos.log._logreader import LogReader
 from paxos.log._reserve import with_reserve
 from paxos.logs import logger
 from paxos.machine.statemachine import StateMachineFactory, make_machines
+from paxos.system import schemas
 from paxos.system.answers import Runs
 from paxos.system.group_table import GroupTable, files_of_group
 from paxos.system.machines import Machines
@@ -83,7 +84,7 @@ _child = False  # True in a mirror process
 
 
 class OtherCode(CheckpointFailed):
-    """The child would not run the code of the node. The argument is a file that has changed."""
+    """The child would not run the code of the node. The argument is a file or a schema that has changed."""
 
 
 class MirrorDiffers(CheckpointFailed):
@@ -112,6 +113,8 @@ class MirrorJob:
     """The epoch of the group at instance 0."""
     check: Check | None = None
     """The checksums of the node at the instance of the checkpoint. None: no results are compared."""
+    node_schemas: schemas.Code | None = None
+    """The schemas of the node's state machines. None: they are not checked."""
 
     @property
     def work(self) -> Path:
@@ -410,6 +413,10 @@ def _new_machines(job: MirrorJob, skips: SkipList) -> Machines:
                 "itself. A second copy would overwrite the state of the first. Make its checkpoints in the node's own "
                 "process"
             )
+    if job.node_schemas is not None and not schemas.code_of(machines).fits(
+        job.node_schemas
+    ):  # `main` may choose the class
+        raise OtherCode(f"the schema of {' and '.join(type(machine).__name__ for machine in machines.values())}")
     results = Results(machines, None if job.check is None else job.check.revision)
     return Machines(machines, {}, skips, results, None if job.group else GroupTable(), job.first_epoch)
 

@@ -13,7 +13,7 @@ from paxos.checkpoints.manifest import Manifest
 from paxos.engine._node_engine import GroupEngine
 from paxos.engine._receiver import Receiver
 from paxos.engine.events import UNKNOWN, Event, Settled
-from paxos.errors import ConfigError, Diverged, UnknownVersion, WrongDirectory, error_repr
+from paxos.errors import ConfigError, Diverged, SchemaDiffers, UnknownVersion, WrongDirectory, error_repr
 from paxos.group.proposals import SKIPPED, Proposals
 from paxos.group.reads import GRACE
 from paxos.group.state import GroupState
@@ -23,6 +23,7 @@ from paxos.system.answers import Runs
 from paxos.system.machines import Machines
 from paxos.system.records import Check
 from paxos.system.results import OtherResults, ways_on
+from paxos.system.schemas import Code
 from paxos.system.skip_list import ValueId, advice
 
 __all__ = ["Applier"]
@@ -46,8 +47,8 @@ class Applier(Receiver):
 
     # A node may have thousands of groups. With slots, the attributes share few cache lines.
     __slots__ = (
-        "_alarms", "_claimed", "_engine", "_last", "_proof", "_proposals", "_rewinding", "_unanswered", "machines",
-        "restores", "resumes_from", "state", "suspended", "thread",
+        "_alarms", "_claimed", "_engine", "_last", "_proof", "_proposals", "_rewinding", "_unanswered", "awaited",
+        "machines", "restores", "resumes_from", "state", "suspended", "thread",
     )  # fmt: skip
 
     def __init__(
@@ -81,6 +82,8 @@ class Applier(Receiver):
         self._unanswered: dict[int, Settled] = {}  # the proposals of this node in the instances that were passed over
         #: Whether the group applies nothing that the engine delivers; see :mod:`paxos.group.replay`.
         self.suspended = False
+        #: The version whose schema this named group waits for, because it is ahead of the first group. 0: none.
+        self.awaited = 0
         #: The other thread on which a method of the state machines runs now, or None.
         self.thread: threading.Thread | None = None
         if len(proposals.machines) == 1:
@@ -113,6 +116,23 @@ class Applier(Receiver):
         """Stops applying what the engine delivers, because the next instances may leave the log, or have left it."""
         self.suspended, self.fast_path = True, False
         self._engine.poke()
+
+    def await_schema(self, version: int) -> None:
+        """Suspends the group until this node has heard of the schema of a version, and has checked its code (rule 38)."""
+        self._alarms.log(logging.INFO, "this node waits until the first group has the schema of version %d", version)
+        self.awaited = version
+        self.suspend()
+
+    def awaits_schema(self, runs: Runs = ()) -> bool:
+        """Returns whether the group waits for a schema. Begins to wait if its next instance, ``runs``, needs one."""
+        agreed = self.machines.agreed
+        if agreed.heard is None or self.stopped:
+            return False
+        if self.awaited and self.awaited <= agreed.heard():
+            self.awaited = 0
+        if version := agreed.unheard(runs):
+            self.await_schema(version)
+        return self.awaited > 0
 
     def pass_over(self, instance: int, settled: Settled) -> None:
         """Remembers the callers of an instance that is applied later. The engine names them only in its first delivery."""
@@ -249,7 +269,9 @@ class Applier(Receiver):
     def _is_too_old(self, error: BaseException) -> bool:
         """Returns whether the code of this node lacks newer rules or formats. Then it can use no later checkpoint either."""
         agreed = self.machines.agreed
-        return isinstance(error, UnknownVersion) and agreed.in_force >= agreed.known[0]
+        return isinstance(error, SchemaDiffers) or (
+            isinstance(error, UnknownVersion) and agreed.in_force >= agreed.known[0]
+        )
 
     def restore_failed(self, manifest: Manifest, error: BaseException) -> None:
         """Stops applying values, because the state machines could not restore a fetched checkpoint."""
@@ -269,6 +291,12 @@ class Applier(Receiver):
 
     def _fail(self, instance: int, error: BaseException, value: ValueId | None = None, differs: bool = False) -> None:
         """Raises the alarm, and stops applying. ``value`` is the value that could not be applied, if it is known."""
+        if isinstance(error, SchemaDiffers):
+            self._alarms.sound(
+                "schema-differs", "%s. This node applies no values, but still votes", error, instance=instance
+            )
+            self.state.fail(error, str(error))
+            return
         if isinstance(error, UnknownVersion):
             self._alarms.sound(
                 "unknown-version",
@@ -327,6 +355,11 @@ class Applier(Receiver):
     def by_id(self) -> dict[int, StateMachine]:
         """The state machines, including those of the library."""
         return self.machines.machines
+
+    @property
+    def code(self) -> Code:
+        """The schemas of the state machines. Those of a mirror must fit them."""
+        return self.machines.agreed.code
 
     @property
     def first_epoch(self) -> int:

@@ -153,13 +153,15 @@ class Group:
         applier.begin_replay(log.chosen)
         restores_later = applier.own_thread and self.id != 0
         manifest = self.checkpoints.open(applier.last(), restore=not restores_later)
+        restores_later = restores_later or applier.awaited > 0
         if manifest is not None and not restores_later:
             applier.restored(manifest)
         if applier.applied + 1 < log.first_kept and not applier.own_thread:
-            while self.replay.apply_piece(self._read_records):
+            while not applier.awaited and self.replay.apply_piece(self._read_records):
                 pass
         first = max(applier.applied + 1, 0 if manifest is None else manifest.instance)
-        replays = applier.own_thread and first < log.first_kept <= self.checkpoints.unapplied.end(first)
+        later = applier.own_thread or applier.awaited > 0
+        replays = later and first < log.first_kept <= self.checkpoints.unapplied.end(first)
         restores_later = restores_later and manifest is not None
         self.state.need_checkpoint(restores_later or (first < log.first_kept and not replays and self.error is None))
         recovered(self)
@@ -273,7 +275,7 @@ class Group:
             # Take one event at a time. If an exception such as Ctrl-C ends this method, later events must not be lost.
             event = events.popleft()
             if type(event) is Chosen:
-                if applier.suspended:
+                if applier.suspended or applier.awaits_schema(event.runs):
                     applier.pass_over(event.instance, event.settled)
                 elif not applier.stopped:
                     applier.apply(event.instance, event.chain, event.runs, event.settled)

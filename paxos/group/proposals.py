@@ -5,8 +5,10 @@ from __future__ import annotations
 import contextlib
 import itertools
 import threading
-from collections.abc import Callable, Mapping, Sequence
-from typing import Any, Final
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Any, Final, NamedTuple
 
 from paxos.config import Options
 from paxos.engine._meter import Meter
@@ -45,6 +47,24 @@ SETTLED: Final[dict[int, tuple[type[PaxosError], str]]] = {
 LATE: Final = 10**9
 
 
+class _Proposal(NamedTuple):
+    """The arguments of ``hand_over``, and the time of the call."""
+
+    entry: Completion | Part
+    values: list[bytes]
+    deadline: int
+    into: int
+    begun: int | None
+
+
+@dataclass(slots=True)
+class _Held:
+    """The proposals that the engine has not got yet, by a number, and the bytes of their values."""
+
+    proposals: dict[int, _Proposal] = field(default_factory=dict)
+    size: int = 0
+
+
 class Proposals(Callers):
     """The proposals that were made at this node for one group. The ``submit`` methods may be called on any thread.
 
@@ -56,6 +76,7 @@ class Proposals(Callers):
     __slots__ = (
         "_background",
         "_engine",
+        "_held",
         "_no_room",
         "_numbers",
         "_options",
@@ -83,6 +104,7 @@ class Proposals(Callers):
         self._background = background
         self.machines = machines
         self._options = options
+        self._held: _Held | None = None
         self._no_room: str | None = None  # why this node takes no values for the user's state machines
         self._rider: tuple[Completion, bytes] | None = None  # a record that waits for the next proposal
         self.max_value = options.max_value
@@ -101,6 +123,7 @@ class Proposals(Callers):
     def follow_state(self) -> None:
         """Opens or closes the fast path, which does not ask for the state of the group."""
         fast = self._state.serves and self.machine not in self._validating and self._no_room is None
+        fast = fast and self._held is None
         self.fast_limit = min(self.max_value, self.large.above) if fast and self._rider is None else -1
 
     def refuse_values(self, why: str | None) -> None:
@@ -199,6 +222,9 @@ class Proposals(Callers):
                 raise self.counted(refusal)
             begun = None if self.meter is None else self._engine.now()
             try:
+                if self._held is not None:
+                    self._add_held(self._held, _Proposal(entry, list(map(bytes, values)), deadline, into, begun))
+                    return
                 if self._rider is None:
                     seq = self._engine.submit(into, values, deadline)
                 else:
@@ -235,6 +261,59 @@ class Proposals(Callers):
             rider, self._rider = self._rider, None
         self.follow_state()
         return None if rider is None else rider[1]
+
+    # -- a first group without a schema (rule 38)
+
+    def hold(self) -> None:
+        """Keeps all proposals from the engine until :meth:`release`. So none is chosen before the schema is bound."""
+        self._held = _Held()
+        self.follow_state()
+
+    def _add_held(self, held: _Held, proposal: _Proposal) -> None:
+        size = sum(map(len, proposal.values))
+        if len(held.proposals) >= self._options.max_pending or held.size + size > self._options.max_pending_bytes:
+            raise Overloaded("too many proposals wait for the start of the cluster; the proposal was not executed")
+        number = next(self._numbers)
+        held.proposals[number] = proposal
+        held.size += size
+        left = max(proposal.deadline - self._engine.now(), 0) / 1e9
+        self._background.soon(partial(self._background.later, left, partial(self._end_held, [number], self._too_late)))
+
+    def _too_late(self) -> PaxosError:
+        kind, text = SETTLED[1]
+        return self._state.explain(kind(text))
+
+    def _end_held(self, numbers: Iterable[int] | None, make: Callable[[], PaxosError]) -> None:
+        """Ends some held proposals, or all of them."""
+        with self.lock:
+            if (held := self._held) is None:
+                return
+            ended = [held.proposals.pop(each) for each in numbers or list(held.proposals) if each in held.proposals]
+            held.size -= sum(len(value) for each in ended for value in each.values)
+        for proposal in ended:
+            fail(proposal.entry, self.counted(make()))
+
+    def release(self) -> None:
+        """Hands the held proposals to the engine, in their order."""
+        if self._held is None:
+            return
+        refused = []
+        with self.lock:
+            held, self._held = self._held, None
+            for entry, values, deadline, into, begun in held.proposals.values():
+                try:
+                    self.waiting[self._engine.submit(into, values, deadline)] = entry, deadline, begun
+                except PaxosError as error:
+                    refused.append((entry, error))
+        self.follow_state()
+        for entry, refusal in refused:
+            fail(entry, self.counted(refusal))
+
+    async def commit_unheld(self, record: bytes, deadline: int) -> None:
+        """Proposes a record for a task, although other proposals are held."""
+        answer: Future[Any] = Future()
+        self._submit_unchecked(answer, record, deadline, SYSTEM)
+        await answer
 
     def validate(self, values: Sequence[bytes], machine: int, head: int = 0) -> Sequence[bytes]:
         """Returns the values to propose: the state machine may replace them. Raises InvalidValue if it refuses one.
@@ -323,6 +402,7 @@ class Proposals(Callers):
             waiting, self.waiting = self.waiting, {}
         for entry, _, _ in waiting.values():
             fail(entry, self.counted(make()))
+        self._end_held(None, lambda: self._state.refusal() or make())
 
     def close(self) -> None:
         """Ends all waiting proposals, because the group was closed."""

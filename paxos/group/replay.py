@@ -3,7 +3,7 @@
 The values of a group may leave the log before its state machines have applied them, for example while a method hangs. They are
 then in a fetched checkpoint, or in the files of :mod:`paxos.checkpoints.unapplied`. Such a group is *suspended*: it applies
 nothing that the engine delivers. It first restores the checkpoint, and applies the files. Then the engine delivers the later
-instances again.
+instances again. A group is also suspended while it waits for a schema.
 """
 
 from __future__ import annotations
@@ -37,6 +37,8 @@ class Replay:
     def advance(self, read_records: ReadRecords) -> None:
         """Does the next step of a suspended group. No method of its state machines may run."""
         applier = self._applier
+        if applier.awaits_schema():
+            return
         if not applier.stopped and self._checkpoints.newest > applier.applied + 1:
             self._checkpoints.restore_newest()
         elif not self.apply_piece(read_records):
@@ -55,7 +57,7 @@ class Replay:
         if not self._values:
             self._values = None
             return False
-        while self._values and not applier.applying:
+        while self._values and not applier.applying and not applier.awaits_schema(self._values[0][2]):
             instance, chain, runs = self._values.popleft()
             self._next = instance + 1
             read_records(instance, runs)

@@ -2,14 +2,10 @@
 
 from __future__ import annotations
 
-import contextlib
-import dis
 import functools
-import hashlib
 import itertools
 import sys
-from collections.abc import Iterator, Mapping
-from types import CodeType
+from collections.abc import Mapping
 from typing import Final
 
 from paxos.errors import ConfigError
@@ -19,7 +15,6 @@ __all__ = [
     "UNVERSIONED",
     "Span",
     "annotated_names",
-    "fingerprint",
     "known_versions",
     "of_library",
     "span_text",
@@ -30,7 +25,6 @@ Span = tuple[int, int]
 UNVERSIONED: Final[Span] = 1, 1
 #: The end of a span that has no highest version.
 NEWEST: Final = 0xFFFF_FFFF
-_PLAIN: Final = (int, float, str, bytes, bool, type(None))
 
 
 def span_text(span: Span) -> str:
@@ -62,21 +56,6 @@ def known_versions(factory: object) -> Span:
     return versions[0], versions[-1]
 
 
-def _codes(found: object, depth: int = 8) -> Iterator[CodeType]:
-    """Yields the code of an attribute of a class, also behind decorators and in nested functions."""
-    if isinstance(found, CodeType):
-        yield found
-        for constant in found.co_consts:
-            yield from _codes(constant)
-    elif depth and hasattr(type(found), "__get__"):
-        inner = [getattr(found, name, None) for name in ("__code__", "__wrapped__", "fget")]
-        for cell in getattr(found, "__closure__", None) or ():
-            with contextlib.suppress(ValueError):  # the variable has no value yet
-                inner.append(cell.cell_contents)
-        for each in {id(each): each for each in inner}.values():
-            yield from _codes(each, depth - 1)
-
-
 @functools.lru_cache(maxsize=1024)
 def annotated_names(kind: type) -> frozenset[str]:
     """Returns the names that the body of one class annotates, even if their types cannot be evaluated."""
@@ -90,23 +69,3 @@ def annotated_names(kind: type) -> frozenset[str]:
 
 def of_library(kind: type) -> bool:
     return kind.__module__.partition(".")[0] in ("builtins", "paxos")
-
-
-@functools.lru_cache(maxsize=256)
-def fingerprint(kind: type) -> str:
-    """Returns a checksum of the methods and constants of a class. It depends on the version of Python.
-
-    It ignores comments, docstrings, queries and the classes of this library. It does not see code outside the class.
-    """
-    digest = hashlib.blake2b(digest_size=8)
-    for each in kind.__mro__:
-        if of_library(each):
-            continue
-        for name, found in sorted(vars(each).items()):
-            if name in ("read", "read_batch", "validate") or getattr(type(found), "only_reads", False):
-                continue
-            if type(found) in _PLAIN and not name.startswith("__"):
-                digest.update(ascii((name, found)).encode())
-            for step in itertools.chain.from_iterable(map(dis.get_instructions, _codes(found))):
-                digest.update(ascii((name, step.opname, type(step.argval) in _PLAIN and step.argval)).encode())
-    return digest.hexdigest()

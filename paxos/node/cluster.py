@@ -84,6 +84,7 @@ class Cluster:
     def start(self) -> None:
         """Starts the first group, and with it the engine."""
         first = self._first
+        self.versions.check_code()
         dropped, chosen = first.engine.node.dropped_up_to(), first.engine.recovered().chosen
         first.tasks.start(keep_copy(first.engine, first.members, first.tasks))
         first.start(self.versions.begin)
@@ -221,16 +222,30 @@ class Cluster:
                 elif early:
                     # Until the master has reported its kinds, it may begin such a change at any moment.
                     obstacle = NotAvailable("no master has answered in time")
+                elif (hindrance := self._check_first_of_kind(name, kind, members)) is not None:
+                    obstacle = hindrance
                 else:
                     epoch = epoch_at(await self._confirmed_wall(deadline))
-                    record = CreateGroup(name, kind, members, voters is None, seen, len(asked), epoch=epoch).encode()
-                    answer = await self._commit(record, deadline)
+                    record = CreateGroup(
+                        name, kind, members, voters is None, seen, len(asked), epoch, creator=first.node_id
+                    )
+                    answer = await self._commit(record.encode(), deadline)
                     if not answer.refusal:
                         return answer.group
                     obstacle = GroupRefused(f"group {name!r}: {answer.refusal}")
                     if not answer.missing or self._tasks.now() > repeat_until:
                         break
             raise obstacle
+
+    def _check_first_of_kind(self, name: str, kind: str, voters: list[tuple[int, str]]) -> PaxosError | None:
+        """Returns why a kind cannot get its first group yet, or None. This group binds the schema in the rows (rule 38)."""
+        if self._table.has_groups(kind) or self._table.find(name) is not None:
+            return None
+        self.versions.learn(kind, name)
+        if not self.versions.reported:
+            return NotAvailable("this node has not reported its code in time")
+        conflict = self._first.agreed.first_conflict(kind, voters, self._table.nodes_with(kind))
+        return None if conflict is None else GroupRefused(f"group {name!r}: {conflict}. Give all nodes the same code")
 
     async def _confirmed_wall(self, deadline: int) -> int:
         """Returns the present time in ns, as the wall clocks of a majority confirm it.

@@ -14,7 +14,7 @@ from typing import Final, Protocol
 from paxos.alarm import ends_process
 from paxos.engine._meter import Meter
 from paxos.engine._node_engine import NodeEngine
-from paxos.errors import NotAvailable, PaxosError, UnknownGroup, error_repr
+from paxos.errors import NotAvailable, PaxosError, SchemaDiffers, UnknownGroup, error_repr
 from paxos.group.applier import Applier
 from paxos.group.group import Group
 from paxos.group.state import State, dropped
@@ -172,6 +172,9 @@ class Groups:
             return
         try:
             self._run(self._builder.named(row))
+        except SchemaDiffers as error:  # the kind has raised one alarm for all its groups
+            self._failed[row.id] = error
+            self._run_stand_in(row, error)
         except BaseException as error:
             self._failed[row.id] = error
             self.first.alarms.sound(
@@ -186,6 +189,7 @@ class Groups:
 
     def _run(self, group: Group) -> None:
         try:
+            self._versions.admit(group)
             group.start(self._versions.add)
         except BaseException:
             group.close()

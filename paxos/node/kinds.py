@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import functools
 from collections.abc import Mapping
 
 from paxos.errors import ConfigError
+from paxos.logs import logger
 from paxos.machine.inspection import known_versions
 from paxos.machine.statemachine import SnapshotReader, SnapshotWriter, StateMachine, StateMachineFactory, make_machines
 from paxos.system.agreed import FIRST
 from paxos.system.group_table import checked_name
+from paxos.system.schemas import BYTES, Code, code_of
 
 __all__ = ["Kinds", "NoMachine"]
 
@@ -31,6 +34,15 @@ class NoMachine(StateMachine):
         """Reads nothing."""
 
 
+def _classes(factory: object) -> list[type[StateMachine] | None]:
+    """Returns the class of each state machine that a factory makes. None: only a call of a function can tell."""
+    if isinstance(factory, Mapping):
+        return [each for make in factory.values() for each in _classes(make)]
+    while isinstance(factory, functools.partial):
+        factory = factory.func
+    return [factory if isinstance(factory, type) and issubclass(factory, StateMachine) else None]
+
+
 class Kinds:
     """The arguments ``state_machine`` and ``kinds`` of :meth:`paxos.Node.open`. Raises ConfigError if they are not valid."""
 
@@ -44,6 +56,38 @@ class Kinds:
         self._factories = {FIRST: NoMachine if state_machine is None else state_machine, **named}
         #: The versions of the rules that this node knows, for each kind of named groups.
         self.versions = {kind: known_versions(make) for kind, make in named.items()}
+        #: The schemas of each kind; see :meth:`learn`. None: the factory has raised an exception.
+        self.codes: dict[str, Code | None] = dict.fromkeys(named)
+        self._spare: dict[str, dict[int, StateMachine]] = {}
+
+    def learn_all(self) -> None:
+        """Finds out the schemas of all kinds. Raises ConfigError if a typed class has a mistake."""
+        for kind in self.codes:
+            try:
+                self.learn(kind)
+            except Exception as error:
+                if isinstance(error, ConfigError) and None not in _classes(self._source(kind)):
+                    raise
+                logger.warning("the kind %r has raised %r, so its schema is not known", kind, error)
+
+    def learn(self, kind: str) -> None:
+        """Finds out the schemas of a kind, unless they are known. Raises each exception of the user's factory.
+
+        Only an object shows its schema. The first group of the kind gets this object, so the factory is not called in vain.
+        """
+        if self.codes[kind] is not None:
+            return
+        source = self._source(kind)
+        if all([each is not None and each.commands_of is None for each in _classes(source)]):
+            self.codes[kind] = BYTES
+            return
+        machines = make_machines(source)
+        self.check_versions(kind, self._factories[kind], machines)
+        self.codes[kind], self._spare[kind] = code_of(machines), machines
+
+    def _source(self, kind: str) -> StateMachineFactory:
+        """Returns the factory from which :meth:`learn` gets an object. The simulator replaces this method."""
+        return self._factories[kind]
 
     @staticmethod
     def check_mapping(kinds: object) -> None:
@@ -64,7 +108,8 @@ class Kinds:
 
     def make(self, group: int, kind: str, factory: StateMachineFactory) -> dict[int, StateMachine]:
         """Returns the state machines for the group with this id. The simulator replaces this method."""
-        machines = make_machines(factory)
+        spare = self._spare.pop(kind, None) if factory is self._factories.get(kind) else None
+        machines = spare or make_machines(factory)
         self.check_versions(kind, factory, machines)
         return machines
 

@@ -8,18 +8,20 @@ the format is raised only after each member has just said that it knows the new 
 from __future__ import annotations
 
 import contextlib
-import logging
-import sys
 from collections.abc import Callable, Iterable, Mapping
 from typing import Final
+
+from msgspec.structs import replace
 
 from paxos.errors import ConfigError, NotAvailable, OutcomeUnknown, PaxosError, VersionRefused, kind_title, listed
 from paxos.group.group import Group
 from paxos.logs import logger
-from paxos.machine.inspection import UNVERSIONED, Span, fingerprint
+from paxos.machine.inspection import UNVERSIONED
+from paxos.node.kinds import Kinds
+from paxos.node.schemas import SchemaChecks
 from paxos.node.stamps import Stamps
 from paxos.system.agreed import FIRST
-from paxos.system.records import EMPTY, Incarnation, Knows, Raise
+from paxos.system.records import EMPTY, Incarnation, Raise
 from paxos.tasks.completion import NOBODY, Completion, nanoseconds
 from paxos.tasks.messages import AskReport, Report
 from paxos.tasks.runner import Task, Tasks
@@ -35,14 +37,12 @@ PAUSE: Final = 0.05
 PATIENCE: Final = 5 * 10**9
 #: No node has this id.
 NO_NODE: Final = 0xFFFF_FFFF
-_PYTHON: Final = f"{sys.hexversion:x}-{sys.flags.optimize}"
 
 
 class Versions:
     """The versions of all ``running`` groups of a node. Use it on the applying thread, except where a method says otherwise.
 
-    ``known`` has the versions that the code of this node knows, by kind. ``wall()`` reads the wall clock in ns. ``automatic``
-    is the option auto_upgrade. With ``compares``, the node compares its code with that of the other nodes.
+    ``kinds`` is the code of this node. ``wall()`` reads the wall clock in ns. ``automatic`` is the option auto_upgrade.
     """
 
     def __init__(
@@ -50,35 +50,35 @@ class Versions:
         first: Group,
         running: Mapping[int, Group],
         tasks: Tasks,
-        known: Mapping[str, Span],
+        kinds: Kinds,
         wall: Callable[[], int],
         *,
         automatic: bool,
-        compares: bool,
     ) -> None:
         self._engine = first.engine
         self._first = first
         self._tasks = tasks
-        self.known = {FIRST: first.agreed.known, **known}
+        self._kinds = kinds
+        #: The versions that the code of this node knows, by kind.
+        self.known = {FIRST: first.agreed.known, **kinds.versions}
         #: Whether this node has formed or joined a cluster.
         self.formed = self._engine.recovered().formed
         #: Whether ``continue_start`` must be called after the next events.
         self.starting = True
         self._automatic = automatic
-        self._compares = compares
         self._reports: dict[int, Report] = {}  # the newest answer of each node
         self._incarnation: str = self._engine.node.incarnation
         self._founds = not self.formed  # whether this process forms the cluster, and no value was chosen since
         self._goal: int | None = None  # after this many instances, the node has caught up
-        self._code: dict[str, tuple[Span, str]] = {}
-        self._differing: set[tuple[int, str, str]] = set()
+        self._schemas = SchemaChecks(first, running, tasks, kinds)
+        self._row = self._schemas.row(first.node_id, self._incarnation, self.known)
         self._seen: object = None
         self._admitted = 0
         self._reporting: Task | None = None
         self.stamps = Stamps(first, running, tasks, self, wall)
         first.peers.on(AskReport, self._receive)
         first.peers.on(Report, self._receive)
-        first.members.watch(lambda members: self.admit_learner())
+        first.members.watch(lambda members: self._follow_members())
 
     # -- any thread
 
@@ -100,7 +100,7 @@ class Versions:
         """
         found: set[int] = set()
         for kind in kinds:
-            told = [report.code[kind][0][1] for report in (reports or {}).values() if kind in report.code]
+            told = [report.spans[kind][1] for report in (reports or {}).values() if kind in report.spans]
             wanted = max([self.known.get(kind, UNVERSIONED)[1], *told])
             if self._first.agreed.rows or wanted > 1:
                 highs = {node: high for node, (_, high) in self._first.agreed.spans(kind, self.members()).items()}
@@ -109,16 +109,20 @@ class Versions:
 
     # -- the start
 
+    def check_code(self) -> None:
+        """Call this before the first group starts. Raises SchemaDiffers if the code does not fit the data directory."""
+        self._schemas.check_code(self._row)
+
     def begin(self, first: Group) -> None:
         """Call this after the first group has restored its state, before the engine starts."""
+        self._schemas.begin()
         self.stamps.check_clocks(())
-        self._note_code(first)
         self._update(first)
         if self._automatic:
             self._tasks.start(self._upgrade_when_possible())
 
     def continue_start(self) -> None:
-        """Finds out whether the cluster is formed. After this node has caught up, reports its row and compares its code."""
+        """Finds out whether the cluster is formed. After this node has caught up, binds the first schema and reports its row."""
         first = self._first
         if not self.formed and first.members.now.members and self._engine.node.formed():
             self.formed = True
@@ -129,28 +133,31 @@ class Versions:
         if self.formed and self._goal is not None and (first.applied + 1 >= self._goal or first.error is not None):
             self.starting = False
             self._update(first)
-            if self._compares:
-                self._tasks.start(self._compare_code())
+            if first.agreed.unbound:
+                self._tasks.start(self._schemas.bind())
 
-    async def _compare_code(self) -> None:
-        """Asks a few times, until all members have answered. Some connections may not be open yet."""
-        for _ in range(5):
-            if not set(self._first.members.now.ids) - {self._first.node_id, *self._reports}:
-                return
-            self._ask()
-            await self._tasks.sleep(AGAIN)
+    def admit(self, group: Group) -> None:
+        """Call this before a named group starts. Raises SchemaDiffers if its state machines do not fit their kind."""
+        if group.error is None:
+            self.notice(self._first)
+            self._schemas.admit(group)
 
     def add(self, group: Group) -> None:
         """Call this after a named group has restored its state, before it starts."""
-        if group.error is None and group.kind not in self._code:
-            self._note_code(group)
-            if self._compares and not self.starting:
-                self._ask()
         self.stamps.update(group)
 
-    def _note_code(self, group: Group) -> None:
-        classes = sorted(group.agreed.classes.items()) if self._compares else ()
-        self._code[group.kind] = group.agreed.known, "".join([fingerprint(kind) for _, kind in classes])
+    def learn(self, kind: str, group: str) -> None:
+        """Calls the factory of a kind again if it has raised an exception. The first ``group`` of a kind needs its schema."""
+        if self._kinds.codes[kind] is not None:
+            return
+        try:
+            self._kinds.learn(kind)
+        except Exception as error:
+            raise ConfigError(
+                f"group {group!r} was not made, because the kind {kind!r} has raised {error!r} on this node. Correct the kind"
+            ) from error
+        self._row = self._schemas.row(self._first.node_id, self._incarnation, self.known)
+        self._report_if_due()
 
     # -- changes of the agreed state
 
@@ -176,23 +183,33 @@ class Versions:
 
     def _update(self, group: Group) -> None:
         agreed = self._first.agreed
-        seen = self.formed, self.starting, agreed.in_force, agreed.kinds, agreed.rows, self._first.error is None
+        seen = self.formed, self.starting, agreed.in_force, agreed.kinds, agreed.rows, agreed.schemas, self._first.error
         if seen == self._seen:
             self.stamps.update(group)
             return
         self._seen = seen
+        self._schemas.follow(self.formed)
         self.stamps.update_all()  # first: a row promises that this node stamps its batches
+        self._follow_members()
+
+    def _follow_members(self) -> None:
         self.admit_learner()
+        self._report_if_due()
+
+    def _report_if_due(self) -> None:
         if (self._reporting is None or self._reporting.done()) and self._must_report():
             self._reporting = self._tasks.start(self._report())
 
     @property
     def reported(self) -> bool:
         """Whether the first group has the row of this node, or needs none."""
-        rows = self._first.agreed.rows
-        if not rows and set(self.known.values()) == {UNVERSIONED}:
+        agreed, own = self._first.agreed, self._first.members.now.get(self._first.node_id)
+        # The first group gets its first schema without rows. But the master must know the schemas of a learner.
+        learns = bool(agreed.schemas.bound) and own is not None and own.role == "learner"
+        typed_kinds = any(kind != FIRST and each for kind, each in self._row.schemas.items())
+        if not (agreed.rows or learns or typed_kinds) and set(self.known.values()) == {UNVERSIONED}:
             return True
-        return rows.get(self._first.node_id) == Knows(self._first.node_id, self._incarnation, self.known)
+        return agreed.rows.get(self._first.node_id) == replace(self._row, texts={})
 
     def _must_report(self) -> bool:
         first = self._first
@@ -201,18 +218,17 @@ class Versions:
     async def _report(self) -> None:
         """Proposes the row of this node, until it is chosen."""
         while self._must_report():
-            row = Knows(self._first.node_id, self._incarnation, self.known)
             with contextlib.suppress(PaxosError):  # the next round tries again
-                self._first.proposals.submit_cluster_record(NOBODY, row.encode(), AGAIN)
+                self._first.proposals.submit_cluster_record(NOBODY, self._row.encode(), AGAIN)
             await self._tasks.sleep(AGAIN)
 
     def admit_learner(self) -> None:
-        """Lets a learner become a voter only if it knows the versions in force. Call this every second.
+        """Lets a learner become a voter only if it knows the versions in force, and fits their schemas. Call this every second.
 
         The engine takes one id. So the learners take turns, and a dead or slow learner holds up no other one.
         """
         agreed, admitted = self._first.agreed, 0
-        if agreed.in_force > 1 or agreed.kinds:
+        if agreed.in_force > 1 or agreed.kinds or agreed.schemas.bound:
             learners = [(m.node_id, m.incarnation) for m in self._first.members.now.members if m.role == "learner"]
             unable = {
                 node
@@ -220,7 +236,7 @@ class Versions:
                 for node, (low, high) in agreed.spans(kind, learners).items()
                 if not low <= agreed.version_of(kind) <= high
             }
-            able = [node for node, _ in learners if node not in unable]
+            able = [learner[0] for learner in learners if learner[0] not in unable and agreed.fits(learner)]
             admitted = next((node for node in able if node > self._admitted), min(able, default=NO_NODE))
         if admitted != self._admitted and self.formed:
             self._admitted = admitted
@@ -237,8 +253,13 @@ class Versions:
 
     async def _upgrade_when_possible(self) -> None:
         agreed = self._first.agreed
+        logged: dict[str, str] = {}
         while True:
             await self._tasks.sleep(AGAIN)
+            if self._first.leads() and (conflicts := agreed.conflicts(self.members())) != logged:
+                logged = conflicts
+                for conflict in conflicts.values():
+                    logger.warning("the automatic upgrade waits, because %s", conflict)
             if self._first.leads() and (agreed.format < agreed.newest_format or agreed.possible(self.members())):
                 try:
                     await self._upgrade(self._tasks.now() + PATIENCE)
@@ -282,17 +303,28 @@ class Versions:
     async def _raise_versions(self, deadline: int, only: str | None) -> None:
         agreed, begun = self._first.agreed, self._tasks.now()
 
+        def reports() -> dict[int, Report]:
+            return {node: report for node, report in self._reports.items() if report.asked >= begun}
+
         def held_back() -> list[int]:
-            reports = {node: report for node, report in self._reports.items() if report.asked >= begun}
-            return self.held_back(self._all_kinds() if only is None else [only], reports)
+            return self.held_back(self._all_kinds() if only is None else [only], reports())
+
+        def changed() -> list[int]:
+            """Returns the nodes whose rows have the schemas of earlier code. Those must not be bound."""
+            now = {node: report.schemas for node, report in reports().items()} | {self._row.node: self._row.schemas}
+            return sorted(node for node in now.keys() & agreed.rows.keys() if agreed.rows[node].schemas != now[node])
 
         await self._await_reports(lambda report: report.asked >= begun, deadline)
-        await self._poll(lambda: self.reported and not held_back(), self._patience(deadline))
+        await self._poll(lambda: self.reported and not held_back() and not changed(), self._patience(deadline))
         # Rows and members may change while a record is under way. So only a check that finds nothing to raise ends the call.
         while True:
             nodes, kinds = held_back(), agreed.kinds
             if not (raised := agreed.possible(members := self.members(), only)):
                 break
+            if stale := changed():
+                raise VersionRefused(
+                    f"the nodes {stale} have not reported the schemas of their new code yet. Upgrade again"
+                )
             await self._commit(Raise(members, kind=only).encode(), deadline)
             for kind in [kind for kind, version in raised.items() if agreed.version_of(kind) >= version]:
                 where = f" for the kind {kind!r}" if kind else ""
@@ -305,6 +337,11 @@ class Versions:
                 f"the nodes {nodes} hold the newest version back for {listed([*map(kind_title, held)])}: their code does not "
                 "know it, or they have not run since it was installed. Start them with the new code, or remove them. Then "
                 "upgrade again"
+            )
+        if conflicts := agreed.conflicts(self.members(), only):
+            raise VersionRefused(
+                f"{'. And '.join(conflicts.values())}. This version is not in force, so you can still correct it. Give all "
+                "nodes the same code. Then upgrade again"
             )
 
     async def _wait_for_masters(self, deadline: int) -> None:
@@ -359,7 +396,7 @@ class Versions:
     def _send(self, node: int, kind: type[Report], asked: int) -> None:
         first = self._first
         first.peers.send(
-            node, kind(asked, first.agreed.newest_format, first.applier.table_applied, _PYTHON, self._code)
+            node, kind(asked, first.agreed.newest_format, first.applier.table_applied, self.known, self._row.schemas)
         )
 
     def _receive(self, node: int, report: Report) -> None:
@@ -368,14 +405,3 @@ class Versions:
             self._send(node, Report, report.asked)
         elif report.asked <= self._engine.now():
             self._reports[node] = report
-        for kind, (span, code) in report.code.items() if report.python == _PYTHON else ():
-            own_span, own = self._code.get(kind, (span, code))
-            if span == own_span and code != own and (node, kind, code) not in self._differing:
-                self._differing.add((node, kind, code))
-                self._first.alarms.sound(
-                    "code-differs",
-                    "node %d runs other code for %s than this node, but names the same `versions`. If a value has another "
-                    "effect there, the states of the nodes will differ for good. In this case, go back to the old code, and "
-                    "give the new rules a new version: see docs/how-to/change-your-code.md",
-                    node, f"the kind {kind!r}" if kind else "the state machine", level=logging.WARNING,
-                )  # fmt: skip

@@ -21,6 +21,7 @@ from paxos.log._recovery import recover
 from paxos.offline.log import Progress, StoppedNode, silent
 from paxos.offline.records import Record
 from paxos.system.group_table import group_of_file
+from paxos.system.schemas import FILE as SCHEMAS
 
 __all__ = ["Checked", "Finding", "Report", "newest_checkpoint", "verify"]
 
@@ -416,6 +417,8 @@ def _check_other_files(node: StoppedNode, report: Report) -> None:
             report.check(f"log/{name}", size, "good", "a spare segment: not part of the log")
         elif name == COPY:
             report.check(f"log/{name}", size, "good", "a copy of the members: needed if the log is lost")
+        elif name == SCHEMAS:
+            report.check(f"log/{name}", size, "good", "a copy of the schemas: the node writes it again if it is lost")
         elif name.endswith(".tmp"):
             what = f"{size} bytes that are not used"
             report.find(f"log/{name}", None, "left over", what, "Removed at the next start.")

@@ -1,7 +1,8 @@
 """The agreed state of a group: the times, the version of the rules, and keys (rules 37 to 39).
 
 The agreed state is a part of the system state machine. In the first group it also has the format of the cluster, the version
-for each kind of groups, and a row for each member. A row names the versions that the code of the member knows.
+for each kind of groups, the schemas, and a row for each member. A row names the versions that the code of the member knows, and
+their schemas.
 """
 
 from __future__ import annotations
@@ -11,10 +12,11 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Final
 
 import msgspec
+from msgspec.structs import replace
 
 from paxos.engine import formats
 from paxos.engine._timeline import SAVED_BYTES, Timeline
-from paxos.errors import UnknownVersion
+from paxos.errors import SchemaDiffers, UnknownVersion, kind_title, listed
 from paxos.machine.context import Context, attach
 from paxos.machine.inspection import UNVERSIONED, Span, known_versions, span_text
 from paxos.machine.replicated import serving
@@ -22,7 +24,19 @@ from paxos.machine.rules import classes_of
 from paxos.machine.statemachine import StateMachine
 from paxos.system.answers import Answer, Given, Runs, Step
 from paxos.system.keys import KeyTable
-from paxos.system.records import SYSTEM, Incarnation, KeyedValue, Knows, Lifetime, Raise, ResetTime, Stamp
+from paxos.system.records import (
+    SYSTEM,
+    Bind,
+    GroupSchema,
+    Incarnation,
+    KeyedValue,
+    Knows,
+    Lifetime,
+    Raise,
+    ResetTime,
+    Stamp,
+)
+from paxos.system.schemas import NO_SCHEMAS, SchemaPending, Schemas, code_of
 
 __all__ = ["FIRST", "Agreed", "is_stamp"]
 
@@ -30,10 +44,10 @@ __all__ = ["FIRST", "Agreed", "is_stamp"]
 FIRST: Final = ""
 _NEVER: Final = 9e9  # seconds; later times do not fit into a stamp
 _SIZE: Final = struct.Struct("<I")  # bytes of the JSON text in a snapshot
-_LONGEST: Final = 1 << 24  # bytes of this text
+_LONGEST: Final = 1 << 28  # bytes of this text
 
 
-class _Saved(msgspec.Struct):
+class _Saved(msgspec.Struct, omit_defaults=True):
     """The agreed state in a checkpoint, without the times and the keys."""
 
     format: int
@@ -42,6 +56,8 @@ class _Saved(msgspec.Struct):
     kinds: dict[str, int]
     epoch: int
     instance: int
+    schemas: Schemas = NO_SCHEMAS
+    unbound: bool = False
 
 
 def is_stamp(record: bytes) -> bool:
@@ -66,15 +82,19 @@ def _wake_at(machine: StateMachine) -> float:
 class Agreed:
     """The agreed state of one group. It keeps the context of the ``machines`` up to date, and calls their ``wake``.
 
-    ``last`` has the last instance that each state machine has stored itself. Other threads may read the attributes.
+    ``last`` has the last instance that each state machine has stored itself. ``first``: whether this is the first group.
+    Other threads may read the attributes.
     """
 
-    def __init__(self, machines: Mapping[int, StateMachine], last: Mapping[int, int]) -> None:
+    def __init__(self, machines: Mapping[int, StateMachine], last: Mapping[int, int], *, first: bool = False) -> None:
         # The simulator wraps state machines, to check their results.
         bare = {id_: getattr(machine, "__wrapped__", machine) for id_, machine in machines.items()}
         self.classes: dict[int, type] = {id_: type(machine) for id_, machine in bare.items()}
         #: The versions that the code of this process knows.
         self.known = known_versions(self.classes)
+        #: The schemas of the code of this process.
+        self.code = code_of(bare)
+        self._first = first
         self._context = Context()
         for machine in bare.values():
             attach(machine, self._context)
@@ -96,11 +116,17 @@ class Agreed:
         self.keys = KeyTable()
         self.rows: dict[int, Knows] = {}
         self.kinds: dict[str, int] = {}
+        self.schemas = NO_SCHEMAS
+        #: Whether this is a first group with typed state machines that has no schema yet. It must get no values.
+        self.unbound = first and bool(self.code.checksums)
+        self._refusal: SchemaDiffers | None = None  # why the state machines of the first group must apply nothing more
+        #: In a named group with typed state machines: returns the highest version for which the node has checked their schema.
+        self.heard: Callable[[], int] | None = None
 
     @property
     def plain(self) -> bool:
         """Whether an instance without records and without a new version needs nothing but ``times.take``."""
-        return not self._with_timers and not self.keys and self.known[0] <= self.in_force
+        return not self._with_timers and not self.keys and self.known[0] <= self.in_force and not self.unbound
 
     @property
     def epoch(self) -> int:
@@ -110,6 +136,10 @@ class Agreed:
     def raise_epoch(self, least: int) -> None:
         """Begins a new epoch. A named group also gets its first epoch in this way, before its first instance."""
         self._context.epoch = max(least, self.epoch + 1)
+
+    def go_only_to(self, heard: Callable[[], int]) -> None:
+        """Sets ``heard``. Call this before the first instance or restore."""
+        self.heard = heard
 
     def clear_news(self) -> None:
         """Call this when the node has noticed all changes so far."""
@@ -124,17 +154,25 @@ class Agreed:
 
     # -- an instance: begin, the records, check_values, the values, end
 
+    def unheard(self, runs: Runs) -> int:
+        """Returns the version that an instance brings into force, if the node has not heard of its schema yet. Otherwise 0."""
+        if self.heard is None or not runs or runs[-1][0] != SYSTEM or not is_stamp(stamp := runs[-1][1][-1]):
+            return 0
+        version = int.from_bytes(stamp[4:8], "little")
+        return version if self.in_force < version <= self.known[1] and version > self.heard() else 0
+
     def begin(self, instance: int, runs: Runs) -> None:
         """Takes the stamp of an instance, which holds for all its values. Wakes the state machines whose time has come."""
         self._instance = self._context.instance = instance
         if not runs or runs[-1][0] != SYSTEM or not is_stamp(stamp := runs[-1][1][-1]):
             return
-        if version := self.times.take(instance, stamp):
+        # After the first group has a schema, only a record raises its version, because the record binds the next schema.
+        if (version := self.times.take(instance, stamp)) and FIRST not in self.schemas.bound:
             self._next, self.news = max(self.in_force, version), True
             self._put_in_force()
         self.keys.forget(self.times.steady)
         for id_, machine in self._with_timers.items():
-            if self._applies(id_) and _wake_at(machine) <= self._context.steady:
+            if self._applies(id_) and not self.unbound and _wake_at(machine) <= self._context.steady:
                 self.check_values([id_])
                 serving(machine, changes=True).wake()
 
@@ -157,10 +195,13 @@ class Agreed:
         """Applies a record. Raises UnknownVersion if the record names a format that this build does not know."""
         self.news = True
         if isinstance(change, Knows):
-            self.rows = {**self.rows, change.node: change}
+            self.rows = {**self.rows, change.node: replace(change, texts={})}
+            self._keep_texts(change.texts)
         elif isinstance(change, Raise):
             self._raise_format(change.format)
             raised = self.possible(change.members, change.kind)
+            for kind, version in raised.items():
+                self._bind_up_to(kind, version, change.members)
             self._next = max(self._next, raised.pop(FIRST, 1))
             self.kinds = self.kinds | raised
         elif isinstance(change, ResetTime):
@@ -177,7 +218,14 @@ class Agreed:
         self.format = max(self.format, number)
 
     def check_values(self, machines: Iterable[int]) -> None:
-        """Raises UnknownVersion if one of these state machines would get values under rules that its code no longer knows."""
+        """Raises UnknownVersion if one of these state machines would get values under rules that its code no longer knows.
+
+        Raises SchemaDiffers if the state machines of the first group do not fit its schemas.
+        """
+        if self.unbound and any(id_ in self.classes for id_ in machines):
+            self.note_use()
+        if self._refusal is not None:
+            raise self._refusal
         if self.in_force < self.known[0] and any(id_ in self.classes and self._applies(id_) for id_ in machines):
             raise self._unknown(f"instance {self._instance} needs")
 
@@ -213,46 +261,177 @@ class Agreed:
     def possible(self, members: Sequence[Incarnation], only: str | None = None) -> dict[str, int]:
         """Returns the kinds whose version can rise, with the highest version that all these members know.
 
-        With ``only``, considers only this kind.
+        With ``only``, considers only this kind. Leaves out the kinds in :meth:`conflicts`.
         """
+        conflicts = self.conflicts(members, only)
+        return {kind: version for kind, version in self._known_by_all(members, only).items() if kind not in conflicts}
+
+    def _known_by_all(self, members: Sequence[Incarnation], only: str | None) -> dict[str, int]:
         kinds = sorted({kind for row in self.rows.values() for kind in row.spans if only in (None, kind)})
         common = {kind: min((high for _, high in self.spans(kind, members).values()), default=1) for kind in kinds}
         return {kind: version for kind, version in common.items() if version > self.version_of(kind)}
 
-    def begin_kind(self, kind: str, voters: Sequence[Incarnation], others: Iterable[int]) -> None:
+    def _founders(self, voters: Sequence[Incarnation], others: Iterable[int], creator: int) -> list[Incarnation]:
+        """Returns the nodes that decide with which version and schema a kind begins. ``creator`` comes first."""
+        members = {node: row.incarnation if (row := self.rows.get(node)) else "" for node in others} | dict(voters)
+        return sorted(members.items(), key=lambda member: member[0] != creator)
+
+    def begin_kind(self, kind: str, voters: Sequence[Incarnation], others: Iterable[int], creator: int = 0) -> None:
         """Call this before a kind without groups gets one. ``others`` are all nodes that know the kind.
 
-        Such a kind has no old state. So it begins with the highest version that its nodes know.
+        Such a kind has no old state. So it begins with the highest version that its nodes know. The group is made in any
+        case, because tools replay the table without the rows. So the ``creator`` asks :meth:`first_conflict` before.
         """
-        members = {node: row.incarnation if (row := self.rows.get(node)) else "" for node in others} | dict(voters)
-        if (version := self.possible(list(members.items())).get(kind)) is not None:
+        members = self._founders(voters, others, creator)
+        if (version := self.possible(members, kind).get(kind)) is not None:
+            self._bind_up_to(kind, version, members)
             self.kinds = self.kinds | {kind: version}
             self.news = True
+        if creator and kind not in self.schemas.bound:
+            offers = list(self._offers(kind, self.version_of(kind), members).values())
+            if checksum := self.schemas.common(offers) or next(iter(offers), ""):
+                self.schemas, self.news = self.schemas.with_bound(kind, self.version_of(kind), checksum), True
+
+    # -- the schemas in the first group
+
+    def bind(self, instance: int, record: Bind) -> None:
+        """Applies a record. The group has had no values, so it may begin with a later version than the one in force."""
+        version = min((each for each in record.schemas if each >= self.in_force), default=None)
+        if instance == record.instance and version is not None and FIRST not in self.schemas.bound:
+            self._next, self.news = version, True
+            self.schemas = self.schemas.with_bound(FIRST, version, record.schemas[version])
+            self._keep_texts(record.texts)
+            self._check_schemas()
+
+    def note_use(self) -> None:
+        """Call this at a value or a record that a node with typed state machines proposes only after the schema is bound."""
+        if self.unbound:
+            self._check_schemas(used=True)
+
+    def _check_schemas(self, *, used: bool = False) -> None:
+        if self._first:
+            self._refusal = self.schemas.refusal(FIRST, self.code, used=used)
+            self.unbound &= FIRST not in self.schemas.bound
+
+    def _keep_texts(self, new: Mapping[str, GroupSchema]) -> None:
+        offered = (name for row in self.rows.values() for each in row.schemas.values() for name in each.values())
+        self.schemas = self.schemas.with_texts(new, offered)
+
+    def _offers(self, kind: str, version: int, members: Iterable[Incarnation]) -> dict[int, str]:
+        """Returns the checksum of the schema of each member that knows a version. It is empty for bytes."""
+        found = {}
+        for node, incarnation in members:
+            row = self.rows.get(node)
+            if row is not None and row.incarnation == incarnation and kind in row.spans:
+                if kind not in row.schemas:
+                    found[node] = ""
+                elif version in row.schemas[kind]:
+                    found[node] = row.schemas[kind][version]
+        return found
+
+    def _unbound_up_to(self, kind: str, version: int, members: Iterable[Incarnation]) -> list[int]:
+        """Returns the versions that get a schema if a kind rises to ``version``. A kind without a schema gets none."""
+        rows = [self.rows[node] for node, _ in members if node in self.rows]
+        offered = {version, *(each for row in rows for each in row.schemas.get(kind, ()))}
+        return sorted(each for each in offered if 0 < self.schemas.newest(kind) < each <= version)
+
+    def _bind_up_to(self, kind: str, version: int, members: Sequence[Incarnation]) -> None:
+        lowest = min(low for low, _ in self.spans(kind, members).values())
+        for each in self._unbound_up_to(kind, version, members):
+            if checksum := self.schemas.common(self._offers(kind, each, members).values()):
+                self.schemas = self.schemas.with_bound(kind, each, checksum, lowest)
+        self._keep_texts({})
+        self._check_schemas()
+
+    def _conflict(self, kind: str, version: int, offers: Mapping[int, str]) -> str | None:
+        """Describes how the schemas of some nodes differ. Returns None if they all fit one of them."""
+        if not offers or self.schemas.common(offers.values()) is not None:
+            return None
+        usual = max(offers.values(), key=list(offers.values()).count)
+        same = [node for node, name in offers.items() if name == usual]
+        others = [
+            f"On node {node}: {listed(places, '; ')}"
+            for node, name in offers.items()
+            if (places := self.schemas.places(usual, name))
+        ]
+        where = f"version {version} of {kind_title(kind)}"
+        return ". ".join([f"the schemas for {where} differ from that of the nodes {same}", *others])
+
+    def conflicts(self, members: Sequence[Incarnation], only: str | None = None) -> dict[str, str]:
+        """Returns the kinds whose version cannot rise only because the schemas of these members differ, with the reasons."""
+        found = {}
+        for kind, version in self._known_by_all(members, only).items():
+            for each in self._unbound_up_to(kind, version, members):
+                offers = self._offers(kind, each, members)
+                if each == version and not any(offers.values()):
+                    found[kind] = f"no member has a schema for version {each} of {kind_title(kind)}"
+                elif (conflict := self._conflict(kind, each, offers)) is not None:
+                    found.setdefault(kind, conflict)
+        return found
+
+    def first_conflict(self, kind: str, voters: Sequence[Incarnation], others: Iterable[int]) -> str | None:
+        """Returns how the schemas differ from which :meth:`begin_kind` would take the first one of a kind, or None."""
+        if kind in self.schemas.bound:
+            return None
+        members = self._founders(voters, others, 0)
+        version = self.possible(members, kind).get(kind, self.version_of(kind))
+        return self._conflict(kind, version, self._offers(kind, version, members))
+
+    def fits(self, member: Incarnation) -> bool:
+        """Returns whether a member has reported code that fits all bound schemas."""
+        row = self.rows.get(member[0])
+        return not self.schemas.bound or (
+            row is not None
+            and row.incarnation == member[1]
+            and not any(
+                self.schemas.places(stored, own)
+                for kind, versions in self.schemas.bound.items()
+                for version, stored in versions.items()
+                for own in self._offers(kind, version, [member]).values()
+            )
+        )
 
     # -- checkpoints
 
     def check_restored(self, machines: Iterable[int]) -> None:
         """Raises UnknownVersion if these state machines cannot be restored from the same checkpoint as this object."""
+        if self._refusal is not None:
+            raise self._refusal
         old = self.in_force < self.known[0] and any(id_ in self.classes for id_ in machines)
         if old or self.in_force > self.known[1]:
             raise self._unknown("the checkpoint was made under")
 
     def snapshot(self, write: Callable[[bytes], object]) -> None:
         """Writes the state to a checkpoint."""
-        saved = _Saved(self.format, self.in_force, self.rows, self.kinds, self.epoch, self._context.instance)
+        saved = _Saved(
+            self.format,
+            self.in_force,
+            self.rows,
+            self.kinds,
+            self.epoch,
+            self._context.instance,
+            self.schemas,
+            self.unbound,
+        )
         text = msgspec.json.encode(saved)
         write(_SIZE.pack(len(text)) + text + self.times.save())
         self.keys.snapshot(write)
 
     def restore(self, take: Callable[[int], bytes]) -> None:
-        """Reads the state. ``take(size)`` returns the next bytes. Raises ValueError if the data is not valid."""
+        """Reads the state. ``take(size)`` returns the next bytes. Raises ValueError if the data is not valid.
+
+        Raises SchemaPending, and changes nothing, if the node must first hear of the schema.
+        """
         (size,) = _SIZE.unpack(take(_SIZE.size))
         if size > _LONGEST:
             raise ValueError(f"the versions in the checkpoint have {size} bytes; the limit is {_LONGEST}")
         saved = msgspec.json.decode(take(size), type=_Saved)
+        if self.heard is not None and self.heard() < saved.in_force <= self.known[1]:
+            raise SchemaPending(saved.in_force)
         self._raise_format(saved.format)
         self.in_force = self._next = self._context.version = saved.in_force
-        self.rows, self.kinds = saved.rows, saved.kinds
+        self.rows, self.kinds, self.schemas = saved.rows, saved.kinds, saved.schemas
+        self._check_schemas(used=not saved.unbound)
         self.times.restore(take(SAVED_BYTES))
         self._context.epoch = saved.epoch
         self._context.instance = saved.instance

@@ -120,8 +120,8 @@ class _Saved(msgspec.Struct):
     dropped_epoch: int
 
 
-#: Gets a kind without groups, the voters of its first group, and all nodes that know the kind.
-BeginKind = Callable[[str, Sequence[r.Incarnation], Sequence[int]], None]
+#: Gets a kind without groups, the voters of its first group, all nodes that know the kind, and the node that makes the group.
+BeginKind = Callable[[str, Sequence[r.Incarnation], Sequence[int], int], None]
 
 
 class TableListener(Protocol):
@@ -162,6 +162,14 @@ class GroupTable:
     def find(self, name: str) -> GroupRow | None:
         """Returns the group with this name, or None."""
         return self.rows.get(self.names.get(name, 0))
+
+    def has_groups(self, kind: str) -> bool:
+        """Returns whether a group has this kind."""
+        return any(row.kind == kind for row in reversed(self.rows.values()))
+
+    def nodes_with(self, kind: str) -> list[int]:
+        """Returns the nodes that have reported this kind."""
+        return [node for node, kinds in self.kinds.items() if kind in kinds]
 
     @property
     def newest(self) -> int:
@@ -242,8 +250,8 @@ class GroupTable:
         epoch = max(record.epoch, self._dropped_epoch + 1)
         row = replace(row, epoch=epoch, first_epoch=epoch if record.first_epoch is None else record.first_epoch)
         row = replace(row, wanted=record.wanted or len(ids))
-        if begin_kind is not None and not any(other.kind == kind for other in reversed(self.rows.values())):
-            begin_kind(kind, voters, [node for node, kinds in self.kinds.items() if kind in kinds])
+        if begin_kind is not None and not self.has_groups(kind):
+            begin_kind(kind, voters, self.nodes_with(kind), record.creator)
         self.rows[row.id] = row
         self.names[name] = row.id
         self.next_id += 1  # last, so that `was_dropped` is right on other threads, too

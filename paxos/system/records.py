@@ -28,12 +28,14 @@ __all__ = [
     "SKIPS",
     "SYSTEM",
     "BeginDrop",
+    "Bind",
     "Check",
     "Checksums",
     "CloseSession",
     "CreateGroup",
     "DropGroup",
     "FenceToken",
+    "GroupSchema",
     "Incarnation",
     "JoinParts",
     "KeyedValue",
@@ -68,6 +70,8 @@ SKIPS: Final = 0xFFFF_FFFE
 
 #: The id of a member, and its incarnation as 32 hexadecimal digits.
 Incarnation = tuple[int, str]
+#: The schemas of the typed state machines of a group for one version, by their ids; see :mod:`paxos.machine.schema`.
+GroupSchema = dict[int, dict[str, str]]
 
 _Unsigned32 = Annotated[int, msgspec.Meta(ge=0, lt=1 << 32)]
 _Epoch = Annotated[int, msgspec.Meta(ge=0, lt=1 << 41)]
@@ -267,6 +271,20 @@ class Knows(_Tagged, frozen=True):
     node: int
     incarnation: str
     spans: dict[str, Span]
+    schemas: dict[str, dict[int, str]] = {}
+    """By kind and version: the checksum of the schema. A kind that takes bytes has no entry. A kind whose factory has raised an
+    exception has an empty one."""
+    texts: dict[str, GroupSchema] = {}
+    """The schemas, by checksum."""
+
+
+class Bind(_Tagged, frozen=True):
+    """Gives the first group its first schema (rule 38). ``schemas`` has a checksum for each version that the proposer knows."""
+
+    instance: int
+    """The record has an effect only in this instance. The proposer has seen that no earlier instance has a value."""
+    schemas: dict[int, str]
+    texts: dict[str, GroupSchema]
 
 
 class Raise(_Tagged, frozen=True):
@@ -343,6 +361,8 @@ class CreateGroup(TableRecord, frozen=True):
     """The lowest epoch that the group may get."""
     first_epoch: _Epoch | None = None
     """The epoch at instance 0 of a group that keeps its old log. None: the log is new."""
+    creator: int = 0
+    """The node whose schema a kind gets with its first group. 0: a tool makes the group again, and binds no schema."""
 
 
 class BeginDrop(TableRecord, frozen=True):
@@ -413,6 +433,7 @@ class ReportVoters(TableRecord, frozen=True):
 _Rare = (
     OpenSession | CloseSession | FenceToken | Knows | Raise | Lifetime | ResetTime | Skip | Seal | BeginDrop | NewEpoch
     | CreateGroup | DropGroup | KnownKinds | NodeLeaving | SetHosts | SetVoters | NodeJoining | ReportVoters | Check
+    | Bind
 )  # fmt: skip
 Record = Stamp | TokenValue | KeyedValue | ValuePart | JoinParts | _Rare
 

@@ -45,7 +45,7 @@ class SystemMachine(StateMachine):
         table: GroupTable | None = None,
         results: Results | None = None,
     ) -> None:
-        self.agreed = Agreed(machines, last)
+        self.agreed = Agreed(machines, last, first=table is not None)
         self.results = results or Results(machines)
         self.sessions = SessionTable()
         self.parts = PartTable()
@@ -94,7 +94,7 @@ class SystemMachine(StateMachine):
         return results
 
     def _cluster_answer(self, instance: int, record: r.Record | None) -> object:
-        if isinstance(record, r.TableRecord | r.Knows | r.Raise):
+        if isinstance(record, r.TableRecord | r.Knows | r.Raise | r.Bind):
             return self._dispatch(instance, 0, record, Step())
         return DONE
 
@@ -122,10 +122,14 @@ class SystemMachine(StateMachine):
                 return DONE
             case r.Check():
                 return DONE  # Machines.apply has applied it, because it concerns the state before the instance
+            case r.Bind() if self.table is not None:
+                self.agreed.bind(instance, record)
+                return DONE
             case r.NewEpoch():
                 self.agreed.raise_epoch(record.least)
                 return DONE
             case r.TableRecord() if self.table is not None:
+                self.agreed.note_use()
                 return self.table.change(instance, record, self.agreed.begin_kind)
         return MALFORMED
 

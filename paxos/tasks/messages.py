@@ -186,9 +186,10 @@ class Report(Message, frozen=True):
     asked: Time  # the time of the question, by the clock of the node that has asked
     format: U32  # the newest format that the sender knows
     applied: Annotated[int, Meta(ge=-1)]  # the last applied instance of the first group
-    python: Text
-    #: By kind: the lowest and the highest known version, and a checksum of the code.
-    code: Annotated[dict[Text, tuple[tuple[U64, U64], Text]], Meta(max_length=1 << 16)]
+    #: By kind: the lowest and the highest known version.
+    spans: Annotated[dict[Text, tuple[U64, U64]], Meta(max_length=1 << 16)]
+    #: By kind and version: the checksum of the schema, as in the row of the sender.
+    schemas: Annotated[dict[Text, Annotated[dict[U32, Text], Meta(max_length=1 << 16)]], Meta(max_length=1 << 16)]
 
 
 class AskReport(Report, frozen=True):

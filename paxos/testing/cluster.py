@@ -199,6 +199,10 @@ class _Kinds(Kinds):
         super().__init__(cast("Any", replica.cluster.factory), cast("Any", kinds))
         self._replica = replica
 
+    def _source(self, kind: str) -> StateMachineFactory:
+        # A factory without a source makes state machines for bytes. Its calls may have effects on a test.
+        return cast("StateMachineFactory", getattr(self._factories[kind], "source", NoMachine))
+
     def stand_in(self, kind: str) -> StateMachineFactory:
         return cast("StateMachineFactory", lambda node, before: NoMachine())
 

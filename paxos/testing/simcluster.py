@@ -155,7 +155,7 @@ class _Factory:
     """Makes the user's state machines for one group of a starting node. ``durable``: returns those of the last process."""
 
     def __init__(self, factory: StateMachineFactory, durable: bool, cluster: _Cluster) -> None:
-        self._factory = factory
+        self.source = factory
         self._durable = durable
         self._cluster = cluster
         low, high = known_versions(factory)
@@ -163,8 +163,8 @@ class _Factory:
 
     def __call__(self, node: int, before: Machines | None) -> Machines:
         if before is None or not self._durable:
-            made = make_machines(self._factory)
-            return made[0] if callable(self._factory) else made
+            made = make_machines(self.source)
+            return made[0] if callable(self.source) else made
         for machine in [before] if isinstance(before, StateMachine) else before.values():
             if machine.last_applied() < 0 and id(machine) in self._cluster.used:
                 raise ConfigError(

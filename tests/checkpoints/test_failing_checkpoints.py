@@ -122,9 +122,9 @@ def test_the_mastership_moves_while_the_masters_checkpoint_hangs(
         await until(lambda: c.master() in (2, 3), "another node leads")
         with pytest.raises(paxos.CheckpointFailed, match="no progress"):
             await begun
-        assert [
-            (alarm.kind, alarm.node_id) for alarm in heard if alarm.kind not in ("code-differs", "log-too-long")
-        ] == [("checkpoint-failed", 1)]
+        assert [(alarm.kind, alarm.node_id) for alarm in heard if alarm.kind != "log-too-long"] == [
+            ("checkpoint-failed", 1)
+        ]
 
     async def main() -> None:
         c = Cluster(tmp_path, on_alarm=heard.append)

@@ -171,20 +171,6 @@ def test_all_groups_of_a_kind_get_its_version(tmp_path: Path) -> None:
     run(tmp_path, story, machine=Bank, kinds={"bank": Bank})
 
 
-def test_other_code_without_another_version_raises_an_alarm(tmp_path: Path) -> None:
-    class Careless(Bank):
-        @paxos.command
-        def deposit(self, amount: int) -> int:
-            self.total += amount - 1
-            return self.total
-
-    async def story(c: Cluster) -> None:
-        await deploy(c, Careless, 1)
-        await until(lambda: "code-differs" in c.nodes[1].status().alarms, "the alarm")
-
-    run(tmp_path, story, machine=Bank)
-
-
 def test_the_format_rises_only_when_all_members_know_it(monkeypatch: pytest.MonkeyPatch) -> None:
     old = formats.NEWEST
 
@@ -251,9 +237,8 @@ def test_the_state_machines_of_a_group_name_the_same_versions() -> None:
 
 def test_a_function_names_the_versions_of_its_kind(tmp_path: Path) -> None:
     async def story(c: Cluster) -> None:
-        group = await c.nodes[1].create_group("a", kind="bank", timeout=DEADLINE)  # the group exists, but cannot run
-        with pytest.raises(paxos.NotAvailable, match=r"function\.versions = "):
-            await group.execute(Bank.deposit(1), timeout=DEADLINE)
+        with pytest.raises(paxos.ConfigError, match=r"was not made.*function\.versions = "):
+            await c.nodes[1].create_group("a", kind="bank", timeout=DEADLINE)
 
     run(tmp_path, story, count=1, kinds={"bank": lambda: OnlyFeeBank()})
 

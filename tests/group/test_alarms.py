@@ -409,7 +409,7 @@ def test_a_node_with_a_failed_state_machine_alarms_and_still_votes(
             with pytest.raises(paxos.StateMachineFailed):
                 await nodes[1].propose(b"poison", timeout=DEADLINE)
             await until(lambda: any(alarm.error for alarm in heard), "the callback has been called")
-            (alarm,) = [alarm for alarm in heard if alarm.kind != "code-differs"]  # the test gives node 1 other code
+            (alarm,) = heard
             assert (alarm.kind, alarm.node_id, type(alarm.error)) == ("apply-failed", 1, ValueError)
             assert "the pager is broken" in quiet.text
             assert nodes[1].status().alarms["apply-failed"] == 1

@@ -137,7 +137,7 @@ def test_typed_commands_and_queries_work_from_other_processes(tmp_path: Path) ->
         ):
             with pytest.raises(TypeError, match="this is a call of Other, but the state machine is a Bank"):
                 await call()
-        assert node.status().commits == 6
+        assert node.status().commits == 7  # one has the schema
 
     with_node(tmp_path, body, Bank)
 

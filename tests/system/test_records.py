@@ -38,13 +38,16 @@ WRITTEN: list[tuple[r.Record, bytes]] = [
     (r.OpenSession(7, 9), tagged('{"type":"OpenSession","mark":7,"lifetime":9}')),
     (r.CloseSession(SESSION), tagged('{"type":"CloseSession","session":[258,3,67438087]}')),
     (r.FenceToken(SESSION, 8, 5), tagged('{"type":"FenceToken","session":[258,3,67438087],"seq":8,"acked":5}')),
-    (r.Knows(1, "ab", {"": (1, 2)}), tagged('{"type":"Knows","node":1,"incarnation":"ab","spans":{"":[1,2]}}')),
+    (r.Knows(1, "ab", {"": (1, 2)}, {"": {2: "c"}}, {"c": {0: {"p": "t"}}}), tagged(
+        '{"type":"Knows","node":1,"incarnation":"ab","spans":{"":[1,2]},"schemas":{"":{"2":"c"}},"texts":{"c":{"0":{"p":"t"}}}}')),
+    (r.Bind(3, {1: "c"}, {"c": {0: {"p": "t"}}}), tagged(
+        '{"type":"Bind","instance":3,"schemas":{"1":"c"},"texts":{"c":{"0":{"p":"t"}}}}')),
     (r.Raise([(1, "ab")], 3), tagged('{"type":"Raise","members":[[1,"ab"]],"format":3,"kind":null}')),
     (r.Lifetime(5), tagged('{"type":"Lifetime","ns":5}')),
     (r.Skip(1, 2, "0000abcd"), tagged('{"type":"Skip","instance":1,"place":2,"checksum":"0000abcd"}')),
     (r.CreateGroup("a", "k", [(1, "ab")], True, 4), tagged(
         '{"type":"CreateGroup","name":"a","kind":"k","members":[[1,"ab"]],"everywhere":true,"seen":4,"wanted":0,'
-        '"epoch":0,"first_epoch":null}')),
+        '"epoch":0,"first_epoch":null,"creator":0}')),
     (r.DropGroup("a", 7), tagged('{"type":"DropGroup","name":"a","group":7}')),
     (r.BeginDrop("a"), tagged('{"type":"BeginDrop","name":"a"}')),
     (r.NewEpoch(7), tagged('{"type":"NewEpoch","least":7}')),
@@ -84,7 +87,7 @@ def test_the_bytes_of_all_records_have_not_changed() -> None:
 
 @pytest.mark.parametrize(
     "data",
-    [b"", b"\x02{}", b"\x01", b"\x01[]", tagged(""), tagged('{"type":"DropGroup"'), r.EMPTY[:-1], WRITTEN[11][1]],
+    [b"", b"\x02{}", b"\x01", b"\x01[]", tagged(""), tagged('{"type":"DropGroup"'), r.EMPTY[:-1], WRITTEN[12][1]],
 )
 def test_bytes_that_are_no_system_record_change_nothing(data: bytes) -> None:
     system = SystemMachine({}, {}, GroupTable())

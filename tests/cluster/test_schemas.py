@@ -1,0 +1,550 @@
+"""The schema belongs to the version: code that differs from it applies nothing, and proposes nothing (rule 38)."""
+
+from __future__ import annotations
+
+import asyncio
+import shutil
+from collections.abc import Callable, Coroutine
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import paxos
+from nodes import DEADLINE, Cluster, book, run, until
+from paxos.checkpoints import maker
+from paxos.offline import Recovery, make_cluster, restore
+from paxos.system import records as r
+from paxos.system import schemas
+from paxos.system.agreed import Agreed
+from paxos.system.group_table import GroupTable
+from paxos.system.machines import Machines
+from paxos.system.skip_list import SkipList
+from paxos.testing import SimCluster
+
+
+class Shop(paxos.Replicated):
+    total: int
+
+    def __init__(self) -> None:
+        self.total = 0
+
+    @paxos.command
+    def add(self, amount: int) -> int:
+        self.total += amount
+        return self.total
+
+    @paxos.query
+    def get(self) -> int:
+        return self.total
+
+
+class Careless(Shop):
+    """Has a new attribute, but no new version."""
+
+    note: str = ""
+
+
+class Second(Shop):
+    versions = (1, 2)
+    note: str = ""
+
+    def upgrade_from(self, old: Shop) -> None:
+        pass
+
+
+class OtherSecond(Shop):
+    versions = (1, 2)
+    remark: str = ""
+
+    def upgrade_from(self, old: Shop) -> None:
+        pass
+
+
+class Renamed(paxos.Replicated):
+    """In version 2, ``add`` is called ``put``."""
+
+    versions = (1, 2)
+    total: int = 0
+
+    def upgrade_from(self, old: Shop) -> None:
+        pass
+
+    @paxos.command
+    def put(self, amount: int) -> int:
+        self.total += amount
+        return self.total
+
+
+class OnlyRenamed(Renamed):
+    versions = (2,)
+
+
+class Raw(paxos.StateMachine):
+    def apply(self, instance: int, value: bytes) -> None:
+        pass
+
+    def snapshot(self, writer: paxos.SnapshotWriter) -> None:
+        pass
+
+    def restore(self, reader: paxos.SnapshotReader) -> None:
+        pass
+
+
+def play(story: Callable[[SimCluster], Coroutine[Any, Any, None]], machine: Any = Shop, **options: Any) -> None:
+    with SimCluster(machine, **options) as world:
+        world.cluster.allow_error(paxos.SchemaDiffers)
+        world.run(story(world))
+
+
+def opened(path: Path, machine: Any = Shop, **options: Any) -> paxos.SyncNode:
+    return paxos.SyncNode.open(path, node_id=1, cluster=book(1), state_machine=machine, **options)
+
+
+async def assert_stopped(world: SimCluster, node: int, words: str, group: str = "") -> None:
+    await world.sleep(5)
+    assert world.node(node).status().alarms == {"schema-differs": 1}
+
+    def handle() -> Any:
+        return world.node(node).group(group) if group else world.node(node)
+
+    with pytest.raises(paxos.NotAvailable, match=words):
+        await handle().execute(Shop.add(1000))
+    with pytest.raises(paxos.NotAvailable, match=words):
+        await handle().read(Shop.get())
+
+
+# -- at open
+
+
+@pytest.mark.parametrize("where", ["log", "checkpoint"])
+@pytest.mark.parametrize("kind", ["", "shop"])
+def test_other_code_is_refused_at_open_and_the_old_code_opens_again(tmp_path: Path, where: str, kind: str) -> None:
+    def code(shop: type) -> dict[str, Any]:
+        return {"machine": None, "kinds": {kind: lambda: shop()}} if kind else {"machine": shop}
+
+    with opened(tmp_path, **code(Shop)) as node:
+        group = node.create_group("a", kind=kind, timeout=DEADLINE) if kind else node
+        group.execute(Shop.add(1), timeout=DEADLINE)
+        if where == "checkpoint":
+            node.checkpoint()
+    if where == "checkpoint":
+        (tmp_path / "checkpoints" / "schemas").write_bytes(b"damaged" * 10)
+    with pytest.raises(paxos.SchemaDiffers) as refusal:
+        opened(tmp_path, **code(Careless))
+    for words in ("Careless", "note", "`versions = (1, 2)`", "upgrade_from(self, old: CarelessV1)", "new directory"):
+        assert words in str(refusal.value)
+    with opened(tmp_path, **code(Shop)) as node:
+        assert (node.group("a") if kind else node).execute(Shop.add(1), timeout=DEADLINE) == 2
+        assert node.status().alarms == {}
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_the_schema_survives_a_loss_of_power_after_the_first_write(seed: int) -> None:
+    async def story(world: SimCluster) -> None:
+        await world.node(1).propose(Shop.add(1))
+        await world.crash(1, power=True)
+        with pytest.raises(paxos.SchemaDiffers, match="note"):
+            await world.deploy(1, Careless)
+        assert await (await world.deploy(1, Shop)).execute(Shop.add(1)) == 2
+
+    play(story, nodes=1, seed=seed)
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "words"),
+    [
+        (Shop, Raw, "0 has typed commands in the cluster"),
+        (Raw, Shop, "0 has typed commands in this code"),
+        (Shop, {0: Shop, 1: Shop}, "1 has typed commands in this code"),
+        ({0: Shop, 1: Shop}, {0: Shop}, "1 has typed commands in the cluster"),
+    ],
+)
+def test_the_state_machines_of_a_group_stay_the_same(old: Any, new: Any, words: str) -> None:
+    async def story(world: SimCluster) -> None:
+        await world.node(1).execute(Shop.add(1).data)
+        await world.node(1).checkpoint()
+        with pytest.raises(paxos.SchemaDiffers, match=f"{words}.*a new kind"):
+            await world.deploy(1, new)
+
+    play(story, old, nodes=1)
+
+
+@pytest.mark.parametrize("how", ["restore", "recover"])
+def test_a_restored_or_recovered_cluster_keeps_its_schemas(tmp_path: Path, how: str) -> None:
+    with opened(tmp_path / "old", kinds={"shop": Shop}) as node:
+        node.create_group("a", kind="shop", timeout=DEADLINE).execute(Shop.add(1), timeout=DEADLINE)
+        node.backup(tmp_path / "backup")
+    if how == "restore":
+        restore(tmp_path / "backup", to=tmp_path / "new", nodes=[1])
+    else:
+        with Recovery([tmp_path / "old"], copies=True) as recovery:
+            make_cluster(recovery, tmp_path / "new", [1])
+    for machine, kind in ((Careless, Shop), (Shop, Careless)):
+        with pytest.raises(paxos.SchemaDiffers, match="note"):
+            opened(tmp_path / "new" / "1", machine, kinds={"shop": kind})
+    with opened(tmp_path / "new" / "1", kinds={"shop": Shop}) as node:
+        assert node.group("a").execute(Shop.add(1), timeout=DEADLINE) == 2
+
+
+def test_the_copy_of_another_cluster_counts_for_nothing(tmp_path: Path) -> None:
+    for name, machine in (("one", Shop), ("two", Careless)):
+        with opened(tmp_path / name, machine) as node:
+            node.execute(machine.add(1), timeout=DEADLINE)
+    shutil.copy(tmp_path / "one/checkpoints/schemas", tmp_path / "two/checkpoints")
+    opened(tmp_path / "two", Careless).close()
+
+
+def test_a_schema_that_fits_into_no_value_is_refused_at_open(tmp_path: Path) -> None:
+    with pytest.raises(paxos.ConfigError, match="Raise the option max_value"):
+        opened(tmp_path, max_value=100)
+
+
+# -- a new cluster
+
+
+@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("other", [Careless, Raw])
+def test_a_new_cluster_with_two_schemas_applies_the_values_of_one(
+    other: Any, seed: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def story(world: SimCluster) -> None:
+        calls = [node.propose(Shop.add(1).data) for node in world.nodes]
+        done = [not isinstance(each, Exception) for each in await asyncio.gather(*calls, return_exceptions=True)]
+        await world.sleep(3)
+        stopped = ["schema-differs" in node.status().alarms for node in world.nodes]
+        assert stopped in ([False, False, True], [True, True, False])
+        assert done == [not each for each in stopped]
+        for node in (1, 2, 3) if other is Careless else ():
+            assert world.machine(node).total == (0 if stopped[node - 1] else sum(done))
+
+    made = iter([Shop, Shop, other])
+    monkeypatch.setattr(SimCluster, "check", lambda *arguments, **options: None)  # it would call the function, too
+    monkeypatch.setattr(SimCluster, "_formed", lambda self: asyncio.sleep(0))
+    play(story, lambda: next(made)(), seed=seed)
+
+
+def test_a_value_that_waits_for_the_schema_ends_in_time_and_is_not_executed(tmp_path: Path) -> None:
+    with paxos.SyncNode.open(tmp_path, node_id=1, cluster=book(3), state_machine=Shop) as node:
+        with pytest.raises(paxos.NotAvailable, match="not executed"):
+            node.propose(Shop.add(1), timeout=0.05)
+        assert node.status().pending == 0
+
+
+def test_a_record_binds_only_right_after_what_its_proposer_has_seen() -> None:
+    """Otherwise a typed node could bind a schema after values in bytes, and no code would fit the log."""
+    machines, code = Machines({0: Raw()}, {}, SkipList(), table=GroupTable()), schemas.code_of({0: Shop()})
+    machines.apply(0, [(0, [b"value"])])
+    machines.apply(1, [(r.SYSTEM, [r.Bind(0, code.checksums, code.texts).encode()])])
+    assert not machines.agreed.schemas.bound
+
+
+def test_typed_code_stops_at_a_value_without_a_schema() -> None:
+    async def story(world: SimCluster) -> None:
+        await world.node(1).execute(Shop.add(1).data)
+        await world.deploy(3, Shop)
+        await assert_stopped(world, 3, "typed commands in this code")
+        assert world.machine(3).total == 0
+        await world.node(1).execute(b"the others go on")
+
+    play(story, Raw)
+
+
+def test_a_node_cannot_give_a_first_group_to_a_cluster_that_has_only_kinds() -> None:
+    async def story(world: SimCluster) -> None:
+        await world.node(1).create_group("a", kind="raw")
+        await world.deploy(3, Shop)
+        await assert_stopped(world, 3, "typed commands in this code")
+        assert world.node(1).status().alarms == {}
+
+    play(story, None, kinds={"raw": Raw})
+
+
+def test_state_machines_for_bytes_pay_nothing() -> None:
+    made: list[Raw] = []
+
+    def make() -> Raw:
+        made.append(Raw())
+        return made[-1]
+
+    async def story(world: SimCluster) -> None:
+        await (await world.node(1).create_group("a", kind="raw")).execute(b"value")
+        first = world.node(1)._runtime.first
+        assert (first.agreed.rows, first.agreed.schemas) == ({}, schemas.NO_SCHEMAS)
+        assert schemas.FILE not in first.engine.files().names()
+
+    play(story, Raw, kinds={"raw": make})
+
+
+def test_the_function_of_a_kind_is_called_once_for_each_group(tmp_path: Path) -> None:
+    made: list[Shop] = []
+
+    def make() -> Shop:
+        made.append(Shop())
+        return made[-1]
+
+    with opened(tmp_path, None, kinds={"shop": make}) as node:
+        for name in "ab":
+            node.create_group(name, kind="shop", timeout=DEADLINE).execute(Shop.add(1), timeout=DEADLINE)
+        assert [shop.total for shop in made] == [1, 1]
+        assert node.group("a")._group.agreed.code is node.group("b")._group.agreed.code
+        assert node.group("a")._group.agreed.schemas is schemas.NO_SCHEMAS
+
+
+# -- upgrades
+
+
+@pytest.mark.parametrize("kind", ["", "shop"])
+def test_a_version_comes_into_force_only_with_one_schema(kind: str) -> None:
+    async def deploy(world: SimCluster, node: int, code: type[Shop]) -> None:
+        await (world.deploy(node, kinds={kind: code}) if kind else world.deploy(node, code))
+        await world.sleep(2)
+
+    async def story(world: SimCluster) -> None:
+        await world.node(1).create_group("a", kind="shop")
+        for node, code in ((1, OtherSecond), (2, Second), (3, OtherSecond)):
+            await deploy(world, node, code)
+        with pytest.raises(paxos.VersionRefused, match=r"schemas for version 2.*nodes \[1, 3\]. On node 2: .*note"):
+            await world.node(2).upgrade()
+        await deploy(world, 3, Second)  # the schema can still be corrected
+        await deploy(world, 1, Shop)
+        await deploy(world, 1, Second)
+        assert await world.node(1).upgrade(kind=kind) == 2
+        await world.sleep(1)
+        with pytest.raises(paxos.SchemaDiffers, match=r"OtherSecond differs.*version 2.*remark"):
+            await deploy(world, 1, OtherSecond)
+
+    play(story, kinds={"shop": Shop}, auto_upgrade=True)
+
+
+def test_an_upgrade_does_not_bind_the_schema_of_replaced_code(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def story(world: SimCluster) -> None:
+        for node in (1, 2, 3):
+            await world.deploy(node, OtherSecond)
+        await world.sleep(2)
+        monkeypatch.setattr("paxos.node.versions.Versions._must_report", lambda self: False)
+        await world.deploy(3, Second)
+        with pytest.raises(paxos.VersionRefused, match=r"nodes \[3\] have not reported"):
+            await world.node(1).upgrade(timeout=30)
+
+    play(story)
+
+
+@pytest.mark.parametrize("fetches", [False, True])
+def test_a_node_that_has_missed_the_upgrade_stops_when_it_hears_of_the_schema(fetches: bool) -> None:
+    async def story(world: SimCluster) -> None:
+        for node in (1, 2, 3):
+            await world.deploy(node, Second)
+        await world.sleep(2)
+        await world.crash(3)
+        assert await world.node(1).upgrade(timeout=30) == 2
+        total = await world.node(1).execute(Shop.add(1))
+        while fetches and not all(node.status().first_kept for node in world.nodes):
+            total = (await world.node(1).propose_many([Shop.add(1)] * 500))[-1]
+        await world.deploy(3, OtherSecond)
+        await assert_stopped(world, 3, "remark")
+        assert world.machine(3).total == 0
+        if not fetches:
+            await world.crash(2)
+            assert await world.node(1).execute(Shop.add(0), timeout=30) == 1, "node 3 still votes"
+        assert await (await world.deploy(3, Second)).read(Shop.get(), timeout=30) == total
+
+    play(story, checkpoint_instances=10)
+
+
+@pytest.mark.parametrize("code", [Renamed, OnlyRenamed])
+def test_a_command_that_comes_too_late_leaves_its_key_unused(code: type[Renamed]) -> None:
+    async def story(world: SimCluster) -> None:
+        assert await world.node(1).execute(Shop.add(1), key="old") == 1
+        await world.deploy(1, Renamed)
+        await world.node(1).upgrade()
+        await world.node(1).checkpoint()
+        node = await world.deploy(1, code)
+        with pytest.raises(paxos.VersionRefused):
+            await node.execute(Shop.add(1).data, key="late")
+        assert await node.execute(Renamed.put(5), key="late") == 6
+        if code is Renamed:
+            assert await node.execute(Shop.add(1), key="old") == 1, "an earlier outcome counts"
+
+    play(story, nodes=1)
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_calls_during_an_upgrade_are_applied_once_or_leave_their_keys_unused(seed: int) -> None:
+    async def call(node: paxos.Node, key: str, command: Any) -> str | None:
+        try:
+            await node.execute(command, key=key)
+        except paxos.VersionRefused:
+            return key
+        return None
+
+    async def story(world: SimCluster) -> None:
+        for node in (1, 2, 3):
+            await world.deploy(node, Renamed)
+        await world.sleep(3)
+        upgrade = asyncio.create_task(world.node(1).upgrade())
+        calls: list[asyncio.Task[str | None]] = []
+        while not upgrade.done() or len(calls) < 100:
+            command = world.random.choice([Shop.add(1), Renamed.put(1)])
+            calls.append(asyncio.create_task(call(world.random.choice(world.nodes), str(len(calls)), command)))
+            await world.sleep(0.0002)
+        refused = [key for key in await asyncio.gather(*calls) if key is not None]
+        assert 0 < len(refused) < len(calls)
+        await asyncio.gather(*[world.node(2).execute(Renamed.put(1), key=key) for key in refused])
+        assert await world.node(2).execute(Renamed.put(0)) == len(calls)
+
+    play(story, seed=seed)
+
+
+def row(node: int, *texts: str, low: int = 1) -> r.Knows:
+    """Returns the row of code for the kind "k" that has one text for each version from ``low`` on."""
+    known = dict(enumerate(texts, low))
+    return r.Knows(node, "i", {"k": (low, max(known))}, {"k": known}, {each: {0: {"place": each}} for each in texts})
+
+
+def agreed_with(*rows: r.Knows) -> Agreed:
+    agreed = Agreed({}, {}, first=True)
+    agreed.change(row(1, "a"))
+    agreed.begin_kind("k", [(1, "i")], [], 1)
+    for each in rows:
+        agreed.change(each)
+    agreed.change(r.Raise([(each.node, "i") for each in rows]))
+    return agreed
+
+
+def test_a_jump_binds_the_versions_between() -> None:
+    assert agreed_with(row(1, *"abc"), row(2, *"abc")).schemas.bound == {"k": {1: "a", 2: "b", 3: "c"}}
+    refused = agreed_with(row(1, *"abc"), row(2, *"axc"))
+    assert (refused.version_of("k"), refused.schemas.bound) == (1, {"k": {1: "a"}})
+
+
+def test_the_schema_that_all_members_fit_is_bound(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(schemas, "differences", lambda stored, own: [] if stored["place"] == "loose" else ["other"])
+    assert agreed_with(row(1, "a", "strict"), row(2, "a", "loose")).schemas.bound["k"][2] == "loose"
+
+
+def test_old_schemas_are_kept_within_bounds() -> None:
+    agreed = agreed_with(row(1, "a"))
+    for version in range(2, 100):
+        agreed.change(row(1, "old", "withdrawn", low=version - 1))
+        agreed.change(row(1, "old", str(version), low=version - 1))
+        agreed.change(r.Raise([(1, "i")]))
+    assert list(agreed.schemas.bound["k"]) == list(range(100 - schemas.KEPT, 100))
+    assert len(agreed.schemas.texts) == schemas.KEPT + 1
+    assert "has forgotten" in str(agreed.schemas.refusal("k", schemas.code_of({0: Shop()})))
+
+
+# -- kinds
+
+
+def test_a_kind_gets_its_first_group_only_with_one_schema() -> None:
+    async def story(world: SimCluster) -> None:
+        await world.deploy(3, kinds={"shop": Careless})
+        await world.sleep(2)
+        with pytest.raises(paxos.GroupRefused, match=r"On node 3: .*note"):
+            await world.node(1).create_group("a", kind="shop")
+        for node in (1, 2):  # nothing is bound yet
+            await world.deploy(node, kinds={"shop": Careless})
+        assert await (await world.node(2).create_group("a", kind="shop")).execute(Careless.add(1)) == 1
+
+    play(story, kinds={"shop": Shop})
+
+
+def test_a_node_that_has_missed_the_first_group_of_a_kind_stops_only_this_kind() -> None:
+    async def story(world: SimCluster) -> None:
+        await world.node(1).create_group("raw", kind="raw")
+        await world.crash(3)
+        await world.sleep(3)
+        for name in "ab":
+            await (await world.node(1).create_group(name, kind="shop")).execute(Shop.add(1))
+        await world.deploy(3, kinds={"shop": Careless, "raw": Raw})
+        await assert_stopped(world, 3, "note", "b")
+        await world.node(3).group("raw").execute(b"value")
+        await world.crash(2)
+        assert await world.node(1).group("a").execute(Shop.add(1), timeout=30) == 2, "node 3 still votes"
+
+    play(story, kinds={"shop": Shop, "raw": Raw})
+
+
+@pytest.mark.parametrize("own_thread", [False, True])
+@pytest.mark.parametrize("through", ["log", "checkpoint", "restart"])
+@pytest.mark.parametrize("code", [Second, OtherSecond])
+def test_a_group_that_is_ahead_of_the_first_group_waits_for_the_schema(
+    code: type[Shop], through: str, own_thread: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(Shop, "own_thread", own_thread)
+
+    async def story(world: SimCluster) -> None:
+        await world.node(1).create_group("a", kind="shop")
+        for node in (1, 2, 3):
+            await world.deploy(node, kinds={"shop": Second})
+        await world.sleep(2)
+        await world.node(3).checkpoint()
+        await world.crash(3)
+        group = world.node(1).group("a")
+        await world.node(1).upgrade(timeout=30)
+        total = await group.execute(Shop.add(1))
+        while through != "log" and not all(node.group("a").status().first_kept for node in world.nodes):
+            total = (await group.propose_many([Shop.add(1)] * 500))[-1]
+        # Node 3 now behaves as if its first group had not reached the upgrade.
+        monkeypatch.setattr("paxos.node.schemas.SchemaChecks._hear", lambda self: False)
+        for _ in range(2 if through == "restart" else 1):
+            await world.deploy(3, kinds={"shop": code})
+            await world.sleep(10)
+            status = world.node(3).group("a").status()
+            assert (status.chosen, status.version, status.alarms) == (group.status().chosen, 1, {})
+            assert world.machine(3, group="a").total == 0
+        monkeypatch.undo()
+        world.node(3)._runtime.cluster.versions._schemas.follow(True)
+        if code is Second:
+            assert await world.node(3).group("a").execute(Shop.add(1)) == total + 1
+        else:
+            await assert_stopped(world, 3, "remark", "a")
+            assert world.machine(3, group="a").total == 0
+
+    play(story, kinds={"shop": Shop}, checkpoint_instances=10)
+
+
+# -- members and mirrors
+
+
+@pytest.mark.parametrize("kind", ["", "shop"])
+def test_a_learner_with_another_schema_gets_no_vote(tmp_path: Path, kind: str) -> None:
+    def code(shop: type) -> dict[str, Any]:
+        return {"kinds": {kind: shop}} if kind else {"machine": shop}
+
+    async def story(c: Cluster) -> None:
+        if kind:
+            await c.nodes[1].create_group("a", kind=kind, timeout=DEADLINE)
+        for node, shop in ((2, Careless), (3, Shop)):
+            await c.nodes[1].add(node, c.address(node), timeout=DEADLINE)
+            await c.start(node, **code(shop))
+            await until(lambda: "schema-differs" in c.nodes[2].status().alarms, "node 2 has caught up, and stops")
+        await until(lambda: 3 in c.nodes[1].members().voters, "the later node votes")
+        assert 2 not in c.nodes[1].members().voters
+        await c.stop(2)
+        await c.start(2, **code(Shop))
+        await until(lambda: 2 in c.nodes[1].members().voters, "with the right code, the node votes")
+
+    run(tmp_path, story, count=1, **({"machine": Shop} | code(Shop)))
+
+
+_chosen: list[type[Shop]] = [Careless]
+
+
+def chosen_by_main() -> Shop:
+    return _chosen[0]()
+
+
+@pytest.mark.processes
+def test_a_mirror_with_another_schema_makes_no_checkpoint(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setattr(maker, "SMALL_IN_MEMORY", 0)
+    monkeypatch.setitem(globals(), "_chosen", [Shop])
+    with opened(tmp_path, chosen_by_main) as node:
+        node.execute(Shop.add(1), timeout=DEADLINE)
+        node.checkpoint()
+    assert "the schema of Careless has changed" in caplog.text
+    with opened(tmp_path) as node:
+        assert node.read(Shop.get(), timeout=DEADLINE) == 1
