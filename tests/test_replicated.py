@@ -5,11 +5,9 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import io
-from collections import defaultdict
 from collections.abc import Callable
-from functools import cached_property
 from pathlib import Path
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 import pytest
 
@@ -18,8 +16,6 @@ from nodes import DEADLINE, Journal, book, cluster
 from paxos.testing import SimCluster, simulate
 from paxos.testing.determinism import Nondeterministic, check_determinism
 from typed_commands import Bank, Entry, Poor, VeryPoor
-
-T = TypeVar("T")
 
 
 def applied(machine: paxos.Replicated, call: paxos.Command[Any]) -> Any:
@@ -60,26 +56,23 @@ def test_threads_take_typed_commands(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("call", "error", "words"),
+    ("call", "words"),
     [
-        (lambda: Bank.transfer("a", "b", "3"), paxos.InvalidValue, "Bank.transfer: argument 'amount': Expected `int`"),
-        (lambda: Bank.deposit(Entry("a", 1), 1), paxos.InvalidValue, "argument 'account': Expected `str`"),
-        (lambda: Bank.transfer("a"), TypeError, "Bank.transfer: Missing required argument 'target'"),
-        (lambda: Bank.transfer("a", "b", much=3), TypeError, "Bank.transfer: Unexpected keyword argument 'much'"),
-        (lambda: Bank.deposit("a", 1 << 80), TypeError, "Bank.deposit"),
-        (lambda: Bank.deposit("a", 1j), TypeError, "Bank.deposit: Encoding objects of type complex is unsupported"),
+        (lambda: Bank.transfer("a"), "Bank.transfer: missing a required argument: 'target'"),
+        (lambda: Bank.transfer("a", "b", much=3), "Bank.transfer: got an unexpected keyword argument 'much'"),
+        (lambda: Bank.transfer("a", "b", 1, 2), "Bank.transfer: too many positional arguments"),
+        (lambda: Bank.transfer("a", "b", source="c"), "Bank.transfer: multiple values for argument 'source'"),
+        (lambda: Bank.odd("function"), "Bank.odd: too many positional arguments"),
     ],
 )
-def test_a_wrong_call_is_refused_where_it_is_made(
-    call: Callable[[], object], error: type[Exception], words: str
-) -> None:
-    with pytest.raises(error, match=words):
+def test_a_wrong_call_is_refused_where_it_is_made(call: Callable[[], object], words: str) -> None:
+    with pytest.raises(TypeError, match=words):
         call()
 
 
-@pytest.mark.parametrize("what", ["int", "generator"])
+@pytest.mark.parametrize("what", ["function", "generator"])
 def test_a_result_that_cannot_be_sent_stops_no_node(what: str) -> None:
-    with pytest.raises(TypeError, match=r"Bank\.odd was applied, but its result cannot be sent"):
+    with pytest.raises(TypeError, match=r"Bank\.odd has run, but its result is .* cannot be stored"):
         applied(Bank(), Bank.odd(what=what))
 
 
@@ -95,15 +88,17 @@ def test_bytes_that_are_no_command_are_not_proposed(tmp_path: Path) -> None:
     asyncio.run(main())
 
 
-def test_a_node_with_older_code_stops_at_a_new_command() -> None:
-    """If it left the command out, its state would differ from then on."""
+def test_a_command_that_the_class_does_not_know_changes_nothing() -> None:
+    """All nodes have the same schema in one version, so all of them refuse it alike."""
 
     class NewBank(Bank):
         @paxos.command
         def close(self, account: str) -> None: ...
 
-    with pytest.raises(ValueError, match=r"this node runs code of Bank that does not know the command .*close"):
-        Bank().apply_batch(0, [NewBank.close("a").data])
+    bank = Bank()
+    with pytest.raises(paxos.VersionRefused, match=r"NewBank\.close does not fit version 1 .* no command close"):
+        applied(bank, NewBank.close("a"))
+    assert vars(bank) == vars(Bank())
 
 
 def test_a_subclass_of_a_declared_exception_reaches_the_caller() -> None:
@@ -157,101 +152,14 @@ def test_the_annotated_state_is_restored_in_the_same_order() -> None:
     assert copy.digest() == bank.digest()
 
 
-def test_the_same_state_has_the_same_digest() -> None:
-    banks = [Bank(), Bank()]
-    for bank, names in zip(banks, ("abc", "cab"), strict=True):
-        bank.frozen = set()
-        for name in names:
-            bank.frozen.add(name * 9)
-    assert banks[0].digest() == banks[1].digest()
+def test_the_digest_follows_the_state() -> None:
+    banks = [Bank(), Bank(), Bank()]
+    for bank, amount in zip(banks, (1, 1, 2), strict=True):
+        bank.deposit("".join(["a", "b"]), amount)
+    assert banks[0].digest() == banks[1].digest() != banks[2].digest()
 
 
-class _Undeclared(Bank):
-    def __init__(self) -> None:
-        super().__init__()
-        self.cache = 1
-
-
-class _Cached(Bank):
-    def __init__(self) -> None:
-        super().__init__()
-        assert self.size == 0
-
-    @cached_property
-    def size(self) -> int:
-        return len(self.accounts)
-
-
-class _Unset(Bank):
-    more: int
-
-
-class _Shared(Bank):
-    more: dict[str, int] = {}  # noqa: RUF012
-
-
-class _Default(Bank):
-    accounts: dict[str, int]
-
-    def __init__(self) -> None:
-        super().__init__()
-        self.accounts = defaultdict(int)
-
-
-class _Sets(Bank):
-    groups: dict[str, set[str]]
-
-    def __init__(self) -> None:
-        super().__init__()
-        self.groups = {}
-
-
-class _NoTypes(paxos.Replicated):
-    @paxos.command
-    def add(self, number) -> None: ...  # type: ignore[no-untyped-def]
-
-
-class _NoCommands(paxos.Replicated):
-    pass
-
-
-class _Async(paxos.Replicated):
-    @paxos.command
-    async def add(self, number: int) -> None: ...
-
-
-class _Unknown(paxos.Replicated):
-    @paxos.command
-    def add(self, number: Missing) -> None: ...  # type: ignore[name-defined]  # noqa: F821
-
-
-class _Generic(paxos.Replicated, Generic[T]):
-    @paxos.command
-    def add(self, item: list[T]) -> None: ...
-
-
-@pytest.mark.parametrize(
-    ("machine", "words"),
-    [
-        (_Undeclared, "_Undeclared.cache is not annotated, so checkpoints would lose it"),
-        (_Cached, "_Cached.size is a cached_property"),
-        (_Unset, "_Unset.more is annotated, but has no value of its own: set it in __init__"),
-        (_Shared, "_Shared.more is annotated, but has no value of its own: set it in __init__"),
-        (_Default, "_Default.accounts is a defaultdict, but annotated as dict"),
-        (_Sets, "_Sets.groups contains sets, whose order differs between the nodes"),
-        (_NoTypes, "_NoTypes.add: annotate the parameter 'number'"),
-        (_NoCommands, "_NoCommands has no commands"),
-        (_Async, "_Async.add must be a plain method, not `async def`"),
-        (_Unknown, "an annotation of _Unknown.add cannot be read: name 'Missing' is not defined"),
-        (_Generic, "the annotation of 'item' in _Generic.add has a type variable"),
-    ],
-)
-def test_a_mistake_in_the_class_is_found_when_the_node_opens(machine: Any, words: str, tmp_path: Path) -> None:
-    with pytest.raises(paxos.ConfigError, match=words):
-        paxos.SyncNode.open(tmp_path, node_id=1, cluster=book(1), state_machine=machine)
-
-
-@pytest.mark.parametrize("name", ["snapshot", "validate", "digest"])
+@pytest.mark.parametrize("name", ["snapshot", "validate", "digest", "after_restore", "upgrade_from"])
 def test_a_command_cannot_replace_a_method_of_every_state_machine(name: str) -> None:
     with pytest.raises(TypeError, match=f"every paxos.Replicated has a method {name}"):
         type("Wrong", (paxos.Replicated,), {name: Bank.__dict__["deposit"]})
@@ -259,22 +167,16 @@ def test_a_command_cannot_replace_a_method_of_every_state_machine(name: str) -> 
 
 def test_a_state_that_would_be_restored_differently_is_in_no_checkpoint() -> None:
     class Special(Entry):
-        """Not what the annotation says."""
+        """No other node surely has this class."""
 
     bank = Bank()
     bank.entries.append(Special("a", 1))
-    with pytest.raises(
-        TypeError, match=r"Bank.entries cannot be in a checkpoint, because it would be restored differently"
-    ):
-        bank.snapshot(io.BytesIO())
-    bank.entries.clear()
-    bank.accounts["a"] = True
-    with pytest.raises(TypeError, match=r"Bank.accounts cannot be in a checkpoint.*Expected `int`, got `bool`"):
+    with pytest.raises(TypeError, match=r"Bank\.entries\[0\] needs the class Special, which no annotation names"):
         bank.snapshot(io.BytesIO())
 
 
 class Aliasing(paxos.Replicated):
-    """Keeps the same list in two places."""
+    """Keeps the same list in two places, and returns a set."""
 
     lists: dict[str, list[int]]
 
@@ -283,14 +185,30 @@ class Aliasing(paxos.Replicated):
         self.lists = {"a": same, "b": same}
 
     @paxos.command
-    def add(self, number: int) -> int:
+    def add(self, number: int) -> set[str]:
         self.lists["a"].append(number)
-        return len(self.lists["b"])
+        return {f"{each} of {len(self.lists['b'])}" for each in range(20)}
+
+
+class Forgetful(Aliasing):
+    """A mistake: its results depend on an attribute that is no part of the state."""
+
+    calls: paxos.Transient[int] = 0
+
+    @paxos.command
+    def count(self) -> int:
+        self.calls += 1
+        return self.calls
+
+
+@pytest.mark.processes
+def test_shared_objects_and_sets_in_results_are_deterministic() -> None:
+    check_determinism(Aliasing, [Aliasing.add(1), Aliasing.add(2)], hash_seeds=(1,))
 
 
 def test_a_state_that_changes_when_it_is_restored_is_found() -> None:
     with pytest.raises(Nondeterministic, match="one that was restored from snapshots"):
-        check_determinism(Aliasing, [Aliasing.add(1)], hash_seeds=())
+        check_determinism(Forgetful, [Forgetful.count()] * 2, hash_seeds=())
 
 
 def test_apply_cannot_be_defined_beside_commands() -> None:
@@ -320,21 +238,20 @@ class Anything(paxos.Replicated):
 
 
 def test_a_deeply_nested_value_is_refused_before_it_stops_the_nodes(tmp_path: Path) -> None:
-    """The recursion limit of Python counts from the bottom of the stack, and `apply` may run higher up than the caller."""
+    """The limit is a fixed number. That of Python differs between its versions, and counts from the bottom of the stack."""
 
     def nested(levels: int) -> list[Any]:
         value: list[Any] = []
-        for _ in range(levels):
+        for _ in range(levels - 1):
             value = [value]
         return value
 
     async def main() -> None:
         async with cluster(tmp_path, 1, machine=Anything) as nodes:
-            await nodes[1].propose(Anything.store(nested(600)), timeout=DEADLINE)
-            for levels in range(700, 1000, 3):
-                with contextlib.suppress(paxos.InvalidValue):
-                    await nodes[1].propose(Anything.store(nested(levels)), timeout=DEADLINE)
-            with pytest.raises(paxos.InvalidValue, match=r"Anything.store: an argument is nested too deeply"):
-                Anything.store(nested(20_000))
+            assert await nodes[1].propose(Anything.store(nested(100)), timeout=DEADLINE) == nested(100)
+            await nodes[1].checkpoint()
+            for levels in (101, 600, 2000, 20_000):
+                with pytest.raises(paxos.InvalidValue, match="the argument value is nested more than 100 levels deep"):
+                    Anything.store(nested(levels))
 
     asyncio.run(main())

@@ -17,15 +17,20 @@ from paxos.codec.table import Table
 from paxos.codec.texts import path_to
 from paxos.errors import StateMachineFailed, VersionRefused, error_text
 
-__all__ = ["decoded", "raised", "refused", "unsendable"]
+__all__ = ["compared", "decoded", "raised", "refused", "unsendable"]
 
 _VALUE, _RAISED, _REFUSED, _UNSENDABLE = b"v", b"e", b"r", b"u"
 _HEAD: Final = 6  # bytes
 _GROUPS: Final = 8  # levels of exception groups
 
 
-def _outcome(letter: bytes, compared: str, rest: bytes) -> bytes:
-    return SUMMED + zlib.crc32(letter + compared.encode()).to_bytes(4, "little") + letter + rest
+def _outcome(letter: bytes, counted: str, rest: bytes) -> bytes:
+    return SUMMED + zlib.crc32(letter + counted.encode()).to_bytes(4, "little") + letter + rest
+
+
+def compared(outcome: Any) -> Any:
+    """Returns the part of an outcome that is the same on all correct nodes. The rest may have a text, or the order of a set."""
+    return outcome[: _HEAD - 1] if outcome[:1] == SUMMED else outcome
 
 
 def refused(why: str) -> bytes:

@@ -27,6 +27,7 @@ from paxos.errors import DamagedLog, PaxosError, StorageError
 from paxos.group.group import Group
 from paxos.group.reads import Consistency
 from paxos.machine.inspection import Span
+from paxos.machine.outcomes import compared
 from paxos.machine.statemachine import SnapshotReader, SnapshotWriter, StateMachine, StateMachineFactory, has_snapshot
 from paxos.members.mastership import Master
 from paxos.node.assemble import assemble
@@ -525,7 +526,9 @@ class Cluster:
         first_values, first_results = history[instance]
         if values != first_values:
             raise Diverged(name, instance, f"values {values!r} on node {machine.node}, {first_values!r} before")
-        if results != first_results:
+        if results != first_results and (
+            machine.commands_of is None or [*map(compared, results)] != [*map(compared, first_results)]
+        ):
             raise Diverged(name, instance, f"results {results!r} on node {machine.node}, {first_results!r} before")
 
     @property

@@ -24,6 +24,7 @@ from typing import Any, Final
 from paxos.children import RUN_MODULE, environment
 from paxos.errors import ConfigError, StateMachineFailed
 from paxos.machine.commands import Command
+from paxos.machine.outcomes import compared
 from paxos.machine.statemachine import StateMachine, has_snapshot
 
 __all__ = ["Nondeterministic", "UnsupportedResult", "canonical", "check_determinism"]
@@ -116,7 +117,7 @@ def _replay(
         except Exception as error:
             yield [f"raised {type(error).__name__}: {error}"], ""
             return
-        yield [canonical(result) for result in results], state
+        yield [canonical(compared(result) if machine.commands_of else result) for result in results], state
 
 
 def _encoded(value: bytes | Command[Any]) -> bytes:

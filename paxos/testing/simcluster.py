@@ -38,6 +38,7 @@ from paxos.errors import (
 )
 from paxos.group.tokens import Token
 from paxos.machine.inspection import known_versions
+from paxos.machine.replicated import serving
 from paxos.machine.statemachine import StateMachine, StateMachineFactory, make_machines
 from paxos.node.kinds import Kinds, NoMachine
 from paxos.testing.cluster import MS, SECOND, Cluster, Diverged, Factory, Machines, Replica, Violation, quiet
@@ -527,6 +528,8 @@ class SimCluster:
     def machine(self, node: int, machine: int = 0, *, group: str = "") -> Any:
         """The state machine object of a running node, as the factory made it.
 
+        While an old class of a :class:`paxos.Replicated` serves, this is the object of that class.
+
         :param machine: the id of the state machine, if there are several.
         :param group: the name of a group. The default is the first group.
         :raises NotAvailable: the node is down, or does not run the group.
@@ -543,7 +546,7 @@ class SimCluster:
             raise ConfigError(
                 f"there is no state machine {machine!r}, only {sorted(machines)}. For a group, use group="
             )
-        return machines[machine]
+        return serving(machines[machine])
 
     def master(self) -> Node | None:
         """A running node that believes it is master. For a short time, there may be two such nodes, or none."""

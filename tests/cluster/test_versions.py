@@ -73,10 +73,10 @@ async def test_an_absent_node_and_one_that_went_back_hold_the_version_back(world
     await world.deploy(3, FeeBank)
     await world.deploy(2, Bank)
     await world.sleep(2)
-    with pytest.raises(paxos.VersionRefused, match=r"FeeBank\.collect needs version 2"):
+    with pytest.raises(paxos.VersionRefused, match=r"FeeBank\.collect does not fit version 1 of the rules"):
         await world.node(1).propose(FeeBank.collect())
-    for node in (1, 2):
-        with pytest.raises(paxos.VersionRefused, match="the command needs"):
+    for node, words in ((1, "the command needs version 2"), (2, "does not fit the code of Bank on this node")):
+        with pytest.raises(paxos.VersionRefused, match=words):
             await world.node(node).execute(FeeBank.collect().data, key="early")
     await world.sleep(1)
     with pytest.raises(paxos.VersionRefused, match=r"nodes \[2\] hold"):
@@ -215,7 +215,7 @@ def _reads_the_context(self: Any) -> None:
     [
         ({"versions": 2}, "list all versions"),
         ({"versions": (1, 3)}, "list all versions"),
-        ({"versions": (1,)}, r"belongs to version 2: write `versions = \(1, 2\)`"),
+        ({"versions": (1,)}, r"needs a higher version than Bank: write `versions = \(1, 2\)`"),
         ({"paxos": 2}, "the node sets `paxos`"),
         ({"__annotations__": {"paxos": int}}, "the node sets `paxos`"),
         ({"__init__": lambda self: setattr(self, "paxos", 2)}, "the node sets `paxos`"),

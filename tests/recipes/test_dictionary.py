@@ -90,9 +90,9 @@ def test_a_watch_after_an_unknown_change_is_refused(sim_cluster: Any) -> None:
         assert await Dict.on(world.node(2)).delete("a")
         for key in ("", "\n", "x" * 1000):
             await Dict.on(world.node(2)).set(key, None)
-        with pytest.raises(paxos.InvalidValue, match=r"Dict.set: argument 'key': Expected `str` of length <= 1000"):
+        with pytest.raises(paxos.InvalidValue, match=r"Dict.set: the argument key must be str with max_length=1000"):
             await Dict.on(world.node(2)).set("x" * 1001, 1)
-        with pytest.raises(TypeError, match=r"Dict.set: Encoding objects of type object is unsupported"):
+        with pytest.raises(paxos.InvalidValue, match=r"Dict.set: the argument value is of the class object"):
             await Dict.on(world.node(2)).set("x", object())
 
     world.run(story())

@@ -31,13 +31,13 @@ class Entry:
 class Bank(paxos.Replicated):
     accounts: dict[str, int]
     entries: list[Entry]
-    frozen: set[str]
+    frozen: paxos.OrderedSet[str]
     last: Entry | None
 
     def __init__(self) -> None:
         self.accounts = {}
         self.entries = []
-        self.frozen = set()
+        self.frozen = paxos.OrderedSet()
         self.last = None
 
     @paxos.command(raises=Poor)
@@ -59,7 +59,7 @@ class Bank(paxos.Replicated):
 
     @paxos.command
     def odd(self, *, what: str) -> object:
-        return {"int": 1 << 80, "generator": (i for i in range(3))}[what]
+        return {"function": len, "generator": (i for i in range(3))}[what]
 
     @paxos.query
     def balance(self, account: str) -> int:
