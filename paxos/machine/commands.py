@@ -11,6 +11,8 @@ from collections.abc import Callable
 from typing import Any, ClassVar, Concatenate, Final, Generic, ParamSpec, TypeVar, overload
 
 from paxos.codec.caching import cached
+from paxos.codec.errors import Malformed, Unavailable
+from paxos.errors import InvalidValue
 from paxos.machine.methods import Declaration, Method
 from paxos.machine.rules import classes_of, rules_of
 from paxos.machine.statemachine import StateMachine
@@ -36,6 +38,30 @@ class Command(Generic[R_co]):
         self.data = data
         """The bytes that are proposed. You may also propose them yourself, for example after another process has sent
         them. The result then is the encoded one."""
+
+    @staticmethod
+    def decode(kind: type[StateMachine], data: bytes) -> Command[Any]:
+        """Returns the command of the class ``kind`` that has these bytes, for example in :meth:`StateMachine.validate`.
+
+        Raises InvalidValue if they are no command of this class, nor of one of its old classes.
+        """
+        errors = []
+        for rules in rules_of(kind).chain:
+            try:
+                return Command(rules.commands.decode(data)[0].method, data)
+            except (Malformed, Unavailable) as error:
+                errors.append(error)
+        raise InvalidValue(f"{data[:40]!r} is no command of {kind.__name__}: {errors[0]}")
+
+    @property
+    def name(self) -> str:
+        """The name of the method."""
+        return self.method.name
+
+    @property
+    def arguments(self) -> dict[str, Any]:
+        """Copies of the arguments that the caller has given, by name."""
+        return self.method.arguments(self.data)
 
     def __repr__(self) -> str:
         return self.method.shown(self.data)

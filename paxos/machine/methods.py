@@ -19,11 +19,10 @@ from paxos.codec.table import Table
 from paxos.codec.texts import brief, path_text, path_to
 from paxos.errors import InvalidValue
 from paxos.machine import outcomes
+from paxos.machine._calls import Decoder, Plan, usual_maker, usual_reader
 
 __all__ = ["Calls", "Declaration", "Method", "Signature", "name_in"]
 
-_CACHED: Final = 1024  # heads
-_LONGEST_HEAD: Final = 1 << 16  # bytes
 _NO_DEFAULT: Final = inspect.Parameter.empty
 
 
@@ -110,6 +109,8 @@ class Method:
         self.signature = signature
         self.table = table
         self._results = results
+        #: Decodes an outcome of this method. Raises the exception that it may contain.
+        self.result = usual_reader(results[0].decode_result, self._outcome)
         self._forms: dict[tuple[str, ...], _Form] = {}
 
     def _form(self, names: tuple[str, ...]) -> _Form:
@@ -122,26 +123,23 @@ class Method:
             )
         return self._forms[names]
 
-    def maker(self, makes: Callable[[Method, bytes], object]) -> Callable[..., Any]:
+    def maker(self, makes: type) -> Callable[..., Any]:
         """Returns a function that takes the arguments of a call, and returns a Command or a Query.
 
         It raises TypeError if the call does not fit the signature, and InvalidValue for a bad argument.
         """
         parameters, encode, owner = self.signature.parameters, self.table.encode_arguments, self.owner
-        whole = self._form(tuple(parameters))
         count = -1 if any(each.by_name for each in parameters.values()) else len(parameters)
         orders: dict[tuple[object, ...], tuple[_Form, list[int]]] = {}
 
-        def make(*values: Any, **named: Any) -> object:
-            form = whole
+        def general(*values: Any, **named: Any) -> object:
             if values and isinstance(values[0], owner):  # a subclass calls the method of its base
                 return self.function(*values, **named)
-            if named or len(values) != count:
-                if (key := (len(values), *named)) not in orders:
-                    orders[key] = self._order(len(values), tuple(named))
-                form, order = orders[key]
-                values += tuple(named.values())
-                values = tuple([values[index] for index in order])
+            if (key := (len(values), *named)) not in orders:
+                orders[key] = self._order(len(values), tuple(named))
+            form, order = orders[key]
+            values += tuple(named.values())
+            values = tuple([values[index] for index in order])
             try:
                 data = encode(form.head, values, form.defaults)
             except Unstorable as error:
@@ -150,6 +148,7 @@ class Method:
                 raise self._invalid(_misfit_text(form.names, misfit))
             return makes(self, data)
 
+        make = usual_maker(self, makes, encode, self._form(tuple(parameters)), count, general)
         make.__name__, make.__qualname__, make.__doc__ = self.name, self.what, self.function.__doc__
         return make
 
@@ -172,18 +171,19 @@ class Method:
     def _invalid(self, why: str) -> InvalidValue:
         return InvalidValue(f"{self.what}: {why}. Nothing was proposed")
 
-    def result(self, data: object) -> Any:
-        """Decodes an outcome of this method. Raises the exception that it may contain."""
+    def _outcome(self, data: object) -> Any:
         if type(data) is not bytes:
             raise TypeError(f"{self.what} got the result {brief(data)}, which does not come from a paxos.Replicated")
         return outcomes.decoded(data, self.what, self._results, self.raises)
 
+    def arguments(self, data: bytes) -> dict[str, Any]:
+        """Returns copies of the arguments that a valid call gives, by name."""
+        plan, values = Calls("method", {self.name: self}, self.table).decode(data)
+        return dict(zip(plan.names, values, strict=True))
+
     def shown(self, data: bytes) -> str:
         """Returns a call as Python code."""
-        end = data.index(b")") + 1
-        names = _parsed(data[:end])[1]
-        given = zip(names, self.table.decode_arguments(data, end, (None,) * len(names)), strict=True)
-        return f"{self.what}({', '.join(f'{name}={_shown(value)}' for name, value in given)})"
+        return f"{self.what}({', '.join(f'{name}={_shown(value)}' for name, value in self.arguments(data).items())})"
 
 
 def _shown(value: object) -> str:
@@ -215,37 +215,20 @@ def name_in(call: bytes) -> str:
     return call[: call.index(b"(")].decode()
 
 
-class Plan(NamedTuple):
-    """How to read and run the calls with one head."""
-
-    method: Method
-    wanted: tuple[str | None, ...]
-    names: tuple[str, ...]
-    """The parameters in the head that the method has."""
-    shapes: tuple[Shape, ...]
-    run: Callable[..., object]
-    """Takes the state machine, and a value for each of ``names``."""
-
-
-class Calls:
-    """Decodes the calls of the commands of a class, or of its queries. ``noun`` says which. Any thread may use it."""
+class Calls(Decoder):
+    """Decodes the calls of the commands of a class, or of its queries. ``noun`` says which."""
 
     def __init__(self, noun: str, methods: Mapping[str, Method], table: Table) -> None:
+        super().__init__(table)
         self.methods = methods
         self._noun = noun
         self._table = table
-        self._plans: dict[bytes, Plan] = {}
 
-    def decode(self, call: bytes) -> tuple[Plan, list[Any]]:
-        """Returns the plan and the arguments. Raises Malformed if the call does not fit; that depends only on the schema."""
-        head = call[: call.find(b")", 0, _LONGEST_HEAD) + 1]
-        plan = self._plans.get(head) or self._plan(head)
-        values = self._table.decode_arguments(call, len(head), plan.wanted)
-        if (misfit := first_misfit(plan.shapes, values)) is not None:
-            raise Malformed(_misfit_text(plan.names, misfit))
-        return plan, values
+    @staticmethod
+    def refusal(plan: Plan, misfit: Misfit) -> Malformed:
+        return Malformed(_misfit_text(plan.names, misfit))
 
-    def _plan(self, head: bytes) -> Plan:
+    def new_plan(self, head: bytes) -> Plan:
         name, given = _parsed(head)
         if name not in self.methods:
             raise Unknown(f"there is no {self._noun} {name:.80}")
@@ -257,10 +240,7 @@ class Calls:
         wanted = tuple(None if each in parameters else f"parameter {each:.80}" for each in given)
         direct = names == tuple(parameters) and not any(each.by_name for each in parameters.values())
         run = method.function if direct else self._runner(method, names)
-        if len(self._plans) >= _CACHED:
-            self._plans.clear()
-        plan = self._plans[head] = Plan(method, wanted, names, tuple(parameters[each].shape for each in names), run)
-        return plan
+        return Plan(head, method, wanted, names, tuple(parameters[each].shape for each in names), run)
 
     def _runner(self, method: Method, names: tuple[str, ...]) -> Callable[..., object]:
         parameters, table = method.signature.parameters.values(), self._table

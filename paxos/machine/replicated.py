@@ -101,24 +101,14 @@ class Replicated(StateMachine):
             return []
         machine = serving(self, changes=True)
         rules = rules_of(type(machine))
-        decode, encode = rules.commands.decode, rules.results.encode_result
-        results = []
-        for value in values:
-            try:
-                plan, arguments = decode(value)
-            except Malformed as error:
-                results.append(outcomes.refused(_not_in_force(self, error, "Nothing was changed")))
-                continue
-            try:
-                result = plan.run(machine, *arguments)
-            except plan.method.raises as error:
-                results.append(outcomes.raised(error, rules.results))
-                continue
-            try:
-                results.append(encode(result, True))
-            except Unstorable as error:
-                results.append(outcomes.unsendable(result, error))
-        return results
+        return rules.commands.apply(
+            machine,
+            values,
+            rules.results.encode_result,
+            lambda error: outcomes.refused(_not_in_force(self, error, "Nothing was changed")),
+            lambda error: outcomes.raised(error, rules.results),
+            outcomes.unsendable,
+        )
 
     def refuse(self, value: bytes) -> Span:
         """Raises an error if no version of this class takes a value. Otherwise returns the versions that take it."""

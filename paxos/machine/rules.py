@@ -15,6 +15,7 @@ from paxos.codec.errors import Unstorable
 from paxos.codec.table import Table
 from paxos.machine.inspection import UNVERSIONED, known_versions
 from paxos.machine.methods import Calls, Declaration, Method, Signature
+from paxos.machine.statemachine import StateMachine
 
 __all__ = ["CONVERT", "Rules", "classes_of", "rules_of"]
 
@@ -114,12 +115,9 @@ def _older_rules(owner: type) -> Rules | None:
         return None
     name, (lowest, highest) = owner.__name__, known_versions(owner)
     parameters = list(inspect.signature(convert).parameters) if inspect.isfunction(convert) else []
-    old: Any = annotations_of(inspect.unwrap(convert), owner).get(parameters[1]) if len(parameters) == 2 else None
-    if (
-        not isinstance(old, type)
-        or getattr(old, "commands_of", None) is not old
-        or inspect.iscoroutinefunction(convert)
-    ):
+    old = annotations_of(inspect.unwrap(convert), owner).get(parameters[1], object) if len(parameters) == 2 else object
+    is_typed = isinstance(old, type) and issubclass(old, StateMachine) and old.commands_of is not None
+    if not is_typed or inspect.iscoroutinefunction(convert):
         raise TypeError(
             f"{name}.{CONVERT} must name the old class, which is a paxos.Replicated: "
             f"`def {CONVERT}(self, old: {plain_name(owner)}V1) -> None`"

@@ -184,7 +184,7 @@ class StateMachine:
 
         If this method raises an exception or returns something else, nothing is proposed, and the caller gets
         :exc:`InvalidValue`. The limit ``max_value`` holds for both values. A :class:`paxos.Replicated` may return a command
-        or its bytes, but only the same command with other arguments.
+        or its bytes, but only the same command with other arguments. :meth:`paxos.Command.decode` reads the bytes.
 
         This method is optional. It runs only on the node where the value is proposed, on the thread of the caller. So
         it must not use the state, but it may use clocks and random numbers. The key of ``execute`` belongs to the value of

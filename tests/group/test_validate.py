@@ -161,3 +161,20 @@ def test_a_client_may_have_another_release_of_the_class(tmp_path: Path) -> None:
     at_node_and_client(tmp_path, type("BankV2", (BankV1,), {}), body)
     names = "Bank", "BankV12", "V1", "BankV", "V1Bank"
     assert [plain_name(type(name, (), {})) for name in names] == ["Bank", "Bank", "V1", "BankV", "V1Bank"]
+
+
+def test_validate_can_read_a_command() -> None:
+    class Capped(BankV1):
+        def validate(self, value: bytes) -> object:
+            command = paxos.Command.decode(Capped, value)
+            assert command.name == "deposit"
+            return Capped.deposit(min(command.arguments["amount"], 10))
+
+    with SimCluster(Capped) as cluster:
+
+        async def deposit() -> list[int]:
+            return [await cluster.node(1).execute(Capped.deposit(amount)) for amount in (3, 30)]
+
+        assert cluster.run(deposit()) == [3, 10]
+    with pytest.raises(paxos.InvalidValue, match="no command of BankV1: there is no command withdraw"):
+        paxos.Command.decode(BankV1, Bank.withdraw(1).data)
