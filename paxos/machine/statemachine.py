@@ -78,7 +78,8 @@ class StateMachine:
     your other threads use the state directly, protect it with a lock.
 
     **Determinism.** The result of ``apply`` and the new state must depend on the old state and the value only. Do not
-    use clocks, random numbers, ``hash()`` of strings, or the order of a set.
+    use clocks, random numbers, ``hash()`` of strings, or the order of a set. The nodes compare their results. If you define a
+    method ``digest()`` that returns a checksum of the state, they compare this, too; see docs/how-to/checks.md.
 
     **Time.** ``self.paxos.instance`` is the number of the present instance, and ``self.paxos.now`` is its date.
     ``self.paxos.steady`` measures durations; see :class:`paxos.Context`. All three are the same on all nodes and in each
@@ -97,10 +98,10 @@ class StateMachine:
     own_thread: bool = False
     """Set this to True in your class if ``apply`` or ``snapshot`` may take long, for example because it waits for a database.
 
-    The node then calls :meth:`apply_batch`, :meth:`snapshot`, :meth:`restore` and their forms for files on other threads. So a
-    slow method delays only its own group. All other methods still run on the thread of the node. Two methods of one group
-    never run at the same time. Leave this off for a fast ``apply``, because each change of the thread takes time. On the
-    other threads, do not call a :class:`paxos.Node`.
+    The node then calls :meth:`apply_batch`, ``digest``, :meth:`snapshot`, :meth:`restore` and their forms for files on other
+    threads. So a slow method delays only its own group. All other methods still run on the thread of the node. Two methods of
+    one group never run at the same time. Leave this off for a fast ``apply``, because each change of the thread takes time. On
+    the other threads, do not call a :class:`paxos.Node`.
 
     This attribute works in every group, including the first one, but ``open`` waits for the ``restore`` of the first group.
     It also works in :mod:`paxos.testing`.
