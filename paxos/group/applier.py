@@ -31,6 +31,9 @@ __all__ = ["Applier"]
 
 T = TypeVar("T")
 
+#: A group logs a warning after it has waited for a schema for this many ns.
+LONG_WAIT: Final = 5 * 10**9
+
 #: A mirror exists so that the node does not pause. So the node takes a sample for it only if this takes fewer ns.
 QUICK_SAMPLE: Final = 25_000_000
 
@@ -47,8 +50,8 @@ class Applier(Receiver):
 
     # A node may have thousands of groups. With slots, the attributes share few cache lines.
     __slots__ = (
-        "_alarms", "_claimed", "_engine", "_last", "_proof", "_proposals", "_rewinding", "_unanswered", "awaited",
-        "machines", "restores", "resumes_from", "state", "suspended", "thread",
+        "_alarms", "_claimed", "_engine", "_last", "_proof", "_proposals", "_rewinding", "_unanswered", "_warns_at",
+        "awaited", "machines", "restores", "resumes_from", "state", "suspended", "thread",
     )  # fmt: skip
 
     def __init__(
@@ -84,6 +87,7 @@ class Applier(Receiver):
         self.suspended = False
         #: The version whose schema this named group waits for, because it is ahead of the first group. 0: none.
         self.awaited = 0
+        self._warns_at: int | None = None
         #: The other thread on which a method of the state machines runs now, or None.
         self.thread: threading.Thread | None = None
         if len(proposals.machines) == 1:
@@ -119,8 +123,7 @@ class Applier(Receiver):
 
     def await_schema(self, version: int) -> None:
         """Suspends the group until this node has heard of the schema of a version, and has checked its code (rule 38)."""
-        self._alarms.log(logging.INFO, "this node waits until the first group has the schema of version %d", version)
-        self.awaited = version
+        self.awaited, self._warns_at = version, self._engine.now() + LONG_WAIT
         self.suspend()
 
     def awaits_schema(self, runs: Runs = ()) -> bool:
@@ -132,6 +135,14 @@ class Applier(Receiver):
             self.awaited = 0
         if version := agreed.unheard(runs):
             self.await_schema(version)
+        elif self.awaited and self._warns_at is not None and self._engine.now() >= self._warns_at:
+            self._warns_at = None
+            self._alarms.log(
+                logging.WARNING,
+                "this node applies no values of the group until it has the schema of version %d from the first group. If `paxos "
+                "recover` has made this cluster, the first group may have lost the upgrade: call upgrade() again",
+                self.awaited,
+            )
         return self.awaited > 0
 
     def pass_over(self, instance: int, settled: Settled) -> None:

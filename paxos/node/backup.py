@@ -141,6 +141,7 @@ class _Taking:
         if not self._partial:
             self._catch_up(first)
             self._check_all_here()
+        schemas = first.agreed.schemas  # the checkpoint has at least these
         manifest = self._checkpoint(first)
         # The table of the node may be newer by now, but a restore sees the one in the checkpoint.
         table = self._read(first, manifest.instance, partial(table_in, first.checkpoints.store, manifest))
@@ -155,6 +156,8 @@ class _Taking:
             except PaxosError as error:
                 yield msgspec.json.encode(self._left_out(row, error))
             else:
+                if 0 < schemas.newest(row.kind) < group.agreed.in_force:  # the restored group would wait for its schema
+                    raise BackupFailed(f"the kind {row.kind!r} was upgraded during the backup. Make the backup again")
                 yield from self._saved(row.id, group, manifest)
         yield END
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import shutil
 from collections.abc import Callable, Coroutine
 from pathlib import Path
@@ -13,6 +14,9 @@ import pytest
 import paxos
 from nodes import DEADLINE, Cluster, book, run, until
 from paxos.checkpoints import maker
+from paxos.checkpoints.manifest import Manifest
+from paxos.group.group import Group
+from paxos.node import backup
 from paxos.offline import Recovery, make_cluster, restore
 from paxos.system import records as r
 from paxos.system import schemas
@@ -20,7 +24,7 @@ from paxos.system.agreed import Agreed
 from paxos.system.group_table import GroupTable
 from paxos.system.machines import Machines
 from paxos.system.skip_list import SkipList
-from paxos.testing import SimCluster
+from paxos.testing import SimCluster, simulate
 
 
 class Shop(paxos.Replicated):
@@ -185,6 +189,24 @@ def test_a_restored_or_recovered_cluster_keeps_its_schemas(tmp_path: Path, how: 
             opened(tmp_path / "new" / "1", machine, kinds={"shop": kind})
     with opened(tmp_path / "new" / "1", kinds={"shop": Shop}) as node:
         assert node.group("a").execute(Shop.add(1), timeout=DEADLINE) == 2
+
+
+def test_a_backup_fails_if_its_groups_are_ahead_of_its_schemas(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    with opened(tmp_path / "node", kinds={"shop": Shop}) as node:
+        node.create_group("a", kind="shop", timeout=DEADLINE)
+    checkpoint = backup._Taking._checkpoint
+
+    def upgrade_first(self: backup._Taking, group: Group) -> Manifest:
+        if group.id:
+            node.upgrade(timeout=DEADLINE)
+            node.group("a").execute(Shop.add(1), timeout=DEADLINE)
+        return checkpoint(self, group)
+
+    monkeypatch.setattr(backup._Taking, "_checkpoint", upgrade_first)
+    with opened(tmp_path / "node", kinds={"shop": Second}) as node:
+        with pytest.raises(paxos.BackupFailed, match="upgraded during the backup"):
+            node.backup(tmp_path / "backup")
+        node.backup(tmp_path / "backup")
 
 
 def test_the_copy_of_another_cluster_counts_for_nothing(tmp_path: Path) -> None:
@@ -435,6 +457,33 @@ def test_old_schemas_are_kept_within_bounds() -> None:
 
 
 # -- kinds
+
+
+@pytest.mark.proof
+@simulate(Shop, seeds=3, kinds={"shop": Shop}, checkpoint_instances=40, auto_upgrade=True)
+async def test_groups_follow_an_upgrade_under_faults(world: SimCluster) -> None:
+    """The simulator compares all results. A group that waits for its schema must lose no value, and apply none twice."""
+    done, ended = dict.fromkeys("abc", 0), asyncio.Event()
+
+    async def write(name: str) -> None:
+        while not ended.is_set():
+            with contextlib.suppress(paxos.PaxosError):
+                group = await world.node(world.random.randint(1, 3)).create_group(name, kind="shop", timeout=1)
+                total = await group.execute(Shop.add(1), key=str(done[name]), timeout=1)
+                assert total == done[name] + 1
+                done[name] = total
+            await world.sleep(0.01)
+
+    tasks = [asyncio.create_task(write(name)) for name in done]
+    for node in (1, 2, 3):
+        await world.sleep(world.random.uniform(0.5, 2))
+        await world.deploy(node, kinds={"shop": Second})
+    await world.sleep(max(world.seconds - world.now, 1))
+    await world.settle()
+    await world.sleep(5)
+    ended.set()
+    await asyncio.gather(*tasks)
+    assert {node.group(name).status().version for node in world.nodes for name in done} == {2}
 
 
 def test_a_kind_gets_its_first_group_only_with_one_schema() -> None:
