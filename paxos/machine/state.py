@@ -1,4 +1,4 @@
-"""The state of a typed state machine: what it may contain, and its bytes in a checkpoint."""
+"""The state of a typed state machine: what it may contain, and its bytes in a checkpoint (rule 46)."""
 
 from __future__ import annotations
 

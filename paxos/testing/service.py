@@ -2,7 +2,7 @@
 
 All features run together. Clients call ``execute`` with and without keys, with small values and with values that travel
 in parts. Each group has a typed state machine that uses the agreed time and timers. Tenants come and go. New code
-reaches one node after the other, and then an upgrade puts its rules in force.
+reaches one node after the other, and then an upgrade puts its rules in force and converts the state.
 
 Each state machine lists all that it has applied. At the end, ``judge`` compares this list with the answers to clients.
 """
@@ -13,8 +13,8 @@ import asyncio
 import itertools
 import math
 import random
-from collections import Counter, defaultdict
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections import Counter, defaultdict, deque
+from collections.abc import Awaitable, Callable, Mapping, MutableSequence, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
@@ -24,6 +24,7 @@ from zlib import crc32
 from paxos.alarm import Alarm
 from paxos.api.node import Node
 from paxos.api.node_group import NodeGroup
+from paxos.codec.classes import Transient
 from paxos.config import NodeOptions
 from paxos.errors import (
     KeyReused,
@@ -61,6 +62,8 @@ SERVED_WITHIN: Final = 90
 POISON: Final = "poison"
 #: Seconds from a command until its timer is due.
 TIMER: Final = 0.3
+#: The entries on one page of the new ledger.
+PAGE: Final = 8
 #: Faults set wall clocks wrong by an hour. The agreed time must stay within this many seconds of the right time.
 TIME_ERROR: Final = 2 * 3600
 #: The seconds by which the wall clock of a single node may be ahead.
@@ -82,28 +85,23 @@ class Entry(NamedTuple):
     steady: float = 0.0
 
 
-class Ledger(Replicated):
-    """The old code, which knows only version 1 of the rules."""
-
-    entries: list[Entry]
-    timers: list[float]
-
-    def __init__(self) -> None:
-        self.entries, self.timers = [], []
-
-    def rules(self) -> int:
-        """Returns the version of the rules in force."""
-        return 1
+class AnyLedger(Replicated):
+    """The commands and queries of all versions. Each subclass has its own layout of the state."""
 
     def note(self, request: str, payload: bytes) -> Entry:
-        times = self.paxos.now, self.paxos.steady
-        self.entries.append(Entry(len(self.entries), request, crc32(payload), self.rules(), *times))
-        return self.entries[-1]
+        """Adds an entry."""
+        raise NotImplementedError
+
+    def entries(self) -> list[Entry]:
+        raise NotImplementedError
+
+    def timers(self) -> MutableSequence[float]:
+        raise NotImplementedError
 
     @command
     def enter(self, request: str, payload: bytes, timer: bool) -> Entry:
         if timer:
-            self.timers.append(self.paxos.steady + TIMER)
+            self.timers().append(self.paxos.steady + TIMER)
         return self.note(request, payload)
 
     @command
@@ -114,7 +112,7 @@ class Ledger(Replicated):
 
     @query
     def length(self) -> int:
-        return len(self.entries)
+        return len(self.entries())
 
     @query
     def epoch(self) -> int:
@@ -122,26 +120,72 @@ class Ledger(Replicated):
 
     @query
     def state(self) -> tuple[list[Entry], list[float]]:
-        return self.entries, self.timers
+        return self.entries(), list(self.timers())
 
     def wake_at(self) -> float | None:
-        return self.timers[0] if self.timers else None
+        return next(iter(self.timers()), None)
 
     def wake(self) -> None:
-        self.timers = [at for at in self.timers if at > self.paxos.steady]
+        timers = self.timers()
+        while timers and timers[0] <= self.paxos.steady:
+            del timers[0]
         self.note("", b"")
 
 
-class NewLedger(Ledger):
-    """The new code. Version 2 of the rules has one more command."""
+class Ledger(AnyLedger):
+    """The old code, which knows only version 1 of the rules."""
+
+    listed: list[Entry]
+    due: list[float]
+
+    def __init__(self) -> None:
+        self.listed, self.due = [], []
+
+    def note(self, request: str, payload: bytes) -> Entry:
+        self.listed.append(Entry(len(self.listed), request, crc32(payload), 1, self.paxos.now, self.paxos.steady))
+        return self.listed[-1]
+
+    def entries(self) -> list[Entry]:
+        return self.listed
+
+    def timers(self) -> MutableSequence[float]:
+        return self.due
+
+
+class NewLedger(AnyLedger):
+    """The new code. Version 2 has one more command and another layout, with a shared object and a transient attribute."""
 
     versions: tuple[int, ...] = (1, 2)
+    pages: list[list[Entry]]
+    last_page: list[Entry]  # it is also in `pages`
+    due: deque[float]
+    count: Transient[int] = 0
 
-    def rules(self) -> int:
-        return self.paxos.version
+    def __init__(self) -> None:
+        self.last_page, self.due = [], deque()
+        self.pages = [self.last_page]
 
     def upgrade_from(self, old: Ledger) -> None:
-        """Both attributes stay as they are."""
+        self.pages.insert(0, old.listed)
+        self.due.extend(old.due)
+
+    def after_restore(self) -> None:
+        self.count = sum(map(len, self.pages))
+
+    def note(self, request: str, payload: bytes) -> Entry:
+        if len(self.last_page) == PAGE:
+            self.last_page = []
+            self.pages.append(self.last_page)
+        context = self.paxos
+        self.last_page.append(Entry(self.count, request, crc32(payload), context.version, context.now, context.steady))
+        self.count += 1
+        return self.last_page[-1]
+
+    def entries(self) -> list[Entry]:
+        return [entry for page in self.pages for entry in page]
+
+    def timers(self) -> MutableSequence[float]:
+        return self.due
 
     @command
     def enter_new(self, request: str, payload: bytes) -> Entry:
@@ -167,7 +211,7 @@ class LastThreadLedger(LastLedger):
 
 
 #: For each code, the same code on a thread of its own.
-_WITH_THREAD: Final[dict[type[Ledger], type[Ledger]]] = {
+_WITH_THREAD: Final[dict[type[AnyLedger], type[AnyLedger]]] = {
     Ledger: ThreadLedger,
     NewLedger: NewThreadLedger,
     LastLedger: LastThreadLedger,
@@ -251,7 +295,7 @@ class ServiceCluster(SimCluster):
     ) -> None:
         dice = random.Random(f"service options {seed}")
         code = NewLedger if disks else Ledger
-        self.code: dict[int, type[Ledger]] = dict.fromkeys(range(1, nodes + 1), code)
+        self.code: dict[int, type[AnyLedger]] = dict.fromkeys(range(1, nodes + 1), code)
         self._disks = disks
         self._first = first
         self.troubles = Troubles()
@@ -270,7 +314,7 @@ class ServiceCluster(SimCluster):
         )  # fmt: skip
         self.skipping = SkippingOperator(self)
 
-    def install(self, node: int, code: type[Ledger]) -> None:
+    def install(self, node: int, code: type[AnyLedger]) -> None:
         """Gives a node other code, for its next start."""
         self.code[node] = code
         if code is LastLedger:

@@ -18,6 +18,7 @@ from proof.mutants_running import RUNNING
 from proof.mutants_segments import SEGMENTS
 from proof.mutants_sessions import SESSIONS
 from proof.mutants_skips import SKIPS
+from proof.mutants_state import STATE
 from proof.mutants_tls import TLS
 
 __all__ = ["MUTANTS", "Mutant"]
@@ -690,6 +691,7 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     # -- rules 33 and 34: skipped values
     *SKIPS,
     *AGREED,
+    *STATE,
     *TLS,
     *GROUPS,
 )

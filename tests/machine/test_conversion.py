@@ -1,0 +1,424 @@
+"""An object of the old class serves until the upgrade. Then ``upgrade_from`` converts its state, once (rule 38)."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Callable, Coroutine
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import paxos
+from nodes import DEADLINE, Cluster, book, run
+from paxos.checkpoints import maker
+from paxos.machine.statemachine import make_machines
+from paxos.offline import restore
+from paxos.testing import SimCluster, simulate
+
+
+@dataclass
+class GuestV1:
+    email: str
+
+
+class VenueV1(paxos.Replicated):
+    bookings: dict[str, GuestV1]
+    trace: list[str]
+    due: float | None = None
+
+    def __init__(self) -> None:
+        self.bookings, self.trace = {}, []
+
+    @paxos.command
+    def book(self, seat: str, email: str) -> int:
+        self.bookings[seat] = GuestV1(email)
+        return self.paxos.instance
+
+    @paxos.command
+    def remind(self, after: float) -> None:
+        self.due = self.paxos.steady + after
+
+    @paxos.command
+    def clear(self) -> None:
+        self.bookings.clear()
+
+    @paxos.query
+    def emails(self) -> dict[str, str]:
+        return {seat: guest.email for seat, guest in self.bookings.items()}
+
+    @paxos.query
+    def guest(self, seat: str) -> GuestV1:
+        return self.bookings[seat]
+
+    @paxos.query
+    def traced(self) -> list[str]:
+        return self.trace
+
+    def wake_at(self) -> float | None:
+        return self.due
+
+    def wake(self) -> None:
+        self.due = None
+        self.trace.append("woken in 1")
+
+
+@dataclass
+class Guest:
+    mail: str
+    vip: bool = False
+
+
+class Venue(paxos.Replicated):
+    """Renames two attributes and a field. Adds a parameter and a command, and removes a command."""
+
+    versions: tuple[int, ...] = (1, 2)
+    guests: dict[str, Guest]
+    trace: list[str]
+    timers: list[float]
+    converted_at: int = -1
+    seats: paxos.Transient[dict[str, str]]
+
+    def __init__(self) -> None:
+        self.guests, self.trace, self.timers, self.seats = {}, [], [], {}
+
+    def upgrade_from(self, old: VenueV1) -> None:
+        self.guests = {seat: Guest(guest.email) for seat, guest in old.bookings.items()}
+        self.timers = [] if old.due is None else [old.due]
+        self.converted_at = self.paxos.instance
+        self.trace.append("1 to 2")
+
+    def after_restore(self) -> None:
+        self.seats = {guest.mail: seat for seat, guest in self.guests.items()}
+
+    @paxos.command
+    def book(self, seat: str, email: str, vip: bool = False) -> int:
+        self.guests[seat], self.seats[email] = Guest(email, vip), seat
+        return self.paxos.instance
+
+    @paxos.command
+    def remind(self, after: float) -> None:
+        self.timers = [self.paxos.steady + after]
+
+    @paxos.command
+    def cancel(self, email: str) -> str:
+        del self.guests[seat := self.seats.pop(email)]
+        return seat
+
+    @paxos.query
+    def emails(self) -> dict[str, str]:
+        return {seat: guest.mail for seat, guest in self.guests.items()}
+
+    @paxos.query
+    def guest(self, seat: str) -> Guest:
+        return self.guests[seat]
+
+    @paxos.query
+    def traced(self) -> list[str]:
+        return self.trace
+
+    def wake_at(self) -> float | None:
+        return min(self.timers, default=None)
+
+    def wake(self) -> None:
+        self.timers = []
+        self.trace.append("woken in 2")
+
+
+class RetiredVenue(Venue):
+    versions = (2,)
+
+
+class ThirdVenue(Venue):
+    versions = (1, 2, 3)
+    count: int = 0
+
+    def upgrade_from(self, old: Venue) -> None:  # type: ignore[override]
+        self.count = len(old.guests)
+        self.trace.append("2 to 3")
+
+
+class ThreadVenueV1(VenueV1):
+    own_thread = True
+
+
+class ThreadVenue(Venue):
+    own_thread = True
+
+
+ADA = {"1A": "ada"}
+
+
+def play(story: Callable[[SimCluster], Coroutine[Any, Any, None]], machine: Any = VenueV1, **options: Any) -> None:
+    with SimCluster(machine, **options) as world:
+        world.run(story(world))
+        world.run(world.settle())
+        assert [node.status().alarms for node in world.nodes] == [{}] * len(world.nodes)
+
+
+async def install(world: SimCluster, machine: Any, *nodes: int) -> None:
+    for node in nodes or (1, 2, 3):
+        await world.deploy(node, machine, kinds={"venue": machine})
+    await world.settle()
+
+
+@pytest.mark.parametrize("group", ["", "named"])
+@pytest.mark.parametrize(("old", "new"), [(VenueV1, Venue), (ThreadVenueV1, ThreadVenue)], ids=["plain", "own_thread"])
+def test_the_state_is_converted_once_at_the_instance_of_the_upgrade(old: Any, new: Any, group: str) -> None:
+    async def story(world: SimCluster) -> None:
+        def at(node: int) -> Any:
+            return world.node(node).group(group) if group else world.node(node)
+
+        await world.node(1).create_group("named", kind="venue")
+        await at(1).execute(VenueV1.book("1A", "ada"))
+        await install(world, new)
+        before = await at(1).execute(Venue.book("1B", "bob"))
+        assert type(world.machine(1, group=group)) is VenueV1
+        await at(1).checkpoint()
+        await world.node(1).upgrade()
+        await world.sleep(3)
+        assert await at(2).read(Venue.emails()) == ADA | {"1B": "bob"}  # only this node has a query before the command
+        await at(2).checkpoint()
+        after = await at(3).execute(Venue.book("1C", "eve", vip=True))
+        assert await at(3).execute(Venue.cancel("ada")) == "1A", "the index was built"
+        for _ in ("live", "from a checkpoint before the upgrade, one after it, and the log"):
+            await world.settle()
+            machines = [world.machine(node, group=group) for node in (1, 2, 3)]
+            assert [each.trace for each in machines] == [["1 to 2"]] * 3
+            (instance,) = {each.converted_at for each in machines}
+            assert before < instance < after
+            await install(world, new)
+
+    play(story, old, kinds={"venue": old})
+
+
+@pytest.mark.parametrize("fetches", [False, True])
+def test_a_node_that_has_missed_the_upgrade_gets_the_converted_state(fetches: bool) -> None:
+    async def story(world: SimCluster) -> None:
+        await world.node(1).execute(VenueV1.book("1A", "ada"))
+        await install(world, Venue)
+        world.partition([1, 2], [3])
+        await world.sleep(3)
+        await world.node(1).upgrade(timeout=30)
+        for _ in range(60 if fetches else 1):
+            await world.node(1).execute(Venue.book("1B", "b" * 20_000))
+        await world.sleep(3)
+        world.heal()
+        await world.settle()
+        assert bool(world.cluster.replicas[2].restored) == fetches
+        assert await world.node(3).execute(Venue.cancel("ada")) == "1A"
+        assert await world.node(3).read(Venue.traced()) == ["1 to 2"]
+
+    play(story, checkpoint_instances=10 if fetches else 0)
+
+
+@pytest.mark.parametrize("stops_at_2", [False, True])
+def test_a_chain_of_classes_converts_step_by_step(stops_at_2: bool) -> None:
+    async def story(world: SimCluster) -> None:
+        await world.node(1).execute(VenueV1.book("1A", "ada"))
+        if stops_at_2:
+            await install(world, Venue)
+            assert await world.node(1).upgrade() == 2
+        await install(world, ThirdVenue)
+        assert await world.node(1).upgrade() == 3
+        await install(world, ThirdVenue, 2)
+        assert await world.node(2).read(ThirdVenue.traced()) == ["1 to 2", "2 to 3"]
+        assert (world.machine(2).count, await world.node(2).execute(ThirdVenue.cancel("ada"))) == (1, "1A")
+
+    play(story)
+
+
+def test_timers_of_the_old_and_the_new_class_fire() -> None:
+    async def story(world: SimCluster) -> None:
+        await install(world, Venue)
+        await world.node(1).execute(Venue.remind(1))
+        await world.sleep(3)
+        await world.node(1).execute(Venue.remind(5))
+        await world.node(1).upgrade()
+        await world.sleep(10)  # no command and no query reaches the new class
+        assert [world.machine(node).trace for node in (1, 2, 3)] == [["woken in 1", "1 to 2", "woken in 2"]] * 3
+
+    play(story)
+
+
+def test_a_node_can_go_back_before_the_upgrade() -> None:
+    async def story(world: SimCluster) -> None:
+        await install(world, Venue)
+        await world.node(1).execute(Venue.book("1A", "ada", vip=False))
+        await world.node(1).checkpoint()
+        await world.node(1).execute(Venue.book("1B", "bob"))
+        await install(world, VenueV1)
+        for node in world.nodes:
+            assert await node.read(VenueV1.emails()) == ADA | {"1B": "bob"}
+
+    play(story)
+
+
+def test_the_old_class_can_be_retired() -> None:
+    async def story(world: SimCluster) -> None:
+        await world.node(1).execute(VenueV1.book("1A", "ada"))
+        await world.node(1).create_group("unused", kind="venue")
+        await install(world, Venue)
+        await world.node(1).upgrade()
+        await world.sleep(3)
+        for node in world.nodes:
+            await node.checkpoint()
+            await node.group("unused").checkpoint()
+        await install(world, RetiredVenue, 1, 2)
+        assert await world.node(1).execute(RetiredVenue.cancel("ada")) == "1A"
+        assert await world.node(1).group("unused").read(RetiredVenue.traced()) == []
+
+    play(story, kinds={"venue": VenueV1})
+
+
+@simulate(VenueV1, seeds=3, checkpoint_instances=15)
+async def test_a_changed_layout_is_rolled_out_under_faults(world: SimCluster) -> None:
+    booked: dict[str, str] = {}
+
+    async def write() -> None:
+        for number in range(100):
+            with contextlib.suppress(paxos.PaxosError):
+                await world.propose(VenueV1.book(f"{number}", "ada").data, timeout=1)
+                booked[f"{number}"] = "ada"
+            await world.sleep(0.1)
+
+    writing = asyncio.create_task(write())
+    for node in (1, 2, 3):
+        await world.sleep(1)
+        await world.deploy(node, Venue)
+    while not writing.done():
+        with contextlib.suppress(paxos.PaxosError):
+            await world.node(world.random.randint(1, 3)).upgrade(timeout=1)
+        await world.sleep(0.2)
+    await world.settle()
+    await world.node(1).upgrade(timeout=30)
+    assert (await world.node(2).read(Venue.emails())).items() >= booked.items() > {}.items()
+    assert await world.node(3).read(Venue.traced()) == ["1 to 2"]
+
+
+def test_clients_with_the_old_and_the_new_class(tmp_path: Path) -> None:
+    serve = f"unix:{tmp_path}/s"
+
+    async def story(c: Cluster) -> None:
+        await c.nodes[1].execute(VenueV1.book("1A", "ada"))
+        await c.stop()
+        await c.start(machine=Venue)
+        await c.ready()
+        async with paxos.connect(serve, timeout=DEADLINE) as client:
+            await client.execute(Venue.book("1B", "bob", vip=False))
+            for early in (Venue.book("1C", "eve", vip=True), Venue.cancel("ada")):
+                with pytest.raises(paxos.VersionRefused, match="version 2"):
+                    await client.execute(early)
+            assert await client.read(Venue.guest("1A")) == GuestV1("ada"), "a renamed field does not fit the new class"
+            await c.nodes[1].upgrade(timeout=DEADLINE)
+            await client.execute(VenueV1.book("1C", "eve"))
+            with pytest.raises(paxos.VersionRefused, match="version 2 is in force"):
+                await client.execute(VenueV1.clear())
+            assert await client.read(VenueV1.emails()) == ADA | {"1B": "bob", "1C": "eve"}
+            assert await client.read(Venue.guest("1C")) == Guest("eve", vip=False)
+            with pytest.raises(
+                TypeError, match=r"cannot read its result.*Guest.*Run the code of the cluster's version"
+            ):
+                await client.read(VenueV1.guest("1C"))
+
+    run(tmp_path, story, machine=VenueV1, count=1, serve=serve)
+
+
+def opened(path: Path, machine: Any, **options: Any) -> paxos.SyncNode:
+    node = paxos.SyncNode.open(path, node_id=1, cluster=book(1), state_machine=machine, **options)
+    node.wait_ready(DEADLINE)
+    return node
+
+
+@pytest.mark.parametrize("upgraded", [False, True])
+def test_a_backup_has_the_layout_of_its_version(tmp_path: Path, upgraded: bool) -> None:
+    with opened(tmp_path / "old", VenueV1) as node:
+        node.execute(VenueV1.book("1A", "ada"))
+    with opened(tmp_path / "old", Venue) as node:
+        if upgraded:
+            node.upgrade(timeout=DEADLINE)
+        node.backup(tmp_path / "backup")
+    restore(tmp_path / "backup", to=tmp_path / "new", nodes=[1])
+    only: Any = RetiredVenue if upgraded else VenueV1
+    with opened(tmp_path / "new" / "1", only) as node:
+        assert node.read(only.emails()) == ADA
+    with opened(tmp_path / "new" / "1", Venue) as node:
+        assert node.upgrade(timeout=DEADLINE) == 2
+        assert (node.execute(Venue.cancel("ada")), node.read(Venue.traced())) == ("1A", ["1 to 2"])
+
+
+@pytest.mark.processes
+def test_a_mirror_converts_the_state_as_its_node_does(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    with opened(tmp_path, VenueV1) as node:
+        node.execute(VenueV1.book("1A", "ada"))
+        node.checkpoint()
+    monkeypatch.setattr(maker, "SMALL_IN_MEMORY", 0)
+    with opened(tmp_path, Venue) as node, monkeypatch.context() as here:
+        here.setattr(Venue, "snapshot", lambda *_: pytest.fail("the node has made the checkpoint itself"))
+        node.upgrade(timeout=DEADLINE)
+        node.execute(Venue.book("1B", "bob", vip=True))
+        node.checkpoint()
+        assert node.status().alarms == {}
+    with opened(tmp_path, RetiredVenue) as node:
+        assert (node.execute(Venue.cancel("ada")), node.read(Venue.traced())) == ("1A", ["1 to 2"])
+
+
+# -- mistakes
+
+
+def forgets(self: Any, old: VenueV1) -> None:
+    _ = old.due
+
+
+def gives_up(self: Any, old: VenueV1) -> None:
+    _ = old.due, old.bookings
+
+
+def fails(self: Any, old: VenueV1) -> None:
+    self.converted_at = max(map(len, old.bookings))
+
+
+def names_no_class(self: Any, old: Any) -> None:
+    pass
+
+
+def keeps_the_old_class(self: Any, old: VenueV1) -> None:
+    self.guests, _ = old.bookings, old.due
+
+
+@pytest.mark.parametrize(
+    ("body", "words"),
+    [
+        ({"upgrade_from": forgets}, r"does not use old\.bookings, and Wrong does not have it.*`_ = old\.bookings`"),
+        ({"upgrade_from": gives_up, "__annotations__": {"trace": list[bytes]}}, r"old\.trace, and Wrong has another"),
+        ({"upgrade_from": fails}, r"Wrong\.upgrade_from fails for a new VenueV1: ValueError"),
+        ({"upgrade_from": names_no_class}, "must name the old class"),
+        ({"versions": (1,)}, r"needs a higher version than VenueV1: write `versions = \(1, 2\)`"),
+    ],
+)
+def test_a_mistake_in_the_conversion_is_refused_at_open(body: dict[str, object], words: str) -> None:
+    with pytest.raises(paxos.ConfigError, match=words):
+        make_machines(type("Wrong", (Venue,), body))
+
+
+def test_an_attribute_can_be_given_up() -> None:
+    make_machines(type("Right", (Venue,), {"upgrade_from": gives_up}))
+
+
+def test_a_hook_that_leaves_an_old_object_loses_nothing(tmp_path: Path) -> None:
+    """A new object does not show this mistake. The node stops at the upgrade, and a corrected hook converts the state."""
+    with opened(tmp_path, VenueV1) as node:
+        node.execute(VenueV1.book("1A", "ada"))
+    with opened(tmp_path, type("Wrong", (Venue,), {"upgrade_from": keeps_the_old_class})) as node:
+        with contextlib.suppress(paxos.PaxosError):
+            node.upgrade(timeout=DEADLINE)
+        words = r"after Wrong\.upgrade_from, Wrong\.guests\['1A'\] needs the class GuestV1"
+        with pytest.raises(paxos.PaxosError, match=words):
+            node.read(Venue.emails())
+    with opened(tmp_path, Venue) as node:
+        assert node.read(Venue.emails()) == ADA
+        assert node.status().version == 2
