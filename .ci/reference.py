@@ -8,6 +8,7 @@ from __future__ import annotations
 import ast
 import dataclasses
 import inspect
+import itertools
 import re
 import sys
 import typing
@@ -18,6 +19,7 @@ from types import ModuleType
 import click
 
 import paxos
+import paxos.codec.classes
 import paxos.metrics
 import paxos.recipes
 from paxos.cli.app import cli
@@ -52,7 +54,7 @@ GROUPS = {
 def markdown(docstring: str | None) -> str:
     """Turns a docstring into Markdown. Roles and double backquotes become code; parameters and errors become a list."""
     text = inspect.cleandoc(docstring or "")
-    text = re.sub(r":(?:class|func|meth|attr|mod|exc):`~?([^`]+)`", r"`\1`", text)
+    text = re.sub(r":(?:class|func|meth|attr|mod|exc|data):`~?([^`]+)`", r"`\1`", text)
     text = text.replace("``", "`")
     text, *fields = re.split(r"\s*:(?=(?:param|raises) )", text)
     heading = ""
@@ -104,6 +106,14 @@ def attributes(owner: type) -> Iterator[tuple[str, str, str]]:
             yield field.target.id, ast.unparse(field.annotation), str(said)
 
 
+def alias_docstring(module: ModuleType, name: str) -> str:
+    """Returns the text below the definition of a type alias."""
+    for each, after in itertools.pairwise(ast.parse(inspect.getsource(module)).body):
+        if isinstance(each, ast.AnnAssign) and ast.unparse(each.target) == name and isinstance(after, ast.Expr):
+            return str(ast.literal_eval(after.value))
+    raise SystemExit(f"{module.__name__}.{name} has no docstring")
+
+
 def cell(text: str) -> str:
     """Returns a docstring as a cell of a table: one line, in which ``|`` is escaped, also within code."""
     text = re.sub(r"\s*\n- ", "<br>• ", markdown(text))
@@ -132,6 +142,8 @@ def class_page(name: str, module: ModuleType = paxos) -> str:
     owner = getattr(module, name)
     if inspect.isfunction(owner):
         return f"### `{signature(name, owner)}`\n\n{markdown(owner.__doc__)}\n"
+    if owner is paxos.Transient:
+        return f"### `{name}[T]`\n\n{markdown(alias_docstring(paxos.codec.classes, name))}\n"
     if not inspect.isclass(owner):  # Consistency, which is a Literal
         values = ", ".join(f'`"{value}"`' for value in typing.get_args(owner))
         return f"### `{name}`\n\nOne of the strings {values}. `Node.read` explains them.\n"

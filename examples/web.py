@@ -2,10 +2,11 @@
 
     ME=1 python examples/web.py      in three terminals: 1, 2 and 3
 
-    curl -X POST localhost:27181/votes/tea
+    curl localhost:27181/votes --json '{"choice": "tea", "comment": "with milk"}'
     curl localhost:27182/votes
 
-The first process of a machine opens the node. The workers are processes of their own, and connect to this node.
+The first process of a machine opens the node. The workers are processes of their own, and connect to this node. The same
+pydantic models are the bodies of the requests, the arguments and results of the commands, and the state.
 """
 
 from __future__ import annotations
@@ -20,6 +21,7 @@ from typing import Annotated
 import uvicorn
 from fastapi import FastAPI, Header, Request
 from fastapi.responses import JSONResponse
+from pydantic import BaseModel, Field
 
 import paxos
 
@@ -27,20 +29,32 @@ CLUSTER = {1: "127.0.0.1:27171", 2: "127.0.0.1:27172", 3: "127.0.0.1:27173"}
 node: paxos.Client  # how a worker uses the node of its machine
 
 
+class Vote(BaseModel):
+    choice: str = Field(max_length=100)
+    comment: str = Field("", max_length=1000)
+
+
+class Choice(BaseModel):
+    count: int
+    last: Vote
+
+
 class Poll(paxos.Replicated):
-    votes: dict[str, int]
+    choices: dict[str, Choice]
 
     def __init__(self) -> None:
-        self.votes = {}
+        self.choices = {}
 
     @paxos.command
-    def vote(self, choice: str) -> int:
-        self.votes[choice] = self.votes.get(choice, 0) + 1
-        return self.votes[choice]
+    def vote(self, vote: Vote) -> Choice:
+        choice = self.choices.setdefault(vote.choice, Choice(count=0, last=vote))
+        choice.count += 1
+        choice.last = vote
+        return choice
 
     @paxos.query
-    def result(self) -> dict[str, int]:
-        return self.votes
+    def result(self) -> dict[str, Choice]:
+        return self.choices
 
 
 @contextlib.asynccontextmanager
@@ -54,14 +68,16 @@ async def connected(app: FastAPI) -> AsyncIterator[None]:
 app = FastAPI(lifespan=connected)
 
 
-@app.post("/votes/{choice}")
-async def vote(choice: str, idempotency_key: Annotated[str | None, Header(min_length=1, max_length=200)] = None) -> int:
+@app.post("/votes")
+async def vote(
+    vote: Vote, idempotency_key: Annotated[str | None, Header(min_length=1, max_length=200)] = None
+) -> Choice:
     """A request that is repeated with the same header Idempotency-Key counts once, also at another machine."""
-    return await node.execute(Poll.vote(choice), key=idempotency_key)
+    return await node.execute(Poll.vote(vote), key=idempotency_key)
 
 
 @app.get("/votes")
-async def result() -> dict[str, int]:
+async def result() -> dict[str, Choice]:
     return await node.read(Poll.result())
 
 

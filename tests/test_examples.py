@@ -20,6 +20,7 @@ from typing import Any
 import pytest
 
 from marks import proofs
+from paxos.cli import main
 from paxos.machine.statemachine import has_snapshot
 
 TOP = Path(__file__).resolve().parent.parent
@@ -28,9 +29,12 @@ DEMOS = [path for path in EXAMPLES if "--demo" in path.read_text()]
 #: The examples for the web: the command and the ports of the machines, the path and the body of a POST, the path of a GET,
 #: and its answer after four POSTs.
 WEB = {
-    "web.py": ([str(TOP / "examples" / "web.py")], 27180, "/votes/tea", b"", "/votes", b'{"tea":4}'),
+    "web.py": (
+        [str(TOP / "examples" / "web.py")], 27180, "/votes", b'{"choice":"tea"}', "/votes",
+        b'{"tea":{"count":4,"last":{"choice":"tea","comment":""}}}',
+    ),
     "wsgi.py": (["-m", "gunicorn", "-c", "python:wsgi", "wsgi:app"], 27190, "/", b"Ada", "/", b"Ada\nAda\nAda\nAda\n"),
-}
+}  # fmt: skip
 
 
 @pytest.mark.processes
@@ -56,10 +60,11 @@ def test_each_example_program_works(path: Path, tmp_path: Path) -> None:
 def ask(server: subprocess.Popen[bytes], port: int, path: str, body: bytes | None = None) -> bytes:
     """Sends a request, again and again until the server has started."""
     until = time.monotonic() + 60
+    request = urllib.request.Request(f"http://127.0.0.1:{port}{path}", body, {"Content-Type": "application/json"})
     while True:
         assert server.poll() is None, "the server has ended: see its output. `make build` installs what it needs"
         try:
-            with urllib.request.urlopen(f"http://127.0.0.1:{port}{path}", body, timeout=30) as answer:
+            with urllib.request.urlopen(request, timeout=30) as answer:
                 return bytes(answer.read())
         except urllib.error.URLError as error:
             if not isinstance(error.reason, ConnectionRefusedError) or time.monotonic() > until:
@@ -74,15 +79,21 @@ def test_web_workers_use_the_node_of_their_machine(
 ) -> None:
     command, port, post, body, get, expected = WEB[name]
     search = os.pathsep.join(filter(None, [str(TOP), str(TOP / "examples"), os.environ.get("PYTHONPATH", "")]))
-    machines = []
+    machines: list[subprocess.Popen[bytes]] = []
+
+    def start(me: int) -> None:
+        environment = {**os.environ, "PYTHONPATH": search, "ME": str(me), "XDG_RUNTIME_DIR": str(tmp_path)}
+        machines.append(
+            subprocess.Popen([sys.executable, *command], cwd=tmp_path, env=environment, start_new_session=True)
+        )
+
     try:
         for me in (1, 2, 3):
-            environment = {**os.environ, "PYTHONPATH": search, "ME": str(me), "XDG_RUNTIME_DIR": str(tmp_path)}
-            machines.append(
-                subprocess.Popen([sys.executable, *command], cwd=tmp_path, env=environment, start_new_session=True)
-            )
+            start(me)
         for me in (1, 2, 3):
             ask(machines[me - 1], port + me, post, body)
+        if name == "web.py":
+            assert main(["checkpoint", f"unix:{tmp_path}/web-1.sock"]) == 0
         machines[0].terminate()
         assert machines[0].wait(60) == 0, "the service ends in order"
         ask(machines[1], port + 2, post, body)
@@ -91,6 +102,8 @@ def test_web_workers_use_the_node_of_their_machine(
             assert " INFO node 2: the cluster is formed\n" in capfd.readouterr().err, (
                 "uvicorn leaves the log of the node on"
             )
+            start(1)
+            assert ask(machines[3], port + 1, get) == expected, "the node has started from its checkpoint"
     finally:
         for machine in machines:
             machine.terminate()
