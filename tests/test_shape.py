@@ -27,6 +27,7 @@ NO_PARTS = {
     "paxos.machine.methods": {"make"},  # a function
     "paxos.testing.simulation": {"done"},  # a function
     "paxos.system.results": {"self.tally"},  # its native part
+    "paxos.machine.samples": {"walk", "self._walk"},  # its native part
     "paxos.system.agreed": {"self._context"},  # plain data that the state machines read as `self.paxos`
 }
 

@@ -1,3 +1,6 @@
+from collections import defaultdict
+from typing import Any, Final, final
+
 from typing_extensions import disjoint_base
 
 @disjoint_base
@@ -20,3 +23,59 @@ class Checksum:
     @property
     def left(self) -> int:
         """The steps that are left. If it is above 0, the checksum covers all values, down to 128 levels."""
+
+class TooLarge(Exception):
+    """A :class:`Walk` has too few steps left."""
+
+NO_DEFAULT: Final[object]
+"""The default of a defaultdict to which a lookup adds nothing."""
+UNKNOWN_DEFAULT: Final[object]
+"""The default of a defaultdict whose factory might change the state."""
+
+@final
+class Walk:
+    """Computes checksums of parts of a state. The same things count as in a :class:`Checksum`.
+
+    A Checksum leaves out what comes after its last step. A walk covers a value at any depth, or raises TooLarge. So its steps
+    have no effect on a checksum, and may differ between nodes. It visits each object once. A step takes about 50 ns.
+
+    ``root`` is the state machine. Its class does not count, because it may be renamed at any time.
+
+    Unless the walk is ``exact``, these things do not count either: the order of attributes, the order and the length of a
+    defaultdict, and its entries that have the default value. A query may have added such entries on one node.
+    """
+
+    left: int
+    """The steps that are left."""
+
+    def __init__(self, root: object, steps: int, *, exact: bool) -> None: ...
+    def spend(self, steps: int) -> int:
+        """Takes steps for work of the caller. Raises TooLarge."""
+
+    def enter(self, value: object) -> bool:
+        """Until :meth:`leave`, a reference to this value counts without its content. Returns False if that is so already."""
+
+    def leave(self) -> None: ...
+    def whole(self, value: object) -> int:
+        """Returns the checksum of a value, in 64 bits. After TooLarge, the walk is of no more use."""
+
+    def cost(self, value: object, most: int) -> int | None:
+        """Returns the steps that :meth:`whole` takes, or None if they are more than ``most`` or than are left."""
+
+    def joined(self, first: int, second: int) -> int:
+        """Returns the checksum of two checksums."""
+
+    def default(self, mapping: defaultdict[Any, Any]) -> object:
+        """Returns what a lookup would add to a defaultdict, :data:`NO_DEFAULT`, or :data:`UNKNOWN_DEFAULT`."""
+
+    def entries_from(self, mapping: dict[Any, Any], place: int, skipped: int, count: int) -> list[Any]:
+        """Returns the keys and values, in turn, of up to ``count`` entries. They follow ``skipped`` other entries.
+
+        It begins at a ``place`` in the table of the dict. Only the place 0 means the same on all nodes.
+        """
+
+def base_of(value: object) -> Any:
+    """Returns the built-in class that has the items of a value, or ``object`` if it has only attributes, or else None."""
+
+def attribute_tables(value: object) -> tuple[dict[str, object], dict[str, object], frozenset[str]]:
+    """Returns the stored slots of a value that has a base, its own ``__dict__``, and the names in this that are not stored."""

@@ -5,12 +5,13 @@ from __future__ import annotations
 import inspect
 import io
 import struct
+import sys
 import weakref
 from collections import defaultdict
 from collections.abc import Sequence
 from typing import Any, Final, TypeVar
 
-from paxos.codec._checksum import Checksum
+from paxos.codec._checksum import Walk
 from paxos.codec._objects import attributes
 from paxos.codec.caching import cached
 from paxos.codec.classes import describe
@@ -32,7 +33,6 @@ M = TypeVar("M", bound=StateMachine)
 
 _FORMAT: Final = 2  # of the snapshots
 _HEAD: Final = struct.Struct("<I?")  # the format, and whether the state was ever changed
-_DIGEST_STEPS: Final = 1 << 24
 
 
 class Replicated(StateMachine):
@@ -162,10 +162,13 @@ class Replicated(StateMachine):
         machine.after_restore()
 
     def digest(self) -> str:
-        """Returns a checksum of the state. :func:`paxos.testing.simulate` compares it between the nodes."""
-        checksum = Checksum(_DIGEST_STEPS)
-        checksum.add(attributes(serving(self)))
-        return f"{checksum.value:016x}"
+        """Returns a checksum of the whole state. :func:`paxos.testing.simulate` compares it between the nodes.
+
+        Running nodes compare samples of the state instead. If you override this method, they compare its result, and writes
+        wait while it runs.
+        """
+        machine = serving(self)
+        return f"{Walk(machine, sys.maxsize, exact=True).whole(machine):016x}"
 
 
 class _Running:

@@ -1,19 +1,67 @@
 """Samples of the state of a state machine, by which nodes, mirrors and replays compare their states (rule 19).
 
 One node chooses a sample. Each copy of the state then takes this sample between the same two instances.
+
+A sample of a ``Replicated`` is a tree of :class:`_Part`. It names attributes, keys and indexes, down to values that count whole.
+Only choosing may depend on chance, or on the memory of one process. Taking covers all that the sample names, or gives up. So the
+limit of the work has no effect on a checksum.
 """
 
 from __future__ import annotations
 
-from typing import Final
+import array
+import random
+from collections import OrderedDict, defaultdict, deque
+from itertools import chain, islice
+from typing import Annotated, Any, Final
 
+import msgspec
+
+from paxos.codec._checksum import NO_DEFAULT, UNKNOWN_DEFAULT, Checksum, TooLarge, Walk, attribute_tables, base_of
+from paxos.codec.errors import Malformed, Unavailable, Unstorable
+from paxos.codec.table import Table
 from paxos.machine._checksums import checksum_of
+from paxos.machine.replicated import Replicated, serving, states_of
 from paxos.machine.statemachine import StateMachine
 
 __all__ = ["LARGEST", "choose", "take"]
 
 #: The largest number of bytes that name a sample.
 LARGEST: Final = 64 << 10
+
+# Work is counted in the steps of a Walk.
+_SAMPLE: Final = 1 << 15  # a sample, when it is chosen
+_LIMIT: Final = 3 * _SAMPLE  # choosing, which makes attempts that fail; and taking, when the state has grown
+_PART, _NAME, _ITEM = 128, 48, 12  # the Python code for a _Part, for an attribute or a key, and for an index
+_SMALL: Final = 512  # a value that is hardly worth dividing
+_LARGEST_KEY: Final = 128  # a Checksum with more steps could pass its limit of depth
+_ROOM: Final = 16 << 10  # bytes of a sample, roughly; the state machines of a group share LARGEST
+_LONGEST_KEY: Final = 512  # bytes
+_DEEPEST: Final = 64  # levels of parts
+_LARGEST_INT: Final = 1 << 22  # bytes; Python reads all of an integer to return a piece of it
+#: An index costs time in these containers. So it is at most this far from the start of a dict, or from an end of the others.
+_REACH: Final = {dict: 1 << 20, OrderedDict: 1 << 12, deque: 1 << 19}
+_ORDER_REACH: Final = 1 << 17  # in a dict whose keys have names
+#: The items of these classes have no parts. The numbers are the items in one step.
+_FLAT: Final = {str: 32, bytes: 128, bytearray: 32, array.array: 16, int: 16}
+_MISSING: Final = object()
+
+_Index = Annotated[int, msgspec.Meta(ge=0, le=1 << 48)]
+
+
+class _Part(msgspec.Struct, array_like=True, omit_defaults=True):
+    """What counts of a value, besides its class and its length. None in the place of a _Part stands for a whole value."""
+
+    attributes: dict[str, _Part | None] = {}
+    keys: dict[bytes, _Part | None] = {}
+    start: _Index = 0
+    count: _Index = 0
+    """So many items count, from the index ``start`` on. The index of an entry of a dict is its rank in the order of the dict."""
+    items: dict[int, _Part] = {}
+    """Those of these items that do not count whole. The first one has the number 0. A key and its value are two items."""
+
+
+_decode: Final = msgspec.msgpack.Decoder(_Part).decode
 
 
 def choose(machine: StateMachine, seed: int) -> bytes | None:
@@ -22,12 +70,308 @@ def choose(machine: StateMachine, seed: int) -> bytes | None:
     Empty bytes name the whole state. Another ``seed`` should give another sample. Call this between two instances. Only one
     node chooses, so the answer need not be deterministic.
     """
-    return b"" if callable(getattr(machine, "digest", None)) else None
+    root = serving(machine)
+    if _has_own_digest(root):
+        return b""
+    if not _is_in_attributes(machine, root):
+        return None
+    part, _ = _Chooser(root, seed).part(root, _SAMPLE, 0)
+    return b"" if part is None else msgspec.msgpack.encode(part)
 
 
-def take(machine: StateMachine, chosen: bytes) -> int:
-    """Returns a checksum of 32 bits for the sample that ``chosen`` names. Equal states give equal checksums.
+def take(machine: StateMachine, chosen: bytes) -> int | None:
+    """Returns a checksum of 32 bits for the sample that ``chosen`` names. Equal states never give different checksums.
 
-    The state may have changed since :func:`choose`. If this function raises an exception, the sample is not compared.
+    The state may have changed since :func:`choose`. Returns None if the sample has grown too large, or has a key of a class that
+    this state lacks. Then the sample is not compared. That is also so if this function raises an exception, as it does for
+    bytes that name no sample.
     """
-    return checksum_of(machine.digest())  # type: ignore[attr-defined]
+    root = serving(machine)
+    if _has_own_digest(root):
+        return checksum_of(root.digest())  # type: ignore[attr-defined]
+    if not _is_in_attributes(machine, root):
+        return None
+    if len(chosen) > LARGEST:
+        raise ValueError(f"a sample has {len(chosen)} bytes; the limit is {LARGEST}")
+    try:
+        return _Taker(root).checksum(root, _decode(chosen) if chosen else None, 0) & 0xFFFFFFFF
+    except (TooLarge, Malformed, Unavailable):
+        return None
+
+
+def _has_own_digest(root: StateMachine) -> bool:
+    return callable(getattr(root, "digest", None)) and getattr(type(root), "digest", None) is not Replicated.digest
+
+
+def _is_in_attributes(*machines: StateMachine) -> bool:
+    """A class with its own checkpoints may have other attributes after a restore, and yet the same state."""
+    return all(
+        type(each).snapshot is Replicated.snapshot and type(each).restore is Replicated.restore for each in machines
+    )
+
+
+def _length(value: Any, base: Any) -> int:
+    """Returns the number of the items that an index can name."""
+    if base is int:
+        return (int.bit_length(value) + 7) // 8
+    return base.__len__(value) if base is not defaultdict and hasattr(base, "__len__") else 0
+
+
+def _items(walk: Walk, value: Any, base: Any, start: int, count: int) -> list[Any]:
+    """Returns some neighbouring items, or pieces of a flat value. The first item follows the last one. Raises TooLarge."""
+    length = _length(value, base)
+    start, count = min(start, length), min(count, length)
+    if start + count > length:
+        return _items(walk, value, base, start, length - start) + _items(walk, value, base, 0, start + count - length)
+    if count <= 0:
+        return []
+    walk.spend(count // _FLAT.get(base, 1) // 4)
+    if base is int:
+        walk.spend(length // 128)
+        return [int.__rshift__(value, 8 * start) & ((1 << 8 * count) - 1)]
+    if base in _FLAT:
+        return [base.__getitem__(value, slice(start, start + count))]
+    if base in (list, tuple):
+        return list(base.__getitem__(value, slice(start, start + count)))
+    if base is dict:
+        return walk.entries_from(value, 0, start, count)
+    if base not in _REACH:
+        return []
+    skipped = min(start, length - start - count)
+    if base is deque and skipped > _REACH[deque]:
+        walk.spend(count * skipped // 128)
+        return [deque.__getitem__(value, index) for index in range(start, start + count)]
+    walk.spend(skipped // 16 if base is deque else 6 * (skipped + count))
+    view = value if base is deque else OrderedDict.items(value)
+    forward = skipped == start
+    kind: Any = deque if base is deque else type(view)
+    found = list(islice(kind.__iter__(view) if forward else kind.__reversed__(view), skipped, skipped + count))
+    found = found if forward else found[::-1]
+    return found if base is deque else list(chain.from_iterable(found))
+
+
+class _Taker:
+    """Takes one sample. It reads through the built-in classes, so it calls no property and no ``__missing__``."""
+
+    def __init__(self, root: StateMachine) -> None:
+        self._root = root
+        self._table = states_of(root)[0].table
+        self._walk = Walk(root, _LIMIT, exact=False)
+
+    def checksum(self, value: Any, part: _Part | None, depth: int) -> int:
+        walk = self._walk
+        if part is None:
+            return walk.whole(value)
+        if depth > _DEEPEST:
+            raise ValueError(f"a sample has more than {_DEEPEST} levels")
+        walk.spend(_PART)
+        base = base_of(value)
+        if base is None:
+            return walk.whole(type(value))
+        if not walk.enter(value):
+            return walk.whole(value)
+        total = walk.joined(0 if value is self._root else walk.whole(type(value)), _length(value, base))
+        slots, own, skipped = attribute_tables(value)
+        for name, inner in part.attributes.items():
+            walk.spend(_ITEM)
+            found = slots.get(name, _MISSING if name in skipped else own.get(name, _MISSING))
+            total = walk.joined(total, 0 if found is _MISSING else self.checksum(found, inner, depth + 1))
+        for key, inner in part.keys.items() if issubclass(base, dict) else ():
+            total = walk.joined(total, self._entry(value, key, inner, depth + 1))
+        for number, item in enumerate(_items(walk, value, base, part.start, part.count)):
+            walk.spend(_ITEM // 2)
+            total = walk.joined(total, self.checksum(item, part.items.get(number), depth + 1))
+        walk.leave()
+        return total
+
+    def _entry(self, mapping: dict[Any, Any], name: bytes, part: _Part | None, depth: int) -> int:
+        walk = self._walk
+        walk.spend(_ITEM + len(name) // 4)
+        if len(name) > _LONGEST_KEY:
+            raise ValueError(f"a key in a sample has {len(name)} bytes; the limit is {_LONGEST_KEY}")
+        key = self._table.decode_result(name)
+        if type(key) not in (str, int, bytes):
+            walk.spend(_key_steps(self._table, key))
+        found = dict.get(mapping, key, _MISSING)
+        if found is _MISSING:
+            return 0
+        if not isinstance(mapping, defaultdict) or (default := walk.default(mapping)) is NO_DEFAULT:
+            return self.checksum(found, part, depth)
+        if default is UNKNOWN_DEFAULT:
+            return 0
+        total = self.checksum(found, part, depth)
+        return 0 if total == self.checksum(default, part, depth) else total  # a query may have added this entry
+
+
+def _key_steps(table: Table, key: object) -> int:
+    """Returns the steps for making and hashing a key. Raises TooLarge or Unstorable if hashing might not end."""
+    checksum = Checksum(_LARGEST_KEY)
+    checksum.add(key)
+    if checksum.left <= 0:  # a few bytes can repeat a tuple a billion times
+        raise TooLarge
+    table.encode_arguments(b"", (key,), None)  # refuses cycles
+    return 8 * (_LARGEST_KEY - checksum.left)
+
+
+def _allowance(steps: int, share: int, items: int) -> int:
+    """Returns the steps for the first of some items: its ``share``, or more if there are few items."""
+    return max(min(share, steps), steps // items, _PART)
+
+
+class _Chooser:
+    """Chooses one sample. Its methods get the steps that taking may cost, and return those that it will cost."""
+
+    def __init__(self, root: StateMachine, seed: int) -> None:
+        self._table = states_of(root)[0].table
+        self._walk = Walk(root, _LIMIT, exact=False)
+        self._random = random.Random(seed)
+        self._room = _ROOM
+        #: Shared steps end after some levels. So some samples give all steps to the first large value at each level.
+        self._dives = self._random.randrange(4) == 0
+
+    @property
+    def _goes_on(self) -> bool:
+        return self._walk.left > 0 and self._room > 0
+
+    def part(self, value: Any, steps: int, depth: int) -> tuple[_Part | None, int]:
+        walk = self._walk
+        # An attempt that fails must leave steps for the levels below it.
+        attempt = _SMALL if self._dives and depth else max(walk.left // 3, _SMALL // 8)
+        if (cost := walk.cost(value, min(steps, attempt))) is not None:
+            return None, cost
+        part, cost, base = _Part(), _PART, base_of(value)
+        walk.left -= _PART
+        self._room -= 8
+        if base is None or depth == _DEEPEST or steps <= _PART or not self._goes_on or not walk.enter(value):
+            return part, cost
+        has_items = base is defaultdict or _length(value, base) > 0
+        cost += self._attributes(value, part, (steps - cost) // (2 if has_items else 1), depth + 1)
+        if has_items and self._goes_on:
+            # Mostly many items get a few steps each. Sometimes a few get many, or large items would be covered slowly.
+            share = steps if self._dives else max(_SMALL, steps >> self._random.randrange(8))
+            # Only an index shows the order of a dict, and reaches the keys that have no name.
+            by_keys = base is defaultdict or (issubclass(base, dict) and self._random.randrange(8) > 0)
+            used = self._keys(value, part, steps - cost, share, depth + 1) if by_keys else 0
+            if not part.keys and base is not defaultdict:
+                reach = _ORDER_REACH if base is dict and not by_keys else _REACH.get(base)
+                used = self._indexes(value, reach, part, steps - cost, share, depth + 1)
+            cost += used
+        walk.leave()
+        return part, cost
+
+    def _attributes(self, value: object, part: _Part, steps: int, depth: int) -> int:
+        slots, own, skipped = attribute_tables(value)
+        found = [*slots.items(), *self._neighbours(own, 1 + steps // _NAME)]
+        self._random.shuffle(found)
+        cost, large = 0, []
+        for name, each in found:
+            if cost >= steps or not self._goes_on:
+                break
+            if type(name) is not str or name in skipped or len(name) > _LONGEST_KEY or not name.isprintable():
+                continue
+            self._room -= len(name.encode()) + 4
+            self._walk.left -= _NAME
+            used = self._walk.cost(each, min(_SMALL, steps // 4))
+            part.attributes[name] = None if used is not None else _Part()
+            cost += _ITEM + (_PART if used is None else used)
+            if used is None:
+                large.append((name, each))
+        for number, (name, each) in enumerate(large):
+            if cost >= steps or not self._goes_on:
+                break
+            sharers = 1 if self._dives else min(len(large) - number, 4)
+            part.attributes[name], used = self.part(each, _PART + (steps - cost) // sharers, depth)
+            cost += used - _PART
+        return cost
+
+    def _neighbours(self, mapping: dict[Any, Any], count: int) -> list[tuple[Any, Any]]:
+        """Returns up to ``count`` entries from a random place on. The first entry follows the last one."""
+        walk, length = self._walk, dict.__len__(mapping)
+        count, left = min(count, length), walk.left
+        found: list[Any] = []
+        walk.left = _LIMIT
+        if length > 1 << 16:
+            # Python does not tell where the entries end. An entry takes at least 20 bytes, and the first `length` places exist.
+            end = dict.__sizeof__(mapping) // 20
+            for _ in range(3):
+                end = self._random.randrange(max(end, length))
+                if found := walk.entries_from(mapping, end, 0, count):
+                    break
+            found = found or walk.entries_from(mapping, self._random.randrange(length), 0, count)
+        elif length:
+            found = walk.entries_from(mapping, 0, self._random.randrange(length), count)
+        found += walk.entries_from(mapping, 0, 0, count - len(found) // 2)
+        # Many deleted entries are slow to pass. That may end the choosing, but only after this dict has had its turn.
+        walk.left = max(left - (_LIMIT - walk.left), min(left, _SAMPLE) if left > _SAMPLE else 0)
+        return list(zip(found[::2], found[1::2], strict=True))
+
+    def _keys(self, mapping: dict[Any, Any], part: _Part, steps: int, share: int, depth: int) -> int:
+        cost, entries = 0, self._neighbours(mapping, 1 + steps // _NAME)
+        for number, (key, each) in enumerate(entries):
+            if cost >= steps or not self._goes_on:
+                break
+            name, used = self._name(mapping, key)
+            self._walk.left -= used
+            if name is None:
+                if not isinstance(mapping, defaultdict) and (not part.keys or self._random.randrange(2)):
+                    part.keys.clear()
+                    break
+                continue
+            self._room -= len(name) + 4
+            part.keys[name], more = self.part(each, _allowance(steps - cost, share, len(entries) - number), depth)
+            cost += used + more
+        return cost
+
+    def _name(self, mapping: dict[Any, Any], key: object) -> tuple[bytes | None, int]:
+        """Returns the bytes by which each node finds a key, or None; and the steps for it."""
+        steps = _NAME
+        if self._walk.cost(key, _SMALL) is None:
+            return None, steps
+        try:
+            plain = type(key) in (str, int, bytes)
+            steps += 0 if plain else 2 * _key_steps(self._table, key)
+            name = self._table.encode_result(key, False)
+            # A copy does not find NaN, or an object that equals only itself.
+            if len(name) > _LONGEST_KEY or not (plain or dict.__contains__(mapping, self._table.decode_result(name))):
+                return None, steps
+        except (Unstorable, Malformed, TooLarge):
+            return None, _SMALL
+        return name, steps
+
+    def _indexes(self, value: Any, reach: int | None, part: _Part, steps: int, share: int, depth: int) -> int:
+        walk, base = self._walk, base_of(value)
+        length = _length(value, base)
+        if steps <= 0 or (base is int and length > _LARGEST_INT):
+            return 0
+        if base in _FLAT:
+            count = 1 + steps * _FLAT[base] // 2
+        else:
+            count = 1 + min(steps, share * 64) // _ITEM // (2 if issubclass(base, dict) else 1)
+        start = self._random.randrange(length if base is deque else min(length, reach or length))
+        if base is OrderedDict and self._random.randrange(2):
+            start = length - 1 - start
+        if base is deque and min(start, length - start) > _REACH[deque]:
+            count = 1
+        part.start, part.count = start, count
+        left, walk.left = walk.left, _LIMIT // 2
+        try:
+            items = _items(walk, value, base, part.start, part.count)
+        except TooLarge:
+            items = []
+        fetching, cost, taken = _LIMIT // 2 - walk.left, 0, 0
+        walk.left = left
+        if base in _FLAT and items:
+            cost, taken = steps // 2, part.count
+            items = []
+        width = 2 if issubclass(base, dict) else 1
+        for number, item in enumerate(items):
+            if number % width == 0 and (cost >= steps or not self._goes_on):
+                break
+            inner, used = self.part(item, _allowance(steps - cost, share, len(items) - number), depth)
+            if inner is not None:
+                part.items[number] = inner
+            walk.left -= _ITEM
+            cost, taken = cost + _ITEM + used, number // width + 1
+        walk.left -= fetching
+        part.count = taken
+        return cost + fetching

@@ -44,7 +44,8 @@ class State:
         for kind in shown:
             for each in (self.logged, self.stored):
                 each.declare(kind, Place(f"a new {owner.__name__}", True))
-        self._table = Table(self.stored.classes, {**self.stored.fields, owner: rules.attributes}, owner)
+        #: The codec of the state.
+        self.table = Table(self.stored.classes, {**self.stored.fields, owner: rules.attributes}, owner)
         #: The attributes of classes that a command might assign by mistake, with their classes.
         self._in_classes = [
             (base, name)
@@ -68,7 +69,7 @@ class State:
 
     def check_new(self, machine: object) -> None:
         """Raises TypeError if a new object shares a value with its class. Raises Unstorable if it cannot be written."""
-        self._table.write_state(machine, len)
+        self.table.write_state(machine, len)
         own = attributes(machine)
         for base, name in self._in_classes:
             value = vars(base).get(name)
@@ -88,7 +89,7 @@ class State:
             writer.write(piece)
 
         try:
-            self._table.write_state(machine, write)
+            self.table.write_state(machine, write)
         except Unstorable as error:
             raise TypeError(_refusal(machine, error)) from None
         writer.write(_SIZE.pack(0))
@@ -110,7 +111,7 @@ class State:
             else:
                 vars(machine).pop(each, None)
         try:
-            self._table.read_state(machine, more)
+            self.table.read_state(machine, more)
         except Malformed as error:
             raise ValueError(f"the state in the checkpoint does not fit {name}: {error}") from error.__cause__
 

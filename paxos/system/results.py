@@ -146,7 +146,7 @@ class Results:
                 self._warn(id_, error)
                 return None
         self.cost = self._now() - begun
-        return checksum_of(taken)
+        return None if None in taken else checksum_of(taken)
 
     def _bare(self, id_: int) -> StateMachine:
         return getattr(self._machines[id_], "__wrapped__", self._machines[id_])  # the simulator wraps state machines

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+from collections import defaultdict
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from functools import partial
@@ -127,6 +128,48 @@ def test_a_node_that_differs_stops_alone(group: str, busy: bool, leads: bool, wh
         await c.sleep(5)
         await c.code(right, 1, 2)  # the log has the checksums of the majority, and not those of the deviant
         assert await c.at(1).read(None, timeout=10) % 10 == 0
+
+    c.play(story)
+
+
+class Polls(paxos.Replicated):
+    polls: dict[str, defaultdict[int, int]]
+
+    def __init__(self) -> None:
+        self.polls = {"a": defaultdict(int)}
+
+    @paxos.command
+    def fill(self, size: int) -> None:
+        self.polls["a"].update(dict.fromkeys(range(size), self.weight()))
+
+    @paxos.query
+    def votes(self, choice: int) -> int:
+        return self.polls["a"][choice]
+
+    def weight(self) -> int:
+        return 1
+
+
+class HeavyPolls(Polls):
+    def weight(self) -> int:
+        return 2
+
+
+@groups
+@pytest.mark.parametrize("size", [3, 20_000])
+def test_samples_of_a_typed_state_stop_only_the_node_that_differs(group: str, size: int) -> None:
+    c = Checked(Polls, group=group)
+
+    async def story() -> None:
+        await c.code(HeavyPolls, 3)
+        for node in (1, 2):
+            assert await c.at(node).read(Polls.votes(-node), timeout=20) == 0
+        await c.at(1).execute(Polls.fill(size), timeout=20)
+        await c.sleep(10)
+        assert list(c.stopped()) == [3]
+        assert "the state after instances" in c.stopped()[3]
+        await c.code(Polls, 1, 2)  # the replays have no trace of the queries
+        assert await c.at(1).read(Polls.votes(1), timeout=20) == 1
 
     c.play(story)
 

@@ -71,6 +71,22 @@ RUNNING: Final[tuple[Mutant, ...]] = (
         "pass",
         hunt="test system/test_results.py::test_a_skip_voids_the_checksums_up_to_its_record",
     ),
+    Mutant(
+        "sample-counts-a-default",
+        "19: an entry that a query has added to a defaultdict accuses the node",
+        "machine/samples.py:_entry",
+        "0 if total == self.checksum(default, part, depth) else total",
+        "total",
+        hunt="test test_samples.py::test_a_query_may_look_into_a_nested_defaultdict",
+    ),
+    Mutant(
+        "unfinished-sample-compared",
+        "19: a node that has given up a sample has a checksum for it",
+        "system/results.py:_take",
+        "None if None in taken else checksum_of(taken)",
+        "checksum_of(taken)",
+        hunt="test test_samples.py::test_a_state_that_has_grown_too_large_is_not_compared",
+    ),
     # -- more than three voters, and counters that have grown for years
     Mutant(
         "last-report-wins",
