@@ -6,7 +6,7 @@ set -euo pipefail
 python=$1
 shift
 tests=(tests/protocol tests/log tests/network tests/group tests/members tests/node tests/system
-    tests/checkpoints tests/testing tests/remote/test_requests.py)
+    tests/checkpoints tests/codec tests/testing tests/remote/test_requests.py)
 top=$(pwd)
 tree=$top/build/debug
 mkdir -p "$tree"

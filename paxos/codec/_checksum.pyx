@@ -83,7 +83,8 @@ cdef class Checksum:
         self.left -= 1
         kind = type(value)
         if kind is str:
-            self.mix_bytes(1, PyUnicode_DATA(value), len(<str>value) * <Py_ssize_t>PyUnicode_KIND(value))
+            word = <uint64_t>PyUnicode_KIND(value)      # bytes of a character
+            self.mix_bytes(word << 8 | 1, PyUnicode_DATA(value), len(<str>value) * <Py_ssize_t>word)
         elif kind is int:
             number = PyLong_AsLongLongAndOverflow(value, &overflow)
             if overflow:
@@ -163,6 +164,7 @@ cdef class Checksum:
         for name, each in zip(access.gather(value, values), values):
             self.visit(name, depth + 1)
             self.visit(each, depth + 1)
+        self.mix(17)                                    # the next value is no attribute
         return 0
 
     cdef int visit_set(self, object value, Access access, int depth) except -1:

@@ -8,6 +8,8 @@ cdef enum Sort:
 
 #: Unions of recursive types try alternatives on each level, so a wrong value could take for ever.
 cdef Py_ssize_t STEPS = 1 << 27
+#: A few bytes hold a range of any length.
+cdef Py_ssize_t LONGEST_RANGE = 1 << 22
 
 
 @cython.final
@@ -109,6 +111,8 @@ cdef class Shape:
         cdef Py_ssize_t index = 0
         if self.sort == POSITIONS and tuple.__len__(value) != len(<tuple>self.parts):
             return Misfit(value, self.text)
+        if type(value) is range and value[LONGEST_RANGE:]:
+            return Misfit(value, f"{self.text} with at most {LONGEST_RANGE} items")
         for item in tuple.__iter__(value) if self.sort == POSITIONS else value:
             found = (<Shape?>(self.parts if self.sort == ITEMS else (<tuple>self.parts)[index])).check(item, left)
             if found is not None:
@@ -118,7 +122,7 @@ cdef class Shape:
 
     cdef Misfit check_entries(self, object value, Py_ssize_t *left):
         cdef Misfit found
-        for key, item in value.items():
+        for key, item in type(value).items(value):      # the object may have an attribute `items`
             if self.sort == MAPPING:
                 if (<Shape>self.parts).check(key, left) is not None:
                     return Misfit(key, (<Shape>self.parts).text).within("keys()")
@@ -152,8 +156,15 @@ cdef Misfit _check_fields(dict fields, object value, Py_ssize_t *left):
 def first_misfit(tuple shapes not None, values):
     cdef Py_ssize_t index = 0, left = STEPS
     cdef Misfit found
+    cdef Shape shape
     for value in values:
-        found = (<Shape?>shapes[index]).check(value, &left)
+        shape = <Shape?>shapes[index]
+        try:
+            found = shape.check(value, &left)
+        except (MemoryError, RecursionError):
+            raise                       # other nodes may have other limits
+        except Exception as error:      # a check runs methods such as __iter__, and the object may lack what they need
+            found = Misfit(value, f"{shape.text} whose check raises no {type(error).__name__}")
         if found is not None:
             return found.within(index)
         index += 1

@@ -10,7 +10,7 @@ from cpython.dict cimport PyDict_GetItem, PyDict_Next
 from cpython.list cimport PyList_GET_ITEM, PyList_SetItem
 from cpython.long cimport PyLong_AsLongLongAndOverflow
 from cpython.mem cimport PyMem_Free, PyMem_Realloc
-from cpython.object cimport PyObject, PyObject_GenericSetAttr, PyTypeObject
+from cpython.object cimport PyObject, PyObject_GenericGetAttr, PyObject_GenericSetAttr, PyTypeObject
 from cpython.ref cimport Py_INCREF, Py_XDECREF
 from cpython.tuple cimport PyTuple_GET_ITEM, PyTuple_New, PyTuple_SET_ITEM
 from cpython.unicode cimport PyUnicode_DATA, PyUnicode_DecodeUTF8
@@ -43,6 +43,9 @@ cdef enum:
     MOST_REPEATED = 1 << 22     # values in an argument with shared parts, if each part counts at each of its places
     PIECE = 1 << 20             # bytes of a state that are written at once
     CACHED = 1024               # layouts in a codec
+    LONGEST_CACHED = 1 << 14    # bytes of a layout
+    KEY_LEVELS = 1000           # of tuples in a key
+    OBJECT_LEVELS = 5           # an object in a key counts as so many, because its hash needs frames of Python
     RESULT_STEPS = 1 << 14      # for the checksum of a result
     LARGEST = 1 << 30           # bytes of arguments or of a result
 
@@ -54,6 +57,7 @@ SUMMED = b"\xc1"
 
 #: Stands in a container until the item is read. The garbage collector stops tracking a tuple that holds only None.
 cdef list UNREAD = []
+cdef object BY_ADDRESS = object.__hash__
 cdef object DICTS = containers.CONTAINERS[dict]
 cdef tuple LEAVES = leaves.LEAVES
 cdef str FIELDS_SET = classes.FIELDS_SET
@@ -121,7 +125,9 @@ cdef class Codec:
         if layout is None:
             if len(self._read) >= CACHED:
                 self._read.clear()
-            layout = self._read[text] = <Layout?>self.layout_to_read(text)
+            layout = <Layout?>self.layout_to_read(text)
+            if len(text) <= LONGEST_CACHED:
+                self._read[text] = layout
         return <Layout>layout
 
     def encode_arguments(self, bytes head not None, tuple values not None, tuple defaults):
@@ -147,10 +153,10 @@ cdef class Codec:
                 else:
                     reader.skip_default(each)
             reader.finish()
+            if reader.shared is not None and not all([_is_small(value) for value in values]):
+                raise Malformed("an argument repeats its parts too often")
         except Exception as error:
-            _raise_malformed(error)
-        if reader.shared is not None and not all([_is_small(value) for value in values]):
-            raise Malformed(f"an argument {TOO_DEEP}")
+            _raise_malformed(error, ARGUMENTS)
         reader.complete()
         return values
 
@@ -242,6 +248,7 @@ cdef class Writer:
     cdef list kept              # the objects in `numbers`, so that no other object gets their address
     cdef set repeated           # addresses
     cdef bint second_pass, has_nan
+    cdef bint at_once           # whether it writes the items of an immutable container
     cdef Py_ssize_t mutables    # how often a value was visited that could be repeated
     cdef dict layouts
     cdef object waiting
@@ -444,6 +451,9 @@ cdef class Writer:
             if container.keys == 2:
                 for index in range(0, len(parts), 2):
                     _check_key(value, parts[index])
+            elif container.keys == 1:
+                for part in parts:
+                    _check_depth(value, part)
         count = len(parts)
         cdef Layout layout = self.codec.written(value, access.gather(value, parts))
         if self.layouts is None:
@@ -461,8 +471,10 @@ cdef class Writer:
             if container.fill is None and container.make is not None:       # the reader needs these items at once
                 if depth > 2 * DEEPEST:
                     raise Unstorable(value, TOO_DEEP)
+                was, self.at_once = self.at_once, True
                 for index in range(count):
-                    self.value(PyList_GET_ITEM(parts, index), 2, depth + 1)
+                    self.value(PyList_GET_ITEM(parts, index), 2, depth + 1 if was else 0)
+                self.at_once = was
                 del parts[:count]
         return self.content(parts, len(parts), layout, depth)
 
@@ -489,8 +501,9 @@ cdef class Writer:
                 if self.mode != STATE and layout.defaults is not None and index >= first:
                     self.mark_default(start, layout.defaults[index - first])
         elif type(content) is tuple:
+            # Only a state numbers its tuples. Elsewhere, a repeated tuple repeats items that have no other reference.
             for index in range(count):
-                self.value(PyTuple_GET_ITEM(content, index), 1, depth + 1)
+                self.value(PyTuple_GET_ITEM(content, index), self.mode == STATE, depth + 1)
         else:
             for index in range(count):
                 if len(content) != count or (type(content) is dict and not PyDict_Next(content, &at, &key, &item)):
@@ -520,18 +533,27 @@ cdef inline uint64_t _zigzag(int64_t number) noexcept:
 
 
 cdef inline int _check_key(object mapping, object key) except -1:
-    if not _is_scalar(key) and not dict.__contains__(mapping, key):
+    if _is_scalar(key):
+        return 0
+    _check_depth(mapping, key)
+    if not dict.__contains__(mapping, key):
         raise Unstorable(mapping, f"has a key of the class {type(key).__name__} that was changed after it was added. "
                                   "Use keys that cannot change")
+    return 0
+
+
+cdef int _check_depth(object container, object key) except -1:
+    if not _can_be_hashed(key):
+        raise Unstorable(container, "has a key that is nested too deeply, or contains itself. Use a simpler key, such as an id")
     return 0
 
 
 # -- reading
 
 
-cdef int _raise_malformed(object error) except -1:
-    """Bytes that are not valid may make any call fail. But some errors say nothing about the bytes."""
-    if isinstance(error, (Malformed, Unavailable, MemoryError, RecursionError)):
+cdef int _raise_malformed(object error, Mode mode) except -1:
+    """Bytes that are not valid may make any call fail. But all nodes must refuse the same arguments, whatever their limits."""
+    if isinstance(error, (Malformed, Unavailable, MemoryError)) or (mode == ARGUMENTS and isinstance(error, RecursionError)):
         raise error
     raise Malformed(f"{type(error).__name__}: {error}") from error
 
@@ -550,7 +572,11 @@ cdef class Reader:
     cdef object source, root
     cdef bint in_source         # whether an exception comes from `source`
     cdef Py_ssize_t promised    # the values that have a place in memory, but were not read yet
+    cdef Py_ssize_t copyable    # the bytes that have come, less those that objects have copied
     cdef list shared, layouts
+    cdef dict heights           # the levels of each numbered part of arguments, once it is complete
+    cdef int deepest            # the deepest level that was reached in the present numbered part
+    cdef bint at_once           # whether it reads the items of an immutable container
     cdef object waiting
     cdef list hashed            # containers whose keys must be complete before they are hashed, with their items
     cdef list rebuilt
@@ -581,6 +607,7 @@ cdef class Reader:
         self.in_source = True
         piece = self.source()
         self.in_source = False
+        self.copyable += len(piece)
         return piece
 
     cdef inline int byte(self) except -1:
@@ -630,7 +657,7 @@ cdef class Reader:
         except Exception as error:
             if self.in_source:
                 raise
-            _raise_malformed(error)
+            _raise_malformed(error, self.mode)
         self.complete()
         return value
 
@@ -649,9 +676,9 @@ cdef class Reader:
                 self.hash_keys()
             if self.rebuilt is not None:
                 for each in self.rebuilt:
-                    each.after_restore()
+                    type(each).after_restore(each)      # the bytes may give the object an attribute with this name
         except Exception as error:
-            _raise_malformed(error)
+            _raise_malformed(error, self.mode)
         return 0
 
     cdef int hash_keys(self) except -1:
@@ -659,9 +686,11 @@ cdef class Reader:
         wrong = self.hashed
         for _ in range(DEEPEST):
             _fill_all(wrong)
-            wrong = [entry for entry in self.hashed if not _finds_keys(entry[0], entry[1], entry[2])]
+            before, wrong = wrong, [entry for entry in self.hashed if not _finds_keys(entry[0], entry[1], entry[2])]
             if not wrong:
                 return 0
+            if [*map(id, wrong)] == [*map(id, before)]:
+                break
         raise Malformed("a mapping or a set has two equal keys, or keys whose hash changes")
 
     cdef int fill_or_wait(self, object target, object container, list items) except -1:
@@ -683,20 +712,42 @@ cdef class Reader:
 
     cdef object value(self, int depth):
         cdef int tag = self.byte()
-        cdef Py_ssize_t index = -1, size
-        cdef uint64_t number
-        cdef double real
+        cdef Py_ssize_t index
+        cdef int outer
         if tag == DEFAULT and self.mode != STATE:
             self.byte()
             tag = self.byte()
         if tag < NONE:
             return tag
-        if tag == SHARED:
-            if self.shared is None:
-                self.shared = []
-            index = len(self.shared)
-            self.shared.append(UNREAD)
-            tag = self.byte()
+        if tag != SHARED:
+            return self.tagged(tag, -1, depth)
+        if self.shared is None:
+            self.shared, self.heights = [], {}
+        index = len(self.shared)
+        self.shared.append(UNREAD)
+        if self.mode != ARGUMENTS:
+            return self.tagged(self.byte(), index, depth)
+        outer, self.deepest = self.deepest, depth
+        value = self.tagged(self.byte(), index, depth)
+        self.heights[index] = self.deepest - depth
+        self.deepest = max(outer, self.deepest)
+        return value
+
+    cdef object again(self, int depth):
+        cdef uint64_t number = self.number()
+        if self.shared is None or number >= <uint64_t>len(self.shared) or self.shared[number] is UNREAD:
+            raise Malformed("a reference names no value")
+        if self.mode == ARGUMENTS:
+            # A later check is too late: Python frees a chain of deques without a limit of recursion.
+            self.deepest = max(self.deepest, depth + <int>self.heights.get(number, DEEPEST + 1))
+            if self.deepest > DEEPEST:
+                raise Malformed(f"an argument {TOO_DEEP}")
+        return self.shared[number]
+
+    cdef object tagged(self, int tag, Py_ssize_t index, int depth):
+        cdef Py_ssize_t size
+        cdef uint64_t number
+        cdef double real
         if tag == STR:
             size = self.length()
             self.at += size
@@ -714,11 +765,9 @@ cdef class Reader:
             self.at += 8
             return self.made(index, real)
         if tag == AGAIN:
-            number = self.number()
-            if self.shared is None or number >= <uint64_t>len(self.shared) or self.shared[number] is UNREAD:
-                raise Malformed("a reference names no value")
-            return self.shared[number]
+            return self.again(depth)
         if tag == TUPLE or tag == LIST or tag == DICT:
+            self.in_fields_set = False
             size = self.count()
             target = self.made(index, {} if tag == DICT else [UNREAD] * size if tag == LIST else _unread_tuple(size))
             self.content(target, size, None, depth)
@@ -753,8 +802,9 @@ cdef class Reader:
         cdef Layout layout = self.layout()
         cdef Py_ssize_t count = 0, first = 0 if self.hashed is None else len(self.hashed)
         container = layout.container
-        if container is not None and container.keys == 1 and self.mode != RESULT and not self.in_fields_set:
-            raise Malformed("a built-in set is in a state or an argument")
+        if container is not None and container.keys == 1 and self.mode != RESULT:
+            if not self.in_fields_set or layout.kind is not set:
+                raise Malformed("a built-in set is in a state or an argument")
         self.in_fields_set = False
         if self.root is not None and isinstance(self.root, layout.kind) and len(self.layouts) == 1 and index == 0:
             target = self.root
@@ -773,7 +823,10 @@ cdef class Reader:
             else:
                 if depth > 2 * DEEPEST:
                     raise Malformed(f"a value {TOO_DEEP}")
-                items = self.items(count, depth)
+                was, self.at_once = self.at_once, True
+                # The levels begin anew, so that no item waits in the queue. Only sets in results may have deep items.
+                items = self.items(container, count, depth if was else -1)
+                self.at_once = was
                 if container.keys:
                     _fill_all((self.hashed or [])[first:])
                     _check_keys(items, 1)
@@ -782,12 +835,27 @@ cdef class Reader:
         self.content(target, count, layout, depth)
         return target
 
-    cdef list items(self, Py_ssize_t count, int depth):
+    cdef list items(self, object container, Py_ssize_t count, int depth):
         cdef list items = []
+        cdef bint copies = container.copies
         for _ in range(count):
             self.promised -= 1
-            items.append(self.value(depth + 1))
+            items.append(self.copied() if copies else self.value(depth + 1))
         return items
+
+    cdef object copied(self):
+        """Reads an item that its container copies. References must not let a few bytes take much memory."""
+        self.need(1)
+        if self.at[0] == SHARED:
+            self.need(2)
+        cdef int tag = self.at[1] if self.at[0] == SHARED else self.at[0]
+        item = self.value(0) if tag < TUPLE or tag == AGAIN else UNREAD
+        if not _is_scalar(item):
+            raise Malformed("a text, a number or a buffer has other content")
+        self.copyable -= item.bit_length() // 8 if type(item) is int else len(item) if type(item) in (str, bytes) else 0
+        if self.copyable < 0:
+            raise Malformed("a text, a number or a buffer repeats its content")
+        return item
 
     cdef int content(self, object target, Py_ssize_t count, Layout layout, int depth) except -1:
         cdef Py_ssize_t index
@@ -799,6 +867,7 @@ cdef class Reader:
                 self.waiting = deque()
             self.waiting.append((target, count, layout))
             return 0
+        self.deepest = max(self.deepest, depth + 1)
         if type(target) is dict:
             self.dict_items(<dict>target, count, depth)
         elif type(target) is list:
@@ -816,7 +885,7 @@ cdef class Reader:
                 PyTuple_SET_ITEM(target, index, item)
                 Py_XDECREF(old)
         elif layout.container is not None and layout.container.fill is not None:
-            self.fill_or_wait(target, layout.container, self.items(count, depth))
+            self.fill_or_wait(target, layout.container, self.items(layout.container, count, depth))
         if layout is not None:
             self.attributes(target, layout, depth)
         return 0
@@ -869,7 +938,7 @@ cdef Reader new_reader(Codec codec, Mode mode, bytes data, Py_ssize_t start):
     cdef Reader reader = Reader.__new__(Reader)
     if not 0 <= start <= len(data):
         raise Malformed("the bytes end early")
-    reader.codec, reader.mode, reader.buffer = codec, mode, data
+    reader.codec, reader.mode, reader.buffer, reader.copyable = codec, mode, data, len(data)
     reader.at = <const uint8_t *><const char *>data + start
     reader.end = <const uint8_t *><const char *>data + len(data)
     return reader
@@ -897,23 +966,47 @@ cdef int _fill_all(list entries) except -1:
 
 
 cdef int _check_keys(list items, Py_ssize_t step) except -1:
-    cdef Py_ssize_t index, left
+    cdef Py_ssize_t index
     for index in range(0, len(items), step):
-        left = MOST_REPEATED
-        if not _can_be_hashed(items[index], 0, &left):
+        if not _can_be_hashed(items[index]):
             raise Malformed("a key is nested too deeply")
     return 0
 
 
-cdef bint _can_be_hashed(object key, int depth, Py_ssize_t *left) except -1:
-    """Python hashes tuples without a limit of recursion. So a tuple that contains itself would end the process."""
+cdef bint _can_be_hashed(object key) except -1:
+    """Python hashes tuples and structs without a limit of recursion. So one that contains itself would end the process."""
+    cdef Py_ssize_t left = MOST_REPEATED
+    return _hash_ends(key, 0, False, &left)
+
+
+cdef bint _hash_ends(object key, int depth, bint in_mutable, Py_ssize_t *left) except -1:
+    """Mutable objects may form any graph, and then have a hash of their own. So it enters only the first one on a path."""
+    cdef Access access
     left[0] -= 1
-    if not isinstance(key, tuple):
+    if _is_scalar(key):
         return True
-    if depth >= 10 * DEEPEST or left[0] < 0:
+    if depth >= KEY_LEVELS or left[0] < 0:
         return False
-    for part in tuple.__iter__(key):
-        if not _can_be_hashed(part, depth + 1, left):
+    if isinstance(key, tuple):
+        for part in tuple.__iter__(key):
+            if not _hash_ends(part, depth + 1, in_mutable, left):
+                return False
+        return True
+    hashing = type(key).__hash__
+    if hashing is None or hashing is BY_ADDRESS or isinstance(key, type):
+        return True
+    access = access_of(key)
+    if access.leaf >= 0 or access.is_enum:
+        return True
+    description = classes.describe(type(key))
+    if in_mutable and not description.frozen:
+        return True
+    for name in description.fields:
+        try:
+            part = PyObject_GenericGetAttr(key, name)       # makes no dict, so the object stays small
+        except AttributeError:
+            continue                                        # the field has no value
+        if not _hash_ends(part, depth + OBJECT_LEVELS, in_mutable or not description.frozen, left):
             return False
     return True
 

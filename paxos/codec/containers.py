@@ -14,6 +14,8 @@ from collections.abc import Callable, Iterable, Iterator
 from itertools import chain
 from typing import Any, Final, NamedTuple
 
+from paxos.codec.errors import Unstorable
+
 __all__ = ["CONTAINERS", "Container"]
 
 _PIECE: Final = 1 << 16  # bytes of an item of a buffer
@@ -31,6 +33,8 @@ class Container(NamedTuple):
     """Makes an object of a subclass. It gets the items if the class is immutable. None: ``kind.__new__`` makes it."""
     keys: int = 0
     """Every item with this distance, from the first one on, is hashed. 0: none is."""
+    copies: bool = False
+    """Whether the object holds copies of its items, which are texts, bytes or numbers."""
 
 
 def _mapping(kind: Any) -> Container:
@@ -49,7 +53,7 @@ def _scalar(kind: Any, plain: Callable[[Any], object]) -> Container:
             raise TypeError(f"a {kind.__name__} is expected")
         return kind.__new__(subclass, value)
 
-    return Container(kind, lambda value: [plain(value)], make=make)
+    return Container(kind, lambda value: [plain(value)], make=make, copies=True)
 
 
 def _pieces(buffer: Any) -> Iterator[bytes]:
@@ -62,7 +66,17 @@ def _make_array(subclass: type, items: list[Any]) -> object:
     return array.array.__new__(subclass, items[0], b"".join(items[1:]))
 
 
+def _partial_items(partial: Any) -> list[object]:
+    if isinstance(partial.func, functools.partial):
+        raise Unstorable(partial, "is a partial of a partial. Use one partial with all arguments")
+    return [partial.func, partial.args, partial.keywords]
+
+
 def _fill_partial(partial: Any, items: list[Any]) -> None:
+    function, arguments, keywords = items
+    # Python would copy other classes before they are complete. It calls and frees chains without a limit of recursion.
+    if type(arguments) is not tuple or type(keywords) is not dict or isinstance(function, functools.partial):
+        raise TypeError("a partial has wrong parts")
     functools.partial.__setstate__(partial, (*items, None))  # type: ignore[attr-defined]
 
 
@@ -81,10 +95,9 @@ CONTAINERS: Final = {
             lambda queue: chain([queue.maxlen], deque.__iter__(queue)),
             lambda queue, items: deque.__init__(queue, items[1:], items[0]),
         ),
-        Container(bytearray, _pieces, lambda buffer, items: bytearray.__init__(buffer, b"".join(items))),
-        Container(array.array, lambda numbers: chain([numbers.typecode], _pieces(numbers)), make=_make_array),
-        Container(functools.partial, lambda partial: [partial.func, partial.args, partial.keywords], _fill_partial,
-                  lambda subclass, _: functools.partial.__new__(subclass, int)),
+        Container(bytearray, _pieces, lambda buffer, items: bytearray.__init__(buffer, b"".join(items)), copies=True),
+        Container(array.array, lambda numbers: chain([numbers.typecode], _pieces(numbers)), make=_make_array, copies=True),
+        Container(functools.partial, _partial_items, _fill_partial, lambda subclass, _: functools.partial.__new__(subclass, int)),
         Container(_random.Random, _random.Random.getstate, lambda rng, items: _random.Random.setstate(rng, tuple(items))),
         Container(types.SimpleNamespace, lambda _: (), lambda _, items: None),
         _scalar(str, str.__str__),

@@ -26,6 +26,7 @@ _TIME: Final = struct.Struct("<BBBIB")  # the last byte is the fold
 _DATETIME: Final = struct.Struct("<HBBBBBIB")
 _TIMEDELTA: Final = struct.Struct("<iII")
 _COMPLEX: Final = struct.Struct("<dd")
+_LONGEST_ZONE: Final = 100  # bytes of a name
 _SAFETY: Final = (uuid.SafeUUID.unknown, uuid.SafeUUID.safe, uuid.SafeUUID.unsafe)
 
 
@@ -84,12 +85,14 @@ def _timezone(data: bytes) -> timezone:
 
 
 def _zone_key(value: zoneinfo.ZoneInfo) -> bytes:
-    if value.key is None:
+    if value.key is None or len(_text(value.key)) > _LONGEST_ZONE:
         raise Unstorable(value, "has a time zone without a name. Use ZoneInfo('Europe/Paris') or datetime.timezone")
     return _text(value.key)
 
 
 def _named_zone(data: bytes) -> zoneinfo.ZoneInfo:
+    if len(data) > _LONGEST_ZONE:  # zoneinfo imports a package for each part of the name, recursively
+        raise Malformed("the name of a time zone is too long")
     key = data.decode()
     try:
         return zoneinfo.ZoneInfo(key)

@@ -112,10 +112,10 @@ class _Ordered(Set[T]):
         return type(self)(other) - self if isinstance(other, Set) else NotImplemented
 
     def __rand__(self, other: Set[Any]) -> Self:
-        return self & other
+        return type(self)(other) & self if isinstance(other, Set) else NotImplemented
 
     def __rxor__(self, other: Set[Any]) -> Self:  # type: ignore[override]
-        return self ^ other
+        return type(self)(other) ^ self if isinstance(other, Set) else NotImplemented
 
     @classmethod
     def __get_pydantic_core_schema__(cls, source: Any, handler: Callable[[Any], Any]) -> Any:

@@ -170,7 +170,7 @@ class Table(Codec):
             if (*theirs,) != getattr(kind, "_fields", ()):
                 raise Unknown(f"{kind.__name__} has other fields than {', '.join(theirs):.200}")
             own = theirs
-        unknown = [each for each in theirs if each not in own]
+        unknown = dict.fromkeys(each for each in theirs if each not in own)
         missing = [each for each in own if each not in theirs and kind is not self._root]
         changed = [each for each in own if theirs.get(each, own[each]) != own[each]]
         if self._root is not None and (differing := [*unknown, *missing, *changed]):
@@ -185,13 +185,17 @@ class Table(Codec):
         resets = (_ATTRS_HASH,) if _has_cached_hash(description) else ()
         rebuilds = bool(description.transient) and kind is not self._root
         adapt = functools.partial(self._adapt, description, missing, changed) if unknown or missing or changed else None
+        if issubclass(kind, OrderedSet | FrozenOrderedSet):
+            adapt = functools.partial(self._adapt, description, missing, changed)
         return Layout(kind, description.container, text, names, tuple(setters), None, resets, rebuilds, adapt)
 
     def _adapt(
         self, description: Description, missing: list[str], changed: list[str], target: object, values: dict[str, Any]
     ) -> None:
-        """Sets the attributes of an object that another version has written."""
+        """Sets the attributes of an object that another version has written, or of an ordered set."""
         kind = description.kind
+        if issubclass(kind, OrderedSet | FrozenOrderedSet) and type(values.get("_items")) is not dict:
+            raise Malformed("an ordered set has no items")
         for name in changed if description.validates else ():  # other classes are checked with the whole argument
             if name in values and not self._fits(kind, name, values[name]):
                 raise Unknown(f"the field {kind.__name__}.{name} cannot be {brief(values[name])}")

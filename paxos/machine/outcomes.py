@@ -92,7 +92,10 @@ def decoded(data: bytes, what: str, tables: Sequence[Table], declared: Sequence[
     if letter == _VALUE:
         return _value(data, _HEAD, what, tables)
     if letter == _RAISED:
-        raise _exception(_value(data, _HEAD, what, tables), what, tables, declared)
+        parts = _value(data, _HEAD, what, tables)
+        if not _are_parts(parts, _GROUPS, set()):
+            raise TypeError(f"{what} has run, but this process cannot read its exception")
+        raise _exception(parts, what, tables, declared)
     text = data[_HEAD:].decode("utf-8", "replace")
     if letter == _REFUSED:
         raise VersionRefused(f"{what} {text}")
@@ -108,6 +111,22 @@ def _value(data: bytes, start: int, what: str, tables: Sequence[Table]) -> Any:
                 advice = ". Run the code of the cluster's version here" * isinstance(error, Unknown)
                 raise TypeError(f"{what} has run, but this process cannot read its result: {error}{advice}") from None
     raise AssertionError("there is no table")
+
+
+def _are_parts(parts: Any, levels: int, seen: set[int]) -> bool:
+    """Whether a decoded value may come from :func:`_parts`, which repeats no list."""
+    if type(parts) is not tuple or [*map(type, parts[:4])] != [list, str, list, dict] or len(parts) != 5:
+        return False
+    classes, _, arguments, attributes, members = parts
+    if levels < 0 or not classes or id(classes) in seen or not (members is None or type(members) is list):
+        return False
+    seen.add(id(classes))
+    return (
+        all(type(each) is tuple and [*map(type, each)] == [str, str] for each in classes)
+        and {*map(type, attributes)} <= {str}
+        and {*map(type, [*arguments, *attributes.values()])} <= {bytes}
+        and all(_are_parts(each, levels - 1, seen) for each in members or ())
+    )
 
 
 def _family(classes: Iterable[type[BaseException]]) -> Iterator[type[BaseException]]:
@@ -139,7 +158,7 @@ def _exception(
                 return _made(
                     kind, arguments if index == 0 else [text], {key: value(each) for key, each in attributes.items()}
                 )
-            except (TypeError, ValueError):
+            except (TypeError, ValueError, AttributeError, OverflowError):
                 continue  # a compiled class may need more than its arguments
     return StateMachineFailed(f"{what} has raised {classes[0][1]}: {text}. This process does not know that class")
 

@@ -1,0 +1,330 @@
+"""No bytes end the process, take much memory, make an undeclared object, or raise an error that is not documented."""
+
+from __future__ import annotations
+
+import gc
+import io
+import struct
+import sys
+import tracemalloc
+from collections import OrderedDict
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass
+from random import Random
+from typing import Any
+
+import msgspec
+import pytest
+
+import paxos
+from drawn_values import STYLES, Drawn, Values, restored, rounds, snapshot_of
+from paxos.codec.errors import Unavailable
+from paxos.machine.rules import rules_of
+
+INT, STR, BYTES, TUPLE, LIST, DICT, OBJECT, LEAF, CLASS, SHARED, AGAIN = (
+    bytes([tag]) for tag in (0x83, 0x86, 0x87, 0x88, 0x89, 0x8A, 0x8B, 0x8C, 0x8E, 0x8F, 0x90)
+)
+MOST = 16 << 20  # bytes of memory; the longest input has 1 MiB
+
+
+@dataclass(frozen=True)
+class Key:
+    inner: Any
+
+
+class Packed(msgspec.Struct, frozen=True):
+    inner: Any
+
+
+class Text(str):
+    pass
+
+
+class Bag(list[int]):
+    def __iter__(self) -> Any:
+        return iter(self.more)
+
+
+class Indexed:
+    index: paxos.Transient[int]
+
+    def after_restore(self) -> None:
+        self.index = 1
+
+
+class Secret:
+    """No annotation names it."""
+
+    def __new__(cls) -> Any:
+        raise SystemExit("an undeclared class was called")
+
+    def __del__(self) -> None:
+        raise SystemExit("an object of an undeclared class was made")
+
+
+class Refusal(Exception):
+    pass
+
+
+class Target(paxos.Replicated):
+    value: Key | Packed | Text | Bag | Indexed | None = None
+
+    @paxos.command(raises=(Refusal, OSError, ExceptionGroup))
+    def put(self, value: Any) -> Any:
+        if value == "fail":
+            raise ExceptionGroup("all", [Refusal(1, [2]), OSError(2, "gone")])
+
+    @paxos.command
+    def typed(self, value: set[str] | dict[str, int] | Sequence[int] | Iterable[str]) -> None:
+        pass
+
+
+def number(value: int) -> bytes:
+    return bytes([value]) if value < 0x80 else bytes([value & 0x7F | 0x80]) + number(value >> 7)
+
+
+def sized(data: bytes) -> bytes:
+    return number(len(data)) + data
+
+
+def layout(index: int, name: str, *names: str) -> bytes:
+    """Returns the beginning of an object with a new layout. Its fields have the right types."""
+    types = rules_of(Target).results._types(globals().get(name))
+    return OBJECT + number(index) + sized(msgspec.msgpack.encode((name, types, names)))
+
+
+def as_state(value: bytes) -> bytes:
+    """Returns the snapshot of a Target. Its layout and its number are 0."""
+    body = SHARED + OBJECT + b"\0" + sized(msgspec.msgpack.encode(("", {}, ["value"]))) + value
+    return struct.pack("<I?I", 2, True, len(body)) + body + bytes(4)
+
+
+def call(machine: Any, data: bytes) -> bytes:
+    (outcome,) = machine.apply_batch(0, [data])
+    return outcome
+
+
+def bomb(first: int) -> bytes:
+    """Returns ``partial(bytes, 100 million)``."""
+    arguments = TUPLE + b"\1" + INT + number(200_000_000)
+    return layout(first, "functools.partial") + b"\3" + CLASS + sized(b"bytes") + arguments + DICT + b"\0"
+
+
+def doubling(first: int) -> bytes:
+    """Returns a list of buffers. Each has the content of the one before it twice."""
+    buffers = [SHARED + OBJECT + number(first) + b"\2" + (AGAIN + number(first + at)) * 2 for at in range(26)]
+    return LIST + number(27) + SHARED + layout(first, "bytearray") + b"\1" + BYTES + sized(b"ab") + b"".join(buffers)
+
+
+def repeating(start: bytes, first: int, tag: bytes, times: int, count: bytes) -> bytes:
+    long = SHARED + tag + sized(b"x" * 50_000)
+    return (
+        LIST
+        + number(times + 2)
+        + long
+        + (start + b"\1" + AGAIN + number(first))
+        + (count + AGAIN + number(first)) * times
+    )
+
+
+#: Each function gets the first free number of a layout, which is also the first free number of a shared value.
+ATTACKS: dict[str, Callable[[int], bytes]] = {
+    "a long list": lambda _: LIST + number(1 << 62),
+    "a long text": lambda _: STR + number((1 << 64) - 1),
+    "lists that claim the same bytes": lambda _: (LIST + number(60_000)) * 90 + bytes(60_000),
+    "levels without an end": lambda _: (TUPLE + b"\1") * 20_000,
+    "a reference to nothing": lambda first: AGAIN + number(first),
+    "a reference to itself": lambda first: SHARED + AGAIN + number(first),
+    "an undeclared class": lambda first: layout(first, "Secret"),
+    "an undeclared class as a value": lambda _: CLASS + sized(b"Secret"),
+    "a function": lambda _: CLASS + sized(b"os.system"),
+    "a built-in class with a layout": lambda first: layout(first, "tuple") + b"\0",
+    "a key that contains itself": lambda first: DICT + b"\1" + SHARED + TUPLE + b"\1" + AGAIN + number(first) + b"\0",
+    "a key with such a field": lambda first: (
+        DICT + b"\1" + layout(first, "Key", "inner") + SHARED + TUPLE + b"\1" + AGAIN + number(first) + b"\0"
+    ),
+    "a struct that is its own field": lambda first: (
+        DICT + b"\1" + SHARED + layout(first, "Packed", "inner") + AGAIN + number(first) + b"\0"
+    ),
+    "a key that is its own field": lambda first: (
+        DICT + b"\1" + SHARED + layout(first, "Key", "inner") + AGAIN + number(first) + b"\0"
+    ),
+    "a frozenset as the fields of a model": lambda first: (
+        layout(first, "types.SimpleNamespace", "__pydantic_fields_set__") + b"\0" + layout(first + 1, "frozenset") + b"\1"
+        + SHARED + layout(first + 2, "Key", "inner") + AGAIN + number(first)
+    ),
+    "equal keys": lambda _: DICT + b"\2" + (TUPLE + b"\1\1\0") * 2,
+    "buffers that double": doubling,
+    "buffers that repeat bytes": lambda first: repeating(
+        layout(first, "bytearray"), first, BYTES, 1000, OBJECT + number(first) + b"\1"
+    ),
+    "texts that repeat a text": lambda first: repeating(layout(first, "Text"), first, STR, 1000, OBJECT + number(first) + b"\1"),
+    "an ordered set without items": lambda first: layout(first, "paxos.OrderedSet"),
+    "an ordered set with a list": lambda first: layout(first, "paxos.OrderedSet", "_items") + LIST + b"\0",
+    "a partial of itself": lambda first: (
+        SHARED + layout(first, "functools.partial") + b"\3" + AGAIN + number(first) + TUPLE + b"\0" + DICT + b"\0"
+    ),
+    "a zone with many folders": lambda _: LEAF + b"\7" + sized(b"a/" * 1500 + b"b"),
+}  # fmt: skip
+
+
+def peak_of(work: Callable[[], object]) -> int:
+    tracemalloc.start()
+    try:
+        work()
+        return tracemalloc.get_traced_memory()[1]
+    finally:
+        tracemalloc.stop()
+
+
+@pytest.mark.parametrize("place", ["argument", "result", "state"])
+@pytest.mark.parametrize("name", ATTACKS)
+def test_an_attack_is_refused(name: str, place: str) -> None:
+    method, data = Target.put(None).method, ATTACKS[name](int(place == "state"))
+
+    def refuses() -> None:
+        if place == "argument":
+            with pytest.raises(paxos.VersionRefused):
+                method.result(call(Target(), b"put(value)" + data))
+        elif place == "result":
+            with pytest.raises(TypeError, match="cannot read its result"):
+                method.result(data)
+        else:
+            with pytest.raises(ValueError, match="does not fit Target"):
+                restored(Target, as_state(data))
+
+    assert peak_of(refuses) < MOST
+
+
+def test_the_bytes_of_these_tests_are_valid_without_an_attack() -> None:
+    def harmless(first: int) -> bytes:
+        return DICT + b"\1" + SHARED + layout(first, "Key", "inner") + b"\5" + AGAIN + number(first)
+
+    assert restored(Target, as_state(harmless(1))).value == {Key(5): Key(5)}
+    assert Target.put(None).method.result(harmless(0)) == {Key(5): Key(5)}
+    assert call(Target(), b"put(value)" + harmless(0)) == b"\x80"
+
+
+def test_an_attribute_does_not_replace_a_method_that_the_library_calls() -> None:
+    rebuilt = layout(0, "Indexed", "after_restore") + bomb(1)
+    checked = layout(0, "collections.OrderedDict", "items") + b"\0" + bomb(1)
+    for data in (b"put(value)" + rebuilt, b"typed(value)" + checked):
+        assert peak_of(lambda data=data: call(Target(), data)) < MOST
+    mapping: Any = OrderedDict(a=1)
+    mapping.items = 5
+    assert call(Target(), Target.typed(mapping).data) == b"\x80"
+
+
+def test_a_check_that_fails_refuses_the_command() -> None:
+    with pytest.raises(paxos.InvalidValue, match="AttributeError"):
+        Target.typed(Bag())
+    with pytest.raises(paxos.VersionRefused, match="AttributeError"):
+        Target.put(None).method.result(call(Target(), b"typed(value)" + layout(0, "Bag") + b"\0"))
+
+
+def test_a_long_range_is_not_searched() -> None:
+    with pytest.raises(paxos.InvalidValue):
+        Target.typed(range((1 << 22) + 1))
+
+
+def test_references_do_not_make_a_deep_argument() -> None:
+    """Python would overflow its stack when it frees this chain. The first list is freed last, and has only the last deque."""
+    count = 150_000
+    chain = b"".join(SHARED + OBJECT + b"\0\2\x80" + AGAIN + number(at) for at in range(1, count))
+    first = SHARED + layout(0, "collections.deque") + b"\1\x80"
+    data = SHARED + DICT + b"\2\0" + LIST + number(count) + first + chain + b"\0" + AGAIN + number(count)
+    with pytest.raises(paxos.VersionRefused, match="100 levels"):
+        Target.put(None).method.result(call(Target(), b"put(value)" + data))
+
+
+# -- mutations
+
+
+def mutated(dice: Random, samples: Sequence[bytes], start: int) -> bytes:
+    """Changes one of the samples after its first ``start`` bytes."""
+    data = bytearray(dice.choice(samples))
+    for _ in range(dice.choice([1, 1, 1, 2, 5])):
+        tags = [at for at in range(start, len(data)) if 0x80 <= data[at] <= 0x91] if len(data) < 2000 else []
+        at = dice.choice(tags) + dice.randrange(2) if tags and dice.randrange(3) else dice.randint(start, len(data))
+        at, other = min(at, len(data)), dice.choice(samples)
+        begin = dice.randrange(len(other))
+        new = [
+            b"", dice.randbytes(1), dice.randbytes(dice.randrange(30)), bytes([dice.randrange(0x80, 0x93)]), SHARED,
+            bytes([dice.randrange(4)]), AGAIN + number(dice.randrange(5)), number(1 << dice.randrange(70)),
+            other[begin : begin + dice.randrange(60)],
+        ]  # fmt: skip
+        data[at : at + dice.choice([0, 1, 1, 1, 2, 9, len(data)])] = dice.choice(new)
+    return bytes(data)
+
+
+def attack(seed: int, inputs: int) -> None:
+    dice = Random(seed)
+    drawn = Drawn(dice, dice.sample(STYLES, len(STYLES)))
+    kind = drawn.module.Box
+    box, calls, results, states = kind(), [], [], []
+    for _ in range(20):
+        values = Values(drawn, dice, sets=True)
+        values.leaves = [each for each in values.leaves if type(each) is not int or each.bit_length() < 99]
+        calls.append(kind.put(values.value(), values.object(dice.choice(list(drawn.classes)), values.value)).data)
+        box.items[:] = []
+        results.append(call(box, calls[-1]))
+        box.items.append(box.items)
+        states.append(snapshot_of(box)[9:-4])
+    method, failing = kind.put(None).method, Target.put("fail")
+    raised = [call(Target(), failing.data)]
+
+    def restore(body: bytes) -> None:
+        box.restore(io.BytesIO(struct.pack("<I?I", 2, True, len(body)) + body + bytes(4)))
+
+    def propose(data: bytes) -> None:
+        fresh = kind()
+        try:
+            fresh.refuse(data)
+        except (paxos.InvalidValue, paxos.VersionRefused) as error:
+            if "time zone" in str(error):  # it is not proposed; another machine may know the zone
+                return
+            assert call(fresh, data)[5:6] == b"r"
+        else:
+            call(fresh, data)
+
+    outcomes = (TypeError, paxos.VersionRefused, paxos.StateMachineFailed, Refusal, OSError, ExceptionGroup)
+    for _ in range(inputs):
+        for use, data, errors in (
+            (propose, mutated(dice, calls, dice.choice([0, 15, 15, 15])), ()),
+            (method.result, mutated(dice, results, 0), outcomes[:2]),
+            (failing.method.result, mutated(dice, raised, 6), outcomes),
+            (restore, mutated(dice, states, 0), (ValueError, Unavailable)),
+        ):
+            try:
+                use(data)
+            except errors as error:
+                if type(error) is TypeError and "has run" not in str(error):
+                    raise
+            except BaseException as error:
+                error.add_note(f"seed {seed}: {data!r}")
+                raise
+
+
+@rounds(3, 100)
+def test_mutated_bytes_raise_only_the_documented_errors(examples: int) -> None:
+    for seed in range(examples):
+        attack(seed, 300)
+
+
+def test_refused_bytes_leave_no_memory_behind() -> None:
+    method = Target.put(None).method
+    valid = Target.put([(Key(1.5), [], "text"), {Key(2): Text("a")}, OrderedDict(a=bytearray(3))] * 2).data[10:]
+    inputs = [valid[:end] for end in range(len(valid))]
+
+    def refuse_all() -> int:
+        for data in inputs:
+            with pytest.raises(TypeError):
+                method.result(data)
+            call(machine, b"put(value)" + data)
+        method.result(valid)
+        gc.collect()
+        return sys.getallocatedblocks()
+
+    machine = Target()
+    counts = [refuse_all() for _ in range(4)]
+    assert counts[-1] - counts[1] < len(inputs) / 4

@@ -1,0 +1,98 @@
+"""A restored state takes at most 1.2 times the memory of the original."""
+
+from __future__ import annotations
+
+import gc
+import io
+import tracemalloc
+from collections import Counter, deque
+from collections.abc import Callable
+from dataclasses import dataclass
+from datetime import datetime
+from typing import Any, NamedTuple
+from zoneinfo import ZoneInfo
+
+import pydantic
+import pytest
+
+import paxos
+from drawn_values import snapshot_of
+
+COUNT = 2000
+WORDS, PRICES = [f"a word {each}" for each in range(5)], [each / 7 for each in range(5)]
+
+
+@dataclass(frozen=True)
+class Order:
+    number: int
+    word: str
+    price: float
+
+
+@dataclass(slots=True)
+class Slotted:
+    number: int
+    word: str
+    price: float
+
+
+class Model(pydantic.BaseModel):
+    number: int
+    word: str
+    price: float = 0.5
+
+
+class Row(NamedTuple):
+    number: int
+    word: str
+
+
+class Store(paxos.Replicated):
+    value: Order | Slotted | Model | Row | None = None
+
+    @paxos.command
+    def touch(self) -> None:
+        pass
+
+
+ITEMS: dict[str, Callable[[int], object]] = {
+    "dataclasses": lambda n: Order(n, WORDS[n % 5], PRICES[n % 5]),
+    "dataclasses as keys": lambda n: {Order(n + each, WORDS[n % 5], 0.5): 1 for each in range(3)},
+    "dataclasses with slots": lambda n: Slotted(n, WORDS[n % 5], PRICES[n % 5]),
+    "pydantic models": lambda n: Model(number=n, word=WORDS[n % 5]),
+    "named tuples": lambda n: Row(n, WORDS[n % 5]),
+    "shared strings": lambda n: WORDS[n % 5],
+    "shared floats": lambda n: PRICES[n % 5],
+    "small lists": lambda n: [n, 1],
+    "empty lists": lambda _: [],
+    "small dicts": lambda n: {"number": n, "word": WORDS[n % 5]},
+    "counters and deques": lambda n: (Counter(WORDS[: n % 5]), deque([n])),
+    "ordered sets": lambda n: paxos.OrderedSet(WORDS[: n % 5]),
+    "times": lambda n: datetime(2026, 1, 1, microsecond=n, tzinfo=ZoneInfo("Europe/Paris")),
+}
+
+
+def kept_by(work: Callable[[], Any]) -> int:
+    gc.collect()  # also empties the lists of free objects, whose use tracemalloc does not see
+    tracemalloc.start()
+    try:
+        work()
+        gc.collect()
+        return tracemalloc.get_traced_memory()[0]
+    finally:
+        tracemalloc.stop()
+
+
+@pytest.mark.parametrize("name", ITEMS)
+def test_a_restored_state_is_not_much_larger(name: str) -> None:
+    store, copy = Store(), Store()
+    copy.check()
+    gc.freeze()  # a collection then takes no time for the objects of other tests
+    try:
+        original = kept_by(lambda: setattr(store, "value", [ITEMS[name](n) for n in range(COUNT)]))
+        snapshot = snapshot_of(store)
+        again = kept_by(lambda: copy.restore(io.BytesIO(snapshot)))
+    finally:
+        gc.unfreeze()
+    assert copy.value == store.value
+    assert again <= 1.2 * original
