@@ -28,6 +28,7 @@ __all__ = ["Schema", "differences", "schemas_of"]
 Schema = Mapping[str, str]
 
 _PART: Final = "/"
+_ORDER: Final = "order of the fields"
 _UNANNOTATED: Final = "not annotated"
 
 
@@ -76,6 +77,9 @@ def _class_places(place: str, kind: type, annotations: Annotations) -> Iterator[
         derived = "".join(f", derived from {name}" for name in bases if name != plain_name(kind))
         yield place, "a TypedDict" if description is None else description.style + derived
         defaults = {} if description is None else description.defaults
+        if description is not None and not issubclass(kind, tuple) and len(annotations.fields[kind]) > 1:
+            # The order shows in the bytes of a result, and so in the checksums that nodes compare.
+            yield f"{place}{_PART}{_ORDER}", ", ".join(annotations.fields[kind])
         for name, shape in annotations.fields[kind].items():
             yield (
                 f"{place}{_PART}field {name}",
@@ -98,6 +102,8 @@ def differences(stored: Schema, own: Schema) -> list[str]:
         is_new_type = annotated and noun in ("class", "alias") and whole not in stored
         if stored.get(place) == own.get(place) or place in annotated or is_new_type:
             continue
+        if part == _ORDER and {*stored.get(place, "").split(", ")} != {*own.get(place, "").split(", ")}:
+            continue  # other sentences name these fields
         if on_both_sides or not (part or noun == "subclass"):
             found.append(_sentence(whole, part, stored.get(place), own.get(place)))
     return found

@@ -1,0 +1,344 @@
+"""Code with a changed schema is refused with the name of the change, or all nodes stay equal. There is no third outcome."""
+
+from __future__ import annotations
+
+import copy
+import enum
+from dataclasses import dataclass, field
+from random import Random
+from typing import Any
+
+import pytest
+from hypothesis import HealthCheck, given, note, settings
+from hypothesis import strategies as st
+
+import paxos
+from drawn_values import module_of, restored, rounds, snapshot_of
+from paxos.machine import outcomes
+from paxos.machine.replicated import serving
+from paxos.machine.schema import differences, schemas_of
+from paxos.testing import SimCluster
+
+#: The values of each plain type. The first two may be defaults.
+VALUES: dict[str, list[object]] = {
+    "int": [0, 1, 10**20], "float": [0.5, 1, 2.0], "str": ["", "a", "b"], "int | None": [None, 1, 2],
+    "tuple[int, ...]": [(), (1,), (1, 2)],
+}  # fmt: skip
+STYLES = {
+    "dataclass": "@dataclasses.dataclass(kw_only=True)\nclass Order{0}:",
+    "slots": "@dataclasses.dataclass(kw_only=True, slots=True)\nclass Order{0}:",
+    "attrs": "@attrs.define(kw_only=True)\nclass Order{0}:",
+    "struct": "class Order{0}(msgspec.Struct, kw_only=True):",
+    "pydantic": "class Order{0}(pydantic.BaseModel):",
+}
+TOP = "import dataclasses, enum\nfrom typing import Any\nimport attrs, msgspec, pydantic\nimport paxos\n"
+Entry = tuple[str, int | None]  # a type, and the index of the default in VALUES
+
+
+@dataclass
+class Plan:
+    """The schema of a ``Shop`` with the types ``Order`` and ``Color``."""
+
+    style: str
+    attributes: dict[str, Entry]
+    fields: dict[str, Entry]
+    members: dict[str, int]
+    commands: dict[str, dict[str, Entry]]
+    extra: str = ""
+
+    def source(self, suffix: str = "", body: str = "") -> str:
+        def typed(name: str, entry: Entry) -> str:
+            hint = entry[0] + suffix * (entry[0] not in VALUES)
+            return f"{name}: {hint}" + ("" if entry[1] is None else f" = {VALUES[entry[0]][entry[1]]!r}")
+
+        lines = [f"class Color{suffix}(enum.Enum):", *[f"    {name} = {value}" for name, value in self.members.items()]]
+        lines += [STYLES[self.style].format(suffix), *[f"    {typed(*each)}" for each in self.fields.items()]]
+        lines += [f"class Shop{suffix}(paxos.Replicated):", body, self.extra, "    log: list[Any]"]
+        lines += [f"    orders: list[Order{suffix}]", f"    color: Color{suffix} | None = None"]
+        lines += [f"    {typed(*each)}" for each in self.attributes.items()]
+        lines += ["    def __init__(self):", "        self.log, self.orders = [], []"]
+        made = ", ".join(
+            f"{name}={repr(VALUES[hint][2]) if hint in VALUES else f'Color{suffix}.{min(self.members)}'}"
+            for name, (hint, _) in self.fields.items()
+        )
+        for command, parameters in self.commands.items():
+            written = ", ".join(typed(*each) for each in parameters.items())
+            lines += ["    @paxos.command", f"    def {command}(self, *, {written}) -> Order{suffix}:"]
+            lines += [f"        self.log.append({{{', '.join(f'{name!r}: {name}' for name in sorted(parameters))}}})"]
+            for name, (hint, _) in sorted(parameters.items()):
+                lines += [
+                    f"        self.{each} = {name}"
+                    for each in sorted(self.attributes)
+                    if self.attributes[each][0] == hint
+                ]
+            lines += [f"        self.orders.append(Order{suffix}({made}))", "        return self.orders[-1]"]
+        return "\n".join(lines) + "\n"
+
+
+def entry(dice: Random, part: str) -> Entry:
+    hint = dice.choice(
+        [*VALUES, *{"attributes": [], "fields": ["Color"], "parameters": ["Color", "Order", "Order"]}[part]]
+    )
+    return hint, dice.choice([0, 1] if part == "attributes" else [None, 0, 1]) if hint in VALUES else None
+
+
+def drawn_plan(dice: Random) -> Plan:
+    def entries(part: str) -> dict[str, Entry]:
+        return {f"{part[0]}_{name}": entry(dice, part) for name in "xyz"[: dice.randint(2, 3)]}
+
+    commands = {name: entries("parameters") for name in ("buy", "sell")}
+    commands["buy"]["p_x"] = "Order", None
+    return Plan(dice.choice(list(STYLES)), entries("attributes"), entries("fields"), {"RED": 1, "BLUE": 2}, commands)
+
+
+PARTS = ("attributes", "fields", "parameters", "members", "commands")
+CHANGES = [
+    *[(part, how) for part in PARTS for how in ("add", "rename", "remove", "reorder")],
+    *[(part, how) for part in PARTS[:3] for how in ("retype", "default")],
+    ("members", "value"), ("style", ""), ("query", ""),
+]  # fmt: skip
+
+
+def changed(old: Plan, part: str, how: str, dice: Random) -> tuple[Plan, str]:
+    """Returns a plan with one change, and the name that a refusal must have."""
+    new = copy.deepcopy(old)
+    if part == "style":
+        new.style = dice.choice([each for each in STYLES if each != old.style])
+        return new, "Order"
+    if part == "query":
+        new.extra = "    @paxos.query\n    def size(self) -> int: return len(self.log)"
+        return new, "size"
+    found: dict[str, Any] = new.commands[dice.choice(["buy", "sell"])] if part == "parameters" else getattr(new, part)
+    name = dice.choice(list(found))
+    if how == "add":
+        name = "fresh"
+        found[name] = 9 if part == "members" else dict(found["buy"]) if part == "commands" else entry(dice, part)
+    elif how == "rename":
+        found["fresh"] = found.pop(name)
+    elif how == "remove":
+        del found[name]
+    elif how == "reorder":
+        name = next(iter(found))
+        found[name] = found.pop(name)
+    elif how == "value":
+        found[name] = 9
+    elif how == "retype" or found[name][0] not in VALUES:
+        found[name] = dice.choice([each for each in VALUES if each != found[name][0]]), found[name][1]
+    else:
+        others = [each for each in (0, 1, None)[: 2 if part == "attributes" else 3] if each != found[name][1]]
+        found[name] = found[name][0], dice.choice(others)
+    return new, name
+
+
+def plain(value: Any) -> Any:
+    """Returns a value without the classes of its module. Scalars keep their types."""
+    if isinstance(value, enum.Enum):
+        return "member", value.name
+    if isinstance(value, list):
+        return [*map(plain, value)]
+    if isinstance(value, dict):
+        return {name: plain(each) for name, each in value.items()}
+    if type(value).__name__.startswith(("Order", "Shop")):
+        names = [*type(value).__annotations__, *getattr(value, "__dict__", ())]
+        return {name: plain(getattr(value, name)) for name in names}
+    return repr(value)
+
+
+@dataclass
+class Code:
+    plan: Plan
+    module: Any
+    suffix: str = ""
+    shop: Any = field(init=False)
+
+    def __post_init__(self) -> None:
+        self.shop = getattr(self.module, f"Shop{self.suffix}")
+
+    def values(self, entries: dict[str, Entry], dice: Random) -> dict[str, Any]:
+        """Draws values for some parameters or fields. Some of those with a default are left out."""
+        found = {}
+        for name, (hint, default) in entries.items():
+            if hint == "Order":
+                found[name] = getattr(self.module, hint + self.suffix)(**self.values(self.plan.fields, dice))
+            elif hint == "Color":
+                found[name] = getattr(self.module, hint + self.suffix)[dice.choice(sorted(self.plan.members))]
+            elif default is None or dice.randrange(3):
+                found[name] = dice.choice(VALUES[hint])
+        return found
+
+    def call(self, dice: Random) -> tuple[Any, dict[str, Entry], dict[str, Any]]:
+        name = dice.choice(sorted(self.plan.commands))
+        given = self.values(self.plan.commands[name], dice)
+        return getattr(self.shop, name)(**given), self.plan.commands[name], given
+
+
+def one_version(plan: Plan) -> Code:
+    note(source := TOP + plan.source())
+    return Code(plan, module_of(source))
+
+
+def two_versions(old: Plan, new: Plan) -> Code:
+    """The hook converts the orders, and keeps the rest of the state as text."""
+    kept = [name for name, (hint, _) in new.fields.items() if hint in VALUES and old.fields.get(name, [0])[0] == hint]
+    fields = {
+        name: repr(VALUES[hint][0]) if hint in VALUES else f"Color.{min(new.members)}"
+        for name, (hint, _) in new.fields.items()
+    }
+    made = ", ".join(f"{name}={f'each.{name}' if name in kept else value}" for name, value in fields.items())
+    hook = f"""
+    versions = (1, 2)
+    def upgrade_from(self, old: ShopV1) -> None:
+        self.log = [len(old.log), old.color, {", ".join(f"old.{name}" for name in old.attributes)}]
+        self.orders = [Order({made}) for each in old.orders]
+"""
+    note(source := TOP + old.source("V1") + new.source("", hook))
+    return Code(new, module_of(source))
+
+
+def assert_arrived(given: dict[str, Any], logged: dict[str, Any], entries: dict[str, Entry], plan: Plan) -> None:
+    """Each value of the caller has arrived, unless the receiver does not know its name and it is the caller's default."""
+    for name, value in given.items():
+        hint, default = entries[name]
+        if name not in logged:
+            assert default is not None, f"{name} was dropped"
+            assert value == repr(VALUES[hint][default]), f"{name} was dropped"
+        elif hint == "Order":
+            assert_arrived(value, logged[name], plan.fields, plan)
+        else:
+            assert logged[name] == value
+
+
+class Nodes:
+    """Three state machines that apply the same calls, without a cluster."""
+
+    def __init__(self, code: Code, dice: Random) -> None:
+        self.dice, self.version, self.in_force = dice, 1, code.plan
+        self.machines = [code.shop() for _ in range(3)]
+        self.log: list[tuple[int, bytes, bytes]] = []
+        self.snapshots = [(0, 1, snapshot_of(self.machines[0]))]
+
+    def restart(self, index: int, code: Code) -> None:
+        """The node starts from any checkpoint of any node, and applies the rest of the log."""
+        start, version, snapshot = self.dice.choice(self.snapshots)
+        machine = self.machines[index] = restored(code.shop, snapshot, version)
+        for machine.paxos.version, data, outcome in self.log[start:]:
+            assert outcomes.compared(machine.apply_batch(0, [data])[0]) == outcome
+        machine.paxos.version = self.version
+
+    def upgrade(self, plan: Plan) -> None:
+        self.version, self.in_force = 2, plan
+        for machine in self.machines:
+            machine.paxos.version = 2
+
+    def work(self, *callers: Code) -> None:
+        for code in callers * 3:
+            call, entries, given = code.call(self.dice)
+            before = plain(serving(self.machines[0]))
+            results = [machine.apply_batch(0, [call.data])[0] for machine in self.machines]
+            (outcome,) = {*map(outcomes.compared, results)}
+            self.log.append((self.version, call.data, outcome))
+            state, *others = (plain(serving(machine)) for machine in self.machines)
+            assert others == [state, state]
+            assert len({machine.digest() for machine in self.machines}) == 1
+            if results[0][5:6] == b"r" and outcome != results[0]:
+                assert code.plan is not self.in_force
+                assert state == before
+            else:
+                assert_arrived(plain(given), state["log"][-1], entries, code.plan)
+                if code.plan is self.in_force:
+                    assert plain(call.method.result(results[0])) == state["orders"][-1]
+        self.snapshots.append((len(self.log), self.version, snapshot_of(self.dice.choice(self.machines))))
+
+
+def for_each_change(examples: int, test: Any) -> None:
+    """Runs a test for about so many pairs of plans. Each kind of change has its turn."""
+
+    @settings(max_examples=max(1, examples // len(CHANGES)), derandomize=True, suppress_health_check=list(HealthCheck))
+    @given(st.integers(0, 2**32))
+    def holds(seed: int) -> None:
+        dice = Random(seed)
+        for part, how in CHANGES if examples >= len(CHANGES) else dice.sample(CHANGES, examples):
+            old = drawn_plan(dice)
+            test(old, *changed(old, part, how, dice), dice)
+
+    holds()
+
+
+@rounds(30, 600)
+def test_under_one_version_a_change_is_refused_or_harmless(examples: int) -> None:
+    def test(old_plan: Plan, new_plan: Plan, name: str, dice: Random) -> None:
+        old, new = one_version(old_plan), one_version(new_plan)
+        stored, own = (schemas_of(code.shop())[1] for code in (old, new))
+        if found := differences(stored, own):
+            assert name in " ".join(found)
+            assert name in " ".join(differences(own, stored))
+            return
+        nodes = Nodes(old, dice)
+        for index, code in ((0, new), (1, new), (0, old)):
+            nodes.work(old, new)
+            nodes.restart(index, code)
+        nodes.work(old, new)
+        assert all(outcome[:1] != b"\xc1" for _, _, outcome in nodes.log), "a call was refused"
+
+    for_each_change(examples, test)
+
+
+@rounds(30, 450)
+def test_with_a_new_version_all_nodes_stay_equal(examples: int) -> None:
+    def test(old_plan: Plan, new_plan: Plan, _: str, dice: Random) -> None:
+        old, new = one_version(old_plan), two_versions(old_plan, new_plan)
+        assert differences(schemas_of(old.shop())[1], schemas_of(new.shop())[1]) == []
+        nodes = Nodes(old, dice)
+        for index, code in ((0, new), (0, old), (1, new), (2, new), (0, new)):
+            nodes.work(old, new)
+            nodes.restart(index, code)
+        orders = len(serving(nodes.machines[0]).orders)
+        nodes.upgrade(new_plan)
+        assert len(serving(nodes.machines[0]).orders) == orders
+        for index in range(2):
+            nodes.work(old, new)
+            nodes.restart(index, new)
+        nodes.work(new)
+
+    for_each_change(examples, test)
+
+
+@rounds(2, 60)
+def test_in_a_simulated_cluster(examples: int) -> None:
+    def test(old_plan: Plan, new_plan: Plan, name: str, dice: Random) -> None:
+        old, careless, new = one_version(old_plan), one_version(new_plan), two_versions(old_plan, new_plan)
+
+        async def work(*callers: Code, surely: Code) -> None:
+            for code in callers * 2:
+                node = world.node(dice.randint(1, 3))
+                try:
+                    await node.execute(code.call(dice)[0].data)
+                except (paxos.VersionRefused, paxos.InvalidValue):
+                    if code is surely:
+                        raise
+            await world.settle()
+            state, *others = (plain(serving(world.machine(node))) for node in (1, 2, 3))
+            assert others == [state, state]
+            await world.node(dice.randint(1, 3)).checkpoint()
+
+        async def story() -> None:
+            await work(old, surely=old)
+            if differences(schemas_of(old.shop())[1], schemas_of(careless.shop())[1]):
+                with pytest.raises(paxos.SchemaDiffers, match=name):
+                    await world.deploy(1, careless.shop)
+            else:
+                await world.deploy(1, careless.shop)
+                await work(old, careless, surely=careless)
+            for node in (1, 2, 3):
+                await world.deploy(node, new.shop)
+                await work(old, new, surely=old)
+            assert await world.node(1).upgrade() == 2
+            await work(old, new, surely=new)
+            await world.deploy(dice.randint(1, 3))
+            await work(old, new, surely=new)
+
+        with SimCluster(old.shop, seed=dice.randrange(1000)) as world:
+            world.cluster.allow_error(paxos.SchemaDiffers)
+            world.run(story())
+
+    for_each_change(examples, test)
