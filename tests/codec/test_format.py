@@ -1,0 +1,154 @@
+"""Pins the bytes of docs/reference/value-format.md. Logs and checkpoints have them, so a change needs a new version."""
+
+from __future__ import annotations
+
+import array
+import enum
+import ipaddress
+import pathlib
+import uuid
+import zlib
+from collections import defaultdict, deque
+from dataclasses import dataclass
+from datetime import UTC, date, datetime, time, timedelta, timezone
+from decimal import Decimal
+from fractions import Fraction
+from functools import partial
+from typing import Any
+from zoneinfo import ZoneInfo
+
+import msgspec
+import pydantic_core
+import pytest
+
+import paxos
+from drawn_values import restored, snapshot_of
+from same_values import difference
+
+
+class Color(enum.Enum):
+    RED = 1
+
+
+class Rights(enum.Flag):
+    READ = 2
+    WRITE = 8
+
+
+@dataclass
+class Order:
+    count: int
+    note: str = ""
+
+
+class Empty(Exception):
+    pass
+
+
+class Shop(paxos.Replicated):
+    value: Order | Color | Rights | None = None
+
+    @paxos.command(raises=Empty)
+    def put(self, value: Any, times: int = 1) -> Any:
+        if not times:
+            raise Empty(7)
+        return value if times > 0 else len
+
+
+def sized(data: bytes) -> bytes:
+    return bytes([len(data)]) + data
+
+
+def layout(name: str, fields: dict[str, bytes] | None = None, names: list[str] | None = None) -> bytes:
+    return sized(
+        msgspec.msgpack.encode([name, {each: zlib.crc32(text) for each, text in (fields or {}).items()}, names])
+    )
+
+
+def leaf(code: int, data: bytes) -> bytes:
+    return b"\x8c" + bytes([code]) + sized(data)
+
+
+ORDER = layout("Order", {"count": b"int", "note": b"str"})
+SHARED: list[int] = []
+PATHS = (pathlib.PurePosixPath, pathlib.PureWindowsPath, pathlib.Path)
+ADDRESSES = {"IPv4Address": "1.2.3.4", "IPv6Address": "::1", "IPv4Network": "1.0.0.0/8", "IPv6Network": "::/8",
+             "IPv4Interface": "1.2.3.4/8", "IPv6Interface": "::1/8"}  # fmt: skip
+VALUES: list[tuple[object, bytes]] = [
+    ((None, False, True, 0, 127), b"\x88\x05\x80\x81\x82\x00\x7f"),
+    ([128, -1, 2**63], b"\x89\x03\x83\x80\x02\x83\x01\x84\x09" + bytes(7) + b"\x80\x00"),
+    ({"\xe9\ud800": b"a", 1.5: int}, b"\x8a\x02\x86\x05\xc3\xa9\xed\xa0\x80\x87\x01a\x85\0\0\0\0\0\0\xf8\x3f\x8e\x03int"),
+    ([SHARED, SHARED], b"\x89\x02\x8f\x89\x00\x90\x00"),
+    ((Color.RED, Rights(10)), b"\x88\x02\x8d\x05Color\x03RED\x8d\x06Rights\x01a"),
+    ([Order(1, "a"), Order(2)], b"\x89\x02\x8b\x00" + ORDER + b"\x01\x86\x01a\x8b\x00\x02\x91\x02\x86\x00"),
+    (deque([5], 9), b"\x8b\x00" + layout("collections.deque") + b"\x02\x09\x05"),
+    (defaultdict(list, {1: 2}), b"\x8b\x00" + layout("collections.defaultdict", {}, ["default_factory"])
+     + b"\x02\x01\x02\x8e\x04list"),
+    (paxos.OrderedSet([2, 1]), b"\x8b\x00" + layout("paxos.OrderedSet", {}, ["_items"]) + b"\x8a\x02\x02\x80\x01\x80"),
+    (bytearray(b"ab"), b"\x8b\x00" + layout("bytearray") + b"\x01\x87\x02ab"),
+    (array.array("h", [1]), b"\x8b\x00" + layout("array.array") + b"\x02\x86\x01h\x87\x02\x01\x00"),
+    (partial(int, 1), b"\x8b\x00" + layout("functools.partial") + b"\x03\x8e\x03int\x88\x01\x01\x8a\x00"),
+    (Decimal("1e3"), leaf(0, b"1E+3")),
+    (uuid.UUID(int=1), leaf(1, bytes(15) + b"\x01\x00")),
+    (datetime(2026, 1, 2, 3, 4, 5, 6, UTC), leaf(2, b"\xea\x07\x01\x02\x03\x04\x05\x06\0\0\0\0\x06")),
+    (date(2026, 1, 2), leaf(3, b"\xea\x07\x01\x02")),
+    (time(3, 4, 5, 6, ZoneInfo("Asia/Tokyo"), fold=1), leaf(4, b"\x03\x04\x05\x06\0\0\0\x01\x07Asia/Tokyo")),
+    (timedelta(-1, 2, 3), leaf(5, b"\xff\xff\xff\xff\x02\0\0\0\x03\0\0\0")),
+    (timezone(timedelta(seconds=60), "A"), leaf(6, b"\0\0\0\0\x3c\0\0\0\0\0\0\0=A")),
+    (1.5j, leaf(8, bytes(14) + b"\xf8\x3f")),
+    (Fraction(-1, 16), leaf(9, b"-1 10")),
+    (range(10), leaf(10, b"0 a 1")),
+    *[(kind("a"), leaf(code, b"a")) for code, kind in enumerate(PATHS, 11)],
+    *[(getattr(ipaddress, name)(text), leaf(code, text.encode())) for code, (name, text) in enumerate(ADDRESSES.items(), 14)],
+    (msgspec.UNSET, leaf(20, b"")),
+    (pydantic_core.TzInfo(3600), leaf(21, b"e10")),
+    (pydantic_core.Url("a://b"), leaf(22, b"a://b")),
+    (pydantic_core.MultiHostUrl("a://b,c"), leaf(23, b"a://b,c")),
+]  # fmt: skip
+
+
+@pytest.mark.parametrize(("value", "data"), VALUES, ids=range(len(VALUES)))
+def test_values(value: object, data: bytes) -> None:
+    call = Shop.put(value)
+    assert call.data == b"put(value)" + data
+    assert difference(value, call.method.result(data)) is None
+
+
+def outcome(data: bytes) -> bytes:
+    (result,) = Shop().apply_batch(0, [data])
+    return result
+
+
+def head(letter: bytes, name: bytes = b"") -> bytes:
+    return b"\xc1" + zlib.crc32(letter + name).to_bytes(4, "little") + letter
+
+
+def test_calls_and_outcomes() -> None:
+    assert Shop.put(times=1, value=5).data == b"put(value,times)\x05\x91\x01\x01"
+    assert outcome(b"put(value)\x05") == b"\x05"
+    assert outcome(b"put(value)\x89\x01\x89\x00") == bytes.fromhex("c1c290da6a76") + b"\x89\x01\x89\x00"
+    assert outcome(b"get()").startswith(head(b"r") + b"does not fit version 1")
+    assert outcome(Shop.put(0, -1).data).startswith(head(b"u") + b"its result is a function")
+    raised = outcome(Shop.put(0, 0).data)
+    classes = [(__name__, "Empty"), ("builtins", "Exception"), ("builtins", "BaseException")]
+    assert raised[:6] == head(b"e", b"Empty")
+    assert Shop.put(0).method.result(raised[6:]) == (classes, "7", [b"\x07"], {}, None)
+
+
+def test_the_checksum_of_a_result() -> None:
+    """Logs have these checksums, and a replay compares them."""
+    assert outcome(Shop.put([value for value, _ in VALUES]).data)[:6] == bytes.fromhex("c195fe5cd776")
+
+
+def test_a_snapshot_with_deep_content() -> None:
+    deep: object = [7]
+    for _ in range(98):
+        deep = [deep]
+    shop = Shop()
+    shop.value = [deep, 8]
+    del deep
+    root = b"\x8f\x8b\x00" + layout("", {"value": b"Color | Order | Rights | None"})
+    body = root + b"\x89\x02" + b"\x89\x01" * 99 + b"\x08" + b"\x07"
+    snapshot = b"\x02\0\0\0\0" + len(body).to_bytes(4, "little") + body + bytes(4)
+    assert snapshot_of(shop) == snapshot
+    assert restored(Shop, snapshot).value == shop.value
