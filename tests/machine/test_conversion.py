@@ -196,9 +196,16 @@ def test_the_state_is_converted_once_at_the_instance_of_the_upgrade(old: Any, ne
 
 @pytest.mark.parametrize("fetches", [False, True])
 def test_a_node_that_has_missed_the_upgrade_gets_the_converted_state(fetches: bool) -> None:
+    converted: list[object] = []
+
+    class Counted(Venue):
+        def upgrade_from(self, old: VenueV1) -> None:
+            super().upgrade_from(old)
+            converted.append(self)
+
     async def story(world: SimCluster) -> None:
         await world.node(1).execute(VenueV1.book("1A", "ada"))
-        await install(world, Venue)
+        await install(world, Counted)
         world.partition([1, 2], [3])
         await world.sleep(3)
         await world.node(1).upgrade(timeout=30)
@@ -208,6 +215,7 @@ def test_a_node_that_has_missed_the_upgrade_gets_the_converted_state(fetches: bo
         world.heal()
         await world.settle()
         assert bool(world.cluster.replicas[2].restored) == fetches
+        assert (world.machine(3) in converted) != fetches, "an old state that a checkpoint replaces is not converted"
         assert await world.node(3).execute(Venue.cancel("ada")) == "1A"
         assert await world.node(3).read(Venue.traced()) == ["1 to 2"]
 
@@ -228,6 +236,29 @@ def test_a_chain_of_classes_converts_step_by_step(stops_at_2: bool) -> None:
         assert (world.machine(2).count, await world.node(2).execute(ThirdVenue.cancel("ada"))) == (1, "1A")
 
     play(story)
+
+
+def test_an_attribute_that_only_a_command_has_set_is_carried_over() -> None:
+    """No schema has it, so the author of the hook may not know it."""
+
+    class NotesV1(paxos.Replicated):
+        @paxos.command
+        def note(self, text: str) -> str:
+            before, self.last = getattr(self, "last", ""), text
+            return before
+
+    def upgrade_from(self: Any, old: Any) -> None: ...
+
+    upgrade_from.__annotations__["old"] = NotesV1
+    new = type("Notes", (NotesV1,), {"versions": (1, 2), "upgrade_from": upgrade_from})
+
+    async def story(world: SimCluster) -> None:
+        await world.node(1).execute(NotesV1.note("a"))
+        await install(world, new, 1)
+        assert await world.node(1).upgrade() == 2
+        assert await world.node(1).execute(NotesV1.note("b")) == "a"
+
+    play(story, NotesV1, nodes=1)
 
 
 def test_timers_of_the_old_and_the_new_class_fire() -> None:
