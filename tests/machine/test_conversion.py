@@ -129,6 +129,7 @@ class Venue(paxos.Replicated):
 
 class RetiredVenue(Venue):
     versions = (2,)
+    upgrade_from = None  # type: ignore[assignment]  # nothing names the old class any more
 
 
 class ThirdVenue(Venue):
