@@ -25,6 +25,8 @@ from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 from typing import Any, Final
 
+import msgspec
+
 from paxos.checkpoints.checkpoint import CheckpointStore
 from paxos.checkpoints.manifest import PIECE, PLAIN, Entry, Manifest
 from paxos.checkpoints.snapshot import TABLE_FILE
@@ -56,7 +58,18 @@ from paxos.offline.verify import verify
 from paxos.protocol._codec import checksum
 from paxos.system.epochs import epoch_at
 from paxos.system.group_table import GroupRow, GroupTable, files_of_group
-from paxos.system.records import SKIPS, SYSTEM, CreateGroup, DropGroup, KnownKinds, NewEpoch, NodeLeaving, TableRecord
+from paxos.system.records import (
+    SKIPS,
+    SYSTEM,
+    Check,
+    CreateGroup,
+    DropGroup,
+    KnownKinds,
+    NewEpoch,
+    NodeLeaving,
+    TableRecord,
+    decode,
+)
 from paxos.system.skip_list import SkipList, ValueId, skipped_by
 
 __all__ = ["Kept", "NewCluster", "Origin", "building", "check_place", "free_place", "make_cluster", "write_nodes"]
@@ -104,7 +117,19 @@ class Kept:
     @classmethod
     def of(cls, judgement: Judgement) -> Kept:
         report = judgement.report
-        return cls(judgement.source, judgement.values(), report.kept, report.round, report.mastership, judgement.lease)
+        values = ((at, _unchecked(value) if at > report.certain else value) for at, value in judgement.values())
+        return cls(judgement.source, values, report.kept, report.round, report.mastership, judgement.lease)
+
+
+def _unchecked(value: Value) -> Value:
+    """Takes the checksums out of the records in a value. They may be those of other values than the kept ones (rule 19)."""
+
+    def change(machine: int, data: bytes) -> bytes:
+        if machine == SYSTEM and data.startswith(Check.BEGINNING) and isinstance(record := decode(data), Check):
+            return msgspec.structs.replace(record, checksums=[]).encode().ljust(len(data))
+        return data
+
+    return value.overwritten(change)
 
 
 @dataclass(frozen=True, slots=True)

@@ -4,7 +4,7 @@ checksums of the records."""
 from __future__ import annotations
 
 import struct
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -86,6 +86,16 @@ class Value:
     def values(self) -> Iterator[tuple[int, int, bytes]]:
         """Yields the values that users have proposed, each as (node on which it was proposed, id of its state machine,
         bytes)."""
+        return ((origin, machine, self.data[place]) for origin, machine, place in self._places())
+
+    def overwritten(self, change: Callable[[int, bytes], bytes]) -> Value:
+        """Returns a copy that has ``change(machine, value)`` in place of each proposed value. Both must have the same length."""
+        data = bytearray(self.data)
+        for _, machine, place in self._places():
+            memoryview(data)[place] = change(machine, self.data[place])
+        return Value(self.number, self.count, bytes(data))
+
+    def _places(self) -> Iterator[tuple[int, int, slice]]:
         at = 0
         while self.kind == "batch" and at < len(self.data):
             size, count, origin, _, _, machine, _ = _CHUNK.unpack_from(self.data, at)
@@ -93,7 +103,7 @@ class Value:
             end = at + size
             for _ in range(count):
                 length = int.from_bytes(self.data[at : at + 4], "little")
-                yield origin, machine, self.data[at + 4 : at + 4 + length]
+                yield origin, machine, slice(at + 4, at + 4 + length)
                 at += 4 + length
             at = end
 
