@@ -124,6 +124,10 @@ class Applier(Receiver):
     def await_schema(self, version: int) -> None:
         """Suspends the group until this node has heard of the schema of a version, and has checked its code (rule 38)."""
         self.awaited, self._warns_at = version, self._engine.now() + LONG_WAIT
+        self.state.note_waiting(
+            f"this node applies no values of the group until it has the schema of version {version} from the first group. If "
+            "`paxos recover` has made this cluster, the first group may have lost the upgrade: call upgrade() again"
+        )
         self.suspend()
 
     def awaits_schema(self, runs: Runs = ()) -> bool:
@@ -133,16 +137,12 @@ class Applier(Receiver):
             return False
         if self.awaited and self.awaited <= agreed.heard():
             self.awaited = 0
+            self.state.note_waiting(None)
         if version := agreed.unheard(runs):
             self.await_schema(version)
         elif self.awaited and self._warns_at is not None and self._engine.now() >= self._warns_at:
             self._warns_at = None
-            self._alarms.log(
-                logging.WARNING,
-                "this node applies no values of the group until it has the schema of version %d from the first group. If `paxos "
-                "recover` has made this cluster, the first group may have lost the upgrade: call upgrade() again",
-                self.awaited,
-            )
+            self._alarms.log(logging.WARNING, "%s", self.state.waits_for)
         return self.awaited > 0
 
     def pass_over(self, instance: int, settled: Settled) -> None:
@@ -430,7 +430,7 @@ class Applier(Receiver):
         """Notes the number of instances that the log has at the start."""
         results = self.machines.results
         if chosen and results.revision is not None:
-            orderly = results.tally.stop_at + 1 == chosen
+            orderly = results.tail_end == chosen
             self._proof = chosen, chosen if orderly else math.inf, self._engine.now() + int(GRACE * 1e9)
 
     def master_found(self) -> None:
@@ -452,6 +452,7 @@ class Applier(Receiver):
             self.applied, self.checksum, self.chained = last, manifest.chain, True
         for instance in [instance for instance in self._unanswered if instance <= self.applied]:
             self._end_without_results(self._unanswered.pop(instance))
+        self.machines.results.jump_to(self.applied + 1)
         self.restores += 1
         self.state.need_checkpoint(False)
         if self.resumes_from is not None:

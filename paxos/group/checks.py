@@ -25,7 +25,7 @@ from paxos.group.proposals import Proposals
 from paxos.machine.samples import LARGEST
 from paxos.system.records import Check, Checksums, Samples
 from paxos.system.results import NO_SAMPLE, OtherResults, describe, ways_on
-from paxos.tasks.messages import AskResults, ResultChecksums
+from paxos.tasks.messages import AskResults, Objection, ResultChecksums
 from paxos.tasks.peers import Peers
 from paxos.tasks.runner import Future
 
@@ -46,6 +46,8 @@ TIMEOUT: Final = 10.0
 #: The bytes of a record without its samples are below this number.
 OVERHEAD: Final = 512
 _FIELDS: Final = ("results", "state")
+#: By node: an objection that this node cannot judge yet, the difference that it has shown, or None.
+_Objections = dict[int, Objection | OtherResults | None]
 
 
 class _Round:
@@ -69,7 +71,7 @@ class _Round:
 class Checks:
     """Compares the checksums of one group with those of the other nodes. Use it on the applying thread only."""
 
-    __slots__ = ("_applier", "_engine", "_peers", "_proposals", "_results", "_round", "_sampled")
+    __slots__ = ("_applier", "_engine", "_objections", "_peers", "_proposals", "_results", "_round", "_sampled")
 
     def __init__(
         self,
@@ -85,6 +87,8 @@ class Checks:
         self._results = applier.machines.results
         self._round: _Round | None = None
         self._sampled = 0  # the time at which this node has last chosen a sample
+        self._objections: _Objections | None = None
+        peers.on(Objection, self._on_objection)
         peers.on(AskResults, self._on_question)
         peers.on(ResultChecksums, self._on_answer)
 
@@ -99,6 +103,7 @@ class Checks:
     def step(self, leads: bool) -> bool:
         """Call this about once in a second after the group had events. Returns whether another step must follow."""
         applier, results = self._applier, self._results
+        self.follow_objections()
         if not results.unrecorded or results.revision is None or applier.stopped or not applier.state.serves:
             self._round, leads = None, False
         if not leads or self._proposals.max_value < OVERHEAD:
@@ -202,6 +207,7 @@ class Checks:
             then()
 
     def _on_question(self, node: int, question: AskResults) -> None:
+        self.send_objection()
         self._hear(node, question)
         self._compute(question, partial(self._answer, question))
 
@@ -264,6 +270,39 @@ class Checks:
             round_.undecided = round_.undecided + 1 if undecided else 0
         if round_.asked is not None and round_ is self._present_round() and self._is_sent(round_.asked):
             self._record_if_agreed(round_, round_.asked)
+
+    # -- the last results before a restart
+
+    def send_objection(self) -> None:
+        """Tells the other nodes if the replay has contradicted the tail. They may have the same code, but no tail."""
+        if self._results.objects and (tail := self._results.tail) is not None:
+            self._tell_all(Objection(tail.revision, [tail.checksums[-1]], tail.checksums[-1].end, tail.samples))
+
+    def _on_objection(self, node: int, objection: Objection) -> None:
+        if objection.revision == self._results.revision and objection.checksums:
+            self._objections = {node: objection} | (self._objections or {})
+            self.follow_objections()
+
+    def follow_objections(self) -> None:
+        """Stops this node if a majority objects, and if it differs from what one of them has computed before its restart."""
+        applier, objections = self._applier, self._objections
+        if objections is None or applier.stopped:
+            return
+        for node, objection in objections.items():
+            if isinstance(objection, Objection) and objection.end <= applier.applied + 1 and not applier.applying:
+                tail = Checksums(*objection.checksums[-1])
+                work = partial(applier.machines.contradicts, tail, objection.samples, applier.applied + 1)
+                applier.run(work, partial(self._judged, objections, node, tail.first))
+
+    def _judged(self, objections: _Objections, node: int, first: int, what: str | None, _: object) -> None:
+        objections[node] = None if what is None else OtherResults(what, first)
+        voters, votes = electorate(self._engine)
+        against = voters & objections.keys()
+        # Often only the master has applied the last values. So one of these nodes is enough to show a difference.
+        errors = [error for each in sorted(against) if isinstance(error := objections[each], OtherResults)]
+        if errors and 2 * len(against) > len(voters) + votes and not self._applier.stopped:
+            self._applier.diverge(errors[0].instance, self._applier.explain(errors[0]))
+        self.follow_objections()
 
     def _is_sent(self, question: AskResults) -> bool:
         """Returns whether a question has all checksums of this node. A sample may still be taken on another thread."""

@@ -340,6 +340,7 @@ class Group:
         if not settled:
             return
         self.applier.master_found()
+        self.checks.send_objection()
         # A node that has taken over as master knows all instances that were chosen before it took over. So if this node
         # is the master, its watermark can prove the claims of the state machine wrong. The watermark of another master
         # proves nothing, because that master may have been replaced in the meantime.
@@ -351,6 +352,8 @@ class Group:
     def _do_due_work(self) -> None:
         """Does the work that belongs to no single event."""
         self.guard(self.members.refresh)
+        if not self.applier.own_thread:  # else a sample would be taken during the reads
+            self.checks.follow_objections()
         self.reads.answer()
         self._end_late()
 
@@ -382,7 +385,14 @@ class Group:
         """Tells the parts that work for a failed group. The group may have failed on the thread that opens the node."""
         self.last_resort.follow_changes()
         if self.state.error is not None:
+            if self.applier.machines.results.objects:
+                self.tasks.start(self._object())
             self.rescue.begin()
+
+    async def _object(self) -> None:
+        """The other nodes may be starting, too. They should hear the objection before they have a master."""
+        async for _ in self.tasks.attempts(self.engine.now() + 2 * 10**9, first=0.005, most=0.1):
+            self.checks.send_objection()
 
     # -- calls of the program
 

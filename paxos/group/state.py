@@ -12,6 +12,7 @@ from paxos.errors import (
     Diverged,
     NodeClosed,
     NotAvailable,
+    OutcomeUnknown,
     PaxosError,
     StateMachineFailed,
     UnknownGroup,
@@ -58,7 +59,7 @@ class GroupState:
     __slots__ = (
         "_engine", "_failure", "_last_resort", "_listeners", "_machines", "_may_lead", "closed", "differs", "diverged", "error",
         "gone", "hangs", "lost_majority", "moved_away", "name", "needs_checkpoint", "node_id", "outside", "sealed", "serves",
-        "table_at", "value",
+        "table_at", "value", "waits_for",
     )  # fmt: skip
 
     def __init__(self, engine: GroupEngine, node_id: int, name: str, machines: Collection[int]) -> None:
@@ -85,6 +86,8 @@ class GroupState:
         self.outside: str | None = None
         #: Says that the group can never elect a master again. None: nothing of this kind is known.
         self.lost_majority: str | None = None
+        #: Says what the group needs before it applies more values. None: nothing of this kind is known.
+        self.waits_for: str | None = None
         self.sealed = False
         self.closed = False
         #: Whether the group is closed here because other nodes hold it. If it returns, this node builds it again.
@@ -181,6 +184,10 @@ class GroupState:
         """Sets ``lost_majority``, for the errors of calls that find no master."""
         self.lost_majority = text
 
+    def note_waiting(self, text: str | None) -> None:
+        """Sets ``waits_for``, for the errors of calls whose time limit ends."""
+        self.waits_for = text
+
     def seal(self) -> None:
         """Stops applying values, and refuses all calls, because the group is being dropped."""
         if not self.sealed:
@@ -232,6 +239,8 @@ class GroupState:
         """Adds the name of the group to an error. If the group has lost its majority, also names the silent nodes."""
         if self.name:
             error.args = (f"group {self.name!r}: {error}{self._silent() if type(error) is NotAvailable else ''}",)
+            if self.waits_for is not None and self.serves and isinstance(error, NotAvailable | OutcomeUnknown):
+                error.args = (f"{error}. Also, {self.waits_for}",)
         return error
 
     def _silent(self) -> str:

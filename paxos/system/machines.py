@@ -81,8 +81,8 @@ class Machines:
         if self.skips.instances and self.skips.voids(instance):
             self.results.void()
         results = self._apply(instance, runs)
-        if instance == self.results.tally.stop_at and self.results.tail is not None:
-            self.compare(instance + 1, self.results.tail)
+        if instance == self.results.tally.stop_at:
+            self.results.note(instance + 1, not runs, self._comparable(instance + 1))
         return results
 
     def _comparable(self, end: int) -> bool:
@@ -101,6 +101,10 @@ class Machines:
     def compare(self, end: int, check: Check) -> None:
         """Raises OtherResults if this state has other checksums than ``own_check`` has returned for the same ``end``."""
         self.results.compare(end, check, self._comparable(end), own=True)
+
+    def contradicts(self, tail: Checksums, samples: Samples, end: int) -> str | None:
+        """Returns the name of a checksum in the tail of another node that differs here. ``end`` is the next instance."""
+        return self.results.contradicts(tail, samples, end, self._comparable(tail.end) and self._comparable(end))
 
     def _apply(self, instance: int, runs: Runs) -> list[Sequence[object]]:
         step, agreed = None, self.agreed

@@ -32,6 +32,8 @@ __all__ = ["NO_SAMPLE", "OtherResults", "Results", "describe", "ways_on"]
 NO_SAMPLE: Final = checksum_of([])
 _SIZE: Final = struct.Struct("<I")  # bytes of the JSON text in a snapshot
 _LONGEST: Final = 1024  # bytes of this text
+#: A replay keeps its checksum after each of this many instances before and after the end of its log; see ``Results.marks``.
+MARKED: Final = 64
 
 
 class OtherResults(Diverged):
@@ -87,7 +89,10 @@ class Results:
     Use this object only while no other thread uses the state machines.
     """
 
-    __slots__ = ("_machines", "_newest", "_now", "_warned", "closed", "cost", "first", "revision", "tail", "tally")
+    __slots__ = (
+        "_changed", "_machines", "_marked", "_newest", "_now", "_warned", "closed", "cost", "first", "marks", "objects",
+        "revision", "tail", "tally",
+    )  # fmt: skip
 
     def __init__(
         self, machines: Mapping[int, StateMachine], revision: int | None = 0, now: Callable[[], int] = int
@@ -103,6 +108,12 @@ class Results:
         self.closed: Checksums | None = None
         #: What this node has computed before its restart, for instances that no record covered.
         self.tail: Check | None = None
+        #: Whether the replay has computed other checksums than ``tail`` has.
+        self.objects = False
+        #: The results of the open range around the restart, by ``first`` and ``end``. The tails of other nodes may end there.
+        self.marks: dict[tuple[int, int], int] = {}
+        self._marked = range(0)  # the instances that get a mark
+        self._changed = 0  # of these, no instance from this one on has changed the state
         #: The ns that the last samples took.
         self.cost = 0
         self._newest: Checksums | None = None  # saves a second sample of the same state
@@ -187,6 +198,9 @@ class Results:
         if record.first != self.first or instance == self.first:
             return  # its master did not know the last record, so the checksums of that range would never be recorded
         self.compare(instance, record, comparable)
+        self._compare_tail()  # now, or a master could hear a checksum that this node finds wrong a moment later
+        if any([each.end == instance and each.results is not None for each in record.checksums]):
+            self.marks.clear()  # the record covers these instances
         recorded = any([each.end == instance for each in record.checksums])
         self.closed = self._newest if self.tally.used and not recorded else None
         self._begin(instance, False, 0)
@@ -196,10 +210,58 @@ class Results:
         self.tally.used, self.tally.total = used, total or 0
         self.tally.known = self.tally.enabled and total is not None
 
-    def expect(self, tail: Check | None) -> None:
-        """Sets ``tail``. The last of its checksums ends where the earlier process has ended."""
+    # -- the instances around a restart
+
+    def expect(self, tail: Check | None, chosen: int = 0, end: int = 0) -> None:
+        """Sets ``tail``. The log has ``chosen`` instances at the start, and ``end`` is the next instance."""
         self.tail = tail
-        self.tally.stop_at = -1 if tail is None else tail.checksums[-1].end - 1
+        if chosen and self.revision is not None:
+            self._marked = range(max(chosen - MARKED, 0), chosen + MARKED)
+        self.jump_to(end)
+
+    @property
+    def tail_end(self) -> int:
+        """The number of instances that the earlier process had applied. 0: there is no tail."""
+        return 0 if self.tail is None else self.tail.checksums[-1].end
+
+    def jump_to(self, end: int) -> None:
+        """Call this if the next instance is ``end``, because the state machines have the earlier ones."""
+        self._changed = max(end, self._marked.start)
+        self._plan(end)
+
+    def _plan(self, end: int) -> None:
+        """Keeps the next instance that needs :meth:`note` from the fast path. ``end`` is the next instance."""
+        due = [self.tail_end - 1, max(end, self._marked.start) if end < self._marked.stop else -1]
+        self.tally.stop_at = min([each for each in due if each >= end], default=-1)
+
+    def note(self, end: int, empty: bool, comparable: bool) -> None:
+        """Call this after the instance ``tally.stop_at``. Raises OtherResults."""
+        if end - 1 in self._marked:
+            if not empty:
+                self._changed = end
+            if self.tally.used and self.tally.known:
+                self.marks[self.first, end] = self.tally.total
+        self._plan(end)
+        if self.tail is not None and end == self.tail_end:
+            self.until(end, self.tail.samples, comparable)
+            self._compare_tail()
+
+    def _compare_tail(self) -> None:
+        if self.tail is None or self.tail.revision != self.revision:
+            return
+        if (found := _difference(self.computed(), self.tail.checksums)) is not None:
+            self.objects = True
+            self.closed = self._newest = None  # they must not become the checksums of a majority
+            raise OtherResults(*found, own=True)
+
+    def contradicts(self, tail: Checksums, chosen: Samples, end: int, comparable: bool) -> str | None:
+        """Returns the name of a checksum in the tail of another node that differs here. ``end`` is the next instance."""
+        if tail.results is not None and self.marks.get((tail.first, tail.end), tail.results) != tail.results:
+            return describe(tail, "results")
+        unchanged = end - 1 in self._marked and self._changed <= tail.end <= end
+        if tail.state is not None and unchanged and comparable and self._take(chosen) not in (None, tail.state):
+            return describe(tail, "state")
+        return None
 
     # -- checkpoints
 

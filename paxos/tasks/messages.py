@@ -124,6 +124,10 @@ class AskResults(ResultChecksums, frozen=True):
     samples: Annotated[list[tuple[U32, Annotated[bytes, Meta(max_length=1 << 16)]]], Meta(max_length=1 << 13)]
 
 
+class Objection(AskResults, frozen=True):
+    """The replay of the sender has not computed the checksums that the sender had before its restart. These are the old ones."""
+
+
 # -- skipping a value: group/skip_vote.py
 
 
@@ -203,7 +207,7 @@ class SpareMe(Message, frozen=True):
 ALL: Final = (
     AskOffer, Offer, AskManifestPart, ManifestPart, AskPiece, Piece, AskChain, Chain, ResultChecksums, AskSkip, SkipReply,
     RequestChange, ChangeDone, ChangeRefused, AskMembers, MemberTable, AskReport, Report, SpareMe, AskCopy, CopyPart,
-    AskResults,
+    AskResults, Objection,
 )  # fmt: skip
 #: The messages that need no state machine. A group handles them also while a method of its state machines hangs.
 WITHOUT_STATE: Final = (

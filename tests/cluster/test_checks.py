@@ -15,9 +15,14 @@ import pytest
 
 import paxos
 from failing import Failing, Sum
+from leftovers import Leftovers, value
 from mirror_machines import Rounding
-from nodes import Cluster
+from nodes import DEADLINE, Cluster, book
 from paxos.checkpoints import maker
+from paxos.offline import Recovery, make_cluster
+from paxos.offline.records import batch_value
+from paxos.system.records import SYSTEM, Check, Checksums
+from paxos.system.results import NO_SAMPLE
 
 
 class Fee(Sum):
@@ -225,6 +230,62 @@ def test_a_replay_with_other_rules_serves_nothing(group: str, nodes: int, end: s
         assert [await c.at(node).read(None) for node in ids] == [60] * nodes
 
     c.play(story)
+
+
+@groups
+@pytest.mark.parametrize("what", ["results", "state", "results on their own thread"])
+@pytest.mark.parametrize("end", ["behind", "crash", "two behind"])
+@pytest.mark.parametrize("changed", [False, True])
+def test_a_node_without_a_tail_is_compared_with_those_of_a_stopped_majority(
+    group: str, what: str, end: str, changed: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(Sum, "own_thread", "thread" in what)
+    old, new = (silent(Sum), silent(Fee)) if what == "state" else (Sum, Fee)
+    c = Checked(old, group=group)
+
+    async def story() -> None:
+        if (master := await c.leader()) != 1:
+            await c.at(master).transfer(1)
+        await c.write()
+        await c.at(3).read(None)
+        await c.at(3).checkpoint()
+        if end == "behind":
+            await c.node(3).close()
+        if end == "two behind":
+            await c.at(2).read(None)
+            await c.node(2).close()
+        await c.write()
+        if end != "two behind":
+            await c.at(2).read(None)
+        await c.crash(3)
+        await asyncio.gather(*[node.close() for node in c.nodes])
+        await c.code(new if changed else old, 3)
+        await c.code(new, 1, 2)
+        await c.sleep(8)
+        assert sorted(c.stopped()) == ([1, 2, 3] if changed else [1, 2])
+        await c.code(old, 1, 2, 3)
+        await c.sleep(3)
+        assert [await c.at(node).read(None) for node in (1, 2, 3)] == [60] * 3
+
+    c.play(story)
+
+
+@pytest.mark.parametrize("certain", [False, True])
+def test_a_recovery_keeps_only_the_checksums_of_values_that_were_certainly_chosen(
+    tmp_path: Path, certain: bool
+) -> None:
+    old = Leftovers(tmp_path / "old", 3)
+    record = batch_value(SYSTEM, [Check(0, 0, [], [Checksums(0, 2, NO_SAMPLE, 12345, None)]).encode()])
+    old.chosen |= {0: value("10"), 1: value("7"), 2: (record.number, record.count, record.data)}
+    for instance, data in old.chosen.items():
+        old[3].accept(instance, (1 + instance // 2, 1), data)
+    old[3].know(2 if certain else 1)
+    old.close()
+    with Recovery(old.dirs(3)) as recovery:
+        make_cluster(recovery, tmp_path / "new", [1])
+    expected = pytest.raises(paxos.NotAvailable, match="the results of") if certain else contextlib.nullcontext()
+    with paxos.SyncNode.open(tmp_path / "new" / "1", node_id=1, cluster=book(1), state_machine=Sum) as node, expected:
+        assert node.read(None, timeout=DEADLINE) == 17
 
 
 def test_a_stale_read_after_a_crash_needs_no_other_node() -> None:

@@ -191,6 +191,29 @@ def test_a_restored_or_recovered_cluster_keeps_its_schemas(tmp_path: Path, how: 
         assert node.group("a").execute(Shop.add(1), timeout=DEADLINE) == 2
 
 
+@pytest.mark.parametrize("where", ["log", "checkpoint"])
+def test_a_group_goes_on_if_an_upgrade_that_a_recovery_has_lost_is_repeated(
+    tmp_path: Path, where: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with opened(tmp_path / "after", kinds={"shop": Shop}) as node:
+        node.create_group("a", kind="shop", timeout=DEADLINE).execute(Shop.add(1), timeout=DEADLINE)
+    shutil.copytree(tmp_path / "after", tmp_path / "before")
+    with opened(tmp_path / "after", kinds={"shop": Second}) as node:
+        node.upgrade(timeout=DEADLINE)
+        node.group("a").execute(Shop.add(1), timeout=DEADLINE)
+        if where == "checkpoint":
+            node.group("a").checkpoint()
+    with Recovery([tmp_path / "before"], copies=True) as before, Recovery([tmp_path / "after"], copies=True) as after:
+        monkeypatch.setattr(before, "groups", after.groups)
+        make_cluster(before, tmp_path / "new", [1])
+    with opened(tmp_path / "new" / "1", kinds={"shop": Second}) as node:
+        node.read(Shop.get(), timeout=DEADLINE)
+        with pytest.raises(paxos.NotAvailable, match=r"schema of version 2.*call upgrade\(\) again"):
+            node.group("a").read(Shop.get(), timeout=0.3)
+        node.upgrade(timeout=DEADLINE)
+        assert node.group("a").execute(Shop.add(1), timeout=DEADLINE) == 3
+
+
 def test_a_backup_fails_if_its_groups_are_ahead_of_its_schemas(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with opened(tmp_path / "node", kinds={"shop": Shop}) as node:
         node.create_group("a", kind="shop", timeout=DEADLINE)

@@ -56,6 +56,14 @@ RUNNING: Final[tuple[Mutant, ...]] = (
         hunt="test cluster/test_checks.py::test_a_replay_with_other_rules_serves_nothing",
     ),
     Mutant(
+        "objections-ignored",
+        "19: a node serves although a stopped majority has computed other results before its restart",
+        "group/checks.py:_judged",
+        "2 * len(against) > len(voters) + votes",
+        "False",
+        hunt="test cluster/test_checks.py::test_a_node_without_a_tail_is_compared_with_those_of_a_stopped_majority",
+    ),
+    Mutant(
         "mirror-not-compared",
         "19: a mirror does not compare its checksums with those of its node",
         "checkpoints/mirror.py:_make_checkpoint",
