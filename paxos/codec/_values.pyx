@@ -40,7 +40,8 @@ cdef enum:
 
 cdef enum:
     DEEPEST = 100
-    MOST_REPEATED = 1 << 22     # values in an argument with shared parts, if each part counts at each of its places
+    MOST_REPEATED = 1 << 18     # values that shared parts may add to a call, if each part counts at each of its places
+    LARGEST_KEY = 1 << 22       # values
     PIECE = 1 << 20             # bytes of a state that are written at once
     CACHED = 1024               # layouts in a codec
     LONGEST_CACHED = 1 << 14    # bytes of a layout
@@ -136,11 +137,10 @@ cdef class Codec:
             raise ValueError("each value needs an entry in `defaults`")
         writer.arguments(head, values, defaults)
         if writer.repeated is not None:
-            for value in values:
-                if not _is_small(value):
-                    raise Unstorable(value, f"{TOO_DEEP}, or repeats its parts too often")
             writer.again()
             writer.arguments(head, values, defaults)
+            if not _are_small(values, writer.size):
+                raise Unstorable(None, f"{TOO_DEEP}, or repeats its parts too often")
         return writer.taken()
 
     def decode_arguments(self, bytes data not None, Py_ssize_t start, tuple wanted not None):
@@ -153,7 +153,7 @@ cdef class Codec:
                 else:
                     reader.skip_default(each)
             reader.finish()
-            if reader.shared is not None and not all([_is_small(value) for value in values]):
+            if reader.shared is not None and not _are_small(values, len(data)):
                 raise Malformed("an argument repeats its parts too often")
         except Exception as error:
             _raise_malformed(error, ARGUMENTS)
@@ -193,13 +193,16 @@ cdef class Codec:
 # -- limits of arguments
 
 
-cdef bint _is_small(object value) except -1:
-    """Whether a value keeps the limits of arguments, if each shared part counts at each of its places.
+cdef bint _are_small(object values, Py_ssize_t size) except -1:
+    """Whether the values in a call of `size` bytes keep the limits, if each shared part counts at each of its places.
 
     Comparing or printing a larger value could exceed the recursion limit on some nodes, or take for ever.
     """
-    cdef Py_ssize_t left = MOST_REPEATED
-    return _fits(value, 0, &left)
+    cdef Py_ssize_t left = MOST_REPEATED + size
+    for value in values:
+        if not _fits(value, 0, &left):
+            return False
+    return True
 
 
 cdef bint _fits(object value, int depth, Py_ssize_t *left) except -1:
@@ -975,7 +978,7 @@ cdef int _check_keys(list items, Py_ssize_t step) except -1:
 
 cdef bint _can_be_hashed(object key) except -1:
     """Python hashes tuples and structs without a limit of recursion. So one that contains itself would end the process."""
-    cdef Py_ssize_t left = MOST_REPEATED
+    cdef Py_ssize_t left = LARGEST_KEY
     return _hash_ends(key, 0, False, &left)
 
 

@@ -405,3 +405,17 @@ def test_a_query_does_not_change_the_state() -> None:
 
     with SimCluster(Votes) as world:
         world.run(story(world))
+
+
+def test_a_short_call_cannot_cost_the_nodes_much_time() -> None:
+    class Keeper(paxos.Replicated):
+        @paxos.command
+        def keep(self, value: Any) -> None: ...
+
+    doubled: list[object] = []
+    for _ in range(19):
+        doubled = [doubled, doubled]
+    with pytest.raises(paxos.InvalidValue, match=r"the argument value .* repeats its parts too often"):
+        Keeper.keep(doubled)
+    row = [0]
+    assert Keeper.keep([row, row, *range(300_000)]).name == "keep"  # a long call pays for its values in bytes
