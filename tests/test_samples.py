@@ -204,6 +204,11 @@ def test_a_query_may_look_into_a_nested_defaultdict(size: int, factory: Any) -> 
     assert asked.digest() != other.digest(), "the simulator shows the trace"
 
 
+def test_a_rank_in_an_ordered_dict_is_no_place_in_its_table() -> None:
+    machine = holding(SHAPES["OrderedDict"](SIZE))
+    assert agree(machine, restored(machine), 30)
+
+
 def test_the_order_of_a_defaultdict_does_not_count_in_a_graph() -> None:
     one, other = graph(20), graph(20)
     assert agree(holding(defaultdict(list, one)), holding(defaultdict(list, reversed(other.items()))))
