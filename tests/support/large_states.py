@@ -35,7 +35,7 @@ class Key:
         return 2 * self.number
 
 
-@dataclass(eq=False)
+@dataclass(eq=False, repr=False)  # the text of a graph would take minutes
 class Box:
     content: Any = 5
     owner: Any = None
