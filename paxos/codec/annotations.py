@@ -18,7 +18,7 @@ import typing_extensions
 
 from paxos.codec._shapes import Shape
 from paxos.codec.classes import Description, annotations_of, describe, is_foreign, plain_name, resolved
-from paxos.codec.errors import Unstorable
+from paxos.codec.errors import OR_TRANSIENT, Unstorable
 from paxos.codec.leaves import leaf_of
 from paxos.codec.ordered_set import FrozenOrderedSet, OrderedSet
 from paxos.codec.texts import exact
@@ -61,6 +61,8 @@ class Place(NamedTuple):
     in_state: bool
     fields: tuple[str, ...] = ()
     """The fields that lead from there to the annotation."""
+    in_command: bool = False
+    """Whether it is a parameter of a command."""
 
     def __str__(self) -> str:
         return f"{self.fields[-1]} (in {self.text})" if self.fields else self.text
@@ -98,6 +100,8 @@ class Annotations:
         self.fields: dict[type, dict[str, Shape]] = {}
         #: What each alias from a ``type`` statement stands for, by its name.
         self.aliases: dict[str, str] = {}
+        #: The user's protocols and abstract classes, with their places. The values there have other classes.
+        self.abstract: list[tuple[type, Place]] = []
         self._checked: dict[type, dict[str, Shape]] = {}  # the fields that are checked in arguments
         self._named: dict[tuple[object, bool], Shape] = {}  # an annotation with a name may contain itself
 
@@ -161,7 +165,8 @@ class Annotations:
 
     def _of_class(self, kind: type, arguments: tuple[Any, ...], place: Place) -> Shape:
         if kind is abc.Callable or issubclass(kind, abc.Iterator | abc.Awaitable):  # type: ignore[comparison-overlap]
-            raise TypeError(_cannot(place, f"is a {kind.__name__}, which cannot be stored. Use plain data"))
+            instead = "a list" if issubclass(kind, abc.Iterator) else "plain data"
+            raise TypeError(_cannot(place, f"is a {kind.__name__}, which cannot be stored. Use {instead}"))
         if place.in_state and issubclass(kind, set | frozenset):
             ordered = "OrderedSet" if issubclass(kind, set) else "FrozenOrderedSet"
             raise TypeError(
@@ -171,6 +176,8 @@ class Annotations:
         texts = [each.text for each in inner] + ["..."] * (... in arguments)
         name = "None" if kind is type(None) else plain_name(kind)
         shape = Shape(f"{name}[{', '.join(texts)}]" if texts else name)
+        if (getattr(kind, "_is_protocol", False) or inspect.isabstract(kind)) and not is_foreign(kind):
+            self.abstract.append((kind, place))
         if getattr(kind, "_is_protocol", False) or kind is type:
             return shape
         if typing_extensions.is_typeddict(kind):
@@ -242,7 +249,7 @@ def _is_leaf(kind: type) -> bool:
 
 
 def _cannot(place: Place, why: str) -> str:
-    return f"{place} {why}" + (". If it is no part of the state, mark it as paxos.Transient[...]" * place.in_state)
+    return f"{place} {why}" + f". {OR_TRANSIENT}" * place.in_state
 
 
 def _check_class(description: Description, place: Place) -> None:

@@ -205,7 +205,13 @@ def _container_of(kind: type) -> Container | None:
         raise Unstorable(
             kind,
             "is a function, which cannot be stored. As the factory of a defaultdict, use a class, or functools.partial "
-            "with a class, as in defaultdict(partial(defaultdict, int))",
+            "with a class, as in defaultdict(partial(defaultdict, int)) or defaultdict(partial(float, 1.0))",
+        )
+    if kind is object:
+        raise Unstorable(
+            kind,
+            "is of the class object, so a copy would be another marker. Use None, or a member of an enum that an "
+            "annotation names",
         )
     raise Unstorable(kind, f"is of the class {kind.__name__}, whose content cannot be stored. Use plain data")
 

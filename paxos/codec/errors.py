@@ -2,7 +2,15 @@
 
 from __future__ import annotations
 
-__all__ = ["Malformed", "Unavailable", "Undeclared", "Unknown", "Unstorable"]
+from typing import Final
+
+__all__ = ["IN_THE_BODY", "OR_TRANSIENT", "Malformed", "Unavailable", "Undeclared", "Unknown", "Unstorable"]
+
+#: Many people annotate attributes where they set them. So advice about such an annotation says where it must stand.
+IN_THE_BODY: Final = "in the body of its class (Python drops an annotation in __init__)"
+OR_TRANSIENT: Final = (
+    f"If it is no part of the state, annotate the attribute as paxos.Transient[its type] {IN_THE_BODY}"
+)
 
 
 class Unstorable(TypeError):

@@ -7,9 +7,10 @@ depend on the class that has made it. So the class of another version takes the 
 from __future__ import annotations
 
 import inspect
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any, ClassVar, Final, NamedTuple
+from types import GenericAlias
+from typing import Any, ClassVar, Final, NamedTuple, get_args, get_origin
 
 from paxos.codec._shapes import Misfit, Shape, first_misfit
 from paxos.codec.annotations import Annotations, Place
@@ -43,7 +44,7 @@ class Parameter:
     shape: Shape
     default: object
     by_name: bool
-    """Whether the method takes it only by name."""
+    """Whether it has no position of its own: it is keyword-only, ``*args`` or ``**kwargs``."""
 
     @property
     def required(self) -> bool:
@@ -58,26 +59,54 @@ class Signature:
         function = inspect.unwrap(declaration.function)
         if not inspect.isfunction(function):
             raise TypeError(f"{what} must be a plain method, not a {type(declaration.function).__name__}")
-        if any(test(function) for test in (inspect.iscoroutinefunction, inspect.isasyncgenfunction)) or (
-            inspect.isgeneratorfunction(declaration.function)
-        ):
-            raise TypeError(f"{what} must be a plain method, not `async def` or a generator")
+        if inspect.iscoroutinefunction(function) or inspect.isasyncgenfunction(function):
+            raise TypeError(f"{what} must be a plain method, not `async def`")
+        if inspect.isgeneratorfunction(declaration.function) and not declaration.is_query:
+            raise TypeError(f"{what} must be a plain method, not a generator. Return a list")
         hints = annotations_of(function, owner)
-        written = list(inspect.signature(function).parameters.values())[1:]
+        everything = list(inspect.signature(function).parameters.values())
+        written = everything[1:]
         self.binding = inspect.Signature(written)
         self.parameters: dict[str, Parameter] = {}
+        #: The names of ``*args`` and of ``**kwargs``, or None. In a call, each is one argument: a tuple, or a dict.
+        self.more_values: str | None = None
+        self.more_named: str | None = None
         for each in written:
-            if each.kind in (each.VAR_POSITIONAL, each.VAR_KEYWORD):
-                raise TypeError(f"{what}: {each} is not possible here: name each parameter, and annotate it")
             if each.name not in hints:
                 raise TypeError(f"{what}: annotate the parameter {each.name!r}, for example {each.name}: int")
-            shape = annotations.shape(hints[each.name], Place(f"the parameter {each.name} of {what}", False))
-            if each.default is None:  # `note: str = None`
+            hint, default = hints[each.name], each.default
+            place = Place(f"the parameter {each.name} of {what}", False, in_command=not declaration.is_query)
+            if each.kind in (each.VAR_POSITIONAL, each.VAR_KEYWORD) and _is_unpacked(hint):
+                raise TypeError(f"{what}: {each} is not possible here: name each parameter, and annotate it")
+            if each.kind is each.VAR_POSITIONAL:
+                self.more_values, default = each.name, ()
+                shape = annotations.shape(GenericAlias(tuple, (hint, ...)), place)
+            elif each.kind is each.VAR_KEYWORD:
+                self.more_named, default = each.name, {}
+                shape = _without_names(annotations.shape(GenericAlias(dict, (str, hint)), place), everything)
+            else:
+                shape = annotations.shape(hint, place)
+            if default is None:  # `note: str = None`
                 shape = annotations.or_none(shape)
-            self.parameters[each.name] = Parameter(each.name, shape, each.default, each.kind is each.KEYWORD_ONLY)
+            self.parameters[each.name] = Parameter(each.name, shape, default, each.kind >= each.VAR_POSITIONAL)
         if "return" not in hints:
             raise TypeError(f"{what}: annotate the result, for example -> None")
-        self.result = annotations.shape(hints["return"], Place(f"the result of {what}", False))
+        result = hints["return"]
+        if declaration.is_query and (get_origin(result) or result) in (Iterator, Generator):
+            result = GenericAlias(list, get_args(result)[:1] or Any)  # the node sends the items
+        self.result = annotations.shape(result, Place(f"the result of {what}", False))
+
+
+def _is_unpacked(hint: object) -> bool:
+    return getattr(get_origin(hint), "_name", None) == "Unpack" or getattr(hint, "__unpacked__", False) is True
+
+
+def _without_names(shape: Shape, parameters: Sequence[inspect.Parameter]) -> Shape:
+    """Narrows the shape of ``**kwargs``. A key such as "self" would make the call fail on all nodes."""
+    taken = sorted(each.name for each in parameters if each.kind in (each.POSITIONAL_OR_KEYWORD, each.KEYWORD_ONLY))
+    if not taken:
+        return shape
+    return Shape(f"{shape.text} without {', '.join(taken)}").limited(shape, frozenset(taken).isdisjoint)
 
 
 class _Form(NamedTuple):
@@ -131,15 +160,20 @@ class Method:
         parameters, encode, owner = self.signature.parameters, self.table.encode_arguments, self.owner
         count = -1 if any(each.by_name for each in parameters.values()) else len(parameters)
         orders: dict[tuple[object, ...], tuple[_Form, list[int]]] = {}
+        is_variadic = self.signature.more_values or self.signature.more_named
 
         def general(*values: Any, **named: Any) -> object:
             if values and isinstance(values[0], owner):  # a subclass calls the method of its base
                 return self.function(*values, **named)
-            if (key := (len(values), *named)) not in orders:
-                orders[key] = self._order(len(values), tuple(named))
-            form, order = orders[key]
-            values += tuple(named.values())
-            values = tuple([values[index] for index in order])
+            if is_variadic:
+                bound = self._bound(values, named)
+                form, values = self._form(tuple(bound)), tuple(bound.values())
+            else:
+                if (key := (len(values), *named)) not in orders:
+                    orders[key] = self._order(len(values), tuple(named))
+                form, order = orders[key]
+                values += tuple(named.values())
+                values = tuple([values[index] for index in order])
             try:
                 data = encode(form.head, values, form.defaults)
             except Unstorable as error:
@@ -154,11 +188,14 @@ class Method:
 
     def _order(self, count: int, names: tuple[str, ...]) -> tuple[_Form, list[int]]:
         """Returns the form of a call with so many values and these keywords, and the index of each parameter in them."""
+        bound = self._bound(range(count), {name: count + at for at, name in enumerate(names)})
+        return self._form(tuple(bound)), list(bound.values())
+
+    def _bound(self, values: Sequence[object], named: Mapping[str, object]) -> Mapping[str, Any]:
         try:
-            bound = self.signature.binding.bind(*range(count), **{name: count + at for at, name in enumerate(names)})
+            return self.signature.binding.bind(*values, **named).arguments
         except TypeError as error:
             raise TypeError(f"{self.what}: {error}") from None
-        return self._form(tuple(bound.arguments)), list(bound.arguments.values())
 
     def _where(self, form: _Form, values: tuple[object, ...], error: Unstorable) -> str:
         for name, value in zip(form.names, values, strict=True):
@@ -252,11 +289,17 @@ class Calls(Decoder):
             if not is_immutable(default) or type(default) is frozenset
         }
         ordered = [each.name for each in parameters if not each.by_name]
+        more_values, more_named = method.signature.more_values, method.signature.more_named
 
         def run(machine: object, *values: object) -> object:
-            named = defaults | dict(zip(names, values, strict=True))
+            named: dict[str, Any] = defaults | dict(zip(names, values, strict=True))
             for name, data in copied.items():
                 (named[name],) = table.decode_arguments(data, 0, (None,))
-            return method.function(machine, *[named.pop(name) for name in ordered], **named)
+            placed = [named.pop(name) for name in ordered]
+            if more_values is not None:
+                placed += named.pop(more_values)
+            if more_named is not None:
+                named |= named.pop(more_named)
+            return method.function(machine, *placed, **named)
 
         return run

@@ -6,8 +6,10 @@ A plain result is a value of the codec. Any other outcome begins with ``SUMMED``
 from __future__ import annotations
 
 import contextlib
+import itertools
 import zlib
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, ItemsView, Iterable, Iterator, KeysView, Sequence, ValuesView
+from types import MappingProxyType
 from typing import Any, Final
 
 from paxos.codec._values import SUMMED
@@ -17,11 +19,20 @@ from paxos.codec.table import Table
 from paxos.codec.texts import path_to
 from paxos.errors import StateMachineFailed, VersionRefused, error_text
 
-__all__ = ["compared", "decoded", "raised", "refused", "unsendable"]
+__all__ = ["compared", "decoded", "of_command", "of_query", "raised", "refused"]
 
 _VALUE, _RAISED, _REFUSED, _UNSENDABLE = b"v", b"e", b"r", b"u"
 _HEAD: Final = 6  # bytes
 _GROUPS: Final = 8  # levels of exception groups
+_ITERATOR: Final = b"i"
+_MOST_YIELDED: Final = 10_000_000  # items; a generator may have no end
+#: Results that only show other data, by their letter: the class, what is sent, and what the caller makes of that.
+_VIEWS: Final[dict[bytes, tuple[type, Callable[[Any], object], Callable[[Any], object]]]] = {
+    b"k": (KeysView, list, lambda keys: dict.fromkeys(keys).keys()),
+    b"w": (ValuesView, list, lambda values: dict(enumerate(values)).values()),
+    b"p": (ItemsView, list, lambda pairs: dict(pairs).items()),
+    b"m": (MappingProxyType, dict, MappingProxyType),
+}
 
 
 def _outcome(letter: bytes, counted: str, rest: bytes) -> bytes:
@@ -38,8 +49,33 @@ def refused(why: str) -> bytes:
     return _outcome(_REFUSED, "", why.encode("utf-8", "replace"))
 
 
-def unsendable(result: object, error: Unstorable) -> bytes:
-    """Returns the outcome of a command or a query whose result cannot be encoded."""
+def of_command(result: object, error: Unstorable, table: Table) -> bytes:
+    """Returns the outcome for a result that the codec has refused. Of a view, such as ``keys()``, the content is sent."""
+    for letter, (kind, content, _) in _VIEWS.items():
+        if isinstance(result, kind):
+            return _of_content(letter, content(result), table)
+    return _unsendable(result, error)
+
+
+def of_query(result: object, error: Unstorable, table: Table) -> bytes:
+    """Is :func:`of_command`, but also runs an iterator to its end. The state would change under it later."""
+    if not isinstance(result, Iterator):
+        return of_command(result, error, table)
+    items = list(itertools.islice(result, _MOST_YIELDED + 1))
+    if len(items) > _MOST_YIELDED:
+        return _unsendable(None, Unstorable(None, f"yields more than {_MOST_YIELDED:,} items. Return a part of them"))
+    return _of_content(_ITERATOR, items, table)
+
+
+def _of_content(letter: bytes, content: object, table: Table) -> bytes:
+    try:
+        data = table.encode_result(content, True)
+    except Unstorable as error:
+        return _unsendable(content, error)
+    return _outcome(letter, compared(data).hex(), data[_HEAD:] if data[:1] == SUMMED else data)
+
+
+def _unsendable(result: object, error: Unstorable) -> bytes:
     return _outcome(_UNSENDABLE, "", f"its result{path_to(error.value, result)} {error}".encode("utf-8", "replace"))
 
 
@@ -91,6 +127,10 @@ def decoded(data: bytes, what: str, tables: Sequence[Table], declared: Sequence[
     letter = data[_HEAD - 1 : _HEAD]
     if letter == _VALUE:
         return _value(data, _HEAD, what, tables)
+    if letter == _ITERATOR:
+        return (each for each in _value(data, _HEAD, what, tables))
+    if letter in _VIEWS:
+        return _VIEWS[letter][2](_value(data, _HEAD, what, tables))
     if letter == _RAISED:
         parts = _value(data, _HEAD, what, tables)
         if not _are_parts(parts, _GROUPS, set()):

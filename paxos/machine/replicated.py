@@ -9,7 +9,8 @@ import sys
 import weakref
 from collections import defaultdict
 from collections.abc import Sequence
-from typing import Any, Final, TypeVar
+from types import MappingProxyType
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from paxos.codec._checksum import Walk
 from paxos.codec._objects import attributes
@@ -65,6 +66,10 @@ class Replicated(StateMachine):
     calls this method on a new object, which already has the attributes whose annotations are the same in both classes.
     """
 
+    if not TYPE_CHECKING:
+        # A subclass may also be a pydantic model. Pydantic would take its commands for fields without annotations.
+        model_config = MappingProxyType({"ignored_types": (Declaration,)})
+
     def __init_subclass__(cls, **kwargs: Any) -> None:
         super().__init_subclass__(**kwargs)
         cls.commands_of = cls
@@ -107,7 +112,7 @@ class Replicated(StateMachine):
             rules.results.encode_result,
             lambda error: outcomes.refused(_not_in_force(self, error, "Nothing was changed")),
             lambda error: outcomes.raised(error, rules.results),
-            outcomes.unsendable,
+            lambda result, error: outcomes.of_command(result, error, rules.results),
         )
 
     def refuse(self, value: bytes) -> Span:
@@ -357,7 +362,7 @@ def _answer(root: Replicated, query: bytes) -> bytes:
         try:
             return rules.results.encode_result(result, False)
         except Unstorable as error:
-            return outcomes.unsendable(result, error)
+            return outcomes.of_query(result, error, rules.results)
     finally:
         del ANSWERING[id(machine)]
         for mapping, size in sizes:

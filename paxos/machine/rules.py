@@ -17,7 +17,7 @@ from paxos.machine.inspection import UNVERSIONED, known_versions
 from paxos.machine.methods import Calls, Declaration, Method, Signature
 from paxos.machine.statemachine import StateMachine
 
-__all__ = ["CONVERT", "Rules", "classes_of", "rules_of"]
+__all__ = ["CONVERT", "Rules", "classes_of", "rules_of", "subclasses"]
 
 #: The name of the method that converts the state of the older class.
 CONVERT: Final = "upgrade_from"
@@ -166,11 +166,12 @@ def _check_defaults(method: Method) -> None:
                 raise TypeError(f"{method.what}: the default of {each.name} {error}") from None
 
 
-def _subclasses(kind: type) -> Iterator[type]:
+def subclasses(kind: type) -> Iterator[type]:
+    """Yields the classes that are derived from a class, also indirectly."""
     direct: list[type] = type.__subclasses__(kind)
     for each in direct:
         yield each
-        yield from _subclasses(each)
+        yield from subclasses(each)
 
 
 def _declare_subclasses(annotations: Annotations, owner: type) -> None:
@@ -179,7 +180,7 @@ def _declare_subclasses(annotations: Annotations, owner: type) -> None:
     while waiting := [kind for kind in annotations.in_state if kind not in done]:
         done.update(waiting)
         for kind in waiting:
-            for each in () if is_foreign(kind) else _subclasses(kind):
+            for each in () if is_foreign(kind) else subclasses(kind):
                 # `Order(OrderV1)` is of another version. A decorator that adds slots leaves its first class behind.
                 new = plain_name(each) not in map(plain_name, annotations.classes) and _is_current(each)
                 if new and each.__module__ in (kind.__module__, owner.__module__):
@@ -195,7 +196,7 @@ def _is_current(kind: type) -> bool:
 
 def _declare_attributes(annotations: Annotations, error: type) -> None:
     """Declares the classes that the annotations of an exception and of its subclasses name."""
-    for kind in (error, *(each for each in _subclasses(error) if each.__module__ == error.__module__)):
+    for kind in (error, *(each for each in subclasses(error) if each.__module__ == error.__module__)):
         for annotated in () if is_foreign(kind) else (kind, inspect.getattr_static(kind, "__init__")):
             with contextlib.suppress(TypeError):  # such an attribute reaches the caller as text
                 for hint in annotations_of(annotated, kind).values():

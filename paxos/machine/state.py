@@ -6,17 +6,18 @@ import enum
 import inspect
 import struct
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Any, Final
 
 from paxos.codec._objects import attributes
 from paxos.codec.annotations import Annotations, Place
 from paxos.codec.caching import cached
 from paxos.codec.classes import class_constants, describe, is_foreign, is_immutable, own_classes
-from paxos.codec.errors import Malformed, Undeclared, Unstorable
+from paxos.codec.errors import IN_THE_BODY, OR_TRANSIENT, Malformed, Undeclared, Unstorable
+from paxos.codec.leaves import LEAVES
 from paxos.codec.table import Table
 from paxos.codec.texts import path_to
-from paxos.machine.rules import Rules, rules_of
+from paxos.machine.rules import Rules, rules_of, subclasses
 from paxos.machine.statemachine import SnapshotReader, SnapshotWriter, StateMachine, read_exactly
 
 __all__ = ["State", "state_of"]
@@ -27,7 +28,17 @@ _LARGEST_PIECE: Final = 8 << 20  # bytes
 _OF_LIBRARIES: Final = frozenset(
     {"_abc_impl", "_field_defaults", "model_config", "model_fields", "model_computed_fields"}
 )
-_TRANSIENT: Final = "If it is no part of the state, annotate it as paxos.Transient[...]"
+#: A value of one of these classes needs no annotation.
+_PLAIN: Final = (
+    int,
+    float,
+    str,
+    bytes,
+    list,
+    tuple,
+    dict,
+    *(leaf.kind for leaf in LEAVES if isinstance(leaf.kind, type)),
+)
 
 
 class State:
@@ -142,15 +153,47 @@ def state_of(machine: object, *, newest: bool) -> State:
             if not isinstance(error, Undeclared) or error.kind in shown or not _is_data(error.kind):
                 raise TypeError(_first_refusal(machine, error)) from None
             shown += (error.kind,)
+    if newest:
+        _check_abstract(state)
     # Only such a value does not show what the attribute will hold.
     open_ended = [name for name in unannotated if own[name] is None or not is_immutable(own[name]) or own[name] == ()]
-    if newest and open_ended and (other := next(_undeclared(owner, state.stored), None)) is not None:
+    if newest and open_ended and (others := [each.__name__ for each in _undeclared(owner, state.stored)]):
         raise TypeError(
-            f"{owner.__name__}.{open_ended[0]} has no annotation in the class body, so it could not hold a {other.__name__}: "
-            f"a checkpoint contains only annotated classes. Write `{open_ended[0]}: ...` with its type into the body of "
-            f"{owner.__name__}. {_TRANSIENT}"
+            f"{owner.__name__}.{open_ended[0]} has no annotation, so it could not hold an object of the class "
+            f"{' or '.join(others[:5])}: a checkpoint contains only annotated classes. Annotate each attribute "
+            f"({', '.join(open_ended)}) with its full type, such as list[{others[0]}], {IN_THE_BODY}. If one is no part of "
+            "the state, annotate it there as paxos.Transient[its type]"
         )
     return state
+
+
+def _check_abstract(state: State) -> None:
+    """Raises TypeError if an annotation names a protocol or an abstract class, but none of the classes that implement it."""
+    for kind, place in sorted(state.rules.stored.abstract, key=lambda each: not each[1].in_command):
+        known = state.rules.logged if place.in_command else state.stored
+        if not (place.in_command or place.in_state) or _implementing(kind, [*_PLAIN, *known.classes]):
+            continue
+        near = [*subclasses(kind), *_classes_beside(kind), *_classes_beside(state.rules.owner)]
+        if names := list(dict.fromkeys(each.__name__ for each in _implementing(kind, filter(_is_data, near)))):
+            raise TypeError(
+                f"{place} could not hold any {kind.__name__}: a node makes only classes that annotations name. Write "
+                f"`{' | '.join(names)}` in place of {kind.__name__} there"
+            )
+
+
+def _implementing(kind: type, classes: Iterable[type]) -> list[type]:
+    """Returns the classes whose objects fit a protocol or an abstract class. Of a protocol, only the methods count."""
+    concrete = [each for each in classes if not (inspect.isabstract(each) or getattr(each, "_is_protocol", False))]
+    if not getattr(kind, "_is_protocol", False):
+        return [each for each in concrete if issubclass(each, kind)]
+    methods = {name for base in own_classes(kind) for name, found in vars(base).items() if inspect.isfunction(found)}
+    return [each for each in concrete if all(any(name in vars(base) for base in each.__mro__) for name in methods)]
+
+
+def _classes_beside(kind: type) -> list[type]:
+    """Returns the classes that the module of a class defines or imports."""
+    found = list(getattr(sys.modules.get(kind.__module__), "__dict__", {}).values())
+    return [each for each in found if isinstance(each, type)]
 
 
 def _is_data(kind: type) -> bool:
@@ -161,15 +204,18 @@ def _is_data(kind: type) -> bool:
 def _first_refusal(machine: object, error: Unstorable) -> str:
     if isinstance(error, Undeclared) and not _is_data(error.kind):
         error = Unstorable(
-            error.value, f"is a {error.kind.__name__}. If it is plain data, name its class in the annotation"
+            error.value,
+            f"is a {error.kind.__name__}. If it is plain data, annotate the attribute with this class {IN_THE_BODY}",
         )
-    return f"{_refusal(machine, error)}. {_TRANSIENT}"
+    if path_to(error.value, machine).endswith(".default_factory"):  # a transient dict would lose its content
+        return _refusal(machine, error)
+    return f"{_refusal(machine, error)}. {OR_TRANSIENT}"
 
 
 def _undeclared(owner: type, annotations: Annotations) -> Iterator[type]:
     """Yields the classes for data that the module of a state machine has, but that no annotation names."""
-    for kind in list(getattr(sys.modules.get(owner.__module__), "__dict__", {}).values()):
-        if not isinstance(kind, type) or kind in annotations.classes or not _is_data(kind):
+    for kind in _classes_beside(owner):
+        if kind in annotations.classes or not _is_data(kind):
             continue
         is_record = any(hasattr(kind, mark) for mark in ("__match_args__", "model_fields", "__members__"))
         is_own = kind.__module__ == owner.__module__ and not getattr(kind, "_is_protocol", False)

@@ -6,7 +6,7 @@ import difflib
 import inspect
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, Never, Protocol
+from typing import TYPE_CHECKING, Any, ClassVar, Final, Never, Protocol
 from weakref import WeakSet
 
 from paxos.errors import ConfigError
@@ -95,7 +95,8 @@ class StateMachine:
     earlier.
     """
 
-    own_thread: bool = False
+    # Without ClassVar, pydantic would make fields of these settings in a subclass that is a model.
+    own_thread: ClassVar[bool] = False
     """Set this to True in your class if ``apply`` or ``snapshot`` may take long, for example because it waits for a database.
 
     The node then calls :meth:`apply_batch`, ``digest``, :meth:`snapshot`, :meth:`restore` and their forms for files on other
@@ -120,7 +121,7 @@ class StateMachine:
         raise _name_taken(type(self))
 
     #: The class whose commands and queries this state machine takes. None: it takes bytes.
-    commands_of: type | None = None
+    commands_of: ClassVar[type | None] = None
 
     def check(self) -> None:
         """Raises ConfigError if this object has a mistake that can be found before any value is applied.

@@ -81,8 +81,8 @@ class Watched(StateMachine):
         self.key = key  # the ids of the group and of its state machine
         self.inner = self.__wrapped__ = inner
         self.applied = inner.last_applied()
-        self.commands_of = inner.commands_of
-        self.own_thread = inner.own_thread
+        self.commands_of = inner.commands_of  # type: ignore[misc]
+        self.own_thread = inner.own_thread  # type: ignore[misc]
 
     def last_applied(self) -> int:
         return self.applied

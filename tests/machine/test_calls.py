@@ -7,9 +7,11 @@ import datetime
 import enum
 import errno
 import io
+import itertools
 import json
+import types
 from collections import defaultdict
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Annotated, Any, Literal, NamedTuple, TypedDict
@@ -20,6 +22,7 @@ import pytest
 
 import paxos
 from nodes import DEADLINE, Cluster, run
+from paxos.machine.outcomes import compared
 from paxos.testing import SimCluster
 
 
@@ -419,3 +422,67 @@ def test_a_short_call_cannot_cost_the_nodes_much_time() -> None:
         Keeper.keep(doubled)
     row = [0]
     assert Keeper.keep([row, row, *range(300_000)]).name == "keep"  # a long call pays for its values in bytes
+
+
+# -- *args, **kwargs, views and iterators
+
+
+class Tags(paxos.Replicated):
+    tags: dict[str, int]
+
+    def __init__(self) -> None:
+        self.tags = {"b": 1, "a": 2}
+
+    @paxos.command
+    def echo(self, first: int, /, second: int = 2, *more: int, last: int = 0, **named: int) -> object:
+        return first, second, more, last, named
+
+    @paxos.command
+    def view(self, name: str, **tags: Any) -> Any:
+        self.tags |= tags
+        return types.MappingProxyType(self.tags) if name == "proxy" else getattr(self.tags, name)()
+
+    @paxos.query
+    def names(self) -> Iterator[str]:
+        yield from self.tags
+
+    @paxos.query
+    def endless(self) -> Iterator[int]:
+        return itertools.repeat(0)
+
+
+def test_args_and_kwargs_arrive_as_in_a_plain_call() -> None:
+    calls: list[tuple[tuple[int, ...], dict[str, int]]] = [
+        ((1,), {}), ((1, 3, 4, 5), {}), ((1,), {"z": 1, "last": 2, "second": 3, "more": 4, "named": 5, "a b": 6}),
+        ((1, 2, 3, 4, 5), {"first": 6}),
+    ]  # fmt: skip
+    for values, named in calls:
+        assert repr(applied(Tags(), Tags.echo(*values, **named))) == repr(Tags().echo(*values, **named))
+    with pytest.raises(paxos.InvalidValue, match=r"more\[0\] must be int"):
+        Tags.echo(1, 2, "3")  # type: ignore[arg-type]
+
+
+def test_a_key_in_kwargs_that_python_would_refuse_stops_no_node() -> None:
+    with pytest.raises(paxos.InvalidValue, match="without name, self"):
+        Tags.view("keys", **{"self": 1})
+    forged = Tags.view("keys", nama=1).data.replace(b"nama", b"name")
+    with pytest.raises(paxos.InvalidValue, match="without name, self"):
+        Tags().refuse(forged)
+
+
+@pytest.mark.parametrize("name", ["keys", "values", "items", "proxy"])
+def test_a_view_arrives_as_a_view_of_a_copy_and_its_content_is_compared(name: str) -> None:
+    machine = Tags()
+    view = applied(machine, Tags.view(name))
+    machine.tags.clear()
+    assert repr(view) == repr(Tags().view(name))
+    assert len({compared(Tags().apply_batch(0, [Tags.view(name, **{key: [key]}).data])[0]) for key in "xxy"}) == 2
+
+
+def test_an_iterator_of_a_query_is_run_at_once_and_must_end() -> None:
+    machine = Tags()
+    names: Any = machine.read(Tags.names())
+    machine.tags.clear()
+    assert (next(names), list(names)) == ("b", ["a"])
+    with pytest.raises(TypeError, match="its result yields more than 10,000,000 items"):
+        machine.read(Tags.endless())

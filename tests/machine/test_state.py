@@ -223,7 +223,8 @@ AT_OPEN = {
     ),
     "a class that nothing declares": Refusal(
         shop("pass", "self.x = []", "self.x.append(Order()); return self.x", before=ORDER),
-        r"Shop\.x has no annotation.*could not hold a Order.*Write `x: \.\.\.`", {"pass": "x: list[Order]"},
+        r"Shop\.x has no annotation.*of the class Order.*such as list\[Order\], in the body of its class",
+        {"pass": "x: list[Order]"},
     ),
     "two classes with one name": Refusal(
         with_method("x: A | B", "A = type('Order', (), {})\nB = type('Order', (), {})"),
@@ -271,15 +272,16 @@ AT_OPEN = {
     "a result without annotation": Refusal(
         with_method("@paxos.query\ndef get(self): ..."), r"Shop\.get: annotate the result", {"get(self)": "get(self) -> None"}
     ),
-    "*args": Refusal(
-        with_method("@paxos.command\ndef add(self, *by: int) -> None: ..."),
-        r"Shop\.add: \*by: int is not possible here: name each parameter", {"*by: int": "by: list[int]"},
+    "Unpack": Refusal(
+        with_method("@paxos.command\ndef add(self, *by: typing.Unpack[tuple[int]]) -> None: ..."),
+        r"Shop\.add: \*by: .* is not possible here: name each parameter", {"*by: typing.Unpack[tuple[int]]": "by: int"},
     ),
     "async def": Refusal(
         with_method("@paxos.command\nasync def add(self) -> None: ..."), r"Shop\.add must be a plain method", {"async ": ""}
     ),
     "a generator": Refusal(
-        with_method("@paxos.query\ndef all(self) -> Any: yield 1"), r"Shop\.all must be a plain method", {"yield 1": "return [1]"}
+        with_method("@paxos.command\ndef all(self) -> Any: yield 1"), r"Shop\.all must be a plain method",
+        {"yield 1": "return [1]"}
     ),
     "a property": Refusal(
         with_method("@paxos.query\n@property\ndef get(self) -> int: ..."),
