@@ -186,7 +186,11 @@ class OrderedSet(_Ordered[T], MutableSet[T]):
 
     def symmetric_difference_update(self, other: Iterable[T], /) -> None:
         """Keeps the items that only one of the two has."""
-        self._items = dict.fromkeys(self.symmetric_difference(other))
+        for item in dict.fromkeys(in_order(other)):
+            if item in self._items:
+                del self._items[item]
+            else:
+                self._items[item] = None
 
     def __ior__(self, other: Set[Any]) -> Self:
         self.update(other)
