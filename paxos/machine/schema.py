@@ -48,7 +48,10 @@ def _schemas(*states: State) -> dict[int, Schema]:
 
 def _places(state: State) -> Iterator[tuple[str, str]]:
     rules = state.rules
-    yield from ((f"attribute {name}", shape.text) for name, shape in rules.attributes.items())
+    # A value in the class body is in no checkpoint until a command assigns the attribute. So another one changes the state.
+    yield from (
+        (f"attribute {name}", shape.text + _default(rules.owner, name)) for name, shape in rules.attributes.items()
+    )
     yield from ((f"attribute {name}", _UNANNOTATED) for name in state.unannotated)
     for name, method in rules.commands.methods.items():
         yield f"command {name}", f"a command that returns {method.signature.result.text}"
@@ -76,15 +79,16 @@ def _class_places(place: str, kind: type, annotations: Annotations) -> Iterator[
         )
         derived = "".join(f", derived from {name}" for name in bases if name != plain_name(kind))
         yield place, "a TypedDict" if description is None else description.style + derived
-        defaults = {} if description is None else description.defaults
         if description is not None and not issubclass(kind, tuple) and len(annotations.fields[kind]) > 1:
             # The order shows in the bytes of a result, and so in the checksums that nodes compare.
             yield f"{place}{_PART}{_ORDER}", ", ".join(annotations.fields[kind])
         for name, shape in annotations.fields[kind].items():
-            yield (
-                f"{place}{_PART}field {name}",
-                shape.text + (f" = {exact(defaults[name]())}" if name in defaults else ""),
-            )
+            yield f"{place}{_PART}field {name}", shape.text + ("" if description is None else _default(kind, name))
+
+
+def _default(kind: type, name: str) -> str:
+    defaults = describe(kind).defaults
+    return f" = {exact(defaults[name]())}" if name in defaults else ""
 
 
 def differences(stored: Schema, own: Schema) -> list[str]:

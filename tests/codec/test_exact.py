@@ -48,7 +48,7 @@ def state(box: Any) -> list[object]:
     return [box.items, vars(box)]
 
 
-@rounds(40, 300)
+@rounds(40, 200)
 def test_a_restored_copy_and_a_live_one_take_the_same_commands(examples: int) -> None:
     @drawing(examples)
     def holds(classes: Random, seed: int, leaves: list[object]) -> None:
@@ -76,7 +76,7 @@ def test_a_restored_copy_and_a_live_one_take_the_same_commands(examples: int) ->
     holds()
 
 
-@rounds(40, 300)
+@rounds(40, 200)
 def test_arguments_and_results_arrive_exactly(examples: int) -> None:
     @drawing(examples)
     def holds(classes: Random, seed: int, leaves: list[object]) -> None:

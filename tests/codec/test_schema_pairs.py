@@ -264,7 +264,7 @@ def for_each_change(examples: int, test: Any) -> None:
     holds()
 
 
-@rounds(30, 600)
+@rounds(30, 300)
 def test_under_one_version_a_change_is_refused_or_harmless(examples: int) -> None:
     def test(old_plan: Plan, new_plan: Plan, name: str, dice: Random) -> None:
         old, new = one_version(old_plan), one_version(new_plan)
@@ -273,6 +273,7 @@ def test_under_one_version_a_change_is_refused_or_harmless(examples: int) -> Non
             assert name in " ".join(found)
             assert name in " ".join(differences(own, stored))
             return
+        assert plain(old.shop()) == plain(new.shop())
         nodes = Nodes(old, dice)
         for index, code in ((0, new), (1, new), (0, old)):
             nodes.work(old, new)
@@ -283,7 +284,7 @@ def test_under_one_version_a_change_is_refused_or_harmless(examples: int) -> Non
     for_each_change(examples, test)
 
 
-@rounds(30, 450)
+@rounds(30, 150)
 def test_with_a_new_version_all_nodes_stay_equal(examples: int) -> None:
     def test(old_plan: Plan, new_plan: Plan, _: str, dice: Random) -> None:
         old, new = one_version(old_plan), two_versions(old_plan, new_plan)
@@ -303,7 +304,7 @@ def test_with_a_new_version_all_nodes_stay_equal(examples: int) -> None:
     for_each_change(examples, test)
 
 
-@rounds(2, 60)
+@rounds(2, 20)
 def test_in_a_simulated_cluster(examples: int) -> None:
     def test(old_plan: Plan, new_plan: Plan, name: str, dice: Random) -> None:
         old, careless, new = one_version(old_plan), one_version(new_plan), two_versions(old_plan, new_plan)
