@@ -44,6 +44,11 @@ def checksum(value: object, steps: int = 1 << 14) -> int:
     return summed.value
 
 
+def expect_none(found: str | None) -> None:
+    """Pytest prints the operands of an assertion. That takes minutes for values that share their parts."""
+    assert found is None
+
+
 def state(box: Any) -> list[object]:
     return [box.items, vars(box)]
 
@@ -64,13 +69,14 @@ def test_a_restored_copy_and_a_live_one_take_the_same_commands(examples: int) ->
             dice.shuffle(calls)
             ran.clear()
             copy = restored(kind, snapshot_of(live))
-            assert difference(state(live), state(copy)) is None
-            assert checksum(state(live)) == checksum(state(copy))
+            expect_none(difference(state(live), state(copy)))
+            sums = checksum(state(live)), checksum(state(copy))
+            assert sums[0] == sums[1]
             for call in calls:
                 (ours,), (theirs,) = (each.apply_batch(0, [call.data]) for each in (live, copy))
                 assert outcomes.compared(ours) == outcomes.compared(theirs)
-                assert difference(call.method.result(ours), call.method.result(theirs)) is None
-            assert difference(state(live), state(copy)) is None
+                expect_none(difference(call.method.result(ours), call.method.result(theirs)))
+            expect_none(difference(state(live), state(copy)))
             assert not ran, "code of the classes has run"
 
     holds()
@@ -92,13 +98,13 @@ def test_arguments_and_results_arrive_exactly(examples: int) -> None:
             ran.clear()
             call = kind.put(sent[0], type=sent[1])
             (outcome,) = box.apply_batch(0, [call.data])
-            assert difference(sent, box.items[-2:], orders_sets=True) is None
-            assert difference(tuple(box.items[-2:]), call.method.result(outcome)) is None
+            expect_none(difference(sent, box.items[-2:], orders_sets=True))
+            expect_none(difference(tuple(box.items[-2:]), call.method.result(outcome)))
             assert not ran, "code of the classes has run"
         box.items[:] = [[], result := Values(drawn, dice, leaves, sets=True).tangled()]
         ran.clear()
         call = kind.take(1)
-        assert difference(result, call.method.result(box.apply_batch(0, [call.data])[0])) is None
+        expect_none(difference(result, call.method.result(box.apply_batch(0, [call.data])[0])))
         assert not ran, "code of the classes has run"
 
     holds()
@@ -134,7 +140,7 @@ def test_a_repeated_tuple_repeats_its_mutable_items() -> None:
     assert holder.value[0][0] is holder.value[1][0]
     pair[0].append(pair)
     holder.value = pair
-    assert difference(pair, holder.read(Holder.get())) is None
+    expect_none(difference(pair, holder.read(Holder.get())))
     with pytest.raises(paxos.InvalidValue, match="contains itself"):
         Holder.put(pair)
 
@@ -143,7 +149,7 @@ def test_a_repeated_tuple_repeats_its_mutable_items() -> None:
 def test_a_frozenset_in_a_result_may_be_on_any_level(levels: int) -> None:
     holder = Holder()
     holder.value = nested(levels, frozenset([(1, (2,)), Key(3)]))
-    assert difference(holder.value, holder.read(Holder.get())) is None
+    expect_none(difference(holder.value, holder.read(Holder.get())))
 
 
 @pytest.mark.parametrize("shared", [False, True])
@@ -151,7 +157,7 @@ def test_callers_and_nodes_agree_on_the_deepest_argument(shared: bool) -> None:
     part = nested(60, 1)
     holder, value = Holder(), [part if shared else None, nested(39, part)]
     holder.apply_batch(0, [Holder.put(value).data])
-    assert difference(value, holder.value) is None
+    expect_none(difference(value, holder.value))
     with pytest.raises(paxos.InvalidValue, match="100 levels"):
         Holder.put([value])
 
@@ -160,7 +166,7 @@ def test_callers_and_nodes_agree_on_the_deepest_argument(shared: bool) -> None:
 def test_a_key_that_no_restore_would_take_fails_the_checkpoint(wrap: Any, most: int) -> None:
     holder = Holder()
     holder.value = {nested(most, 1, wrap): 1}
-    assert difference(holder.value, restored(Holder, snapshot_of(holder)).value) is None
+    expect_none(difference(holder.value, restored(Holder, snapshot_of(holder)).value))
     holder.value = {nested(most + 1, 1, wrap): 1}
     with pytest.raises(TypeError, match=r"Holder\.value has a key that is nested too deeply"):
         snapshot_of(holder)
@@ -175,7 +181,7 @@ def test_a_state_of_many_pieces_comes_back() -> None:
         [[each] for each in range(9000)],
         shared,
     ]
-    assert difference(holder.value, restored(Holder, snapshot_of(holder)).value) is None
+    expect_none(difference(holder.value, restored(Holder, snapshot_of(holder)).value))
 
 
 # -- the judge, and checksums
