@@ -32,7 +32,7 @@ cdef enum:
     FRAME_STEPS = 12        # in a Walk: a container; an object takes twice as many
     TABLE_BYTES = 1024      # of a dict; a step passes over so many bytes of deleted entries
     ENTRIES = 24            # of a dict; a step passes over so many entries
-    UNLIMITED = 1 << 30
+    UNLIMITED = 0x40000000
 
 
 cdef class Checksum:

@@ -38,17 +38,18 @@ cdef enum:
     NONE = 0x80
     FALSE, TRUE, INT, BIG_INT, FLOAT, STR, BYTES, TUPLE, LIST, DICT, OBJECT, LEAF, MEMBER, CLASS, SHARED, AGAIN, DEFAULT
 
+# With checks of overflow, Cython cannot translate an operator in an enum.
 cdef enum:
     DEEPEST = 100
-    MOST_REPEATED = 1 << 18     # values that shared parts may add to a call, if each part counts at each of its places
-    LARGEST_KEY = 1 << 22       # values
-    PIECE = 1 << 20             # bytes of a state that are written at once
+    MOST_REPEATED = 0x40000     # values that shared parts may add to a call, if each part counts at each of its places
+    LARGEST_KEY = 0x400000      # values
+    PIECE = 0x100000            # bytes of a state that are written at once
     CACHED = 1024               # layouts in a codec
-    LONGEST_CACHED = 1 << 14    # bytes of a layout
+    LONGEST_CACHED = 0x4000     # bytes of a layout
     KEY_LEVELS = 1000           # of tuples in a key
     OBJECT_LEVELS = 5           # an object in a key counts as so many, because its hash needs frames of Python
-    RESULT_STEPS = 1 << 14      # for the checksum of a result
-    LARGEST = 1 << 30           # bytes of arguments or of a result
+    RESULT_STEPS = 0x4000       # for the checksum of a result
+    LARGEST = 0x40000000        # bytes of arguments or of a result
 
 cdef enum Mode:
     ARGUMENTS, RESULT, STATE

@@ -9,7 +9,7 @@ from paxos.codec.errors import Malformed, Unavailable, Unstorable
 
 cdef enum:
     CACHED = 1024               # plans
-    LONGEST_HEAD = 1 << 16      # bytes
+    LONGEST_HEAD = 0x10000      # bytes
 
 
 def usual_maker(method, makes, encode, form, Py_ssize_t count, general):
