@@ -304,7 +304,7 @@ def test_with_a_new_version_all_nodes_stay_equal(examples: int) -> None:
     for_each_change(examples, test)
 
 
-@rounds(2, 20)
+@rounds(2, 30)
 def test_in_a_simulated_cluster(examples: int) -> None:
     def test(old_plan: Plan, new_plan: Plan, name: str, dice: Random) -> None:
         old, careless, new = one_version(old_plan), one_version(new_plan), two_versions(old_plan, new_plan)
@@ -316,6 +316,9 @@ def test_in_a_simulated_cluster(examples: int) -> None:
                     await node.execute(code.call(dice)[0].data)
                 except (paxos.VersionRefused, paxos.InvalidValue):
                     if code is surely:
+                        raise
+                except paxos.OutcomeUnknown as error:  # the first attempt went to a master that has just restarted
+                    if code is surely or not isinstance(error.__cause__, paxos.VersionRefused):
                         raise
             await world.settle()
             state, *others = (plain(serving(world.machine(node))) for node in (1, 2, 3))
