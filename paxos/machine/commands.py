@@ -166,6 +166,12 @@ def command(function: Any = None, /, *, raises: Any = ()) -> Any:
     declared = raises if isinstance(raises, tuple) else (raises,)
     if not all(isinstance(each, type) and issubclass(each, BaseException) for each in declared):
         raise TypeError(f"raises={raises!r} must be a class of exceptions, or a tuple of such classes")
+    for each in declared:  # a signal can raise these in any command, on one node only
+        if each is BaseException or issubclass(each, KeyboardInterrupt | SystemExit):
+            raise TypeError(
+                f"raises={each.__name__}: KeyboardInterrupt and SystemExit end a process, so they cannot be the outcome of a "
+                "command. Declare a class that is derived from Exception"
+            )
     if function is not None:
         return CommandMethod(function, declared)
     return lambda function: CommandMethod(function, declared)
