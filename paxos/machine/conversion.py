@@ -6,6 +6,8 @@ import types
 from typing import Any
 
 from paxos.codec._objects import attributes
+from paxos.codec.errors import Undeclared
+from paxos.codec.texts import path_to
 from paxos.machine.rules import CONVERT
 from paxos.machine.state import State
 
@@ -38,7 +40,16 @@ def convert(old: object, before: State, machine: Any, after: State) -> None:
     try:
         after.write(machine, _Nowhere())
     except TypeError as error:
-        raise TypeError(f"after {type(machine).__name__}.{CONVERT}, {error}, or convert the value") from None
+        # The schema is bound by now, so the usual advice to change an annotation would not work.
+        cause = error.__context__
+        found = str(error)
+        if isinstance(cause, Undeclared):
+            found = f"{type(machine).__name__}{path_to(cause.value, machine)} needs the class {cause.kind.__name__}"
+            found += ", which the new version does not have"
+        raise TypeError(
+            f"after {type(machine).__name__}.{CONVERT}, {found}. Convert this value in {CONVERT}, and restart the nodes. Do "
+            "not change the annotations, because the new version is in force"
+        ) from None
 
 
 def rehearse(old: object, before: State, machine: Any, after: State) -> None:

@@ -13,7 +13,16 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from paxos.errors import ConfigError, NotAvailable, OutcomeUnknown, PaxosError, VersionRefused, kind_title, listed
+from paxos.errors import (
+    ConfigError,
+    NotAvailable,
+    OutcomeUnknown,
+    PaxosError,
+    Refused,
+    VersionRefused,
+    kind_title,
+    listed,
+)
 from paxos.group.group import Group
 from paxos.logs import logger
 from paxos.machine.inspection import UNVERSIONED
@@ -22,7 +31,7 @@ from paxos.node.schemas import SchemaChecks
 from paxos.node.stamps import Stamps
 from paxos.system.agreed import FIRST
 from paxos.system.records import EMPTY, Incarnation, Raise
-from paxos.tasks.completion import NOBODY, Completion, nanoseconds
+from paxos.tasks.completion import NOBODY, Completion, in_doubt, nanoseconds
 from paxos.tasks.messages import AskReport, Report
 from paxos.tasks.runner import Task, Tasks
 
@@ -360,13 +369,14 @@ class Versions:
 
     async def _commit(self, record: bytes, deadline: int) -> None:
         """Proposes a record until it is applied. It does no harm if the record is applied twice."""
+        proposed = False
         async for _ in self._tasks.attempts(deadline, first=PAUSE, most=PAUSE):
             if (refusal := self._first.state.refusal()) is not None:
-                raise refusal
+                raise in_doubt(refusal) if proposed else refusal  # a conversion fails only after the upgrade
             try:
                 await self._first.proposals.commit(record, deadline)
             except PaxosError as error:
-                last = error
+                last, proposed = error, proposed or not isinstance(error, Refused)
             else:
                 return
         raise OutcomeUnknown(f"the upgrade was not finished: {last}. You may repeat it")

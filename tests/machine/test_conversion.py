@@ -446,9 +446,10 @@ def test_a_hook_that_leaves_an_old_object_loses_nothing(tmp_path: Path) -> None:
     with opened(tmp_path, VenueV1) as node:
         node.execute(VenueV1.book("1A", "ada"))
     with opened(tmp_path, type("Wrong", (Venue,), {"upgrade_from": keeps_the_old_class})) as node:
-        with contextlib.suppress(paxos.PaxosError):
+        words = r"after Wrong\.upgrade_from, Wrong\.guests\[.*1A.*\] needs the class GuestV1, which the new version does not"
+        words += r" have\. Convert this value in upgrade_from"
+        with pytest.raises(paxos.OutcomeUnknown, match=words):  # NotAvailable would say that nothing was upgraded
             node.upgrade(timeout=DEADLINE)
-        words = r"after Wrong\.upgrade_from, Wrong\.guests\['1A'\] needs the class GuestV1"
         with pytest.raises(paxos.PaxosError, match=words):
             node.read(Venue.emails())
     with opened(tmp_path, Venue) as node:
