@@ -28,7 +28,7 @@ from paxos.machine.rules import CONVERT, Rules, rules_of
 from paxos.machine.state import State, state_of
 from paxos.machine.statemachine import SnapshotReader, SnapshotWriter, StateMachine, read_exactly
 
-__all__ = ["Replicated", "serving", "states_of"]
+__all__ = ["Replicated", "serving", "states_of", "why_refused"]
 
 M = TypeVar("M", bound=StateMachine)
 
@@ -331,6 +331,13 @@ def _not_in_force(machine: Replicated, error: Malformed, outcome: str) -> str:
     else:
         advice = "The caller may run the code of another version"
     return f"does not fit version {version} of the rules, which is in force: {error}. {outcome}. {advice}"
+
+
+def why_refused(owner: type, version: int, value: bytes) -> str:
+    """Returns the name of a command, and the part of it that a version of a class does not take."""
+    serves = [rules for rules in rules_of(owner).chain if version in rules.versions]
+    error = _misfit(serves[0], value) if serves else None
+    return name_in(value) if error is None else f"{name_in(value)}: {error}"
 
 
 def _misfit(rules: Rules, value: bytes) -> Exception | None:

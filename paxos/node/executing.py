@@ -19,6 +19,7 @@ from paxos.errors import (
 )
 from paxos.group.group import Group
 from paxos.machine.inspection import NEWEST
+from paxos.machine.replicated import why_refused
 from paxos.node.runtime import NodeRuntime
 from paxos.system.answers import Answer, Verdict
 from paxos.system.keys import MAX_KEYS, keyed_value
@@ -172,22 +173,25 @@ class Executing(Timing):
         always fits. A command that does not fit is proposed all the same: its key may have an outcome, or this node may lag.
         """
         version, self._version = self._group.agreed.in_force, NEWEST
+        machine = self._group.proposals.machines[self._machine]
         try:
-            low, high = self._group.proposals.machines[self._machine].refuse(self._value)
+            low, high = machine.refuse(self._value)
         except VersionRefused as refusal:
             return refusal
+        if low <= version <= high:
+            self._version = version
+            return None
+        assert machine.commands_of is not None
+        why = why_refused(machine.commands_of, version, self._value)
         if version < low:
             return VersionRefused(
-                f"the command needs version {low} of the rules, but version {version} is in force. Nothing was changed. When "
-                "all nodes have the new code, call upgrade() at one of them"
+                f"the command needs version {low} of the rules, but version {version} is in force ({why}). Nothing was changed. "
+                "When all nodes have the new code, call upgrade() at one of them"
             )
-        if version > high:
-            return VersionRefused(
-                f"the command needs version {high} of the rules or an earlier one, but version {version} is in force. Nothing "
-                "was changed. Give the caller the new code"
-            )
-        self._version = version
-        return None
+        return VersionRefused(
+            f"the command needs version {high} of the rules or an earlier one, but version {version} is in force ({why}). "
+            "Nothing was changed. Give the caller the new code"
+        )
 
     def _attempt(self) -> None:
         group = self._group

@@ -275,6 +275,18 @@ def test_timers_of_the_old_and_the_new_class_fire() -> None:
     play(story)
 
 
+def test_execute_names_the_part_that_does_not_fit_the_version_in_force() -> None:
+    async def story(world: SimCluster) -> None:
+        await install(world, Venue)
+        with pytest.raises(paxos.VersionRefused, match=r"needs version 2 .*\(book: .*vip"):
+            await world.node(1).execute(Venue.book("1A", "ada", vip=True))
+        await world.node(1).upgrade()
+        with pytest.raises(paxos.VersionRefused, match=r"needs version 1 .*\(clear: there is no command clear"):
+            await world.node(1).execute(VenueV1.clear())
+
+    play(story)
+
+
 def test_a_node_can_go_back_before_the_upgrade() -> None:
     async def story(world: SimCluster) -> None:
         await install(world, Venue)
