@@ -313,5 +313,6 @@ class Checks:
         return Diverged(
             f"{what} differ between the nodes, and no majority agrees. All nodes stop applying, because it is not known "
             "which nodes are right. If the state machine is not deterministic, correct it: paxos.testing.check_determinism "
-            f"helps to find the error. {ways_on(revision)}"
+            "helps to find the error. If the corrected nodes stop again, their checkpoints differ: make a new cluster from "
+            f"their directories with `paxos recover --copies`. {ways_on(revision)}"
         )

@@ -190,6 +190,7 @@ def test_without_a_majority_all_nodes_stop(nodes: int) -> None:
         await c.write(at=1)
         await c.sleep(20)
         assert ["no majority agrees" in text for text in c.stopped().values()] == [True] * nodes
+        assert all("paxos recover --copies" in text for text in c.stopped().values())
 
     c.play(story)
 
