@@ -267,8 +267,8 @@ class Applier(Receiver):
         return Diverged(
             f"{error.what} are not those of the majority. This node stops applying, but still votes. {ways}. If this node "
             "stops with the old code, too, the state machine is not deterministic, or a query or other code has changed its "
-            "state. Then keep the node running, and let a node with a new id take its place: `paxos member replace`. Keep its data "
-            "directory until the new node votes"
+            "state. Then keep the node running, and let a node with a new id take its place: `paxos member replace`. Keep "
+            "its data directory until the new node votes"
         )
 
     def diverge(self, instance: int, error: Diverged) -> None:

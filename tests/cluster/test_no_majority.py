@@ -1,0 +1,71 @@
+"""The way out for a state machine that was not deterministic, and whose checkpoints differ (docs/how-to/checks.md)."""
+
+from __future__ import annotations
+
+import itertools
+import shutil
+from pathlib import Path
+
+import paxos
+from nodes import DEADLINE, Cluster, run, until
+from paxos.offline import Recovery, make_cluster
+
+CLOCK = itertools.count()
+
+
+class Stamps(paxos.Replicated):
+    stamps: list[float]
+
+    def __init__(self) -> None:
+        self.stamps = []
+
+    def now(self) -> float:
+        return next(CLOCK)
+
+    @paxos.command
+    def stamp(self) -> None:
+        self.stamps.append(self.now())
+
+    @paxos.query
+    def all(self) -> list[float]:
+        return self.stamps
+
+
+class CorrectedStamps(Stamps):
+    def now(self) -> float:
+        return self.paxos.instance
+
+
+def test_a_new_cluster_from_all_directories_agrees_again(tmp_path: Path) -> None:
+    async def restart(c: Cluster) -> None:
+        for node in (1, 2, 3):
+            await c.start(node, check_results=True)
+        await c.nodes[1].wait_ready(DEADLINE)
+
+    async def stop(c: Cluster) -> None:
+        for node in (1, 2, 3):
+            await c.stop(node)
+
+    async def story(c: Cluster) -> None:
+        for node in (1, 2, 3):  # the checks are off, so the checkpoints surely come before the alarm
+            await c.nodes[node].execute(Stamps.stamp())
+            await c.nodes[node].checkpoint()
+        await stop(c)
+        c.machine = CorrectedStamps
+        await restart(c)
+        await c.nodes[1].execute(Stamps.stamp())
+        await until(lambda: all("diverged" in each.status().alarms for each in c.nodes.values()), "all nodes stop")
+        await stop(c)
+
+        with Recovery([str(tmp_path / str(node)) for node in (1, 2, 3)], copies=True) as recovery:
+            make_cluster(recovery, str(tmp_path / "new"), nodes=[1, 2, 3])
+        for name in "123":
+            shutil.rmtree(tmp_path / name)
+            (tmp_path / "new" / name).rename(tmp_path / name)
+        await restart(c)
+        await c.nodes[1].execute(Stamps.stamp())
+        first, *others = [await each.read(Stamps.all(), timeout=DEADLINE) for each in c.nodes.values()]
+        assert len(first) == 5
+        assert others == [first, first]
+
+    run(tmp_path, story, machine=Stamps, check_results=False)
