@@ -132,7 +132,7 @@ class _GroupBuilder:
         own = self._kinds.make(id_, kind, factory)
         last = {number: machine.last_applied() for number, machine in own.items()}
         results = Results(own, options.results_revision if options.check_results else None, platform.engine.now)
-        results.expect(self._tails.of(id_), engine.recovered().chosen, min(last.values()) + 1)
+        results.expect(self._tails.of(id_), engine.recovered().chosen)
         machines = Machines(own, last, SkipList(engine.files()), results, table, first_epoch)
 
         # Time limits must hold during a slow `apply`. So proposals and reads use the background of the node.

@@ -124,7 +124,10 @@ class Groups:
             self._following = True
             try:
                 row, exists = self._changes.popleft()
-                self._start(row) if exists else self._drop(row.id)
+                if not exists:
+                    self._drop(row.id)
+                elif not self.table.was_dropped(row.id):  # the code may no longer have the kind of an old group
+                    self._start(row)
             finally:
                 self._following = False
 

@@ -63,6 +63,7 @@ class SchemaChecks:
         self._tasks = tasks
         self._kinds = kinds
         log = first.engine.recovered()
+        self._logged = log.chosen
         self._signature = log.signature if log.formed else None
         #: The bound schemas, as far as this node has heard of them. All running groups fit them, or have failed.
         self._heard = self._written = _read(first.engine.files(), log.signature) if log.formed else NO_SCHEMAS
@@ -160,10 +161,24 @@ class SchemaChecks:
     def admit(self, group: Group) -> None:
         """Call this before a named group starts. Raises SchemaDiffers if its state machines do not fit."""
         if (refusal := self._refusal(group.kind, group.agreed.code, True)) is not None:
-            self._sound(group.kind, refusal)
+            if self._replays():
+                self._tasks.start(self._sound_unless_dropped(group.id, group.kind, refusal))
+            else:
+                self._sound(group.kind, refusal)
             raise SchemaDiffers(*refusal.args)
         if group.agreed.code.checksums:
             group.agreed.go_only_to(self._newest.setdefault(group.kind, partial(self._newest_of, group.kind)))
+
+    def _replays(self) -> bool:
+        return self._first.applied + 1 < self._logged and self._first.error is None
+
+    async def _sound_unless_dropped(self, group: int, kind: str, refusal: SchemaDiffers) -> None:
+        """The replay of the first group also starts the groups that it drops a moment later."""
+        await self._tasks.sleep(PAUSE)
+        while self._replays():
+            await self._tasks.sleep(AGAIN)
+        if group in self._running:
+            self._sound(kind, refusal)
 
     def _newest_of(self, kind: str) -> int:
         return self._heard.newest(kind)

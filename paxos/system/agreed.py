@@ -288,6 +288,10 @@ class Agreed:
             self.kinds = self.kinds | {kind: version}
             self.news = True
         if creator and kind not in self.schemas.bound:
+            # A member without a row counts as knowing version 1. But a typed group without a schema could never run.
+            own = self.rows[creator].schemas.get(kind) if creator in self.rows else None
+            if own and min(own) > self.version_of(kind) and not self._offers(kind, self.version_of(kind), members):
+                self.kinds = self.kinds | {kind: min(own)}
             offers = list(self._offers(kind, self.version_of(kind), members).values())
             if checksum := self.schemas.common(offers) or next(iter(offers), ""):
                 self.schemas, self.news = self.schemas.with_bound(kind, self.version_of(kind), checksum), True

@@ -212,12 +212,12 @@ class Results:
 
     # -- the instances around a restart
 
-    def expect(self, tail: Check | None, chosen: int = 0, end: int = 0) -> None:
-        """Sets ``tail``. The log has ``chosen`` instances at the start, and ``end`` is the next instance."""
+    def expect(self, tail: Check | None, chosen: int) -> None:
+        """Sets ``tail``. The log has ``chosen`` instances at the start."""
         self.tail = tail
         if chosen and self.revision is not None:
             self._marked = range(max(chosen - MARKED, 0), chosen + MARKED)
-        self.jump_to(end)
+        self.jump_to(0)
 
     @property
     def tail_end(self) -> int:

@@ -522,6 +522,32 @@ def test_a_kind_gets_its_first_group_only_with_one_schema() -> None:
     play(story, kinds={"shop": Shop})
 
 
+def test_a_kind_begins_with_a_schema_although_a_member_without_a_row_holds_its_version_back() -> None:
+    agreed = Agreed({}, {}, first=True)
+    agreed.change(row(1, "b", "c", low=2))
+    agreed.begin_kind("k", [(1, "i"), (2, "new disk")], [], 1)
+    assert (agreed.version_of("k"), agreed.schemas.bound) == (2, {"k": {2: "b"}})
+
+
+@pytest.mark.parametrize("between", [0, 20_000])
+@pytest.mark.parametrize("drops", [False, True])
+def test_a_replay_raises_no_alarm_for_a_dropped_group_whose_kind_took_bytes(drops: bool, between: int) -> None:
+    async def story(world: SimCluster) -> None:
+        await (await world.node(1).create_group("a", kind="shop")).execute(b"value")
+        for _ in range(between // 1000):  # the replay then takes several turns
+            await world.node(1).propose_many([b""] * 1000)
+        if drops:
+            await world.node(1).drop_group("a")
+        await world.sleep(2)
+        node = await world.deploy(1, kinds={"shop": Shop})
+        await world.sleep(2)
+        assert node.status().alarms == ({} if drops else {"schema-differs": 1})
+        if drops:
+            assert await (await node.create_group("a", kind="shop")).execute(Shop.add(1)) == 1
+
+    play(story, Raw, kinds={"shop": Raw}, nodes=1)
+
+
 def test_a_node_that_has_missed_the_first_group_of_a_kind_stops_only_this_kind() -> None:
     async def story(world: SimCluster) -> None:
         await world.node(1).create_group("raw", kind="raw")
