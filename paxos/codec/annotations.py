@@ -67,6 +67,11 @@ class Place(NamedTuple):
     def __str__(self) -> str:
         return f"{self.fields[-1]} (in {self.text})" if self.fields else self.text
 
+    @property
+    def use(self) -> tuple[bool, bool]:
+        """What decides the rules for an annotation. An annotation is read once for each use."""
+        return self.in_state, self.in_command
+
     def within(self, field: str) -> Place:
         return self._replace(fields=(*self.fields, field))
 
@@ -102,8 +107,10 @@ class Annotations:
         self.aliases: dict[str, str] = {}
         #: The user's protocols and abstract classes, with their places. The values there have other classes.
         self.abstract: list[tuple[type, Place]] = []
+        #: The classes that the arguments of commands may contain, each with the first such place.
+        self.in_commands: dict[type, Place] = {}
         self._checked: dict[type, dict[str, Shape]] = {}  # the fields that are checked in arguments
-        self._named: dict[tuple[object, bool], Shape] = {}  # an annotation with a name may contain itself
+        self._named: dict[tuple[object, bool, bool], Shape] = {}  # an annotation with a name may contain itself
 
     def copy(self) -> Annotations:
         """Returns an object that has these annotations, and can get more of them."""
@@ -155,12 +162,12 @@ class Annotations:
 
     def _alias(self, alias: Any, arguments: tuple[Any, ...], place: Place) -> Shape:
         texts = [self.shape(each, place).text for each in arguments]
-        if (alias, place.in_state) not in self._named:
-            shape = self._named[alias, place.in_state] = Shape(alias.__name__)
+        if (alias, *place.use) not in self._named:
+            shape = self._named[alias, *place.use] = Shape(alias.__name__)
             inner = self.shape(resolved(alias.__value__, alias.__module__, {}, str(place)), place)
             shape.union((inner,))
             self.aliases[alias.__name__] = inner.text
-        named = self._named[alias, place.in_state]
+        named = self._named[alias, *place.use]
         return Shape(f"{named.text}[{', '.join(texts)}]").union((named,)) if texts else named
 
     def _of_class(self, kind: type, arguments: tuple[Any, ...], place: Place) -> Shape:
@@ -195,8 +202,8 @@ class Annotations:
         return shape.items(classes, inner[0]) if issubclass(kind, abc.Iterable) else shape.instance(classes, {})
 
     def _typed_dict(self, kind: Any, place: Place) -> Shape:
-        if (kind, place.in_state) not in self._named:
-            shape = self._named[kind, place.in_state] = Shape(plain_name(kind))
+        if (kind, *place.use) not in self._named:
+            shape = self._named[kind, *place.use] = Shape(plain_name(kind))
             hints = annotations_of(kind, kind)
             items = {key: self.shape(hint, place.within(f"{kind.__name__}.{key}")) for key, hint in hints.items()}
             # With `from __future__ import annotations`, the class itself cannot see Required and NotRequired.
@@ -207,11 +214,12 @@ class Annotations:
             self.fields[kind] = {
                 key: item if key in required else Shape(f"NotRequired[{item.text}]") for key, item in items.items()
             }
-        return self._named[kind, place.in_state]
+        return self._named[kind, *place.use]
 
     def declare(self, kind: type, place: Place) -> None:
         """Declares a class, and the classes of its fields."""
-        if kind in (self.in_state if place.in_state else self.classes) or kind in _PLAIN or leaf_of(kind) is not None:
+        seen = self.in_state if place.in_state else self.in_commands if place.in_command else self.classes
+        if kind in seen or kind in _PLAIN or leaf_of(kind) is not None:
             return
         if is_foreign(kind) and (
             inspect.isabstract(kind) or any(map(_is_leaf, kind.__subclasses__())) or kind is enum.Enum
@@ -220,6 +228,8 @@ class Annotations:
         self.classes[kind] = None
         if place.in_state:
             self.in_state[kind] = place
+        if place.in_command:
+            self.in_commands[kind] = place
         if issubclass(kind, enum.Enum):
             return
         try:

@@ -13,7 +13,7 @@ from paxos.codec.classes import plain_name
 from paxos.codec.errors import Unstorable
 from paxos.codec.leaves import leaf_of
 
-__all__ = ["brief", "exact", "path_text", "path_to"]
+__all__ = ["brief", "exact", "holder_of", "path_text", "path_to"]
 
 _STEPS: Final = 1 << 14  # for the checksum of a value
 _SHORT: Final = 40  # characters of a value in a message
@@ -69,6 +69,16 @@ def _parts(value: Any) -> Iterator[tuple[Any, object]]:
 
 def path_to(part: object, root: object) -> str:
     """Returns the shortest path from ``root`` to one of its parts. Returns an empty text if there is none."""
+    return path_text(step for _, step in _way_to(part, root))
+
+
+def holder_of(part: object, root: object) -> object:
+    """Returns the last object on that path, which contains the part itself."""
+    way = _way_to(part, root)
+    return way[-1][0] if way else root
+
+
+def _way_to(part: object, root: object) -> list[tuple[object, Any]]:
     waiting: deque[tuple[object, Any]] = deque([(root, None)])
     seen = {id(root)}
     while waiting and part is not None:
@@ -78,9 +88,9 @@ def path_to(part: object, root: object) -> str:
             while way is not None:
                 step, way = way
                 steps.append(step)
-            return path_text(steps[::-1])
+            return steps[::-1]
         for step, each in _parts(value):
             if type(each) not in _SCALARS and id(each) not in seen:
                 seen.add(id(each))
-                waiting.append((each, (step, way)))
-    return ""
+                waiting.append((each, ((value, step), way)))
+    return []

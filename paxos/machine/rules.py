@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import inspect
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from typing import Any, Final, get_args
 
 from paxos.codec._shapes import Shape
@@ -17,7 +17,7 @@ from paxos.machine.inspection import UNVERSIONED, known_versions
 from paxos.machine.methods import Calls, Declaration, Method, Signature
 from paxos.machine.statemachine import StateMachine
 
-__all__ = ["CONVERT", "Rules", "classes_of", "rules_of", "subclasses"]
+__all__ = ["CONVERT", "Rules", "classes_of", "rules_of", "subclasses", "unnamed_subclasses"]
 
 #: The name of the method that converts the state of the older class.
 CONVERT: Final = "upgrade_from"
@@ -53,13 +53,19 @@ class Rules:
 
         #: Also the subclasses that the state may contain.
         self.stored = self.logged.copy()
-        _declare_subclasses(self.stored, owner)
+        _declare_subclasses(self.stored, self.stored.in_state, owner)
 
-        known = self.stored.copy()
+        #: Also the classes of queries, results and exceptions.
+        self.known = known = self.stored.copy()
         queries = {name: each for name, each in declarations.items() if each.is_query}
         signatures |= {name: Signature(owner, name, each, known) for name, each in queries.items()}
+        #: The annotations of the queries alone.
+        self.asked = Annotations()
+        for name, each in queries.items():
+            Signature(owner, name, each, self.asked)
         for error in {error: None for each in commands.values() for error in each.raises}:
             _declare_attributes(known, error)
+        _declare_subclasses(known, known.classes, owner)
         #: The table for results, exceptions and queries.
         self.results = Table(known.classes, known.fields)
         tables = [each.results for each in self.chain]
@@ -174,17 +180,24 @@ def subclasses(kind: type) -> Iterator[type]:
         yield from subclasses(each)
 
 
-def _declare_subclasses(annotations: Annotations, owner: type) -> None:
-    """Declares the subclasses of the classes in the state. Other nodes surely have those in the same modules."""
+def unnamed_subclasses(kind: type, named: Collection[type], owner: type) -> Iterator[type]:
+    """Yields the subclasses of a class that are not ``named``. Other nodes surely have those in the same modules."""
+    for each in () if is_foreign(kind) else subclasses(kind):
+        # `Order(OrderV1)` is of another version. A decorator that adds slots leaves its first class behind.
+        new = plain_name(each) not in map(plain_name, named) and _is_current(each)
+        if new and each.__module__ in (kind.__module__, owner.__module__):
+            yield each
+
+
+def _declare_subclasses(annotations: Annotations, bases: Collection[type], owner: type) -> None:
+    """Declares the subclasses of ``bases``, which is a part of ``annotations`` and grows with it."""
     done: set[type] = set()
-    while waiting := [kind for kind in annotations.in_state if kind not in done]:
+    while waiting := [kind for kind in bases if kind not in done]:
         done.update(waiting)
         for kind in waiting:
-            for each in () if is_foreign(kind) else subclasses(kind):
-                # `Order(OrderV1)` is of another version. A decorator that adds slots leaves its first class behind.
-                new = plain_name(each) not in map(plain_name, annotations.classes) and _is_current(each)
-                if new and each.__module__ in (kind.__module__, owner.__module__):
-                    annotations.declare(each, annotations.in_state[kind].within(each.__name__))
+            place = annotations.in_state.get(kind, Place(f"a subclass of {kind.__name__}", False))
+            for each in unnamed_subclasses(kind, annotations.classes, owner):
+                annotations.declare(each, place.within(each.__name__))
 
 
 def _is_current(kind: type) -> bool:

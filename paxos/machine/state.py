@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ast
 import enum
 import inspect
 import struct
@@ -12,12 +13,12 @@ from typing import Any, Final
 from paxos.codec._objects import attributes
 from paxos.codec.annotations import Annotations, Place
 from paxos.codec.caching import cached
-from paxos.codec.classes import class_constants, describe, is_foreign, is_immutable, own_classes
+from paxos.codec.classes import class_constants, describe, is_foreign, is_immutable, own_classes, resolved
 from paxos.codec.errors import IN_THE_BODY, OR_TRANSIENT, Malformed, Undeclared, Unstorable
 from paxos.codec.leaves import LEAVES
 from paxos.codec.table import Table
-from paxos.codec.texts import path_to
-from paxos.machine.rules import Rules, rules_of, subclasses
+from paxos.codec.texts import holder_of, path_to
+from paxos.machine.rules import Rules, rules_of, subclasses, unnamed_subclasses
 from paxos.machine.statemachine import SnapshotReader, SnapshotWriter, StateMachine, read_exactly
 
 __all__ = ["State", "state_of"]
@@ -89,7 +90,7 @@ class State:
             raise TypeError(
                 f"{base.__name__}.{name} is a {type(value).__name__} in the class body, so all objects share it, and a "
                 f"checkpoint would lose its changes. Set `self.{name} = ...` in __init__. If no command changes it, annotate "
-                "it as ClassVar"
+                f"it as ClassVar{_or_replace(base, type(machine))}"
             )
 
     def write(self, machine: object, writer: SnapshotWriter) -> None:
@@ -155,6 +156,8 @@ def state_of(machine: object, *, newest: bool) -> State:
             shown += (error.kind,)
     if newest:
         _check_abstract(state)
+        _check_subclasses(rules)
+        _check_constructors(state)
     # Only such a value does not show what the attribute will hold.
     open_ended = [name for name in unannotated if own[name] is None or not is_immutable(own[name]) or own[name] == ()]
     if newest and open_ended and (others := [each.__name__ for each in _undeclared(owner, state.stored)]):
@@ -169,9 +172,9 @@ def state_of(machine: object, *, newest: bool) -> State:
 
 def _check_abstract(state: State) -> None:
     """Raises TypeError if an annotation names a protocol or an abstract class, but none of the classes that implement it."""
-    for kind, place in sorted(state.rules.stored.abstract, key=lambda each: not each[1].in_command):
-        known = state.rules.logged if place.in_command else state.stored
-        if not (place.in_command or place.in_state) or _implementing(kind, [*_PLAIN, *known.classes]):
+    for kind, place in sorted(state.rules.known.abstract, key=lambda each: not each[1].in_command):
+        known = state.rules.logged if place.in_command else state.stored if place.in_state else state.rules.known
+        if _implementing(kind, [*_PLAIN, *known.classes]):
             continue
         near = [*subclasses(kind), *_classes_beside(kind), *_classes_beside(state.rules.owner)]
         if names := list(dict.fromkeys(each.__name__ for each in _implementing(kind, filter(_is_data, near)))):
@@ -179,6 +182,62 @@ def _check_abstract(state: State) -> None:
                 f"{place} could not hold any {kind.__name__}: a node makes only classes that annotations name. Write "
                 f"`{' | '.join(names)}` in place of {kind.__name__} there"
             )
+
+
+def _check_subclasses(rules: Rules) -> None:
+    """Raises TypeError if a parameter of a command has a class, but the command would refuse one of its subclasses.
+
+    Arguments cannot get subclasses as the state does: the stored schema alone decides whether a node accepts a command.
+    """
+    for kind, place in rules.logged.in_commands.items():
+        # The author of a query that names a subclass has another use for it.
+        unnamed = unnamed_subclasses(kind, {**rules.logged.classes, **rules.asked.classes}, rules.owner)
+        # A function or pydantic makes some classes while the program runs. They must not decide whether a node opens.
+        found = [each for each in _implementing(kind, unnamed) if each.__qualname__.replace(".", "").isidentifier()]
+        if names := list(dict.fromkeys(each.__name__ for each in found)):
+            raise TypeError(
+                f"{place} could not hold any {' or '.join(names)}: a node makes only classes that annotations name. Write "
+                f"`{' | '.join([kind.__name__, *names])}` in place of {kind.__name__} there. If neither a call nor the "
+                "state has such a subclass, you can move it to another module instead"
+            )
+
+
+@cached
+def _check_constructors(state: State) -> None:
+    """Raises TypeError if ``__init__`` of a class in the state annotates an attribute with what a checkpoint would refuse.
+
+    Python drops such an annotation, and a new state machine may have no object of the class yet. Only the source shows it.
+    """
+    for kind in state.stored.in_state:
+        for base in () if issubclass(kind, enum.Enum) else own_classes(kind):
+            for name, text in _dropped_annotations(base):
+                if name in describe(kind).fields or name in describe(kind).skipped:
+                    continue
+                what, trial = f"{base.__name__}.{name}", state.stored.copy()
+                try:
+                    hint = resolved(text, base.__module__, {}, what)
+                except TypeError:  # such a name may be local, or exist only for type checkers
+                    continue
+                trial.shape(hint, Place(what, True))
+                if new := [each for each in trial.classes if each not in state.stored.classes and _is_data(each)]:
+                    raise TypeError(
+                        f"{what} could not hold any {new[0].__name__}: a checkpoint contains only annotated classes. Write "
+                        f"`{name}: {text}` {IN_THE_BODY}"
+                    )
+
+
+def _dropped_annotations(kind: type) -> Iterator[tuple[str, str]]:
+    """Yields the name and the annotation of each ``self.name: annotation`` in ``__init__``, if its source is there."""
+    try:
+        source = inspect.getsource(vars(kind)["__init__"])
+        tree = ast.parse(f"if True:\n{source}" if source[0].isspace() else source)
+    except (KeyError, OSError, TypeError, SyntaxError):
+        return
+    for node in ast.walk(tree):
+        match node:
+            case ast.AnnAssign(target=ast.Attribute(value=ast.Name(id="self"), attr=name), annotation=hint):
+                private = name.startswith("__") and not name.endswith("__")
+                yield f"_{kind.__name__.lstrip('_')}{name}" if private else name, ast.unparse(hint)
 
 
 def _implementing(kind: type, classes: Iterable[type]) -> list[type]:
@@ -209,7 +268,17 @@ def _first_refusal(machine: object, error: Unstorable) -> str:
         )
     if path_to(error.value, machine).endswith(".default_factory"):  # a transient dict would lose its content
         return _refusal(machine, error)
-    return f"{_refusal(machine, error)}. {OR_TRANSIENT}"
+    return (
+        f"{_refusal(machine, error)}. {OR_TRANSIENT}{_or_replace(type(holder_of(error.value, machine)), type(machine))}"
+    )
+
+
+def _or_replace(kind: type, owner: type) -> str:
+    """Returns the way out for a mistake in a class of another package, such as SortedDict."""
+    package = kind.__module__.partition(".")[0]
+    if is_foreign(kind) or kind in owner.__mro__ or package == owner.__module__.partition(".")[0]:
+        return ""
+    return f". If you cannot change the class {kind.__name__} of {package}, replace it with plain data, such as a dict or a list"
 
 
 def _undeclared(owner: type, annotations: Annotations) -> Iterator[type]:
