@@ -581,11 +581,12 @@ def test_closing_a_node_ends_a_call_that_waits_for_a_checkpoint(tmp_path: Path) 
         node = await paxos.Node.open(
             tmp_path / "1", node_id=1, cluster=book(1), state_machine=Big, **(SMALL | {"checkpoint_rate": 1 << 20})
         )
-        await node.wait_ready(DEADLINE)
-        await node.propose(VALUE, timeout=DEADLINE)
-        waiting = asyncio.ensure_future(node.checkpoint())
-        await until(lambda: node._group.checkpoints._progress.running, "the checkpoint is being made")
-        await node.close()
+        async with node, asyncio.timeout(DEADLINE):
+            await node.wait_ready(DEADLINE)
+            await node.propose(VALUE, timeout=DEADLINE)
+            waiting = asyncio.ensure_future(node.checkpoint())
+            while not node._group.checkpoints._progress.running and not waiting.done():
+                await asyncio.sleep(0)  # a longer pause could miss the whole checkpoint
         with pytest.raises(paxos.NodeClosed):
             await waiting
 
