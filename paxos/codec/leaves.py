@@ -47,6 +47,18 @@ def _as_text(kind: type) -> Leaf:
     return Leaf(kind, _text, lambda data: kind(data.decode("utf-8", "surrogatepass")))
 
 
+def _ipv6_text(value: Any) -> bytes:
+    """Writes all groups, because the short form of ``::ffff:1.2.3.4`` depends on the version of Python."""
+    address = getattr(value, "network_address", value)
+    text = address.packed.hex(":", 2) + ("" if address.scope_id is None else f"%{address.scope_id}")
+    network = getattr(value, "network", value)
+    return _text(f"{text}/{network.prefixlen}" if hasattr(network, "prefixlen") else text)
+
+
+def _as_ipv6(kind: type) -> Leaf:
+    return _as_text(kind)._replace(encode=_ipv6_text)
+
+
 def _numbers(*numbers: int) -> bytes:
     return b" ".join([b"%x" % number for number in numbers])  # Python limits the length of decimal numbers
 
@@ -166,11 +178,11 @@ LEAVES: Final = (
     _as_text(pathlib.PureWindowsPath),
     _as_text(pathlib.PosixPath),
     _as_text(ipaddress.IPv4Address),
-    _as_text(ipaddress.IPv6Address),
+    _as_ipv6(ipaddress.IPv6Address),
     _as_text(ipaddress.IPv4Network),
-    _as_text(ipaddress.IPv6Network),
+    _as_ipv6(ipaddress.IPv6Network),
     _as_text(ipaddress.IPv4Interface),
-    _as_text(ipaddress.IPv6Interface),
+    _as_ipv6(ipaddress.IPv6Interface),
     Leaf(msgspec.UnsetType, lambda value: b"", lambda data: msgspec.UNSET),
     Leaf(
         "TzInfo",

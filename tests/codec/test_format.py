@@ -23,6 +23,7 @@ import pytest
 
 import paxos
 from drawn_values import restored, snapshot_of
+from paxos.codec.table import Table
 from same_values import difference
 
 
@@ -72,8 +73,9 @@ def leaf(code: int, data: bytes) -> bytes:
 ORDER = layout("Order", {"count": b"int", "note": b"str"})
 SHARED: list[int] = []
 PATHS = (pathlib.PurePosixPath, pathlib.PureWindowsPath, pathlib.Path)
-ADDRESSES = {"IPv4Address": "1.2.3.4", "IPv6Address": "::1", "IPv4Network": "1.0.0.0/8", "IPv6Network": "::/8",
-             "IPv4Interface": "1.2.3.4/8", "IPv6Interface": "::1/8"}  # fmt: skip
+ADDRESSES = {"IPv4Address": "1.2.3.4", "IPv6Address": "0000:" * 7 + "0001", "IPv4Network": "1.0.0.0/8",
+             "IPv6Network": "0000:" * 7 + "0000/8",
+             "IPv4Interface": "1.2.3.4/8", "IPv6Interface": "0000:" * 7 + "0001/8"}  # fmt: skip
 VALUES: list[tuple[object, bytes]] = [
     ((None, False, True, 0, 127), b"\x88\x05\x80\x81\x82\x00\x7f"),
     ([128, -1, 2**63], b"\x89\x03\x83\x80\x02\x83\x01\x84\x09" + bytes(7) + b"\x80\x00"),
@@ -137,7 +139,7 @@ def test_calls_and_outcomes() -> None:
 
 def test_the_checksum_of_a_result() -> None:
     """Logs have these checksums, and a replay compares them."""
-    assert outcome(Shop.put([value for value, _ in VALUES]).data)[:6] == bytes.fromhex("c195fe5cd776")
+    assert outcome(Shop.put([value for value, _ in VALUES]).data)[:6] == bytes.fromhex("c1dad2380276")
 
 
 def test_a_snapshot_with_deep_content() -> None:
@@ -152,3 +154,19 @@ def test_a_snapshot_with_deep_content() -> None:
     snapshot = b"\x02\0\0\0\0" + len(body).to_bytes(4, "little") + body + bytes(4)
     assert snapshot_of(shop) == snapshot
     assert restored(Shop, snapshot).value == shop.value
+
+
+@pytest.mark.parametrize(
+    ("value", "text"),
+    [
+        (ipaddress.ip_address("::ffff:1.2.3.4"), b"ffff:0102:0304"),
+        (ipaddress.ip_address("fe80::1%eth0"), b"0000:0001%eth0"),
+        (ipaddress.ip_network("::ffff:1.2.3.0/120"), b"ffff:0102:0300/120"),
+        (ipaddress.ip_interface("fe80::1%eth0/64"), b"0000:0001%eth0/64"),
+    ],
+)
+def test_ipv6_has_the_same_bytes_on_every_python(value: object, text: bytes) -> None:
+    table = Table((), {})
+    data = table.encode_result(value, True)
+    assert data.endswith(text)
+    assert repr(table.decode_result(data)) == repr(value)
