@@ -29,6 +29,7 @@ from paxos.remote.replies import LARGEST, VERSION
 from paxos.status import NodeStatus
 from paxos.system.group_table import checked_name
 from paxos.system.keys import checked_key
+from paxos.tasks._pending import Pending, pending
 from paxos.tasks.completion import Completion, Then, ThenEach, ThreadFuture
 
 __all__ = ["Client", "ClientGroup", "SyncClient", "SyncClientGroup", "connect", "connect_sync"]
@@ -207,61 +208,61 @@ class ClientGroup(_Calls):
     @overload
     def propose(
         self, value: Command[R], *, timeout: float = 5.0, machine: int = 0, token: Token | None = None
-    ) -> asyncio.Future[R]: ...
+    ) -> Pending[R]: ...
     @overload
     def propose(
         self, value: bytes, *, timeout: float = 5.0, machine: int = 0, token: Token | None = None
-    ) -> asyncio.Future[Any]: ...
+    ) -> Pending[Any]: ...
     def propose(
         self, value: bytes | Command[Any], *, timeout: float = 5.0, machine: int = 0, token: Token | None = None
-    ) -> asyncio.Future[Any]:
+    ) -> Pending[Any]:
         """Proposes a value or a command; see :meth:`Node.propose`. All errors come from the returned future, except
         TypeError and ValueTooLarge for values that cannot be sent."""
         future: asyncio.Future[Any] = self._loop.create_future()
         self._propose(future, value, timeout, machine, token)
-        return future
+        return pending(future)
 
     @overload
     def propose_many(
         self, values: Sequence[Command[R]], *, timeout: float = 5.0, machine: int = 0
-    ) -> asyncio.Future[list[R]]: ...
+    ) -> Pending[list[R]]: ...
     @overload
     def propose_many(
         self, values: Sequence[bytes | Command[Any]], *, timeout: float = 5.0, machine: int = 0
-    ) -> asyncio.Future[list[Any]]: ...
+    ) -> Pending[list[Any]]: ...
     def propose_many(
         self, values: Sequence[bytes | Command[Any]], *, timeout: float = 5.0, machine: int = 0
-    ) -> asyncio.Future[list[Any]]:
+    ) -> Pending[list[Any]]:
         """Proposes values in order; see :meth:`Node.propose_many`. One call takes up to 64 MiB."""
-        return self._start(lambda future: self._propose_many(future, values, timeout, machine))
+        return pending(self._start(lambda future: self._propose_many(future, values, timeout, machine)))
 
     @overload
     def read(
         self, query: Query[R], *, consistency: Consistency = "linearizable", max_staleness: float | None = None,
         timeout: float = 5.0, machine: int = 0,
-    ) -> asyncio.Future[R]: ...  # fmt: skip
+    ) -> Pending[R]: ...  # fmt: skip
     @overload
     def read(
         self, query: bytes, *, consistency: Consistency = "linearizable", max_staleness: float | None = None,
         timeout: float = 5.0, machine: int = 0,
-    ) -> asyncio.Future[Any]: ...  # fmt: skip
+    ) -> Pending[Any]: ...  # fmt: skip
     def read(
         self, query: bytes | Query[Any], *, consistency: Consistency = "linearizable",
         max_staleness: float | None = None, timeout: float = 5.0, machine: int = 0,
-    ) -> asyncio.Future[Any]:  # fmt: skip
+    ) -> Pending[Any]:  # fmt: skip
         """Reads from the state machine of the node; see :meth:`Node.read`. If the state machine raises an exception, the
         future ends with a PaxosError that names it."""
-        return self._start(
-            lambda future: self._read(future, (query,), True, consistency, max_staleness, timeout, machine)
+        return pending(
+            self._start(lambda future: self._read(future, (query,), True, consistency, max_staleness, timeout, machine))
         )
 
     def read_many(
         self, queries: Sequence[bytes | Query[Any]], *, consistency: Consistency = "linearizable",
         max_staleness: float | None = None, timeout: float = 5.0, machine: int = 0,
-    ) -> asyncio.Future[list[Any]]:  # fmt: skip
+    ) -> Pending[list[Any]]:  # fmt: skip
         """Answers several queries from the same state; see :meth:`read`."""
-        return self._start(
-            lambda future: self._read(future, queries, False, consistency, max_staleness, timeout, machine)
+        return pending(
+            self._start(lambda future: self._read(future, queries, False, consistency, max_staleness, timeout, machine))
         )
 
     @overload

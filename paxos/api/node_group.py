@@ -19,6 +19,7 @@ from paxos.node.executing import reset_time, set_key_lifetime
 from paxos.node.lookups import Reference
 from paxos.node.runtime import NodeRuntime
 from paxos.system.skip_list import value_id
+from paxos.tasks._pending import Pending, pending
 from paxos.tasks.completion import Completion
 
 __all__ = ["NodeGroup"]
@@ -52,14 +53,14 @@ class NodeGroup(AnyGroup):
     @overload
     def propose(
         self, value: Command[R], *, timeout: float = 5.0, machine: int = 0, token: Token | None = None
-    ) -> asyncio.Future[R]: ...
+    ) -> Pending[R]: ...
     @overload
     def propose(
         self, value: bytes, *, timeout: float = 5.0, machine: int = 0, token: Token | None = None
-    ) -> asyncio.Future[Any]: ...
+    ) -> Pending[Any]: ...
     def propose(
         self, value: bytes | Command[Any], *, timeout: float = 5.0, machine: int = 0, token: Token | None = None
-    ) -> asyncio.Future[Any]:
+    ) -> Pending[Any]:
         """Proposes a value, or a command of a :class:`paxos.Replicated`. Await the returned future to get what ``apply``
         or the command returns.
 
@@ -69,7 +70,8 @@ class NodeGroup(AnyGroup):
         - :exc:`NotAvailable` or :exc:`Overloaded`: the value was not executed, and never will be.
         - :exc:`OutcomeUnknown`: the value may have been executed, or may be executed later.
 
-        Cancelling the future does not cancel the proposal.
+        The proposal begins at once. ``asyncio.create_task`` and ``TaskGroup`` take the future, too. Cancelling the future
+        does not cancel the proposal.
 
         If a command raises an exception that it declares, the future ends with this exception. asyncio cannot pass on
         ``StopIteration``, ``GeneratorExit`` and ``CancelledError``. For these it ends with a RuntimeError that names the
@@ -101,26 +103,26 @@ class NodeGroup(AnyGroup):
             or not self._last.proposals.submit_plain(future, value, timeout, machine)
         ):
             self._propose(future, value, timeout, machine, token)
-        return future
+        return pending(future)
 
     @overload
     def propose_many(
         self, values: Sequence[Command[R]], *, timeout: float = 5.0, machine: int = 0
-    ) -> asyncio.Future[list[R]]: ...
+    ) -> Pending[list[R]]: ...
     @overload
     def propose_many(
         self, values: Sequence[bytes | Command[Any]], *, timeout: float = 5.0, machine: int = 0
-    ) -> asyncio.Future[list[Any]]: ...
+    ) -> Pending[list[Any]]: ...
     def propose_many(
         self, values: Sequence[bytes | Command[Any]], *, timeout: float = 5.0, machine: int = 0
-    ) -> asyncio.Future[list[Any]]:
+    ) -> Pending[list[Any]]:
         """Proposes values in order. Await the returned future to get a list with one result for each value.
 
         Values that do not fit into one instance are spread over several instances. Other proposals may come between
         these instances. If some values have no result, the future ends with :exc:`PartialOutcome`, which tells the
         outcome of each value. For the parameters and all other errors, see :meth:`propose`.
         """
-        return self._start_call(lambda future, left: self._submit_many(future, values, left, machine), timeout)
+        return pending(self._start_call(lambda future, left: self._submit_many(future, values, left, machine), timeout))
 
     @overload
     async def execute(
@@ -215,7 +217,7 @@ class NodeGroup(AnyGroup):
         max_staleness: float | None = None,
         timeout: float = 5.0,
         machine: int = 0,
-    ) -> asyncio.Future[R]: ...
+    ) -> Pending[R]: ...
     @overload
     def read(
         self,
@@ -225,7 +227,7 @@ class NodeGroup(AnyGroup):
         max_staleness: float | None = None,
         timeout: float = 5.0,
         machine: int = 0,
-    ) -> asyncio.Future[Any]: ...
+    ) -> Pending[Any]: ...
     def read(
         self,
         query: Any,
@@ -234,7 +236,7 @@ class NodeGroup(AnyGroup):
         max_staleness: float | None = None,
         timeout: float = 5.0,
         machine: int = 0,
-    ) -> asyncio.Future[Any]:
+    ) -> Pending[Any]:
         """Reads from the state machine of this node. Await the returned future to get the result of the state machine's
         ``read(query)``.
 
@@ -265,7 +267,7 @@ class NodeGroup(AnyGroup):
         """
         future: asyncio.Future[Any] = self._loop.create_future()
         self._read(future, (query,), True, consistency, max_staleness, timeout, machine, True)
-        return future
+        return pending(future)
 
     def read_many(
         self,
@@ -275,10 +277,12 @@ class NodeGroup(AnyGroup):
         max_staleness: float | None = None,
         timeout: float = 5.0,
         machine: int = 0,
-    ) -> asyncio.Future[list[Any]]:
+    ) -> Pending[list[Any]]:
         """Answers several queries from the same state. For the parameters and errors, see :meth:`read`."""
-        return self._start(
-            lambda future: self._read(future, queries, False, consistency, max_staleness, timeout, machine, True)
+        return pending(
+            self._start(
+                lambda future: self._read(future, queries, False, consistency, max_staleness, timeout, machine, True)
+            )
         )
 
     def _start(self, begin: Callable[[asyncio.Future[T]], object]) -> asyncio.Future[T]:

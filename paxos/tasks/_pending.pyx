@@ -1,0 +1,103 @@
+# cython: language_level=3, auto_pickle=False
+"""What a call returns that begins at once: a future that ``asyncio.create_task`` takes, too.
+
+``create_task`` refuses a plain future with TypeError, but by then the value is proposed. A subclass of ``asyncio.Future``
+would slow down every ``await``, because tasks have a fast path for the exact class. So a small proxy stands in front of
+a plain future. ``await`` goes straight to that future, and the rest of the library never sees the proxy.
+"""
+cimport cython
+from cpython.object cimport PyObject, PyTypeObject
+
+import asyncio
+from types import GenericAlias
+
+cdef extern from "Python.h":
+    void Py_SET_TYPE(PyObject *, PyTypeObject *)
+
+
+@cython.freelist(8)
+cdef class _Proxy:
+    """Behaves like its future, and is equal to it. Callbacks get the future itself."""
+
+    cdef object future
+    cdef object __weakref__
+
+    def __await__(self):
+        return iter(self.future)
+
+    def __iter__(self):
+        return iter(self.future)
+
+    def __hash__(self):
+        # asyncio.wait refuses whatever create_task takes, and both decide by the class. But wait puts its arguments into a
+        # set first. So a call in a set stops being a coroutine. Both classes are static, and have the same fields.
+        Py_SET_TYPE(<PyObject *>self, <PyTypeObject *>_Proxy)
+        return hash(self.future)
+
+    def __eq__(self, other):
+        return self.future is ((<_Proxy>other).future if isinstance(other, _Proxy) else other)
+
+    def __repr__(self):
+        return repr(self.future)
+
+    def __getattr__(self, name):
+        if name in ("send", "throw", "close"):      # for a task that was made before the call came into a set
+            return getattr(pending(self.future), name)
+        return getattr(self.future, name)
+
+    def __setattr__(self, name, value):
+        setattr(self.future, name, value)
+
+    @property
+    def __class__(self):
+        return asyncio.Future
+
+    # __getattr__ would find the following, too, but only after an AttributeError, which is slow.
+
+    @property
+    def _asyncio_future_blocking(self):
+        return self.future._asyncio_future_blocking
+
+    @property
+    def add_done_callback(self):
+        return self.future.add_done_callback
+
+    def get_loop(self):
+        return self.future.get_loop()
+
+    def done(self):
+        return self.future.done()
+
+    def cancelled(self):
+        return self.future.cancelled()
+
+    def exception(self):
+        return self.future.exception()
+
+    def result(self):
+        return self.future.result()
+
+
+@cython.final
+cdef class Pending(_Proxy):
+    """See the stub _pending.pyi."""
+
+    @classmethod
+    def __class_getitem__(cls, item, /):
+        return GenericAlias(cls, item)
+
+    def send(self, value, /):
+        return next(iter(self.future))
+
+    def throw(self, *error):
+        self.future.cancel()        # a task that is cancelled before its first step has not done this
+        return iter(self.future).throw(*error)
+
+    def close(self):
+        self.future.cancel()
+
+
+cpdef Pending pending(future):
+    cdef Pending made = Pending.__new__(Pending)
+    made.future = future
+    return made

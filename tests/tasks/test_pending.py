@@ -1,0 +1,151 @@
+"""Each call works with each tool of asyncio: at nodes, groups and clients, on both loops and in the simulator."""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import weakref
+from collections.abc import Awaitable, Callable, Coroutine
+from pathlib import Path
+from typing import Any, assert_type
+
+import pytest
+import uvloop
+
+import paxos
+from nodes import DEADLINE, book
+from paxos.tasks._pending import pending
+from paxos.testing import SimCluster
+
+Call = Coroutine[Any, Any, Any]
+
+
+class Tally(paxos.Replicated):
+    total: int = 0
+
+    @paxos.command
+    def add(self) -> tuple[int]:  # StopIteration takes a tuple for its arguments, unless it is made with care
+        self.total += 1
+        return (self.total,)
+
+    @paxos.query
+    def get(self) -> tuple[int]:
+        return (self.total,)
+
+
+async def in_task_group(call: Call) -> object:
+    async with asyncio.TaskGroup() as tasks:
+        task = tasks.create_task(call)
+    return task.result()
+
+
+async def with_timeout(call: Call) -> object:
+    async with asyncio.timeout(DEADLINE):
+        return await call
+
+
+async def gathered(call: Call) -> object:
+    return (await asyncio.gather(call, call))[1]
+
+
+async def waited(call: Any) -> object:
+    future = call if asyncio.isfuture(call) else asyncio.create_task(call)  # wait() takes no call of an `async def`
+    assert await asyncio.wait([future]) == ({future}, set())
+    return future.result()
+
+
+async def as_key(call: Call) -> object:
+    return await {call: asyncio.create_task(call)}[call]
+
+
+TOOLS: list[Callable[[Call], Awaitable[object]]] = [
+    asyncio.create_task, asyncio.ensure_future, asyncio.shield, in_task_group, with_timeout, gathered, waited, as_key,
+    lambda call: asyncio.wait_for(call, DEADLINE), lambda call: next(iter(asyncio.as_completed([call]))),
+]  # fmt: skip
+
+
+async def use_all_tools(at: Any) -> None:
+    (total,) = await at.read(Tally.get())
+    for tool in TOOLS:
+        assert await tool(at.execute(Tally.add())) == (total + 1,)
+        assert await tool(at.propose(Tally.add())) == (total + 2,)
+        assert await tool(at.propose_many([Tally.add()])) == [(total + 3,)]
+        total += 3
+        assert await tool(at.read(Tally.get())) == (total,)
+        assert await tool(at.read(Tally.get(), consistency="stale")) == (total,)
+        assert await tool(at.read_many([Tally.get()])) == [(total,)]
+
+
+@pytest.mark.parametrize("new_loop", [asyncio.new_event_loop, uvloop.new_event_loop])
+def test_nodes_groups_and_clients(tmp_path: Path, new_loop: Callable[[], asyncio.AbstractEventLoop]) -> None:
+    serve = f"unix:{tmp_path}/s"
+
+    async def story() -> None:
+        given: dict[str, Any] = {"state_machine": Tally, "kinds": {"k": Tally}, "serve": serve}
+        async with (
+            paxos.Node.open(tmp_path / "1", node_id=1, cluster=book(1), **given) as node,
+            paxos.connect(serve) as client,
+        ):
+            await node.wait_ready(DEADLINE)
+            group = await node.create_group("a", kind="k", timeout=DEADLINE)
+            for at in (node, group, client, client.group("a")):
+                await use_all_tools(at)
+            assert_type(await asyncio.create_task(node.propose(Tally.add())), tuple[int])
+            assert_type((await asyncio.wait([client.read(Tally.get())]))[0].pop().result(), tuple[int])
+
+    with asyncio.Runner(loop_factory=new_loop) as runner:
+        runner.run(story())
+
+
+def test_the_simulator() -> None:
+    async def story(world: SimCluster) -> None:
+        await world.settle()
+        await use_all_tools(world.node(1))
+
+    with SimCluster(Tally, nodes=3) as world:
+        world.run(story(world))
+
+
+@pytest.mark.parametrize("kind", [paxos.NodeGroup, paxos.Node, paxos.Client])
+def test_no_public_method_returns_a_plain_future(kind: type) -> None:
+    for name in dir(kind):
+        returns = getattr(getattr(kind, name), "__annotations__", {}).get("return", "")
+        assert name.startswith("_") or "Future" not in returns, name
+
+
+@pytest.mark.parametrize("started", [False, True])
+def test_a_task_passes_on_errors_and_its_cancellation(started: bool) -> None:
+    async def story() -> None:
+        failing, cancelled, closed = (asyncio.Future[None]() for _ in range(3))
+        tasks = [asyncio.create_task(pending(future)) for future in (failing, cancelled)]
+        if started:
+            await asyncio.sleep(0)
+        assert "Pending" in repr(tasks[0])
+        failing.set_exception(error := paxos.OutcomeUnknown())
+        tasks[1].cancel()
+        pending(closed).close()
+        assert (await asyncio.gather(*tasks, return_exceptions=True))[0] is error
+        assert [tasks[1].cancelled(), cancelled.cancelled(), closed.cancelled()] == [True] * 3
+
+    asyncio.run(story())
+
+
+def test_it_stands_for_its_future() -> None:
+    async def story() -> None:
+        call = pending(asyncio.Future[int]())
+        assert isinstance(call, asyncio.Future)
+        under_way: set[asyncio.Future[int]] = {call}
+        call.add_done_callback(under_way.remove)
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(call, 0.001)
+        assert call.cancelled()
+        assert not under_way
+
+        cycle = [pending(asyncio.Future[int]())]
+        cycle[0].add_done_callback(cycle.append)  # type: ignore[arg-type]
+        gone = weakref.ref(cycle[0])
+        del cycle
+        gc.collect()
+        assert gone() is None
+
+    asyncio.run(story())
