@@ -40,6 +40,7 @@ Consistency: TypeAlias = Literal["linearizable", "lease", "stale"]
 CONSISTENCIES = ("linearizable", "lease", "stale")
 MAX_WAITING = 65536  # maximum number of waiting calls; further calls are refused
 ANSWERED_AT_ONCE = 2048  # maximum number of queries to answer before the event loop can run other tasks
+COUNTED_AT_ONCE = 16  # queries of a client that are answered before the size of the answers is checked
 NO_READS: deque[Any] = deque()  # in place of empty queues, because most groups have no reads; it always stays empty
 GRACE = 2.0  # seconds after a crash for which stale reads wait for a master; see `Applier.unproven`
 TIMER_SLACK = 50_000_000  # a read may exceed its deadline by this many ns, so that several reads can share a timer
@@ -54,6 +55,7 @@ class _Read:
     single: bool
     machine: int
     deadline: int
+    count: Callable[[Sequence[object]], None] | None
 
 
 class Reads:
@@ -111,18 +113,21 @@ class Reads:
         max_staleness: float | None,
         timeout: float,
         at_once: bool = False,
+        count: Callable[[Sequence[object]], None] | None = None,
     ) -> None:
         """Accepts a read. ``completion`` later receives the answer or an error.
 
         ``timeout`` and ``max_staleness`` are in seconds. ``at_once`` allows an answer within this call. Set it only on
         the applying thread, between two instances. Raises the same errors as :meth:`paxos.Node.read`.
+
+        ``count`` gets the answers in parts, as they are made. It may end the read with an error, before all take memory.
         """
         if consistency not in CONSISTENCIES:
             raise ConfigError(f"consistency={consistency!r}: use one of {', '.join(map(repr, CONSISTENCIES))}")
         if max_staleness is not None and (consistency != "stale" or not max_staleness >= 0):
             raise ConfigError(f"max_staleness={max_staleness!r} is a time in seconds, for consistency='stale' only")
         now = self._engine.now()
-        read = _Read(completion, queries, single, machine, now + nanoseconds(timeout))
+        read = _Read(completion, queries, single, machine, now + nanoseconds(timeout), count)
         stale = consistency == "stale" and (
             max_staleness is None or (self._fresh_at is not None and now - self._fresh_at <= max_staleness * 1e9)
         )
@@ -224,7 +229,14 @@ class Reads:
             return
         result: object
         try:
-            answers = self._machines[read.machine].read_batch(read.queries)
+            if read.count is None:
+                answers = self._machines[read.machine].read_batch(read.queries)
+            else:
+                answers = []
+                for at in range(0, len(read.queries), COUNTED_AT_ONCE):
+                    part = self._machines[read.machine].read_batch(read.queries[at : at + COUNTED_AT_ONCE])
+                    read.count(part)
+                    answers.extend(part)
             if len(answers) != len(read.queries):
                 raise TypeError(
                     f"{type(self._machines[read.machine]).__name__}.read_batch returned {len(answers)} answers to "

@@ -12,7 +12,7 @@ from paxos import errors
 from paxos.config import BOUNDS
 from paxos.errors import NodeClosed, NotAvailable, OutcomeUnknown, Overloaded, PaxosError, error_repr, error_text
 
-__all__ = ["LARGEST", "VERSION", "decode_error", "encode", "final"]
+__all__ = ["LARGEST", "VERSION", "decode_error", "encode", "final", "size_of"]
 
 #: Version of the calls in :mod:`paxos.remote.server`. A client sends it first.
 VERSION: Final = 3
@@ -44,6 +44,13 @@ def encode(reply: object) -> bytes:
         f"the node has the result, but {type(reply).__name__} objects are not sent to other processes. Let apply() and "
         "read() return bytes, an int, a bool, None or a list of these, or use a paxos.Replicated"
     )
+
+
+def size_of(reply: object) -> int:
+    """Returns about how many bytes :func:`encode` would return. A list may have the same large object many times."""
+    if type(reply) is bytes:
+        return len(reply) + 8
+    return sum(map(size_of, reply)) if isinstance(reply, list) else 8
 
 
 def final(error: BaseException) -> BaseException:

@@ -9,6 +9,10 @@ the id of the group follows a result. The client sends it in its next calls, aft
 replies as soon as a result is there. So a read need not wait for a proposal that was sent before it, and the replies may
 come in another order than the calls.
 
+Each connection has a budget for its calls under way, and one for the replies that its client has not taken. While a budget
+is used up, the connection starts no calls. Reads that are under way then are put off, and start again later. A write cannot
+start again, so its result has a larger budget.
+
 People and the command line send the commands of :mod:`paxos.remote.operators`.
 """
 
@@ -16,14 +20,15 @@ from __future__ import annotations
 
 import asyncio
 import functools
+import threading
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any, Final, cast
 
 import msgspec
 
 from paxos.codec.classes import plain_name
-from paxos.errors import PartialOutcome, PaxosError
+from paxos.errors import OutcomeUnknown, PartialOutcome, PaxosError, ValueTooLarge
 from paxos.group import tokens
 from paxos.group.group import Group
 from paxos.group.tokens import Outcome, Session, Token
@@ -36,7 +41,7 @@ from paxos.remote._requests import ProtocolError, RequestReader
 from paxos.remote.addresses import Endpoint, give_up
 from paxos.remote.listener import Listener
 from paxos.remote.operators import COMMANDS, Operator, PublicNode
-from paxos.remote.replies import LARGEST, VERSION, encode, final
+from paxos.remote.replies import LARGEST, VERSION, encode, final, size_of
 from paxos.tasks.completion import Completion, complete_raised
 
 __all__ = ["Server"]
@@ -45,7 +50,14 @@ __all__ = ["Server"]
 _MOST_CLIENTS: Final = 10_000
 _RECEIVED: Final = 1 << 18  # bytes that a connection receives at once
 _WARN_PERIOD: Final = 60.0  # seconds
-_ALL: Final = 1 << 30
+_AT_ONCE: Final = 1024  # calls of one connection that start before the event loop can serve other clients
+#: The budgets of one connection, in bytes: for its calls under way, and for replies that wait for the client.
+_CALL_BYTES: Final = 64 << 20
+_REPLY_BYTES: Final = 4 << 20
+#: The most bytes in one reply, and in all waiting results of the writes of one connection.
+_RESULT_BYTES: Final = 2 * LARGEST
+#: The bytes that a call counts besides its words. They pay for its objects, and for a short reply.
+_EACH_CALL: Final = 1024
 
 
 class Server:
@@ -110,19 +122,24 @@ class Server:
 
 
 class _Connection(asyncio.BufferedProtocol):
-    """The connection to one client. ``answer`` sends a reply."""
+    """The connection to one client. ``answer``, ``put_off`` and ``held`` may be used on any thread."""
 
     transport: asyncio.Transport
 
     def __init__(self, server: Server) -> None:
         self.server = server
         self._reader = RequestReader(LARGEST)
-        self._out: deque[bytes] = deque()
-        self._sending = False  # whether `_flush` will be called soon
-        self._refused = False
+        self._todo: deque[list[bytes]] = deque()  # calls that have arrived or were put off, and are not under way
+        self._taking = False  # whether `_take` will be called soon
+        self._reading = True
         self._operator = Operator(server.node, _flat)
-        self._under_way = 0  # calls without an answer, if the answers come on this thread
-        self.answer = self._answer_here if server.here else self._answer_soon
+        self._operating = False  # whether the command of an operator is under way
+        self._lock = threading.Lock()  # for the next five attributes
+        self._out: list[bytes] = []
+        self._sending = False  # whether `_flush` will be called soon
+        self._asked = 0  # bytes of the calls under way
+        self._buffered = 0  # bytes that the transport had not sent at the last look
+        self.held = 0  # bytes of replies: `_buffered`, and those in `_out`
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast("asyncio.Transport", transport)
@@ -131,29 +148,52 @@ class _Connection(asyncio.BufferedProtocol):
     def connection_lost(self, exc: Exception | None) -> None:
         self.server.connections.discard(self)
         self._operator.close()
-
-    def pause_writing(self) -> None:
-        self.transport.pause_reading()  # the client must take its replies first
+        self._todo.clear()
+        with self._lock:
+            self.held += _RESULT_BYTES  # so the calls under way make no more replies
 
     def resume_writing(self) -> None:
-        if not self.transport.is_closing():
-            self.transport.resume_reading()
+        self.server.loop.call_soon(self._flush)  # the transport has not finished its own step
 
     def get_buffer(self, sizehint: int) -> memoryview:
         return self.server.buffer
 
     def buffer_updated(self, nbytes: int) -> None:
         self._reader.feed(self.server.buffer[:nbytes])
+        self._take()
+
+    def _has_room(self) -> bool:
+        return self.held < _REPLY_BYTES and self._asked < _CALL_BYTES and not self._operating
+
+    def _take(self) -> None:
+        """Starts calls while the budgets allow it, and decides whether to read from the client."""
+        todo, closing = self._todo, self.transport.is_closing
+        self._taking = True
         try:
-            for words in self._reader.commands(_ALL):
-                self._run(words)
-                if self._refused:
-                    return
+            if len(todo) < _AT_ONCE:
+                todo.extend(self._reader.commands(_AT_ONCE))
         except ProtocolError as error:
             self._refuse(str(error))
+        for _ in range(min(len(todo), _AT_ONCE)):
+            if closing() or not self._has_room():
+                break
+            self._run(todo.popleft())
+        self._taking = False
+        if closing():
+            return
+        # Until a call has to wait, the connection goes on reading. So it notices when the client has gone.
+        reading = not (todo or self._reader.more)
+        if reading is not self._reading:
+            self._reading = reading
+            (self.transport.resume_reading if reading else self.transport.pause_reading)()
+        self._take_soon()
+
+    def _take_soon(self) -> None:
+        if (self._todo or not self._reading) and not self._taking and self._has_room():
+            self._taking = True
+            self.server.loop.call_soon(self._take)
 
     def _refuse(self, why: str) -> None:
-        self._refused = True
         self.transport.write(encode(PaxosError(why)))
         self.transport.close()
 
@@ -161,8 +201,10 @@ class _Connection(asyncio.BufferedProtocol):
         if len(words) < 5 or words[0] != b"CALL" or words[3] not in _CALLS or not words[1].isdigit():
             self._start_command(words)
             return
-        reply = _Reply(self, words[1])
-        self._under_way += 1
+        cost = sum(map(len, words)) + 64 * len(words) + _EACH_CALL
+        reply = _Read(self, words, cost) if words[3] == b"READ" else _Reply(self, words[1], cost)
+        with self._lock:
+            self._asked += cost
         try:
             if words[2]:
                 self._call_named(reply, words)
@@ -190,13 +232,13 @@ class _Connection(asyncio.BufferedProtocol):
             runtime.lookups.call(reply.tell(Reference(name, id_)), reply, timeout, begin)
 
     def _start_command(self, words: list[bytes]) -> None:
-        """Starts a command of an operator. The operator must wait for its reply before sending the next command."""
+        """Starts a command of an operator. The next command or call of the connection starts after its reply."""
         command = COMMANDS.get(words[0].upper())
         if command is None or not command.least <= len(words) <= command.most:
             # The connection ends, because this may be a web page that sends commands in the body of a request.
             self._refuse("this is a node for paxos.connect(), and it knows no such command")
             return
-        self._under_way += 1
+        self._operating = True
         task = self.server.loop.create_task(self._run_command(words))
         self.server.commands.add(task)
         task.add_done_callback(self.server.commands.discard)
@@ -206,31 +248,46 @@ class _Connection(asyncio.BufferedProtocol):
             data = encode(await self._operator.run(words))
         except Exception as error:  # snapshot() of the state machine may raise any exception
             data = b"-ERR " + encode(error).partition(b" ")[2]  # a person does not need the name of the class
-        self.answer(data)
+        self._operating = False
+        self.answer(data, 0)
 
-    def _answer_here(self, data: bytes) -> None:
-        """Sends a reply. If there may be more replies in this iteration of the event loop, they share a write."""
-        self._under_way -= 1
-        self._out.append(data)
-        if not self._under_way:
+    def answer(self, data: bytes, cost: int) -> None:
+        """Ends a call that has counted ``cost`` bytes, and sends its reply. Replies share a write if they can."""
+        with self._lock:
+            self._asked -= cost
+            self.held += len(data)
+            self._out.append(data)
+            at_once = self.server.here and not self._asked
+            if not at_once:
+                if self._sending:
+                    return
+                self._sending = True
+        if at_once:
             self._flush()
-        elif not self._sending:
-            self._sending = True
+        elif self.server.here:
             self.server.loop.call_soon(self._flush)
-
-    def _answer_soon(self, data: bytes) -> None:
-        """Sends a reply on the thread of the event loop. May be called on any thread."""
-        self._out.append(data)
-        if not self._sending:
-            self._sending = True
+        else:
             self.server.loop.call_soon_threadsafe(self._flush)
 
+    def put_off(self, words: list[bytes], cost: int) -> None:
+        """Ends a read without a reply. It starts again when the client has taken its replies."""
+        self._todo.append(words)
+        self.answer(b"", cost)
+
     def _flush(self) -> None:
-        self._sending = False  # first, because another thread may add data now
-        out = self._out
-        data = out.popleft() if len(out) == 1 else b"".join([out.popleft() for _ in range(len(out))])
-        if data and not self.transport.is_closing():
+        with self._lock:
+            self._sending = False
+            out, self._out = self._out, []
+        if self.transport.is_closing():
+            return
+        data = b"".join(out)
+        out.clear()
+        if data:
             self.transport.write(data)
+        with self._lock:
+            before, self._buffered = self._buffered, self.transport.get_write_buffer_size()
+            self.held += self._buffered - before - len(data)
+        self._take_soon()
 
     def end(self) -> None:
         """Ends the connection after the last reply."""
@@ -241,10 +298,11 @@ class _Connection(asyncio.BufferedProtocol):
 class _Reply:
     """Stands for the future of a call. It sends the result to the client."""
 
-    __slots__ = ("_connection", "_ended", "_form", "_number", "_reference")
+    __slots__ = ("_connection", "_cost", "_ended", "_form", "_number", "_reference")
 
-    def __init__(self, connection: _Connection, number: bytes) -> None:
+    def __init__(self, connection: _Connection, number: bytes, cost: int) -> None:
         self._connection = connection
+        self._cost = cost
         self._number = number
         self._ended = False
         self._form: Callable[[Any], object] | None = None
@@ -276,10 +334,22 @@ class _Reply:
         if isinstance(result, BaseException):  # apply() may return an error as its result
             result = final(result)
         try:
-            data = encode(result if self._form is None else self._form(result))
+            if self._form is not None:
+                result = self._form(result)
+            size = size_of(result)
+            if size > _EACH_CALL and size + self._connection.held > _RESULT_BYTES:
+                result = self._too_large(size)
+            data = encode(result)
         except (TypeError, RecursionError) as error:
             data = encode(error)
         self._send(data)
+
+    def _too_large(self, size: int) -> PaxosError:
+        # A result may be a list in which some values were refused, so the error must not say that all were applied.
+        return OutcomeUnknown(
+            f"the node has a result of {size} bytes, but does not send it: at most {_RESULT_BYTES} bytes may wait for one "
+            "client. Have fewer such calls under way, or let them return less"
+        )
 
     def set_exception(self, error: BaseException, /) -> None:
         if isinstance(error, PartialOutcome):
@@ -292,10 +362,51 @@ class _Reply:
 
     def _send(self, data: bytes) -> None:
         self._ended = True
+        cost, self._cost = self._cost, 0
         if self._reference is None:
-            self._connection.answer(b"*2\r\n:%b\r\n%b" % (self._number, data))
+            self._connection.answer(b"*2\r\n:%b\r\n%b" % (self._number, data), cost)
         else:
-            self._connection.answer(b"*3\r\n:%b\r\n%b:%d\r\n" % (self._number, data, self._reference.id))
+            self._connection.answer(b"*3\r\n:%b\r\n%b:%d\r\n" % (self._number, data, self._reference.id), cost)
+
+
+class _Read(_Reply):
+    """Stands for the future of a read. The node asks ``done`` before it runs a query, and skips a read that is done."""
+
+    __slots__ = ("_words",)
+
+    def __init__(self, connection: _Connection, words: list[bytes], cost: int) -> None:
+        super().__init__(connection, words[1], cost)
+        self._words = words
+
+    def done(self) -> bool:
+        if not self._ended and self._connection.held >= _REPLY_BYTES:
+            self._ended = True
+            cost, self._cost = self._cost, 0
+            self._connection.put_off(self._words, cost)
+        return self._ended
+
+    def _too_large(self, size: int) -> PaxosError:
+        return _large_answers(size)
+
+
+def _large_answers(size: int) -> ValueTooLarge:
+    return ValueTooLarge(
+        f"the answers to this read have at least {size} bytes, and at most {_RESULT_BYTES} bytes may wait for one client. "
+        "Read less in one call"
+    )
+
+
+def _answer_limit() -> Callable[[Sequence[object]], None]:
+    """Returns a function that counts the answers of one read, and raises ValueTooLarge when they are too many bytes."""
+    size = 0
+
+    def count(answers: Sequence[object]) -> None:
+        nonlocal size
+        size += sum(map(size_of, answers))
+        if size > _RESULT_BYTES:
+            raise _large_answers(size)
+
+    return count
 
 
 class _Attempt(_Reply):
@@ -304,7 +415,7 @@ class _Attempt(_Reply):
     __slots__ = ("_completion",)
 
     def __init__(self, connection: _Connection, number: bytes, completion: Completion) -> None:
-        super().__init__(connection, number)
+        super().__init__(connection, number, 0)
         self._completion = completion
 
     def done(self) -> bool:
@@ -402,7 +513,7 @@ def _read(
     _check(group, int(machine), classes)
     group.reads.submit(
         reply, queries, single == b"1", int(machine), consistency.decode(), float(staleness) if staleness else None,
-        timeout, reply.here and not group.applier.applying,
+        timeout, reply.here and not group.applier.applying, _answer_limit() if len(queries) > 1 else None,
     )  # fmt: skip
 
 
