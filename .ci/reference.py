@@ -164,6 +164,18 @@ def class_page(name: str, module: ModuleType = paxos) -> str:
     return "\n".join(out)
 
 
+def outcome_of(error: type[Exception]) -> str:
+    """Returns what an error says about a write. It is empty for errors that end no write."""
+    outcomes = {
+        paxos.Refused: "not applied",
+        paxos.ConfigError: "not applied",
+        paxos.Applied: "applied",
+        paxos.OutcomeUnknown: "unknown",
+        paxos.PartialOutcome: "one for each value",
+    }
+    return next((text for base, text in outcomes.items() if issubclass(error, base)), "")
+
+
 def api() -> str:
     errors = [
         name
@@ -181,8 +193,12 @@ def api() -> str:
         "\n## Recipes\n\n`import paxos.recipes` offers these. [Recipes](../how-to/recipes.md) shows how to use them.\n"
     )
     out += [class_page(name, paxos.recipes) for name in paxos.recipes.__all__]
-    out.append("\n## Errors\n\nAll are subclasses of `paxos.PaxosError`.\n\n| error | when |\n| --- | --- |")
-    out += [f"| `{name}` | {cell(getattr(paxos, name).__doc__)} |" for name in errors]
+    out.append(
+        "\n## Errors\n\nAll are subclasses of `paxos.PaxosError`.\n\n| error | outcome of a write | when |\n| --- | --- | --- |"
+    )
+    out += [
+        f"| `{name}` | {outcome_of(getattr(paxos, name))} | {cell(getattr(paxos, name).__doc__)} |" for name in errors
+    ]
     return "\n".join(out) + "\n"
 
 

@@ -46,6 +46,7 @@ __version__ = "0.1.0"
 
 __all__ = [
     "Alarm",
+    "Applied",
     "BackupFailed",
     "BackupInfo",
     "CheckpointFailed",

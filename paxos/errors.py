@@ -3,6 +3,7 @@
 The type of an error tells whether the proposal was executed:
 
 - :class:`Refused` and its subclasses: the proposal was not executed, and never will be.
+- :class:`Applied` and its subclasses: the proposal was executed, but the caller gets no result.
 - :class:`OutcomeUnknown` and its subclasses: the proposal may have been executed, or may be executed later.
 """
 
@@ -12,6 +13,7 @@ import shlex
 from collections.abc import Sequence
 
 __all__ = [
+    "Applied",
     "BackupFailed",
     "CheckpointFailed",
     "ConfigError",
@@ -47,8 +49,19 @@ __all__ = [
 ]
 
 
+def error_parts(error: BaseException) -> tuple[object, ...]:
+    """Is ``__reduce__`` for exceptions. The usual one calls ``__init__`` with ``args``, which may not fit its parameters."""
+    return _without_init, (type(error), error.args), vars(error)
+
+
+def _without_init(kind: type[BaseException], args: tuple[object, ...]) -> BaseException:
+    return kind.__new__(kind, *args)
+
+
 class PaxosError(Exception):
-    """The base class of all errors of this library."""
+    """The base class of all errors of this library. They can be pickled and copied."""
+
+    __reduce__ = error_parts
 
 
 class Refused(PaxosError):
@@ -73,9 +86,6 @@ class Overloaded(Refused):
     def __init__(self, message: str = "", expected_wait: float | None = None) -> None:
         super().__init__(message)
         self.expected_wait = expected_wait
-
-    def __reduce__(self) -> tuple[type[Overloaded], tuple[str, float | None]]:
-        return type(self), (str(self), self.expected_wait)
 
 
 class DiskFull(Refused):
@@ -150,7 +160,14 @@ class SessionExpired(OutcomeUnknown):
     """
 
 
-class ResultNotKept(PaxosError):
+class Applied(PaxosError):
+    """The proposal was executed, but the caller gets no result. Do not propose it again.
+
+    For example, the result cannot be encoded, or this process does not know its class. The message says why.
+    """
+
+
+class ResultNotKept(Applied):
     """The proposal was executed once, but the cluster no longer has its result. Possible reasons:
 
     - The result had more than 4096 bytes.
@@ -163,7 +180,7 @@ class PartialOutcome(PaxosError):
     """``propose_many`` has no result for some of its values.
 
     ``outcomes`` has one item for each value, in order. An item is the result of ``apply``, or the error for this value:
-    a :class:`Refused` or an :class:`OutcomeUnknown`.
+    a :class:`Refused`, an :class:`Applied`, an :class:`OutcomeUnknown`, or an exception that its command declares.
     """
 
     def __init__(self, message: str, outcomes: list[object]) -> None:

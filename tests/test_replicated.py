@@ -72,7 +72,7 @@ def test_a_wrong_call_is_refused_where_it_is_made(call: Callable[[], object], wo
 
 @pytest.mark.parametrize("what", ["function", "generator"])
 def test_a_result_that_cannot_be_sent_stops_no_node(what: str) -> None:
-    with pytest.raises(TypeError, match=r"Bank\.odd has run, but its result is .* cannot be stored"):
+    with pytest.raises(paxos.Applied, match=r"Bank\.odd has run, but its result is .* cannot be stored"):
         applied(Bank(), Bank.odd(what=what))
 
 

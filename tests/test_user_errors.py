@@ -108,7 +108,7 @@ CALLS: dict[str, Callable[[Any, int, paxos.Token], Any]] = {
     "validate, many": lambda at, n, token: at.propose_many([b"%d" % n], machine=1),
     "validate, execute": lambda at, n, token: at.execute(b"%d" % n, machine=1),
 }
-#: A client gets an exception that ``apply`` returns as an error.
+#: A client gets an exception that ``apply`` returns as the error Applied.
 CLIENT_CALLS: dict[str, Callable[[Any, int, paxos.Token], Any]] = {
     "returned": lambda at, n, token: at.propose(b"=%d" % n, machine=1),
     "returned, execute": lambda at, n, token: at.execute(b"=%d" % n, machine=1),
@@ -122,7 +122,7 @@ def cases(client: bool) -> Iterator[tuple[str, Callable[[Any, int, paxos.Token],
             yield name, call, row * len(KINDS) + index
 
 
-def judge(name: str, number: int, error: BaseException | None, client: bool, threads: bool) -> None:
+def judge(name: str, number: int, error: BaseException | None, threads: bool) -> None:
     kind = KINDS[number % len(KINDS)]
     what = f"{name}: {kind.__name__}"
     assert RUNS[number] == 1, what
@@ -132,9 +132,9 @@ def judge(name: str, number: int, error: BaseException | None, client: bool, thr
     elif name == "command, many":
         assert type(error) is paxos.PartialOutcome, what
         assert list(map(type, error.outcomes)) == [kind], what
-    elif client and not name.startswith("command"):
-        assert isinstance(error, paxos.PaxosError), what
-        assert type(error) is kind or kind.__name__ in str(error), what
+    elif name.startswith("returned"):
+        assert type(error) is paxos.Applied, what
+        assert kind.__name__ in str(error), what
     elif issubclass(kind, SIGNALS) and not threads:
         assert type(error) is RuntimeError, what
         assert kind.__name__ in str(error), what
@@ -156,7 +156,7 @@ async def with_asyncio(handle: Callable[[], Any], client: bool) -> None:
         task = asyncio.ensure_future(error_in(call, number))
         await asyncio.wait([task], timeout=DEADLINE)
         assert task.done(), f"{name} hangs with {KINDS[number % len(KINDS)]}"
-        judge(name, number, task.result(), client, False)
+        judge(name, number, task.result(), False)
 
 
 def with_threads(handle: Callable[[], Any], client: bool) -> None:
@@ -168,7 +168,7 @@ def with_threads(handle: Callable[[], Any], client: bool) -> None:
                 future.result(DEADLINE)
         except BaseException as error:
             found = error
-        judge(name, number, found, client, True)
+        judge(name, number, found, True)
 
 
 def handles(owner: Any, group: str) -> Callable[[], Any]:

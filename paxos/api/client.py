@@ -251,7 +251,7 @@ class ClientGroup(_Calls):
         max_staleness: float | None = None, timeout: float = 5.0, machine: int = 0,
     ) -> Pending[Any]:  # fmt: skip
         """Reads from the state machine of the node; see :meth:`Node.read`. If the state machine raises an exception, the
-        future ends with a PaxosError that names it."""
+        future ends with a copy of it. If this process has not loaded its class, the copy has the nearest base class."""
         return pending(
             self._start(lambda future: self._read(future, (query,), True, consistency, max_staleness, timeout, machine))
         )

@@ -69,6 +69,7 @@ class NodeGroup(AnyGroup):
 
         - :exc:`NotAvailable` or :exc:`Overloaded`: the value was not executed, and never will be.
         - :exc:`OutcomeUnknown`: the value may have been executed, or may be executed later.
+        - :exc:`Applied`: the value was executed, but its result cannot be delivered.
 
         The proposal begins at once. ``asyncio.create_task`` and ``TaskGroup`` take the future, too. Cancelling the future
         does not cancel the proposal.

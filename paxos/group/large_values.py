@@ -15,7 +15,7 @@ from collections.abc import Callable, Sequence, Sized
 from dataclasses import dataclass
 from typing import Final, Protocol
 
-from paxos.errors import NotAvailable, Overloaded, PaxosError, Refused
+from paxos.errors import NotAvailable, OutcomeUnknown, Overloaded, PaxosError, Refused
 from paxos.system.answers import Answer, Verdict
 from paxos.system.records import SYSTEM, JoinParts, ValuePart
 from paxos.tasks.background import Background
@@ -328,7 +328,7 @@ class LargeValues:
         if index is not None and not isinstance(error, Refused):
             cause, error = error, NotAvailable("not all parts of the value were chosen in time, so it was not executed")
             error.__cause__ = cause
-        self._propose_next(self._end(large, error if isinstance(error, PaxosError) else PaxosError(repr(error))))
+        self._propose_next(self._end(large, error if isinstance(error, PaxosError) else OutcomeUnknown(repr(error))))
 
     def _end(self, large: _Large, error: PaxosError | None) -> _Large | None:
         """Removes a value from the queue. Returns the value that must be proposed next because of this."""

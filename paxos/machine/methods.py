@@ -18,7 +18,7 @@ from paxos.codec.classes import annotations_of, is_immutable
 from paxos.codec.errors import Malformed, Unknown, Unstorable
 from paxos.codec.table import Table
 from paxos.codec.texts import brief, path_text, path_to
-from paxos.errors import InvalidValue
+from paxos.errors import Applied, InvalidValue
 from paxos.machine import outcomes
 from paxos.machine._calls import Decoder, Plan, usual_maker, usual_reader
 
@@ -135,6 +135,7 @@ class Method:
     ) -> None:
         self.owner, self.name, self.what = owner, name, signature.what
         self.function, self.raises = declaration.function, declaration.raises
+        self._declared = None if declaration.is_query else self.raises
         self.signature = signature
         self.table = table
         self._results = results
@@ -210,8 +211,9 @@ class Method:
 
     def _outcome(self, data: object) -> Any:
         if type(data) is not bytes:
-            raise TypeError(f"{self.what} got the result {brief(data)}, which does not come from a paxos.Replicated")
-        return outcomes.decoded(data, self.what, self._results, self.raises)
+            kind = TypeError if self._declared is None else Applied
+            raise kind(f"{self.what} got the result {brief(data)}, which does not come from a paxos.Replicated")
+        return outcomes.decoded(data, self.what, self._results, self._declared)
 
     def arguments(self, data: bytes) -> dict[str, Any]:
         """Returns copies of the arguments that a valid call gives, by name."""

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import contextlib
 import itertools
+import sys
 import zlib
 from collections.abc import Callable, ItemsView, Iterable, Iterator, KeysView, Sequence, ValuesView
 from types import MappingProxyType
@@ -17,13 +18,15 @@ from paxos.codec.classes import plain_name, slots_in
 from paxos.codec.errors import Malformed, Unavailable, Unknown, Unstorable
 from paxos.codec.table import Table
 from paxos.codec.texts import path_to
-from paxos.errors import StateMachineFailed, VersionRefused, error_text
+from paxos.errors import Applied, VersionRefused, error_text
 
-__all__ = ["compared", "decoded", "of_command", "of_query", "raised", "refused"]
+__all__ = ["compared", "decoded", "of_command", "of_query", "raised", "raised_by_query", "refused"]
 
 _VALUE, _RAISED, _REFUSED, _UNSENDABLE = b"v", b"e", b"r", b"u"
 _HEAD: Final = 6  # bytes
 _GROUPS: Final = 8  # levels of exception groups
+_LARGEST_ERROR: Final = 1 << 20  # bytes; the exception of a query may have the whole state in it
+_MAIN: Final = "__main__", "__mp_main__"
 _ITERATOR: Final = b"i"
 _MOST_YIELDED: Final = 10_000_000  # items; a generator may have no end
 #: Results that only show other data, by their letter: the class, what is sent, and what the caller makes of that.
@@ -84,6 +87,16 @@ def raised(error: BaseException, table: Table) -> bytes:
     return _outcome(_RAISED, plain_name(type(error)), table.encode_result(_parts(error, table, _GROUPS), False))
 
 
+def raised_by_query(error: BaseException, table: Table) -> bytes:
+    """Is :func:`raised`, for the query of a client. Of a huge exception, only the classes and the start of the text are sent."""
+    parts = _parts(error, table, _GROUPS)
+    data = table.encode_result(parts, False)
+    if len(data) > _LARGEST_ERROR:
+        text = error_text(error)[:1000]
+        data = table.encode_result((parts[0], text, [table.encode_result(text, False)], {}, None), False)
+    return _outcome(_RAISED, plain_name(type(error)), data)
+
+
 def _parts(error: BaseException, table: Table, levels: int) -> tuple[object, ...]:
     """Returns the classes, the text, the arguments, the attributes and the members of an exception."""
 
@@ -96,6 +109,8 @@ def _parts(error: BaseException, table: Table, levels: int) -> tuple[object, ...
     classes = [(kind.__module__, plain_name(kind)) for kind in type(error).__mro__ if issubclass(kind, BaseException)]
     attributes = dict(vars(error))
     for name, slot in _slots(type(error)).items():
+        if slot.__objclass__ is AttributeError and name == "obj":  # Python puts it there, and it may be the whole state
+            continue
         with contextlib.suppress(AttributeError):  # the slot has no value
             if (value := slot.__get__(error)) is not None or slot.__objclass__.__module__ != "builtins":
                 attributes[name] = value
@@ -120,36 +135,51 @@ def _slots(kind: type) -> dict[str, Any]:
     return {name: slot for name, slot in slots_in(kind.__mro__).items() if slot.__objclass__ not in skipped}
 
 
-def decoded(data: bytes, what: str, tables: Sequence[Table], declared: Sequence[type[BaseException]]) -> Any:
-    """Returns the result in an outcome, or raises its exception. It uses the first table that knows the classes."""
+class _NoResult(Exception):
+    """A call has run, but its outcome cannot be delivered. The text continues a sentence."""
+
+
+def decoded(data: bytes, what: str, tables: Sequence[Table], declared: Sequence[type[BaseException]] | None) -> Any:
+    """Returns the result in an outcome, or raises its exception. It uses the first table that knows the classes.
+
+    ``declared`` has the exceptions of a command, and is None for a query. If the outcome cannot be delivered, this raises
+    Applied for a command. A query has changed nothing, so it gets a TypeError.
+    """
+    try:
+        return _decoded(data, what, tables, declared)
+    except _NoResult as why:
+        raise (TypeError if declared is None else Applied)(f"{what} has run, but {why}") from None
+
+
+def _decoded(data: bytes, what: str, tables: Sequence[Table], declared: Sequence[type[BaseException]] | None) -> Any:
     if data[:1] != SUMMED:
-        return _value(data, 0, what, tables)
+        return _value(data, 0, tables)
     letter = data[_HEAD - 1 : _HEAD]
     if letter == _VALUE:
-        return _value(data, _HEAD, what, tables)
+        return _value(data, _HEAD, tables)
     if letter == _ITERATOR:
-        return (each for each in _value(data, _HEAD, what, tables))
+        return (each for each in _value(data, _HEAD, tables))
     if letter in _VIEWS:
-        return _VIEWS[letter][2](_value(data, _HEAD, what, tables))
+        return _VIEWS[letter][2](_value(data, _HEAD, tables))
     if letter == _RAISED:
-        parts = _value(data, _HEAD, what, tables)
+        parts = _value(data, _HEAD, tables)
         if not _are_parts(parts, _GROUPS, set()):
-            raise TypeError(f"{what} has run, but this process cannot read its exception")
-        raise _exception(parts, what, tables, declared)
+            raise _NoResult("this process cannot read its exception")
+        raise _exception(parts, tables, declared)
     text = data[_HEAD:].decode("utf-8", "replace")
     if letter == _REFUSED:
         raise VersionRefused(f"{what} {text}")
-    raise TypeError(f"{what} has run, but {text}")
+    raise _NoResult(text)
 
 
-def _value(data: bytes, start: int, what: str, tables: Sequence[Table]) -> Any:
+def _value(data: bytes, start: int, tables: Sequence[Table]) -> Any:
     for index, table in enumerate(tables):
         try:
             return table.decode_result(data, start)
         except (Malformed, Unavailable) as error:
             if not isinstance(error, Unknown) or index == len(tables) - 1:
                 advice = ". Run the code of the cluster's version here" * isinstance(error, Unknown)
-                raise TypeError(f"{what} has run, but this process cannot read its result: {error}{advice}") from None
+                raise _NoResult(f"this process cannot read its result: {error}{advice}") from None
     raise AssertionError("there is no table")
 
 
@@ -175,24 +205,39 @@ def _family(classes: Iterable[type[BaseException]]) -> Iterator[type[BaseExcepti
         yield from _family(kind.__subclasses__())
 
 
-def _exception(
-    parts: Any, what: str, tables: Sequence[Table], declared: Sequence[type[BaseException]]
-) -> BaseException:
-    """Makes an exception of the class that was raised, or else of its nearest base. It calls no ``__init__`` of the user."""
+def _may_be(kind: type[BaseException], module: str) -> bool:
+    """Whether a loaded class may stand for the class of its name that a query has raised. No peer may end this process."""
+    if issubclass(kind, SystemExit | KeyboardInterrupt | _NoResult):
+        return False
+    own = str(kind.__module__)
+    # The script of one process may be a module of the other.
+    return own == module or any(
+        script in _MAIN and other.partition(".")[0] not in sys.stdlib_module_names - {*_MAIN}
+        for script, other in ((own, module), (module, own))
+    )
+
+
+def _exception(parts: Any, tables: Sequence[Table], declared: Sequence[type[BaseException]] | None) -> BaseException:
+    """Makes an exception of the class that was raised, or else of its nearest base. It calls no ``__init__`` of the user.
+
+    It only uses exception classes that this process has loaded, and imports nothing.
+    """
 
     def value(data: bytes) -> object:
         try:
-            return _value(data, 0, what, tables)
-        except TypeError as error:  # the exception matters more than one of its parts
+            return _value(data, 0, tables)
+        except _NoResult as error:  # the exception matters more than one of its parts
             return f"<{error}>"
 
     classes, text, arguments, attributes, members = parts
     arguments = [*map(value, arguments)]
     if members is not None:
-        arguments.append([_exception(each, what, tables, [Exception]) for each in members])
-    family = [*_family(declared)]
+        arguments.append([_exception(each, tables, None if declared is None else [Exception]) for each in members])
+    family = [*_family([BaseException] if declared is None else declared)]
     for index, (module, name) in enumerate(classes):
-        named = [kind for kind in family if plain_name(kind) == name]
+        named = [
+            kind for kind in family if plain_name(kind) == name and (declared is not None or _may_be(kind, module))
+        ]
         for kind in sorted(named, key=lambda kind: kind.__module__ != module):
             try:
                 return _made(
@@ -200,7 +245,7 @@ def _exception(
                 )
             except (TypeError, ValueError, AttributeError, OverflowError):
                 continue  # a compiled class may need more than its arguments
-    return StateMachineFailed(f"{what} has raised {classes[0][1]}: {text}. This process does not know that class")
+    raise _NoResult(f"it has raised {classes[0][1]}: {text}. This process does not know that class")
 
 
 def _made(kind: type[BaseException], arguments: list[Any], attributes: dict[str, Any]) -> BaseException:

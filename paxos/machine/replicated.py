@@ -12,6 +12,7 @@ from collections.abc import Sequence
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
+from paxos.alarm import ends_process
 from paxos.codec._checksum import Walk
 from paxos.codec._objects import attributes
 from paxos.codec.caching import cached
@@ -140,7 +141,7 @@ class Replicated(StateMachine):
 
     def read(self, query: Any) -> object:
         if isinstance(query, bytes):  # from another process
-            return _answer(self, query)
+            return _answer(self, query, remote=True)
         name = type(self).__name__
         if not isinstance(query, Query):
             raise TypeError(f"{name} answers queries such as {name}.method(...), not a {type(query).__name__}")
@@ -351,8 +352,8 @@ def _misfit(rules: Rules, value: bytes) -> Exception | None:
 # -- queries
 
 
-def _answer(root: Replicated, query: bytes) -> bytes:
-    """Runs a query, and returns its outcome."""
+def _answer(root: Replicated, query: bytes, *, remote: bool = False) -> bytes:
+    """Runs a query, and returns its outcome. For a ``remote`` caller, an exception of the query is an outcome, too."""
     machine = serving(root)
     rules = _running_of(machine).state.rules
     try:
@@ -370,6 +371,10 @@ def _answer(root: Replicated, query: bytes) -> bytes:
             return rules.results.encode_result(result, False)
         except Unstorable as error:
             return outcomes.of_query(result, error, rules.results)
+    except BaseException as error:
+        if not remote or ends_process(error):
+            raise
+        return outcomes.raised_by_query(error, rules.results)
     finally:
         del ANSWERING[id(machine)]
         for mapping, size in sizes:

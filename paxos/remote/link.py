@@ -13,10 +13,10 @@ from typing import Any, Final
 
 import hiredis
 
-from paxos.errors import ConfigError, NodeClosed, NotAvailable, OutcomeUnknown, PaxosError
+from paxos.errors import Applied, ConfigError, NodeClosed, NotAvailable, OutcomeUnknown, PaxosError
 from paxos.remote.addresses import parse_endpoint
-from paxos.remote.replies import VERSION, decode_error
-from paxos.tasks.completion import Completion, complete, complete_with
+from paxos.remote.replies import VERSION, Raised, decode_error
+from paxos.tasks.completion import Completion, complete, complete_raised, complete_with
 
 __all__ = ["GRACE", "Call", "Link", "Target"]
 
@@ -55,10 +55,14 @@ class Call:
     tried: int = 0  # number of connections on which the call has failed
 
     def end(self, outcome: object) -> None:
-        if isinstance(outcome, Exception):
-            complete_with(self.completion, outcome)
-        else:
+        if not isinstance(outcome, Exception):
             complete(self.completion, outcome)
+        elif isinstance(outcome, Raised):
+            complete_raised(self.completion, outcome.unpacked())
+        elif isinstance(outcome, Applied) and not self.changes:  # the answer to a read cannot be sent
+            complete_with(self.completion, TypeError(str(outcome)))
+        else:
+            complete_with(self.completion, outcome)
 
 
 class Link:

@@ -9,10 +9,12 @@ from __future__ import annotations
 from typing import Final
 
 from paxos import errors
+from paxos.codec.table import Table
 from paxos.config import BOUNDS
-from paxos.errors import NodeClosed, NotAvailable, OutcomeUnknown, Overloaded, PaxosError, error_repr, error_text
+from paxos.errors import Applied, Overloaded, PaxosError, error_repr, error_text
+from paxos.machine import outcomes
 
-__all__ = ["LARGEST", "VERSION", "decode_error", "encode", "final", "size_of"]
+__all__ = ["LARGEST", "VERSION", "Outcomes", "Raised", "decode_error", "encode", "final", "size_of"]
 
 #: Version of the calls in :mod:`paxos.remote.server`. A client sends it first.
 VERSION: Final = 3
@@ -23,11 +25,12 @@ _ERRORS: Final[dict[str, type[Exception]]] = {
     **{name: getattr(errors, name) for name in errors.__all__ if name != "PartialOutcome"},
     "TypeError": TypeError,
 }
+_TABLE: Final = Table((), {})
 _WAIT: Final = "expected_wait="
 
 
 def encode(reply: object) -> bytes:
-    """Returns the bytes of a reply. Raises TypeError if the object is no reply."""
+    """Returns the bytes of a reply. Raises Applied if the object is no reply."""
     if type(reply) is bytes:
         return b"$%d\r\n%b\r\n" % (len(reply), reply)
     if reply is None:
@@ -40,7 +43,7 @@ def encode(reply: object) -> bytes:
         return b"*%d\r\n%b" % (len(reply), b"".join(map(encode, reply)))
     if isinstance(reply, BaseException):
         return _encode_error(reply)
-    raise TypeError(
+    raise Applied(
         f"the node has the result, but {type(reply).__name__} objects are not sent to other processes. Let apply() and "
         "read() return bytes, an int, a bool, None or a list of these, or use a paxos.Replicated"
     )
@@ -53,16 +56,42 @@ def size_of(reply: object) -> int:
     return sum(map(size_of, reply)) if isinstance(reply, list) else 8
 
 
-def final(error: BaseException) -> BaseException:
-    """Returns the error to send for an exception of the user's code. A client must not take it for a reason to try again."""
-    if isinstance(error, NodeClosed | NotAvailable | Overloaded | OutcomeUnknown):
-        return PaxosError(f"the state machine has answered with {error_repr(error)}")
-    return error
+def final(result: object) -> object:
+    """Returns what to send for a result. ``apply`` may return an exception, which a client must not take for a refusal."""
+    if isinstance(result, BaseException):
+        return Applied(f"the state machine has answered with {error_repr(result)}")
+    if type(result) is list:
+        return [final(each) if isinstance(each, BaseException) else each for each in result]
+    return result
+
+
+class Outcomes(list[object]):
+    """The outcomes of the values of one call. Unlike in a result, an exception in it is an error of the library."""
+
+
+class Raised(Exception):
+    """Carries an exception that ``read`` of a state machine has raised, in the form of :mod:`paxos.machine.outcomes`.
+
+    That exception may have any class, even one of this library. So it stays packed until the call has ended.
+    """
+
+    @classmethod
+    def of(cls, error: BaseException) -> Raised:
+        """Packs an exception."""
+        return cls(outcomes.raised_by_query(error, _TABLE).hex())
+
+    def unpacked(self) -> BaseException:
+        """Returns the exception, or an error that says why it cannot be read."""
+        try:
+            outcomes.decoded(bytes.fromhex(str(self)), "the query", [_TABLE], None)
+        except BaseException as error:
+            return error
+        return TypeError("the query has run, but this process cannot read its exception")
 
 
 def _encode_error(error: BaseException) -> bytes:
     name, text = type(error).__name__, error_text(error)
-    if _ERRORS.get(name) is not type(error):  # for example, read() of the state machine may raise any exception
+    if _ERRORS.get(name) is not type(error) and type(error) is not Raised:
         name, text = PaxosError.__name__, f"the node has raised {error_repr(error)}"
     if isinstance(error, Overloaded) and error.expected_wait is not None:
         text = f"{_WAIT}{error.expected_wait!r} {text}"
@@ -73,6 +102,8 @@ def _encode_error(error: BaseException) -> bytes:
 def decode_error(text: str) -> Exception:
     """Returns the error of a reply."""
     name, _, words = text.partition(" ")
+    if name == Raised.__name__:
+        return Raised(words)
     if name not in _ERRORS:
         return PaxosError(text)
     if words.startswith(_WAIT):

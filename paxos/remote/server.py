@@ -28,7 +28,7 @@ from typing import Any, Final, cast
 import msgspec
 
 from paxos.codec.classes import plain_name
-from paxos.errors import OutcomeUnknown, PartialOutcome, PaxosError, ValueTooLarge
+from paxos.errors import Applied, OutcomeUnknown, PartialOutcome, PaxosError, ValueTooLarge
 from paxos.group import tokens
 from paxos.group.group import Group
 from paxos.group.tokens import Outcome, Session, Token
@@ -41,7 +41,7 @@ from paxos.remote._requests import ProtocolError, RequestReader
 from paxos.remote.addresses import Endpoint, give_up
 from paxos.remote.listener import Listener
 from paxos.remote.operators import COMMANDS, Operator, PublicNode
-from paxos.remote.replies import LARGEST, VERSION, encode, final, size_of
+from paxos.remote.replies import LARGEST, VERSION, Outcomes, Raised, encode, final, size_of
 from paxos.tasks.completion import Completion, complete_raised
 
 __all__ = ["Server"]
@@ -331,7 +331,7 @@ class _Reply:
         return self._ended
 
     def set_result(self, result: object, /) -> None:
-        if isinstance(result, BaseException):  # apply() may return an error as its result
+        if type(result) is not bytes:
             result = final(result)
         try:
             if self._form is not None:
@@ -340,8 +340,8 @@ class _Reply:
             if size > _EACH_CALL and size + self._connection.held > _RESULT_BYTES:
                 result = self._too_large(size)
             data = encode(result)
-        except (TypeError, RecursionError) as error:
-            data = encode(error)
+        except (Applied, RecursionError) as error:
+            data = encode(_unsent(error))
         self._send(data)
 
     def _too_large(self, size: int) -> PaxosError:
@@ -353,12 +353,12 @@ class _Reply:
 
     def set_exception(self, error: BaseException, /) -> None:
         if isinstance(error, PartialOutcome):
-            self.set_result([_sendable(outcome) for outcome in error.outcomes])
+            self.set_result(Outcomes(map(_sendable, error.outcomes)))
         else:
             self._send(encode(error))
 
     def set_raised(self, error: BaseException, /) -> None:
-        self._send(encode(final(error)))
+        self._send(encode(Raised.of(error)))
 
     def _send(self, data: bytes) -> None:
         self._ended = True
@@ -440,9 +440,13 @@ def _sendable(outcome: object) -> object:
     """Returns the outcome, or the error that says why it cannot be sent."""
     try:
         encode(outcome)
-    except (TypeError, RecursionError) as error:
-        return error
+    except (Applied, RecursionError) as error:
+        return _unsent(error)
     return outcome
+
+
+def _unsent(error: Applied | RecursionError) -> Applied:
+    return error if isinstance(error, Applied) else Applied("the node has the result, but it is nested too deeply")
 
 
 # ---- the calls ----

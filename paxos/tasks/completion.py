@@ -145,6 +145,9 @@ class Then:
     def set_exception(self, error: BaseException, /) -> None:
         self.passes_to.set_exception(error)
 
+    def set_raised(self, error: BaseException, /) -> None:
+        complete_raised(self.passes_to, error)
+
 
 class ThenEach:
     """Like :class:`Then`, for ``propose_many``. ``forms`` has an item for each value. None keeps its result as it is."""

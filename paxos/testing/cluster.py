@@ -23,7 +23,7 @@ from paxos.checkpoints.policy import CheckpointPolicy
 from paxos.config import MAX_MEMBERS, Options
 from paxos.engine._node_engine import GroupEngine
 from paxos.engine.engine_status import EngineStatus
-from paxos.errors import DamagedLog, PaxosError, StorageError
+from paxos.errors import DamagedLog, PaxosError, StorageError, error_parts
 from paxos.group.group import Group
 from paxos.group.reads import Consistency
 from paxos.machine.inspection import Span
@@ -66,6 +66,8 @@ Disk: TypeAlias = list[tuple[str, bytes]]
 
 class Diverged(Violation):
     """Two replicas gave different results, or got different values, for the same instance."""
+
+    __reduce__ = error_parts
 
     def __init__(self, machine: str, instance: int, what: str) -> None:
         super().__init__(f"{machine}: replicas differ at instance {instance}: {what}")

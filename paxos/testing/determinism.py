@@ -22,7 +22,7 @@ from types import ModuleType
 from typing import Any, Final
 
 from paxos.children import RUN_MODULE, environment
-from paxos.errors import ConfigError, StateMachineFailed
+from paxos.errors import ConfigError, StateMachineFailed, error_parts
 from paxos.machine.commands import Command
 from paxos.machine.outcomes import compared
 from paxos.machine.statemachine import StateMachine, has_snapshot
@@ -46,6 +46,8 @@ class Nondeterministic(AssertionError):
     ``index`` is the position of the value whose results differ, or None if the states differ. ``results`` contains the
     two different results or digests as canonical text. ``replicas`` describes the two replicas in the same order.
     """
+
+    __reduce__ = error_parts
 
     def __init__(
         self, machine: str, instance: int, index: int | None, results: tuple[str, str], replicas: tuple[str, str]

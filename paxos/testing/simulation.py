@@ -23,7 +23,7 @@ from dataclasses import dataclass, field
 from typing import Any, Concatenate, ParamSpec, Protocol, Unpack, cast
 
 from paxos.config import NodeOptions
-from paxos.errors import ConfigError
+from paxos.errors import ConfigError, error_parts
 from paxos.machine.statemachine import StateMachineFactory
 from paxos.testing.cluster import SECOND
 from paxos.testing.faults import Fault, fewest
@@ -77,6 +77,8 @@ class SimulationFailed(AssertionError):
 
     The message lists the faults that cause the failure, and a command that repeats the failure.
     """
+
+    __reduce__ = error_parts
 
     def __init__(self, text: str, *, seed: int, schedule: list[Fault], keep: list[int], report: Report) -> None:
         super().__init__(text)

@@ -187,7 +187,7 @@ def test_an_attack_is_refused(name: str, place: str) -> None:
             with pytest.raises(paxos.VersionRefused):
                 method.result(call(Target(), b"put(value)" + data))
         elif place == "result":
-            with pytest.raises(TypeError, match="cannot read its result"):
+            with pytest.raises(paxos.Applied, match="cannot read its result"):
                 method.result(data)
         else:
             with pytest.raises(ValueError, match="does not fit Target"):
@@ -287,7 +287,7 @@ def attack(seed: int, inputs: int) -> None:
         else:
             call(fresh, data)
 
-    outcomes = (TypeError, paxos.VersionRefused, paxos.StateMachineFailed, Refusal, OSError, ExceptionGroup)
+    outcomes = (paxos.Applied, paxos.VersionRefused, Refusal, OSError, ExceptionGroup)
     for _ in range(inputs):
         for use, data, errors in (
             (propose, mutated(dice, calls, dice.choice([0, 15, 15, 15])), ()),
@@ -297,9 +297,8 @@ def attack(seed: int, inputs: int) -> None:
         ):
             try:
                 use(data)
-            except errors as error:
-                if type(error) is TypeError and "has run" not in str(error):
-                    raise
+            except errors:
+                pass
             except BaseException as error:
                 error.add_note(f"seed {seed}: {data!r}")
                 raise
@@ -318,7 +317,7 @@ def test_refused_bytes_leave_no_memory_behind() -> None:
 
     def refuse_all() -> int:
         for data in inputs:
-            with pytest.raises(TypeError):
+            with pytest.raises(paxos.Applied):
                 method.result(data)
             call(machine, b"put(value)" + data)
         method.result(valid)

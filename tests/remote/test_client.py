@@ -182,7 +182,7 @@ def test_objects_that_are_no_bytes_are_refused_with_the_way_out(tmp_path: Path) 
             client.read(Bank.deposit("a", 1))  # type: ignore[call-overload]
         with pytest.raises(TypeError, match="the state machine takes bytes"):
             await client.propose(Bank.deposit("a", 1))
-        with pytest.raises(TypeError, match="has the result, but dict objects are not sent"):
+        with pytest.raises(paxos.Applied, match="has the result, but dict objects are not sent"):
             await client.propose(b"dict")
         with pytest.raises(TypeError, match="timeout='1' must be a number"):
             await client.propose(b"a", timeout="1")  # type: ignore[call-overload]
@@ -208,7 +208,7 @@ def test_errors_of_the_node_reach_the_client_unchanged(tmp_path: Path) -> None:
             await client.propose(b"bad")
         with pytest.raises(paxos.ConfigError, match="consistency='now'"):
             await client.read(b"count", consistency="now")  # type: ignore[call-overload]
-        with pytest.raises(paxos.PaxosError, match="KeyError"):
+        with pytest.raises(KeyError, match="unknown"):
             await client.read(b"unknown")
 
     with_node(tmp_path, body, Picky, max_value=1000)

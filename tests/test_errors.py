@@ -1,0 +1,169 @@
+"""The type of an error tells the outcome, at a node and at a client. Errors can go to other processes."""
+
+from __future__ import annotations
+
+import asyncio
+import binascii
+import copy
+import dataclasses
+import inspect
+import pickle
+import sys
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import paxos
+import paxos.recipes
+import paxos.testing
+from nodes import DEADLINE, book
+from paxos.codec.table import Table
+from paxos.machine import outcomes
+from paxos.remote.replies import Raised, decode_error
+
+PUBLIC = {
+    kind
+    for module in (paxos, paxos.recipes, paxos.testing)
+    for name in module.__all__
+    if isinstance(kind := getattr(module, name), type) and issubclass(kind, BaseException)
+}
+
+
+@pytest.mark.parametrize("kind", sorted(PUBLIC, key=repr))
+def test_each_error_can_be_pickled_and_copied(kind: type[BaseException]) -> None:
+    if inspect.isfunction(kind.__init__):
+        error = kind(**{name: name for name in inspect.signature(kind).parameters})
+    else:
+        error = kind("text")
+    error.add_note("a note")
+    pickled = [pickle.loads(pickle.dumps(error, protocol)) for protocol in range(pickle.HIGHEST_PROTOCOL + 1)]
+    for twin in (copy.copy(error), copy.deepcopy(error), *pickled):
+        assert (type(twin), twin.args, str(twin), vars(twin)) == (kind, error.args, str(error), vars(error))
+
+
+def test_no_error_tells_two_outcomes() -> None:
+    for kind in PUBLIC:
+        bases = (paxos.Refused | TypeError | ValueError, paxos.Applied, paxos.OutcomeUnknown, paxos.PartialOutcome)
+        assert sum(issubclass(kind, base) for base in bases) <= 1, kind
+
+
+@dataclasses.dataclass
+class Account:
+    name: str
+
+
+class Closed(LookupError):
+    def __init__(self, account: Account, *, since: int) -> None:
+        super().__init__(f"{account.name} is closed")
+        self.account, self.since = account, since
+
+
+class Bank(paxos.Replicated):
+    total: int = 0
+
+    @paxos.command
+    def add(self) -> int:
+        self.total += 1
+        return object()  # type: ignore[return-value]
+
+    @paxos.query
+    def count(self) -> int:
+        return self.total
+
+    @paxos.query
+    def odd(self) -> int:
+        return object()  # type: ignore[return-value]
+
+    @paxos.query
+    def closed(self, account: Account) -> None:
+        raise Closed(account, since=7)
+
+
+class Plain(paxos.StateMachine):
+    def apply(self, instance: int, value: bytes) -> object:
+        nested: list[object] = []
+        nested.append(nested)
+        return {b"dict": {}, b"refusal": paxos.NotAvailable(), b"nested": nested}[value]
+
+    def read(self, query: bytes) -> object:
+        return {} if query == b"dict" else Path("/no/such/file").read_bytes()
+
+
+def test_a_node_and_its_client_tell_the_outcome(tmp_path: Path) -> None:
+    async def applied(at: Any, value: object, machine: int) -> None:
+        for call in (at.propose, at.execute):
+            with pytest.raises(paxos.Applied):
+                await call(value, machine=machine)
+        with pytest.raises((paxos.PartialOutcome, paxos.Applied)) as caught:
+            await at.propose_many([value], machine=machine)
+        assert [*map(type, getattr(caught.value, "outcomes", [caught.value]))] == [paxos.Applied]
+
+    async def story() -> None:
+        given: dict[str, Any] = {"state_machine": {0: Bank, 1: Plain}, "serve": f"unix:{tmp_path}/s"}
+        async with (
+            paxos.Node.open(tmp_path / "1", node_id=1, cluster=book(1), **given) as node,
+            paxos.connect(given["serve"]) as client,
+        ):
+            await node.wait_ready(DEADLINE)
+            for at in (node, client):
+                before = await at.read(Bank.count())
+                await applied(at, Bank.add(), 0)
+                assert await at.read(Bank.count()) == before + 3
+                with pytest.raises(TypeError, match="has run"):
+                    await at.read(Bank.odd())
+                with pytest.raises(Closed, match="ann is closed") as closed:
+                    await at.read_many([Bank.count(), Bank.closed(Account("ann"))])
+                assert vars(closed.value) == {"account": Account("ann"), "since": 7}
+                with pytest.raises(FileNotFoundError) as missing:
+                    await at.read(b"file", machine=1)
+                assert (missing.value.errno, missing.value.filename) == (2, "/no/such/file")
+            for value in (b"dict", b"refusal", b"nested"):
+                await applied(client, value, 1)
+            with pytest.raises(TypeError, match="dict objects are not sent"):
+                await client.read(b"dict", machine=1)
+
+    asyncio.run(story())
+
+
+@pytest.mark.parametrize(
+    ("module", "name"),
+    [
+        ("builtins", "SystemExit"),
+        ("builtins", "KeyboardInterrupt"),
+        ("builtins", "eval"),
+        ("this", "Error"),
+        ("another_module", "Closed"),
+        ("__main__", "binascii.Error"),
+    ],
+)
+def test_a_node_chooses_only_among_loaded_exceptions(module: str, name: str) -> None:
+    data = bytes.fromhex(str(Raised.of(binascii.Error("text"))))
+    table = Table((), {})
+    parts = ([(module, name), ("builtins", "ArithmeticError")], "text", [], {}, None)
+    loaded = set(sys.modules)
+    error = Raised((data[:6] + table.encode_result(parts, False)).hex()).unpacked()
+    assert (type(error), error.args) == (ArithmeticError, ("text",))
+    assert set(sys.modules) == loaded
+
+
+def test_the_script_of_a_node_may_be_a_module_of_its_client() -> None:
+    table = Table((), {})
+    head = outcomes.raised_by_query(KeyError(), table)[:6]
+    data = head + table.encode_result(([("__main__", "Closed")], "", [], {}, None), False)
+    assert type(Raised(data.hex()).unpacked()).__name__ == "Closed"
+
+
+def test_an_exception_does_not_carry_the_state_away() -> None:
+    state = {"secret": bytes(2 << 20)}
+    huge = Raised.of(KeyError(state))
+    assert len(str(huge)) < 10_000
+    assert type(huge.unpacked()) is KeyError
+    assert b"secret".hex() not in str(Raised.of(AttributeError("text", name="x", obj={"secret": 1})))
+
+
+@pytest.mark.parametrize("text", ["", "zz", "00", "ff" * 9])
+def test_a_damaged_exception_is_an_error(text: str) -> None:
+    raised = decode_error(f"Raised {text}")
+    assert isinstance(raised, Raised)
+    assert isinstance(raised.unpacked(), TypeError | ValueError)
