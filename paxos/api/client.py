@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import concurrent.futures
+import contextlib
 import os
 import threading
 import weakref
@@ -23,8 +24,9 @@ from paxos.members.mastership import Master, no_master
 from paxos.members.membership import Members
 from paxos.remote.addresses import give_up
 from paxos.remote.executing import execute
+from paxos.remote.home import Home
 from paxos.remote.link import Call, Link, Target
-from paxos.remote.loop_thread import LoopThread
+from paxos.remote.link_thread import LinkThread
 from paxos.remote.replies import LARGEST, VERSION
 from paxos.status import NodeStatus
 from paxos.system.group_table import checked_name
@@ -194,9 +196,10 @@ class ClientGroup(_Calls):
     Its methods are those of :class:`NodeGroup`, with the same errors.
     """
 
-    def __init__(self, link: Link, name: str) -> None:
+    def __init__(self, link: Link, name: str, client: Client | None = None) -> None:
         self._link = link
-        self._loop = asyncio.get_running_loop()
+        self._client = client  # the link ends when its client is gone
+        self._loop = link.loop
         self._target = Target(name)
         self._begin = link.begin  # type: ignore[method-assign]  # saves a call
 
@@ -329,12 +332,21 @@ class Client(ClientGroup):
     :class:`Replicated` returns.
 
     If the node is gone, the client continues at the next address. A proposal that was under way then ends with
-    :exc:`OutcomeUnknown`, and reads are repeated.
+    :exc:`OutcomeUnknown`, and reads are repeated. The client stays in the cluster that it has reached first. It moves only to a
+    cluster that was restored or recovered from that one, and repeats no call there.
+
+    A client belongs to the event loop that has connected it. A call in another loop or thread raises RuntimeError, and sends
+    nothing. If the program drops the client and its groups, the connection ends after the last call.
     """
+
+    def __del__(self) -> None:
+        if not self._link.closed:
+            with contextlib.suppress(RuntimeError):  # the loop is closed, so asyncio closes the sockets
+                self._loop.call_soon_threadsafe(self._link.when_idle, self._link.end)
 
     def group(self, name: str) -> ClientGroup:
         """Returns a group of the node. Its calls end with UnknownGroup if there is none; see :meth:`Node.group`."""
-        return ClientGroup(self._link, checked_name("group", name))
+        return ClientGroup(self._link, checked_name("group", name), self)
 
     async def members(self, *, timeout: float = 5.0) -> Members:
         """Returns the members of the cluster that the node knows; see :meth:`Node.members`."""
@@ -353,9 +365,9 @@ class Client(ClientGroup):
         await self.close()
 
 
-async def _linked(addresses: str | Sequence[str], timeout: float) -> Link:
+async def _linked(addresses: str | Sequence[str], timeout: float, home: Home) -> Link:
     """Returns a link that has reached a node."""
-    link = Link(addresses)
+    link = Link(addresses, home)
     try:
         reached: asyncio.Future[object] = asyncio.get_running_loop().create_future()
         link.begin(Call(reached, Target(), "HELLO", timeout, (VERSION,), False))
@@ -379,7 +391,7 @@ def connect(address: str | Sequence[str], *, timeout: float = 5.0) -> Opening[Cl
     """
 
     async def connected() -> Client:
-        return Client(await _linked(address, timeout), "")
+        return Client(await _linked(address, timeout, Home()), "")
 
     return Opening(connected())
 
@@ -398,62 +410,66 @@ os.register_at_fork(after_in_child=_after_fork)
 
 
 class _ClientThread:
-    """The thread and the link of a :class:`SyncClient`. In a forked child process, the next call makes new ones."""
+    """The thread and the link of a :class:`SyncClient`. In a forked child process, the next call makes new ones.
+
+    Only the client and its groups refer to this object. When they are gone, the thread ends after the last call.
+    """
+
+    _made: LinkThread | None = None
 
     def __init__(self, addresses: str | Sequence[str], timeout: float) -> None:
         self._addresses = addresses
         self._timeout = timeout
-        self._lock = threading.Lock()
+        self._home = Home()  # a forked child stays in the cluster of its parent
+        self._locks: dict[str, threading.Lock] = {}  # `setdefault` lets all threads get the same new lock
         self._closed = False
-        self._made: tuple[LoopThread, Link] | None = None
         self._make()
         _threads.add(self)
 
-    def _make(self) -> tuple[LoopThread, Link]:
-        with self._lock:
+    def __del__(self) -> None:
+        if self._made is not None:
+            self._made.release()
+
+    def _lock(self) -> threading.Lock:
+        """Returns the lock for ``_made``. It is made late, because a worker of gunicorn loads gevent after its fork."""
+        return self._locks.setdefault("made", threading.Lock())
+
+    def _make(self) -> LinkThread:
+        with self._lock():
             if self._closed:
                 raise NodeClosed("this client was closed")
             if self._made is None:
-                thread = LoopThread("paxos-client")
-                try:
-                    self._made = thread, thread.run(_linked(self._addresses, self._timeout))
-                except BaseException:
-                    thread.close()
-                    raise
+                self._made = LinkThread(_linked(self._addresses, self._timeout, self._home))
             return self._made
 
     def forked(self) -> None:
-        self._lock = threading.Lock()
+        self._locks.clear()
         made, self._made = self._made, None
         if made is not None:
             _inherited.append(made)
-            give_up(made[1].sockets())
+            give_up(made.link.sockets())
 
     def begin(self, call: Call) -> None:
-        thread, link = self._made or self._make()
-        thread.loop.call_soon_threadsafe(link.begin, call)
+        (self._made or self._make()).begin(call)
 
     def run(self, call: Callable[[Link], Coroutine[Any, Any, T]]) -> T:
         """Runs a coroutine on the thread of the link, and returns its result."""
         self.refuse_own_thread()
-        thread, link = self._made or self._make()
-        return thread.run(call(link))
+        return (self._made or self._make()).run(call)
 
     def refuse_own_thread(self) -> None:
         """Raises RuntimeError on the thread of the link."""
-        if self._made is not None and threading.current_thread() is self._made[0].thread:
+        if (made := self._made) is not None and threading.current_thread() is made.thread:
             raise RuntimeError(
                 "a call in the callback of a future would wait for its own thread for ever. Use submit(), or call it on "
                 "another thread"
             )
 
     def close(self) -> None:
-        with self._lock:
+        with self._lock():
             made, self._made, self._closed = self._made, None, True
         if made is not None:
-            thread, link = made
-            thread.run(link.close())
-            thread.close()
+            made.close()
 
 
 class SyncClientGroup(_Calls):
@@ -599,7 +615,8 @@ class SyncClient(SyncClientGroup):
     """Uses a node of another process, for programs with threads. :func:`connect_sync` returns it.
 
     It works like :class:`Client`, but its methods wait for their result. All methods may be called on any thread. In a
-    forked child process, the client connects again by itself.
+    forked child process, the client connects again by itself. It also works under gevent. If the program drops the client
+    and its groups, the thread and the connection end after the last call.
     """
 
     def group(self, name: str) -> SyncClientGroup:
@@ -611,7 +628,10 @@ class SyncClient(SyncClientGroup):
         return self._ask(lambda future: self._fact(future, "MEMBERS", _members, timeout))
 
     def close(self) -> None:
-        """Ends the connection. Proposals under way end with OutcomeUnknown. The node stays open."""
+        """Ends the connection. Proposals under way end with OutcomeUnknown. The node stays open.
+
+        Other threads may make calls meanwhile. A call that was not sent ends with NodeClosed.
+        """
         self._thread.refuse_own_thread()
         self._thread.close()
 

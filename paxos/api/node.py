@@ -24,6 +24,7 @@ from paxos.node.lookups import Reference
 from paxos.node.real import open_node
 from paxos.node.runtime import NodeRuntime
 from paxos.remote.addresses import Endpoint
+from paxos.remote.greenlets import refuse_greenlets
 from paxos.remote.server import Server
 from paxos.status import BackupInfo, GroupInfo
 from paxos.system.group_table import GroupRow
@@ -108,9 +109,10 @@ class Node(NodeGroup, AnyNode):
         :param bind: ``HOST:PORT`` to listen on. Default: the address of this node in ``cluster``.
         :param kinds: the kinds of groups that this node knows, as ``{name: state machine}``; see :meth:`create_group`.
         :param options: see :class:`paxos.Options`.
-        :raises ConfigError: an option, an address or a port is not usable.
+        :raises ConfigError: an option, an address or a port is not usable, or gevent has replaced the threads.
         :raises StorageError: the directory is in use, belongs to another node, or is damaged.
         """
+        refuse_greenlets()
         checked = Options.make(**options)
         with logs_as(node_id), metrics_server(node_id, checked) as metrics:
             if checked.serve is None:

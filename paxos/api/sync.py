@@ -36,6 +36,7 @@ from paxos.node.lookups import Reference
 from paxos.node.real import open_node
 from paxos.node.runtime import NodeRuntime
 from paxos.remote.addresses import Endpoint
+from paxos.remote.greenlets import refuse_greenlets
 from paxos.remote.loop_thread import LoopThread
 from paxos.remote.server import Server
 from paxos.status import BackupInfo, GroupInfo
@@ -432,6 +433,7 @@ class SyncNode(SyncGroup, AnyNode):
         **options: Unpack[NodeOptions],
     ) -> Self:
         """Opens a node. Parameters and errors are those of :meth:`paxos.Node.open`."""
+        refuse_greenlets()
         checked = Options.make(**options)
         with logs_as(node_id), metrics_server(node_id, checked) as metrics:
             endpoint = None if checked.serve is None else Endpoint(checked.serve)

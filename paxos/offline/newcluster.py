@@ -136,6 +136,8 @@ def _unchecked(value: Value) -> Value:
 class Origin:
     """All that a new cluster is made from."""
 
+    signature: str
+    """The signature of the old cluster."""
     first: Kept
     groups: dict[int, Kept]
     """The other groups, by their ids in ``table``."""
@@ -213,7 +215,9 @@ def make_cluster(
         )
     report = recovery.report
     groups = {id_: Kept.of(judgement) for id_, judgement in recovery.groups.items()}
-    origin = Origin(Kept.of(recovery.first), groups, recovery.table, report.membership, recovery.table_in_log)
+    origin = Origin(
+        report.signature, Kept.of(recovery.first), groups, recovery.table, report.membership, recovery.table_in_log
+    )
     with building(place, f"Each node needs about {report.bytes} bytes and one more segment of the log") as folder:
         made = write_nodes(origin, folder, place, nodes, progress)
         _write_report(recovery, made, folder, place)
@@ -406,7 +410,7 @@ class _Maker:
             before = self.origin.table.newest
             epoch = epoch_at(time.time_ns())
             records, table, groups = renewed_groups(self.origin, self.incarnations, epoch)
-            raised = [NewEpoch(epoch).encode()]
+            raised = [NewEpoch(epoch, self.origin.signature).encode()]
             kept = self.origin.first
             if records and not self.origin.table_in_log:
                 # With the old table in the checkpoint, a node would hand out the old groups until it applies the records.

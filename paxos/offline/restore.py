@@ -97,7 +97,7 @@ def restore(
                 lost = unpacked.lost()
                 if lost and not accept_loss:
                     raise _groups_missing(lost)
-                made = write_nodes(unpacked.origin(), folder, place, nodes, progress)
+                made = write_nodes(unpacked.origin(readers[0].head.signature), folder, place, nodes, progress)
             shutil.rmtree(directory.path)
     return replace(made, lost_groups=tuple(row.name for row in lost))
 
@@ -171,9 +171,9 @@ class _Unpacked:
     def lost(self) -> list[GroupRow]:
         return [row for id_, row in self._table.rows.items() if id_ not in self._kept and id_ not in self._dropped]
 
-    def origin(self) -> Origin:
+    def origin(self, signature: str) -> Origin:
         groups = {id_: kept for id_, kept in self._kept.items() if id_ and id_ not in self._dropped}
-        return Origin(self._kept[0], groups, self._table, self._membership)
+        return Origin(signature, self._kept[0], groups, self._table, self._membership)
 
 
 def _check(reader: BackupReader, section: Section) -> None:

@@ -27,15 +27,19 @@ async def execute(
     until = now() + nanoseconds(timeout) / 1e9
     length, doubt = FIRST, False
     keyed: tuple[bytes, int, int] | None = None
+    moves: int | None = None  # the expiry and the key mean nothing in another cluster
     while True:
         begun = now()
         left = max(until - begun, 0)
         name, arguments = ("TERM", (left,)) if keyed is None else ("EXECUTE", (*keyed, *words))
         reply = link.loop.create_future()
-        link.begin(Call(reply, group, name, min(left, length), arguments, keyed is not None))
+        call = Call(reply, group, name, min(left, length), arguments, keyed is not None, moves=moves)
+        link.begin(call)
         try:
             result: Any = await reply
         except Exception as error:
+            if moves not in (None, link.home.moves) and isinstance(error, OutcomeUnknown):
+                raise
             unknown = isinstance(error, OutcomeUnknown)
             late = (
                 now() >= begun + length / 2
@@ -49,5 +53,5 @@ async def execute(
             raise
         if keyed is not None:
             return result
-        kept, expiry = result
+        (kept, expiry), moves = result, call.moves
         keyed = (b"c" + os.urandom(16), 0, expiry) if key is None else (key, kept, expiry)

@@ -1,20 +1,23 @@
 """Connects a client to one of several nodes. When that node is gone, the client continues at another node.
 
-A call is tried again only if it was certainly not executed, or if it changes nothing. All objects belong to one event loop.
+A call is tried again only if it was certainly not executed, or if it changes nothing. It is never tried again in another
+cluster (rule 47). All objects belong to one event loop.
 """
 
 from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
 import hiredis
 
 from paxos.errors import Applied, ConfigError, NodeClosed, NotAvailable, OutcomeUnknown, PaxosError
+from paxos.logs import logger
 from paxos.remote.addresses import parse_endpoint
+from paxos.remote.home import Home, Identity
 from paxos.remote.replies import VERSION, Raised, decode_error
 from paxos.tasks.completion import Completion, complete, complete_raised, complete_with
 
@@ -34,6 +37,8 @@ class Target:
 
     word: str = ""
     """The name, and perhaps a zero byte and the id. The first group has no name."""
+    moves: int = 0
+    """The moves of the client at the last call. In a restored cluster, each group has a new id."""
 
     def bind(self, id_: int) -> None:
         """Notes the group that has answered. 0: no group has."""
@@ -53,6 +58,7 @@ class Call:
     changes: bool
     until: float = 0.0
     tried: int = 0  # number of connections on which the call has failed
+    moves: int | None = None  # the moves of the client when the call, or an earlier attempt of it, was first sent
 
     def end(self, outcome: object) -> None:
         if not isinstance(outcome, Exception):
@@ -66,9 +72,13 @@ class Call:
 
 
 class Link:
-    """Sends calls to one of the nodes at ``addresses``. Raises ConfigError if an address is not valid."""
+    """Sends calls to one of the nodes at ``addresses``. Raises ConfigError if an address is not valid.
 
-    def __init__(self, addresses: str | Sequence[str]) -> None:
+    The link uses only nodes that ``home`` allows, and keeps ``home`` up to date.
+    """
+
+    def __init__(self, addresses: str | Sequence[str], home: Home) -> None:
+        self.home = home
         if isinstance(addresses, str) or not isinstance(addresses, Sequence):
             addresses = [addresses]
         self._addresses = list(addresses)
@@ -81,6 +91,7 @@ class Link:
         self._wires: set[_Wire] = set()
         self._waiting: dict[Call, None] = {}  # calls that were not sent, in order
         self._reasons: dict[str, str] = {}  # why there is no connection, by address
+        self._refusals: dict[str, str] = {}  # the last foreign cluster that was logged, by address
         self._dialling: asyncio.Task[None] | None = None
         self._checking = False  # whether `_end_late_calls` will be called
         self.closed = False
@@ -88,7 +99,9 @@ class Link:
     # -- calls
 
     def begin(self, call: Call) -> None:
-        """Sends a call. Its completion receives the result or an error."""
+        """Sends a call. Its completion receives the result or an error. Raises RuntimeError outside the loop."""
+        if asyncio._get_running_loop() is not self.loop:
+            self._check_loop()
         if self.closed:
             call.end(NodeClosed("this client was closed"))
             return
@@ -104,6 +117,15 @@ class Link:
             self._wire.send(call, call.timeout)
         else:
             self._wait(call)
+
+    def _check_loop(self) -> None:
+        """Raises RuntimeError unless the caller runs in the loop of this link, or between two runs of that loop."""
+        running = asyncio._get_running_loop()
+        if running is not self.loop and (running is not None or self.loop.is_running() or self.loop.is_closed()):
+            raise RuntimeError(
+                "this client belongs to another event loop, so nothing was sent. Call paxos.connect() in each loop, or "
+                "share a client of paxos.connect_sync()"
+            )
 
     def _wait(self, call: Call) -> None:
         """Sends a call as soon as there is a connection."""
@@ -136,6 +158,27 @@ class Link:
     def opened(self, wire: _Wire) -> None:
         """Receives the start of a connection."""
         self._wires.add(wire)
+        if self.closed:
+            wire.end()
+
+    def named(self, wire: _Wire, node: Identity) -> None:
+        """Receives the cluster of a node. Ends the connection if the client must not use that node."""
+        if wire.cluster and not node.signature:
+            return  # the result of HELLO is older than the reply that has named the cluster
+        if refusal := self.home.refusal(node):
+            if self._refusals.get(wire.address) != node.signature:
+                self._refusals[wire.address] = node.signature
+                logger.warning("a client does not use the node at %s: %s", wire.address, refusal)
+            wire.end(refusal)
+            return
+        self._refusals.pop(wire.address, None)
+        wire.cluster = node.signature
+        self.home.enter(node, wire.address)
+        for other in list(self._wires):
+            if other.cluster not in (None, node.signature):
+                if other is self._wire:
+                    self._wire = None
+                other.end(f"the client has gone on in the cluster {node.signature}")
 
     def answered(self, wire: _Wire, call: Call, result: object) -> None:
         """Receives the result of a call, which may be an error."""
@@ -204,7 +247,7 @@ class Link:
                 else:
                     await self.loop.create_connection(lambda: wire, *place)
                 wire.send(Call(hello, Target(), "HELLO", _DIAL, (VERSION,), True), _DIAL)
-                await hello
+                self.named(wire, Identity.of(await hello))
         except TimeoutError:
             self._reasons[address] = "no answer"
         except OSError as error:
@@ -215,8 +258,9 @@ class Link:
             if wire.open:
                 self._reasons.pop(address, None)
                 return wire
+            self._reasons[address] = wire.why or "the node has closed the connection"
         finally:
-            if not hello.done() or hello.cancelled() or hello.exception() is not None:
+            if wire.cluster is None:
                 wire.end()
         return None
 
@@ -224,19 +268,33 @@ class Link:
         """Returns the sockets of all connections."""
         return [wire.transport.get_extra_info("socket") for wire in self._wires]
 
+    def when_idle(self, then: Callable[[], object]) -> None:
+        """Calls ``then`` as soon as nobody waits for a call."""
+        calls = [*self._waiting, *[call for wire in self._wires for call in wire.calls.values()]]
+        if all(call.completion.done() for call in calls):
+            then()
+        else:
+            self.loop.call_later(_CHECK_PERIOD, self.when_idle, then)
+
     async def close(self) -> None:
+        """Like ``end``, and waits until the sockets are closed. Raises RuntimeError in another loop."""
+        self._check_loop()
+        self.end()
+        if self._dialling is not None:
+            await asyncio.wait([self._dialling])
+        while self._wires:
+            await asyncio.sleep(0)
+
+    def end(self) -> None:
         """Ends all connections. Proposals under way end with OutcomeUnknown."""
         self.closed = True
         if self._dialling is not None:
             self._dialling.cancel()
-            await asyncio.wait([self._dialling])
         waiting, self._waiting = self._waiting, {}
         for call in waiting:
             call.end(NodeClosed("this client was closed"))
         for wire in list(self._wires):
             wire.end()
-        while self._wires:
-            await asyncio.sleep(0)
 
 
 class _Wire(asyncio.BufferedProtocol):
@@ -253,6 +311,7 @@ class _Wire(asyncio.BufferedProtocol):
         self._out: list[bytes] = []  # calls that `_flush` will send
         self._left = False
         self.open = False
+        self.cluster: str | None = None  # the signature that the node has named; empty if it has no cluster yet
         self.why = ""  # why this side has ended the connection
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -265,8 +324,21 @@ class _Wire(asyncio.BufferedProtocol):
         self._link.lost(self, self.why or (str(exc) if exc is not None else "the node has closed it"))
 
     def send(self, call: Call, timeout: float) -> None:
+        moves, group = self._link.home.moves, call.group
+        if call.moves is None:
+            call.moves = moves
+        elif call.moves != moves:
+            kind = OutcomeUnknown if call.changes else NotAvailable
+            call.end(
+                kind(
+                    "during the call, the client has moved to a restored or recovered cluster. It is not repeated there"
+                )
+            )
+            return
+        if group.moves != moves:
+            group.word, group.moves = group.word.partition("\0")[0], moves
         self._number += 1
-        words: Any = "CALL", self._number, call.group.word, call.name, timeout, *call.words
+        words: Any = "CALL", self._number, group.word, call.name, timeout, *call.words
         try:
             data: bytes = hiredis.pack_command(words)
         except TypeError as error:
@@ -297,9 +369,10 @@ class _Wire(asyncio.BufferedProtocol):
                     if len(reply) == 3:
                         call.group.bind(reply[2])
                     self._link.answered(self, call, reply[1])
+                elif reply[0] == 0:
+                    self._link.named(self, Identity.of(reply[1]))
             else:
-                self.why = f"this is no node that was opened with serve=; its answer is {reply!r:.200}"
-                self.end()
+                self.end(f"this is no node that was opened with serve=; its answer is {reply!r:.200}")
         if self._left and not self.calls:
             self.end()
 
@@ -316,7 +389,8 @@ class _Wire(asyncio.BufferedProtocol):
         if not self.calls:
             self.end()
 
-    def end(self) -> None:
+    def end(self, why: str = "") -> None:
         self.open = False
+        self.why = self.why or why
         if self.transport is not None:
             self.transport.abort()

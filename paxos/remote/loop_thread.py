@@ -8,16 +8,18 @@ import threading
 from collections.abc import Coroutine
 from typing import Any, TypeVar
 
+from paxos.remote.greenlets import greenlet_loop, has_greenlets
+
 __all__ = ["LoopThread"]
 
 T = TypeVar("T")
 
 
 class LoopThread:
-    """Runs ``loop`` until ``close`` is called. The thread does not keep the process alive."""
+    """Runs ``loop`` until ``close`` is called. The thread does not keep the process alive. Under gevent it is a greenlet."""
 
     def __init__(self, name: str) -> None:
-        self.loop = asyncio.new_event_loop()
+        self.loop = greenlet_loop() if has_greenlets() else asyncio.new_event_loop()
         self._running: set[concurrent.futures.Future[Any]] = set()
         self.thread = threading.Thread(target=self._run, name=name, daemon=True)
         self.thread.start()

@@ -17,7 +17,7 @@ from paxos.machine import outcomes
 __all__ = ["LARGEST", "VERSION", "Outcomes", "Raised", "decode_error", "encode", "final", "size_of"]
 
 #: Version of the calls in :mod:`paxos.remote.server`. A client sends it first.
-VERSION: Final = 3
+VERSION: Final = 4
 #: Largest total size of the values in one call, in bytes. It is the largest ``max_value`` that a node may have.
 LARGEST: Final = int(BOUNDS["max_value"].most)
 

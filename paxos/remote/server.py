@@ -13,6 +13,9 @@ Each connection has a budget for its calls under way, and one for the replies th
 is used up, the connection starts no calls. Reads that are under way then are put off, and start again later. A write cannot
 start again, so its result has a larger budget.
 
+The first call is HELLO, and its result names the cluster. If the node has no cluster yet, it names the cluster later, in a reply
+with the number 0. That reply comes before all results from the cluster.
+
 People and the command line send the commands of :mod:`paxos.remote.operators`.
 """
 
@@ -39,6 +42,7 @@ from paxos.node.lookups import Reference
 from paxos.node.runtime import NodeRuntime
 from paxos.remote._requests import ProtocolError, RequestReader
 from paxos.remote.addresses import Endpoint, give_up
+from paxos.remote.home import Identity
 from paxos.remote.listener import Listener
 from paxos.remote.operators import COMMANDS, Operator, PublicNode
 from paxos.remote.replies import LARGEST, VERSION, Outcomes, Raised, encode, final, size_of
@@ -129,6 +133,7 @@ class _Connection(asyncio.BufferedProtocol):
     def __init__(self, server: Server) -> None:
         self.server = server
         self._reader = RequestReader(LARGEST)
+        self.owes_cluster = False  # whether the client has heard that the node has no cluster
         self._todo: deque[list[bytes]] = deque()  # calls that have arrived or were put off, and are not under way
         self._taking = False  # whether `_take` will be called soon
         self._reading = True
@@ -192,6 +197,19 @@ class _Connection(asyncio.BufferedProtocol):
         if (self._todo or not self._reading) and not self._taking and self._has_room():
             self._taking = True
             self.server.loop.call_soon(self._take)
+
+    def greet(self) -> bytes:
+        """Returns the result of HELLO."""
+        identity = _identity(self.server.runtime.first)
+        self.owes_cluster = not identity.signature
+        return msgspec.json.encode(identity)
+
+    def name_cluster(self) -> None:
+        """Sends the reply with the number 0, if the node has a cluster now. May be called on any thread."""
+        identity = _identity(self.server.runtime.first)
+        if identity.signature:
+            self.answer(b"*2\r\n:0\r\n%b" % encode(msgspec.json.encode(identity)), 0)
+            self.owes_cluster = False  # last, so that no reply of another thread comes first
 
     def _refuse(self, why: str) -> None:
         self.transport.write(encode(PaxosError(why)))
@@ -327,6 +345,10 @@ class _Reply:
         self._reference = reference
         return reference
 
+    def answer_hello(self) -> None:
+        """Names the cluster of the node."""
+        self.set_result(self._connection.greet())
+
     def done(self) -> bool:
         return self._ended
 
@@ -363,6 +385,8 @@ class _Reply:
     def _send(self, data: bytes) -> None:
         self._ended = True
         cost, self._cost = self._cost, 0
+        if self._connection.owes_cluster:
+            self._connection.name_cluster()
         if self._reference is None:
             self._connection.answer(b"*2\r\n:%b\r\n%b" % (self._number, data), cost)
         else:
@@ -429,6 +453,11 @@ class _Attempt(_Reply):
 
     def set_raised(self, error: BaseException, /) -> None:
         complete_raised(self._completion, error)
+
+
+def _identity(first: Group) -> Identity:
+    node = first.engine.node
+    return Identity(node.signature(), first.agreed.epoch, first.agreed.ancestors) if node.formed() else Identity("")
 
 
 def _flat(pairs: list[tuple[object, object]]) -> list[object]:
@@ -564,7 +593,7 @@ def _hello(group: Group, reply: _Reply, timeout: float, version: bytes) -> None:
         raise PaxosError(f"the client speaks version {int(version)}, and the node speaks version {VERSION}")
     if group.closed:
         raise group.state.gone()
-    reply.set_result(group.node_id)
+    reply.answer_hello()
 
 
 #: The calls that need no other node.

@@ -58,6 +58,7 @@ class _Saved(msgspec.Struct, omit_defaults=True):
     instance: int
     schemas: Schemas = NO_SCHEMAS
     unbound: bool = False
+    ancestors: tuple[str, ...] = ()
 
 
 def is_stamp(record: bytes) -> bool:
@@ -117,6 +118,8 @@ class Agreed:
         self.rows: dict[int, Knows] = {}
         self.kinds: dict[str, int] = {}
         self.schemas = NO_SCHEMAS
+        #: In the first group: the signatures of the clusters from which this one was restored or recovered (rule 47).
+        self.ancestors: tuple[str, ...] = ()
         #: Whether this is a first group with typed state machines that has no schema yet. It must get no values.
         self.unbound = first and bool(self.code.checksums)
         self._refusal: SchemaDiffers | None = None  # why the state machines of the first group must apply nothing more
@@ -133,9 +136,11 @@ class Agreed:
         """The epoch of the last applied instance (rule 43)."""
         return self._context.epoch
 
-    def raise_epoch(self, least: int) -> None:
+    def raise_epoch(self, least: int, parent: str = "") -> None:
         """Begins a new epoch. A named group also gets its first epoch in this way, before its first instance."""
         self._context.epoch = max(least, self.epoch + 1)
+        if parent:
+            self.ancestors += (parent,)
 
     def go_only_to(self, heard: Callable[[], int]) -> None:
         """Sets ``heard``. Call this before the first instance or restore."""
@@ -416,6 +421,7 @@ class Agreed:
             self._context.instance,
             self.schemas,
             self.unbound,
+            self.ancestors,
         )
         text = msgspec.json.encode(saved)
         write(_SIZE.pack(len(text)) + text + self.times.save())
@@ -438,6 +444,7 @@ class Agreed:
         self._check_schemas(used=not saved.unbound)
         self.times.restore(take(SAVED_BYTES))
         self._context.epoch = saved.epoch
+        self.ancestors = saved.ancestors
         self._context.instance = saved.instance
         self._resets_time = False
         self.keys = KeyTable.restored(take)

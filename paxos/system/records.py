@@ -302,10 +302,12 @@ class Lifetime(_Tagged, frozen=True):
     ns: Annotated[int, msgspec.Meta(ge=0, lt=1 << 62)]
 
 
-class NewEpoch(_Tagged, frozen=True):
+class NewEpoch(_Tagged, frozen=True, omit_defaults=True):
     """Raises the epoch of a group that was restored or recovered, at least to this number (rule 43)."""
 
     least: _Epoch
+    parent: Annotated[str, msgspec.Meta(max_length=32)] = ""
+    """In the first group: the signature of the old cluster (rule 47)."""
 
 
 class ResetTime(_Tagged, frozen=True):

@@ -126,7 +126,7 @@ class SystemMachine(StateMachine):
                 self.agreed.bind(instance, record)
                 return DONE
             case r.NewEpoch():
-                self.agreed.raise_epoch(record.least)
+                self.agreed.raise_epoch(record.least, record.parent)
                 return DONE
             case r.TableRecord() if self.table is not None:
                 self.agreed.note_use()

@@ -1,0 +1,104 @@
+"""An event loop for a process in which gevent has replaced the threads by greenlets.
+
+asyncio keeps the running loop and its task for each thread of the system, and all greenlets share one such thread. So other
+greenlets would take our loop for theirs. Django would then refuse to work, and no second loop could start.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import functools
+import os
+import sys
+from typing import Any
+
+from paxos.errors import ConfigError
+
+__all__ = ["greenlet_loop", "has_greenlets", "refuse_greenlets"]
+
+
+def has_greenlets() -> bool:
+    """Returns whether gevent has replaced the threads of this process. Does not import gevent."""
+    monkey = sys.modules.get("gevent.monkey")
+    return monkey is not None and bool(monkey.is_module_patched("threading"))
+
+
+def refuse_greenlets() -> None:
+    """Raises ConfigError under gevent. The threads of a node wait in native code, which would stop all greenlets."""
+    if has_greenlets():
+        raise ConfigError(
+            "a node needs real threads, but gevent has replaced the threads of this process. Open the node in a process "
+            "without gevent, with the option serve=, and use paxos.connect_sync() here"
+        )
+
+
+def greenlet_loop() -> asyncio.AbstractEventLoop:
+    """Returns a loop that lets other greenlets run while it waits, and that these greenlets do not see."""
+    from gevent.event import Event
+    from gevent.selectors import GeventSelector
+
+    selector, pid = GeventSelector(), os.getpid()
+    select = selector.select
+
+    def select_in_this_process(timeout: float | None = None) -> Any:
+        events = select(timeout)
+        if os.getpid() != pid:
+            # A greenlet survives a fork, but this one must not take the events of the parent. It cannot end either, because
+            # the module threading has forgotten it.
+            selector.close()
+            Event().wait()
+        return events
+
+    selector.select = select_in_this_process
+    return _Loop(selector)
+
+
+class _Loop(asyncio.SelectorEventLoop):
+    def run_forever(self) -> None:
+        import gevent
+        import greenlet
+
+        others = _tracer(gevent.get_hub()).others
+        others[greenlet.getcurrent()] = _exchange((None, None))
+        try:
+            super().run_forever()
+        finally:
+            _exchange(others.pop(greenlet.getcurrent()))
+
+
+_Running = tuple[asyncio.AbstractEventLoop | None, asyncio.Task[Any] | None]
+
+
+def _exchange(new: _Running) -> _Running:
+    """Sets the running loop and task of this thread, and returns the old ones."""
+    loop, task = asyncio._get_running_loop(), None
+    if loop is not None and (task := asyncio.current_task(loop)) is not None:
+        asyncio._leave_task(loop, task)
+    asyncio._set_running_loop(new[0])
+    if new[0] is not None and new[1] is not None:
+        asyncio._enter_task(new[0], new[1])
+    return loop, task
+
+
+class _Tracer:
+    """Is called at each switch between the greenlets of one thread. A loop may switch anywhere, for example in a logger."""
+
+    def __init__(self) -> None:
+        import greenlet
+
+        #: For the greenlet of each loop: what it has put aside while it runs, or its own loop and task while it does not.
+        self.others: dict[object, _Running] = {}
+        self._earlier = greenlet.settrace(self)
+
+    def __call__(self, event: str, greenlets: tuple[object, object]) -> None:
+        for one in greenlets:  # first the one that stops, then the one that goes on
+            if one in self.others:
+                self.others[one] = _exchange(self.others[one])
+        if self._earlier is not None:
+            self._earlier(event, greenlets)
+
+
+@functools.cache
+def _tracer(hub: object) -> _Tracer:
+    """Each thread of the system has one hub, and gets one tracer."""
+    return _Tracer()

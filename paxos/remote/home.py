@@ -1,0 +1,69 @@
+"""The cluster of a client, and the clusters to which the client may move (rule 47)."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Any
+
+import msgspec
+
+from paxos.errors import PaxosError
+from paxos.logs import logger
+
+__all__ = ["Home", "Identity"]
+
+
+class Identity(msgspec.Struct, frozen=True):
+    """What a node tells a client about its cluster."""
+
+    signature: str
+    """Empty while the node belongs to no cluster."""
+    epoch: int = 0
+    ancestors: tuple[str, ...] = ()
+    """The signatures of the clusters from which this one was restored or recovered, directly or not.
+
+    A node that has not caught up may tell a lower epoch and fewer ancestors than its cluster has, but never more.
+    """
+
+    @classmethod
+    def of(cls, reply: Any) -> Identity:
+        """Decodes the answer to HELLO. Raises PaxosError if it is not valid."""
+        try:
+            return msgspec.json.decode(reply, type=cls)
+        except (TypeError, msgspec.DecodeError) as error:
+            raise PaxosError(f"this is no node that was opened with serve=; its answer is {reply!r:.200}") from error
+
+
+@dataclass(slots=True)
+class Home:
+    """The cluster of a client. The first node that names a cluster decides it."""
+
+    signature: str = ""
+    epoch: int = 0
+    moves: int = 0
+    """How often the client has moved to another cluster."""
+
+    def refusal(self, node: Identity) -> str:
+        """Returns why the client must not use this node. Empty: it may."""
+        if not self.signature or node.signature == self.signature:
+            return ""
+        if not node.signature:
+            return "the node belongs to no cluster yet"
+        if self.signature in node.ancestors and node.epoch > self.epoch:
+            return ""
+        return (
+            f"the node belongs to the cluster {node.signature} (epoch {node.epoch}), which is not known to be restored or "
+            f"recovered from the cluster {self.signature} (epoch {self.epoch}) of this client. Correct the address, or make "
+            "a new client if you want to use that cluster"
+        )
+
+    def enter(self, node: Identity, address: str) -> None:
+        """Notes the cluster of a node that has no refusal."""
+        if self.signature and node.signature != self.signature:
+            logger.warning(
+                "a client moves from the cluster %s (epoch %d) to the cluster %s (epoch %d) at %s, which was restored or "
+                "recovered from it. Acknowledged values may be missing there",
+                self.signature, self.epoch, node.signature, node.epoch, address,
+            )  # fmt: skip
+            self.moves += 1
+        self.signature, self.epoch = node.signature, max(self.epoch, node.epoch)

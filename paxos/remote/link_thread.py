@@ -1,0 +1,102 @@
+"""A link on a thread of its own, for clients in programs with threads."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Callable, Coroutine
+from contextlib import suppress
+from typing import Any, TypeVar
+
+from paxos.errors import NodeClosed
+from paxos.remote.link import Call, Link
+from paxos.remote.loop_thread import LoopThread
+from paxos.tasks.completion import Completion, ThreadFuture, complete_with
+
+__all__ = ["LinkThread"]
+
+T = TypeVar("T")
+
+
+class LinkThread:
+    """Runs the link that ``connecting`` returns. Its methods may be called on any thread, also beside ``close``."""
+
+    def __init__(self, connecting: Coroutine[Any, Any, Link]) -> None:
+        self._runner = LoopThread("paxos-client")
+        self.thread = self._runner.thread
+        try:
+            self.link = self._runner.run(connecting)
+        except BaseException:
+            self._runner.close()
+            raise
+        # A closed loop drops its callbacks. So the calls wait here, where the loop or `_refuse` takes each of them once.
+        self._posted: deque[tuple[Callable[[Any], None], Any, Completion]] = deque()
+        self._tasks: set[asyncio.Task[None]] = set()
+        self._closed = False
+
+    def begin(self, call: Call) -> None:
+        """Sends a call. Its completion receives the result or an error."""
+        self._post(self.link.begin, call, call.completion)
+
+    def run(self, call: Callable[[Link], Coroutine[Any, Any, T]]) -> T:
+        """Runs a coroutine on the thread of the link, and returns its result."""
+        future: ThreadFuture[T] = ThreadFuture()
+
+        async def run() -> None:
+            try:
+                future.set_result(await call(self.link))
+            except Exception as error:
+                future.set_exception(error)
+
+        self._post(self._start, run, future)
+        return future.result()
+
+    def _start(self, run: Callable[[], Coroutine[Any, Any, None]]) -> None:
+        task = self.link.loop.create_task(run())
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+
+    def _post(self, begin: Callable[[Any], None], argument: Any, completion: Completion) -> None:
+        self._posted.append((begin, argument, completion))
+        try:
+            self.link.loop.call_soon_threadsafe(self._take)
+        except RuntimeError:
+            if not self._closed:
+                raise
+        if self._closed:
+            self._refuse()
+
+    def _take(self) -> None:
+        if not self.link.closed:
+            try:
+                begin, argument, _ = self._posted.popleft()
+            except IndexError:
+                return  # `_refuse` has taken the call
+            begin(argument)
+
+    def _refuse(self) -> None:
+        with suppress(IndexError):
+            while True:
+                complete_with(self._posted.popleft()[2], NodeClosed("this client was closed"))
+
+    async def _end_calls(self) -> None:
+        await self.link.close()
+        if self._tasks:
+            await asyncio.wait(self._tasks)
+
+    def close(self) -> None:
+        """Ends all calls, the connections and the thread. Call this once, on another thread than that of the link."""
+        self._closed = True
+        self._runner.run(self._end_calls())
+        self._runner.close()
+        self._refuse()
+
+    def release(self) -> None:
+        """Lets the connections and the thread end after the last call. Never waits, so a finalizer may call this."""
+        loop = self.link.loop
+
+        def end() -> None:
+            self._ending = loop.create_task(self._end_calls())
+            self._ending.add_done_callback(lambda _: loop.stop())
+
+        loop.call_soon_threadsafe(self.link.when_idle, end)
