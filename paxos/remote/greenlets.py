@@ -10,6 +10,7 @@ import asyncio
 import functools
 import os
 import sys
+from asyncio import _enter_task, _get_running_loop, _leave_task, _set_running_loop  # exported for other event loops
 from typing import Any
 
 from paxos.errors import ConfigError
@@ -71,12 +72,12 @@ _Running = tuple[asyncio.AbstractEventLoop | None, asyncio.Task[Any] | None]
 
 def _exchange(new: _Running) -> _Running:
     """Sets the running loop and task of this thread, and returns the old ones."""
-    loop, task = asyncio._get_running_loop(), None
+    loop, task = _get_running_loop(), None
     if loop is not None and (task := asyncio.current_task(loop)) is not None:
-        asyncio._leave_task(loop, task)
-    asyncio._set_running_loop(new[0])
+        _leave_task(loop, task)
+    _set_running_loop(new[0])
     if new[0] is not None and new[1] is not None:
-        asyncio._enter_task(new[0], new[1])
+        _enter_task(new[0], new[1])
     return loop, task
 
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+from asyncio import _get_running_loop  # asyncio exports it; it returns None outside a loop
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
@@ -100,7 +101,7 @@ class Link:
 
     def begin(self, call: Call) -> None:
         """Sends a call. Its completion receives the result or an error. Raises RuntimeError outside the loop."""
-        if asyncio._get_running_loop() is not self.loop:
+        if _get_running_loop() is not self.loop:
             self._check_loop()
         if self.closed:
             call.end(NodeClosed("this client was closed"))
@@ -120,7 +121,7 @@ class Link:
 
     def _check_loop(self) -> None:
         """Raises RuntimeError unless the caller runs in the loop of this link, or between two runs of that loop."""
-        running = asyncio._get_running_loop()
+        running = _get_running_loop()
         if running is not self.loop and (running is not None or self.loop.is_running() or self.loop.is_closed()):
             raise RuntimeError(
                 "this client belongs to another event loop, so nothing was sent. Call paxos.connect() in each loop, or "
