@@ -15,7 +15,7 @@ from typing import Any, Final
 
 import hiredis
 
-from paxos.errors import Applied, ConfigError, NodeClosed, NotAvailable, OutcomeUnknown, PaxosError
+from paxos.errors import Applied, ConfigError, NodeClosed, NotAvailable, OutcomeUnknown, PaxosError, UnknownGroup
 from paxos.logs import logger
 from paxos.remote.addresses import parse_endpoint
 from paxos.remote.home import Home, Identity
@@ -39,7 +39,7 @@ class Target:
     word: str = ""
     """The name, and perhaps a zero byte and the id. The first group has no name."""
     moves: int = 0
-    """The moves of the client at the last call. In a restored cluster, each group has a new id."""
+    """The moves of the client at the last call. In a restored cluster, the id may be that of another group."""
 
     def bind(self, id_: int) -> None:
         """Notes the group that has answered. 0: no group has."""
@@ -337,7 +337,12 @@ class _Wire(asyncio.BufferedProtocol):
             )
             return
         if group.moves != moves:
-            group.word, group.moves = group.word.partition("\0")[0], moves
+            name, bound, _ = group.word.partition("\0")
+            if bound:
+                text = "this handle is out of date: the client has moved, because the cluster was restored or recovered"
+                call.end(UnknownGroup(f"{text}. Call group({name!r}) for a new handle"))
+                return
+            group.moves = moves
         self._number += 1
         words: Any = "CALL", self._number, group.word, call.name, timeout, *call.words
         try:

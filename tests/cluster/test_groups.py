@@ -393,7 +393,7 @@ def test_an_old_handle_of_a_client_says_that_the_cluster_may_be_restored(tmp_pat
             await asyncio.to_thread(restore, tmp_path / "backup", to=tmp_path / "new", nodes=[1])
             async with await paxos.Node.open(tmp_path / "new" / "1", **options):
                 assert await client.group("a").execute(b"1", timeout=DEADLINE) == 2
-                with pytest.raises(paxos.UnknownGroup, match=r"or the cluster was restored.* Call group\('a'\)"):
+                with pytest.raises(paxos.UnknownGroup, match=r"the cluster was restored.* Call group\('a'\)"):
                     await old.execute(b"1", timeout=DEADLINE)
 
     asyncio.run(main())

@@ -92,7 +92,9 @@ def test_a_client_follows_only_the_descendants_of_its_cluster(
         assert (client.execute(ADD), group.execute(ADD)) == (1, 1)
         descend(node, "old", "child", "sibling")
         with opened(tmp_path / "child/1", address) as node:
-            assert (client.execute(ADD), group.execute(ADD)) == (2, 2)
+            with pytest.raises(paxos.UnknownGroup, match="the client has moved"):
+                group.execute(ADD)
+            assert (client.execute(ADD), client.group("a").execute(ADD)) == (2, 2)
             (line,) = [record for record in caplog.records if "a client moves" in record.message]
             assert line.levelno == logging.WARNING
             descend(node, "child", "grandchild")
@@ -101,7 +103,7 @@ def test_a_client_follows_only_the_descendants_of_its_cluster(
                 refused(client, node, caplog)
         with opened(tmp_path / "grandchild/1", address) as node:
             assert idle.read(TOTAL, timeout=DEADLINE) == 2
-            assert group.read(TOTAL, timeout=DEADLINE) == 2
+            assert client.group("a").read(TOTAL, timeout=DEADLINE) == 2
 
 
 def test_a_client_learns_a_cluster_that_forms_after_the_first_connection(tmp_path: Path) -> None:

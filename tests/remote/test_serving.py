@@ -216,5 +216,5 @@ def test_a_forked_child_does_not_keep_the_node_of_a_dead_parent(tmp_path: Path) 
             with pytest.raises((paxos.NotAvailable, paxos.OutcomeUnknown)):
                 client.propose(b"a", timeout=1)
             assert time.monotonic() - begun < DEADLINE
-            with opened(tmp_path / "new", address):  # the path is free, although the child lives
-                assert client.status().node_id == 1
+        with opened(tmp_path / "new", address), paxos.connect_sync(address) as client:  # the child still lives
+            assert client.status().node_id == 1
