@@ -45,6 +45,7 @@ if os.path.exists(_CORE + ".pyx") and not any(os.path.exists(_CORE + suffix) for
 __version__ = "0.1.0"
 
 __all__ = [
+    "AccessDenied",
     "Alarm",
     "Applied",
     "BackupFailed",

@@ -22,6 +22,7 @@ __all__ = [
     "DEFAULTS",
     "KEY",
     "SECRET_BYTES",
+    "SERVE_FILES",
     "Bounds",
     "NodeOptions",
     "Options",
@@ -47,6 +48,8 @@ SECRET_BYTES = 32
 AUTHORITIES = "ca.crt"
 CERTIFICATE = "tls.crt"
 KEY = "tls.key"
+#: The options that protect a TCP address in ``serve=``.
+SERVE_FILES = ("serve_password_file", "serve_acl_file", "serve_tls", "serve_client_ca")
 
 
 @dataclass(frozen=True, slots=True)
@@ -201,12 +204,21 @@ class Options:
     insecure: bool = False
     """Talk to nodes without TLS. Anybody who reaches the port can then act as a member. A new node with addresses other than
     loopback needs ``tls``, ``secret`` or this option. Together with ``tls`` or ``secret``, this option lets a running cluster
-    change to TLS."""
+    change to TLS. It also allows an address in ``serve`` that other machines can use without a password."""
     serve: str | None = None
-    """Address at which the node serves other processes of this machine: ``unix:PATH`` or ``HOST:PORT``. They use it with
+    """Address at which the node serves other processes: ``unix:PATH`` or ``HOST:PORT``. They use it with
     :func:`paxos.connect`. Only processes of the same user can use a socket in the file system, because its mode is 0600.
-    Anybody who reaches a TCP port can use it. So the node refuses addresses that other machines reach, unless you write
-    ``public:HOST:PORT``."""
+    An address that other machines may reach needs passwords, client certificates, or ``insecure``. See
+    docs/how-to/other-processes.md."""
+    serve_password_file: str | os.PathLike[str] | None = None
+    """File with one password for all clients at the TCP address in ``serve``. It gives all rights."""
+    serve_acl_file: str | os.PathLike[str] | None = None
+    """File with the users of the TCP address in ``serve``, their passwords and their rights, like the aclfile of Redis."""
+    serve_tls: str | os.PathLike[str] | None = None
+    """Folder with ``tls.crt`` and ``tls.key``. All clients at the TCP address in ``serve`` must then use TLS. The node reads
+    the files again when they change."""
+    serve_client_ca: str | os.PathLike[str] | None = None
+    """With ``serve_tls``: each client needs a certificate from an authority in this file."""
     on_alarm: Callable[[Alarm], object] | None = None
     """Function that is called with each alarm of the node. It must not block. If it raises an exception, the exception
     is only logged.
@@ -236,6 +248,16 @@ class Options:
                 f"option secret= must be {SECRET_BYTES} random bytes, or the path of a file that `paxos certs --secret "
                 "FILE` has made. Do not give the text that is in this file"
             )
+        for name in SERVE_FILES:
+            if (path := getattr(self, name)) is None:
+                continue
+            if not _is_path(path):  # this message must not show the value, which may be a password
+                raise ConfigError(f"option {name}= must be a path")
+            if self.serve is None or str(self.serve).startswith("unix:"):
+                raise ConfigError(
+                    f"option {name}= needs a TCP address in serve=, not {self.serve!r}. For unix:PATH, the mode of the "
+                    "socket decides who may connect"
+                )
         if self.require_mount is not None and (not isinstance(self.require_mount, str) or not self.require_mount):
             raise ConfigError(f"option require_mount={self.require_mount!r} must be the path of a mount point")
         if self.metrics is not None:
@@ -322,6 +344,10 @@ class NodeOptions(TypedDict, total=False):
     secret: bytes | str | os.PathLike[str] | None
     insecure: bool
     serve: str | None
+    serve_password_file: str | os.PathLike[str] | None
+    serve_acl_file: str | os.PathLike[str] | None
+    serve_tls: str | os.PathLike[str] | None
+    serve_client_ca: str | os.PathLike[str] | None
     on_alarm: Callable[[Alarm], object] | None
 
 

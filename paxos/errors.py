@@ -13,6 +13,7 @@ import shlex
 from collections.abc import Sequence
 
 __all__ = [
+    "AccessDenied",
     "Applied",
     "BackupFailed",
     "CheckpointFailed",
@@ -108,6 +109,10 @@ class InvalidValue(Refused):
 
 class NodeClosed(Refused):
     """The node has been closed."""
+
+
+class AccessDenied(Refused):
+    """The node does not accept the user name and the password of this client, or the user lacks the right for the call."""
 
 
 class MembershipRefused(Refused):

@@ -22,7 +22,7 @@ PUBLIC = {"_replace", "_asdict", "_fields", "_make", "_exit", "_getframe", "_cur
 NO_PARTS = {
     "paxos.kv.machine": {"state", "self._state"},  # the data of the service, without methods
     "paxos.offline.recover": {"found", "report"},  # the report that it is writing
-    "paxos.kv.tls": {"context"},  # of the standard library
+    "paxos.remote.tls": {"context"},  # of the standard library
     "paxos.logs": {"record"},  # of the standard library
     "paxos.machine.methods": {"make"},  # a function
     "paxos.testing.simulation": {"done"},  # a function

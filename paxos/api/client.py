@@ -27,6 +27,7 @@ from paxos.remote.executing import execute
 from paxos.remote.home import Home
 from paxos.remote.link import Call, Link, Target
 from paxos.remote.link_thread import LinkThread
+from paxos.remote.login import File, Login
 from paxos.remote.replies import LARGEST, VERSION
 from paxos.status import NodeStatus
 from paxos.system.group_table import checked_name
@@ -365,9 +366,9 @@ class Client(ClientGroup):
         await self.close()
 
 
-async def _linked(addresses: str | Sequence[str], timeout: float, home: Home) -> Link:
+async def _linked(addresses: str | Sequence[str], timeout: float, home: Home, login: Login) -> Link:
     """Returns a link that has reached a node."""
-    link = Link(addresses, home)
+    link = Link(addresses, home, login)
     try:
         reached: asyncio.Future[object] = asyncio.get_running_loop().create_future()
         link.begin(Call(reached, Target(), "HELLO", timeout, (VERSION,), False))
@@ -378,7 +379,16 @@ async def _linked(addresses: str | Sequence[str], timeout: float, home: Home) ->
     return link
 
 
-def connect(address: str | Sequence[str], *, timeout: float = 5.0) -> Opening[Client]:
+def connect(
+    address: str | Sequence[str],
+    *,
+    timeout: float = 5.0,
+    user: str | None = None,
+    password: str | bytes | None = None,
+    tls_ca: File = None,
+    tls_cert: File = None,
+    tls_key: File = None,
+) -> Opening[Client]:
     """Connects to a node of another process. Await the call, or write ``async with paxos.connect(...) as client:``.
 
     The node must have been opened with the option ``serve``.
@@ -386,12 +396,19 @@ def connect(address: str | Sequence[str], *, timeout: float = 5.0) -> Opening[Cl
     :param address: ``unix:PATH`` or ``HOST:PORT``, as in the option ``serve`` of the node. With a list of addresses, the
         client uses the first node that answers. If that node is gone later, the client continues at the next address.
     :param timeout: time in seconds for the first connection. A node that is starting may need some.
-    :raises ConfigError: an address is not valid.
+    :param user: the user to log in as, if it is not ``default``. This and the next arguments count only at TCP addresses.
+    :param password: the password of the user.
+    :param tls_ca: a file with the authorities to trust. With it, the client uses TLS. The certificate of a node must name the
+        host in its address. The client reads the files again for each new connection.
+    :param tls_cert: a file with the certificate of this client, if the nodes require one.
+    :param tls_key: the key of this certificate, if it has a file of its own.
+    :raises ConfigError: an address is not valid, or a file is unusable.
+    :raises AccessDenied: all nodes refuse the user and the password, or they need TLS.
     :raises NotAvailable: no node could be reached in time. The message has the reason for each address.
     """
 
     async def connected() -> Client:
-        return Client(await _linked(address, timeout, Home()), "")
+        return Client(await _linked(address, timeout, Home(), Login(user, password, tls_ca, tls_cert, tls_key)), "")
 
     return Opening(connected())
 
@@ -417,8 +434,9 @@ class _ClientThread:
 
     _made: LinkThread | None = None
 
-    def __init__(self, addresses: str | Sequence[str], timeout: float) -> None:
+    def __init__(self, addresses: str | Sequence[str], timeout: float, login: Login) -> None:
         self._addresses = addresses
+        self._login = login
         self._timeout = timeout
         self._home = Home()  # a forked child stays in the cluster of its parent
         self._locks: dict[str, threading.Lock] = {}  # `setdefault` lets all threads get the same new lock
@@ -439,7 +457,7 @@ class _ClientThread:
             if self._closed:
                 raise NodeClosed("this client was closed")
             if self._made is None:
-                self._made = LinkThread(_linked(self._addresses, self._timeout, self._home))
+                self._made = LinkThread(_linked(self._addresses, self._timeout, self._home, self._login))
             return self._made
 
     def forked(self) -> None:
@@ -644,7 +662,16 @@ class SyncClient(SyncClientGroup):
         self.close()
 
 
-def connect_sync(address: str | Sequence[str], *, timeout: float = 5.0) -> SyncClient:
+def connect_sync(
+    address: str | Sequence[str],
+    *,
+    timeout: float = 5.0,
+    user: str | None = None,
+    password: str | bytes | None = None,
+    tls_ca: File = None,
+    tls_cert: File = None,
+    tls_key: File = None,
+) -> SyncClient:
     """Connects to a node of another process, for programs with threads. Parameters and errors are those of
     :func:`connect`."""
-    return SyncClient(_ClientThread(address, timeout), "")
+    return SyncClient(_ClientThread(address, timeout, Login(user, password, tls_ca, tls_cert, tls_key)), "")

@@ -25,6 +25,7 @@ from paxos.node.real import open_node
 from paxos.node.runtime import NodeRuntime
 from paxos.remote.addresses import Endpoint
 from paxos.remote.greenlets import refuse_greenlets
+from paxos.remote.rights import ServeGate
 from paxos.remote.server import Server
 from paxos.status import BackupInfo, GroupInfo
 from paxos.system.group_table import GroupRow
@@ -118,9 +119,11 @@ class Node(NodeGroup, AnyNode):
             if checked.serve is None:
                 node = await cls._open(path, node_id, cluster, state_machine, bind, kinds, checked)
                 return node._watched_by(metrics)
-            endpoint = Endpoint(checked.serve)
+            endpoint = Endpoint(checked.serve, ServeGate(checked), checked.insecure)
             try:
-                node = await cls._open(path, node_id, cluster, state_machine, bind, kinds, checked)
+                node = await cls._open(
+                    path, node_id, cluster, state_machine, bind, kinds, checked, endpoint.gate.danger
+                )
                 node._server = Server(endpoint, node, node._runtime, here=True)
                 await node._server.start()
             except BaseException:
@@ -138,6 +141,7 @@ class Node(NodeGroup, AnyNode):
         bind: str | None,
         kinds: Mapping[str, StateMachineFactory] | None,
         checked: Options,
+        exposed: str | None = None,
     ) -> Self:
         loop = asyncio.get_running_loop()
         waited = 0
@@ -148,7 +152,16 @@ class Node(NodeGroup, AnyNode):
 
         def opening() -> None:
             opened.set_result(
-                open_node(path, node_id, cluster, bind, Kinds(state_machine, kinds), checked, loop.call_soon_threadsafe)
+                open_node(
+                    path,
+                    node_id,
+                    cluster,
+                    bind,
+                    Kinds(state_machine, kinds),
+                    checked,
+                    loop.call_soon_threadsafe,
+                    exposed,
+                )
             )
 
         try:

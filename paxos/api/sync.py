@@ -38,6 +38,7 @@ from paxos.node.runtime import NodeRuntime
 from paxos.remote.addresses import Endpoint
 from paxos.remote.greenlets import refuse_greenlets
 from paxos.remote.loop_thread import LoopThread
+from paxos.remote.rights import ServeGate
 from paxos.remote.server import Server
 from paxos.status import BackupInfo, GroupInfo
 from paxos.system.group_table import GroupRow
@@ -436,13 +437,16 @@ class SyncNode(SyncGroup, AnyNode):
         refuse_greenlets()
         checked = Options.make(**options)
         with logs_as(node_id), metrics_server(node_id, checked) as metrics:
-            endpoint = None if checked.serve is None else Endpoint(checked.serve)
+            endpoint = None if checked.serve is None else Endpoint(checked.serve, ServeGate(checked), checked.insecure)
+            exposed = None if endpoint is None else endpoint.gate.danger
             try:
                 waited = 0
                 while not own_name_known(node_id, cluster, bind, waited):
                     time.sleep(1)
                     waited += 1
-                node = cls(*open_node(path, node_id, cluster, bind, Kinds(state_machine, kinds), checked))
+                node = cls(
+                    *open_node(path, node_id, cluster, bind, Kinds(state_machine, kinds), checked, exposed=exposed)
+                )
                 node._wait_for_new_groups()
             except BaseException:
                 if endpoint is not None:

@@ -11,7 +11,7 @@ import hiredis
 
 from paxos import PaxosError
 from paxos.cli.target import Target, variable
-from paxos.kv.tls import reason_of
+from paxos.remote.tls import reason_of
 
 #: Time limit for connecting and logging in, and for the answer to INFO, in seconds.
 _INFO_WITHIN: Final = 10.0
@@ -144,8 +144,8 @@ def _way_in(target: Target, error: Exception) -> str:
         )
     if target.tls and isinstance(error, ssl.SSLError | ConnectionResetError | BrokenPipeError | TimeoutError):
         return (
-            f"Check that the node runs with --resp-tls. If it has --resp-client-ca, give {option}tls-cert and "
-            f"{option}tls-key from that authority"
+            f"Check that the node runs with --resp-tls or serve_tls=. If it has --resp-client-ca or serve_client_ca=, "
+            f"give {option}tls-cert and {option}tls-key from that authority"
         )
     return ""
 

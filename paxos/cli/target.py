@@ -17,9 +17,9 @@ import click
 
 from paxos.cli.params import parsed
 from paxos.config import address_text
-from paxos.kv.acl_file import read_password
-from paxos.kv.tls import load_authority, load_identity
+from paxos.remote.acl_file import read_password
 from paxos.remote.addresses import parse_endpoint
+from paxos.remote.tls import client_context
 
 _Command: TypeAlias = Callable[..., Any]
 
@@ -98,11 +98,6 @@ def _target(
         raise click.UsageError(f"--{prefix}tls-key needs --{prefix}tls-cert")
     if certificate and not authority:
         raise click.UsageError(f"--{prefix}tls-cert needs --{prefix}tls-ca, to check the certificate of the node")
-    context = None
-    if authority:
-        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        load_authority(context, authority)
-        if certificate:
-            load_identity(context, certificate, key or certificate)
+    context = client_context(authority, certificate, key) if authority else None
     inherited = os.environb.get(variable(prefix + "password").encode()) or None
     return Target(address, user, read_password(password_file) if password_file else inherited, context, prefix)

@@ -2,19 +2,25 @@
 
 from __future__ import annotations
 
-import asyncio
-import os
-import socket
-from pathlib import Path
+from typing import Final
 
-from paxos import ConfigError
-from paxos.config import address_text, reachable_from
-from paxos.kv.acl_file import ANYBODY, default_user, read_password, read_users
-from paxos.kv.tls import Certificates
-from paxos.kv.users import DEFAULT, NOBODY, User
+from paxos.kv.commands import RIGHTS
+from paxos.remote.access import Gate
+from paxos.remote.users import Port, Right
+
+_PORT: Final = Port(
+    rights={name: Right(row.categories, bool(row.last_key), bool(row.subcommands)) for name, row in RIGHTS.items()},
+    clients="Redis clients",
+    password_file="--resp-password-file FILE",
+    acl_file="--resp-acl-file FILE",
+    tls="--resp-tls DIR",
+    client_ca="--resp-client-ca FILE",
+    page="docs/how-to/redis-security.md",
+    commands_page="docs/reference/redis-commands.md",
+)
 
 
-class Access:
+class Access(Gate):
     """The users and certificates of a :class:`KvServer`. See docs/how-to/redis-security.md.
 
     Without arguments, every client has all rights, and the server listens only on a loopback address.
@@ -28,65 +34,4 @@ class Access:
     :raises ConfigError: a file is unusable, or the arguments do not fit together.
     """
 
-    def __init__(
-        self,
-        *,
-        password_file: str | os.PathLike[str] | None = None,
-        acl_file: str | os.PathLike[str] | None = None,
-        tls: str | os.PathLike[str] | None = None,
-        client_ca: str | os.PathLike[str] | None = None,
-    ) -> None:
-        if password_file is not None and acl_file is not None:
-            raise ConfigError(
-                "give a password file or an ACL file, not both. This line of an ACL file replaces the password file: "
-                "user default on >PASSWORD ~* +@all"
-            )
-        if client_ca is not None and tls is None:
-            raise ConfigError("client certificates need TLS: also give --resp-tls DIR (in Python: tls=)")
-        self._password_file, self._acl_file, self._client_ca = (
-            None if path is None else Path(path) for path in (password_file, acl_file, client_ca)
-        )
-        self._loading = asyncio.Lock()
-        self.public = ""  # the address of the server, if other machines may reach it
-        self.users = self._read()
-        self.certificates = None if tls is None else Certificates(Path(tls), self._client_ca)
-
-    def _read(self) -> dict[bytes, User]:
-        if self._acl_file is not None:
-            return read_users(self._acl_file)
-        return {DEFAULT: ANYBODY if self._password_file is None else default_user(read_password(self._password_file))}
-
-    def first_user(self) -> User:
-        """Returns the user of a new connection."""
-        user = self.users.get(DEFAULT, NOBODY)
-        return user if user.enabled and user.nopass else NOBODY
-
-    def protect(self, sock: socket.socket) -> None:
-        """Raises ConfigError if other machines could use this bound socket without a password or certificate."""
-        host, port = sock.getsockname()[:2]
-        local = sock.family == socket.AF_UNIX or reachable_from(host) == "this machine"
-        self.public = "" if local else address_text(host, port)
-        self._check(self.users)
-
-    def _check(self, users: dict[bytes, User]) -> None:
-        free = [user.name.decode() for user in users.values() if user.enabled and user.nopass]
-        if not (self.public and free and self._client_ca is None):
-            return
-        if self._acl_file is None:
-            who, how = "Redis clients need", "--resp-password-file FILE, or users with --resp-acl-file FILE"
-        else:
-            who, how = f"the user {free[0]} needs", f"replace nopass in {self._acl_file}"
-        raise ConfigError(
-            f"other machines may reach {self.public}, and {who} no password. Either set a password ({how}), or require "
-            "client certificates (--resp-tls DIR --resp-client-ca FILE). An address such as 127.0.0.1 needs neither. "
-            "See docs/how-to/redis-security.md"
-        )
-
-    async def reload(self) -> None:
-        """Reads the password file or the ACL file again. After a ConfigError, the old users remain."""
-        if self._acl_file is None and self._password_file is None:
-            raise ConfigError("this node has no ACL file and no password file. Start it with --resp-acl-file FILE")
-        async with self._loading:  # a slow read must not replace the users of a later one
-            users = await asyncio.to_thread(self._read)
-            self._check(users)
-            self.users = users
+    port = _PORT

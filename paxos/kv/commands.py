@@ -28,8 +28,8 @@ from paxos.kv.machine import NOT_AN_INTEGER, parse_int64
 from paxos.kv.replies import OK, PONG, ErrorReply, Local, Map, Reply, Status
 from paxos.kv.session import Multi, Service, Session, Work
 from paxos.kv.transactions import NEVER, Transaction
-from paxos.kv.users import DEFAULT, NOBODY
 from paxos.remote import operators
+from paxos.remote.users import CATEGORIES, DEFAULT, NOBODY
 
 Words: TypeAlias = list[bytes]
 Entry: TypeAlias = bytes | Local | Work | Transaction
@@ -359,7 +359,8 @@ def _info(session: Session, words: Words) -> Local | Work:
 
 
 def _for_operators(session: Session, words: Words) -> Entry:
-    return _protect_keys(session, words) or Work(lambda: session.operator.run(words))
+    user = session.user  # a later AUTH of the pipeline may come before the work starts
+    return _protect_keys(session, words) or Work(lambda: session.operator.run(words, user, session.address))
 
 
 def _protect_keys(session: Session, words: Words) -> Local | None:
@@ -623,8 +624,7 @@ COMMANDS: Final[dict[bytes, Command]] = {
     }),
     # the commands for operators. INFO has more sections at this port, so it gets another handler
     **{
-        name: Command(row.least, row.most, "admin slow dangerous" if row.admin else "slow dangerous",
-                      _info if name == b"INFO" else _for_operators)
+        name: Command(row.least, row.most, row.categories, _info if name == b"INFO" else _for_operators)
         for name, row in operators.COMMANDS.items()
     },
 }
@@ -638,11 +638,8 @@ RIGHTS: Final = {name: command for name, command in COMMANDS.items() if command.
     if subcommand.categories
 }
 
-#: The commands in each category of Redis. Some categories are empty, so that a rule such as ``-@scripting`` is valid.
+#: The commands in each category of Redis.
 IN_CATEGORY: Final = {
     kind.encode(): frozenset(name for name, command in RIGHTS.items() if kind in command.categories.split())
-    for kind in (
-        "keyspace", "read", "write", "set", "sortedset", "list", "hash", "string", "bitmap", "hyperloglog", "geo",
-        "stream", "pubsub", "admin", "fast", "slow", "blocking", "dangerous", "connection", "transaction", "scripting",
-    )
-}  # fmt: skip
+    for kind in CATEGORIES
+}

@@ -24,11 +24,11 @@ from paxos.kv.commands import Entry, dispatch
 from paxos.kv.lanes import BATCH_BYTES, BATCH_VALUES, Parts, error_reply
 from paxos.kv.replies import ErrorReply, Local, Reply, encode, size_of
 from paxos.kv.session import Service, Session, Work
-from paxos.kv.strangers import Stranger
-from paxos.kv.tls import Certificates, Handshakes, Tunnel, reason_of
 from paxos.kv.transactions import Transaction
-from paxos.kv.users import NOBODY
 from paxos.remote._requests import ProtocolError, RequestReader
+from paxos.remote.strangers import Stranger
+from paxos.remote.tls import Certificates, Handshakes, Tunnel, reason_of
+from paxos.remote.users import NOBODY
 
 logger = logging.getLogger("paxos")
 

@@ -90,12 +90,7 @@ class KvServer:
         except ConfigError:
             sock.close()
             raise
-        if self.access.certificates is not None:
-            self._renewing = asyncio.create_task(self.access.certificates.watch())
-        elif self.access.public:
-            logger.warning(
-                "Redis clients send passwords and data to %s unencrypted: use --resp-tls", self.access.public
-            )
+        self._renewing = self.access.watch()
         self._listener = Listener(
             sock,
             lambda: Connection(self, self.clients, self.access.certificates),

@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, Protocol
 
 from paxos.kv.lanes import Lane
 from paxos.kv.replies import ErrorReply, Local, Map, Reply
-from paxos.kv.users import NOBODY, User, digest_of
 from paxos.remote.operators import Operator
+from paxos.remote.users import User, digest_of
 
 if TYPE_CHECKING:  # a process that only makes snapshots of the state machine needs no nodes
     from paxos import Node
@@ -21,6 +21,8 @@ class Logins(Protocol):
     users: dict[bytes, User]
 
     def first_user(self) -> User: ...
+    def log_in(self, name: bytes, digest: bytes) -> User | None: ...
+    def renewed(self, old: User, digest: bytes) -> User | None: ...
 
 
 class Service(Protocol):
@@ -108,8 +110,8 @@ class Session:
 
     def log_in(self, name: bytes, password: bytes) -> ErrorReply | None:
         """Changes the user, or returns an error and keeps the user."""
-        user, digest = self.server.access.users.get(name, NOBODY), digest_of(password)
-        if not user.accepts(digest):
+        digest = digest_of(password)
+        if (user := self.server.access.log_in(name, digest)) is None:
             # The log does not get the name, because people type passwords in its place.
             self.server.warn(f"{self.address} has sent a wrong user name or password")
             return ErrorReply("WRONGPASS invalid username-password pair or user is disabled.")
@@ -118,11 +120,7 @@ class Session:
 
     def renew_user(self) -> bool:
         """Call this after the users were loaded again. Returns False if the session has lost its password or a right."""
-        old = self.user
-        if old is NOBODY:
-            return True
-        new = self.server.access.users.get(old.name, NOBODY)
-        if not (new.accepts(self._digest) and old.commands <= new.commands and old.keys <= new.keys):
+        if (new := self.server.access.renewed(self.user, self._digest)) is None:
             return False
         self.user = new
         return True

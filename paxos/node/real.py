@@ -47,10 +47,12 @@ def open_node(
     kinds: Kinds,
     options: Options,
     call: Callable[[Callable[[Alarm], None], Alarm], object] | None = None,
+    exposed: str | None = None,
 ) -> tuple[Engine, NodeRuntime]:
     """Returns a running node. This function blocks until the node runs. You may call it on any thread.
 
     :param call: function that runs ``on_alarm`` on the right thread; see :class:`Alarms`.
+    :param exposed: the text of the alarm, if ``insecure=True`` has left the address in ``serve=`` open to other machines.
     """
     refuse_in_child()
     code = loaded_code() if options.mirror else None
@@ -93,8 +95,8 @@ def open_node(
             runtime.tasks.start(Certificates(engine, sources, credentials, runtime.tasks, alarms).watch())
             if options.insecure:
                 danger = "this node has TLS, but insecure=True still lets anybody in. Remove it when all nodes have TLS"
-        if danger is not None:
-            alarms.sound("insecure", "%s", danger, level=logging.ERROR)
+        for text in filter(None, (danger, exposed)):
+            alarms.sound("insecure", "%s", text, level=logging.ERROR)
     except BaseException:
         threads.close()
         engine.stop()

@@ -11,13 +11,13 @@ from collections.abc import Iterable
 from contextlib import suppress
 from typing import Any, Final
 
-from paxos.config import parse_address, reachable_from
+from paxos.config import parse_address
 from paxos.errors import ConfigError
+from paxos.remote.access import Gate
 
 __all__ = ["Endpoint", "give_up", "parse_endpoint"]
 
 _UNIX: Final = "unix:"
-_PUBLIC: Final = "public:"
 _LONGEST: Final = 107  # bytes in the path of a socket
 
 
@@ -42,12 +42,13 @@ def parse_endpoint(text: str) -> str | tuple[str, int]:
 class Endpoint:
     """A socket that listens at an address. Clients can connect at once, and wait until they are accepted.
 
-    Raises ConfigError if the address is not usable, or if another process listens there.
+    Raises ConfigError if the address is not usable, if another process listens there, or if ``gate`` would let other
+    machines in without a proof of identity. ``insecure`` allows the latter.
     """
 
-    def __init__(self, address: str) -> None:
-        public = isinstance(address, str) and address.startswith(_PUBLIC)
-        place = parse_endpoint(address.removeprefix(_PUBLIC) if public else address)
+    def __init__(self, address: str, gate: Gate, insecure: bool) -> None:
+        place = parse_endpoint(address)
+        self.gate = gate
         self._path = ""
         self._file: tuple[int, int] | None = None
         try:
@@ -55,16 +56,15 @@ class Endpoint:
                 self._path = os.path.abspath(place)
                 self.socket = self._bind_path(address, place)
             else:
-                if not public and reachable_from(place[0]) != "this machine":
-                    raise ConfigError(
-                        f"serve={address!r}: other machines may reach this address, and clients need no password. Use "
-                        f"unix:PATH or 127.0.0.1:{place[1]}. If only trusted machines can reach it, write "
-                        f"serve='{_PUBLIC}{address}'"
-                    )
                 found = socket.getaddrinfo(*place, type=socket.SOCK_STREAM)[0]
                 self.socket = socket.create_server(found[4][:2], family=found[0])
         except OSError as error:
             raise ConfigError(f"serve={address!r}: {_advice(error, self._path)}") from error
+        try:
+            gate.protect(self.socket, insecure)
+        except ConfigError:
+            self.close()
+            raise
 
     def _bind_path(self, address: str, path: str) -> socket.socket:
         # Processes that start at the same time take turns here. Otherwise a process could remove another's new socket.

@@ -8,18 +8,30 @@ from __future__ import annotations
 
 import asyncio
 import os
+import ssl
 from asyncio import _get_running_loop  # asyncio exports it; it returns None outside a loop
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, Final
 
 import hiredis
 
-from paxos.errors import Applied, ConfigError, NodeClosed, NotAvailable, OutcomeUnknown, PaxosError, UnknownGroup
+from paxos.errors import (
+    AccessDenied,
+    Applied,
+    ConfigError,
+    NodeClosed,
+    NotAvailable,
+    OutcomeUnknown,
+    PaxosError,
+    UnknownGroup,
+)
 from paxos.logs import logger
 from paxos.remote.addresses import parse_endpoint
 from paxos.remote.home import Home, Identity
+from paxos.remote.login import Login
 from paxos.remote.replies import VERSION, Raised, decode_error
+from paxos.remote.tls import NEEDS_TLS, reason_of
 from paxos.tasks.completion import Completion, complete, complete_raised, complete_with
 
 __all__ = ["GRACE", "Call", "Link", "Target"]
@@ -30,6 +42,7 @@ _RECEIVED: Final = 1 << 16  # bytes that are received at once
 _CHECK_PERIOD: Final = 0.05  # seconds between two checks for late calls
 _DIAL: Final = 1.0  # seconds for a connection to one node
 _PAUSE: Final = 0.02, 0.5  # shortest and longest time between two attempts to reach any node
+_NO_TLS: Final = "this port needs TLS: give connect() tls_ca="
 
 
 @dataclass(slots=True, eq=False)
@@ -55,7 +68,7 @@ class Call:
     group: Target
     name: str
     timeout: float
-    words: tuple[str | bytes | int | float, ...]
+    words: tuple[str | bytes | int | float, ...] = field(repr=False)  # they may have a password
     changes: bool
     until: float = 0.0
     tried: int = 0  # number of connections on which the call has failed
@@ -78,7 +91,8 @@ class Link:
     The link uses only nodes that ``home`` allows, and keeps ``home`` up to date.
     """
 
-    def __init__(self, addresses: str | Sequence[str], home: Home) -> None:
+    def __init__(self, addresses: str | Sequence[str], home: Home, login: Login) -> None:
+        self._login = login
         self.home = home
         if isinstance(addresses, str) or not isinstance(addresses, Sequence):
             addresses = [addresses]
@@ -93,6 +107,7 @@ class Link:
         self._waiting: dict[Call, None] = {}  # calls that were not sent, in order
         self._reasons: dict[str, str] = {}  # why there is no connection, by address
         self._refusals: dict[str, str] = {}  # the last foreign cluster that was logged, by address
+        self._denied: set[str] = set()  # the addresses whose nodes have refused the login at the last attempt
         self._dialling: asyncio.Task[None] | None = None
         self._checking = False  # whether `_end_late_calls` will be called
         self.closed = False
@@ -139,7 +154,7 @@ class Link:
         now = self.loop.time()
         for call in [call for call in self._waiting if now >= call.until]:
             del self._waiting[call]
-            call.end(NotAvailable(self._why_unreached()))
+            call.end(NotAvailable(f"no node could be reached in time ({self._all_reasons()})"))
         for wire in list(self._wires):
             for number in [number for number, call in wire.calls.items() if now >= call.until + GRACE]:
                 call = wire.calls.pop(number)
@@ -150,9 +165,9 @@ class Link:
         if self._checking:
             self.loop.call_later(_CHECK_PERIOD, self._end_late_calls)
 
-    def _why_unreached(self) -> str:
+    def _all_reasons(self) -> str:
         reasons = [f"{address}: {self._reasons.get(address, 'no connection yet')}" for address in self._addresses]
-        return f"no node could be reached in time ({'; '.join(reasons)})"
+        return "; ".join(reasons)
 
     # -- events of connections
 
@@ -231,6 +246,11 @@ class Link:
                                 wire.send(call, max(call.until - self.loop.time(), 0))
                         return
                     self._next = (self._next + 1) % len(self._places)
+                if self._denied.issuperset(self._addresses):  # waiting does not help
+                    waiting, self._waiting = self._waiting, {}
+                    for call in waiting:
+                        call.end(AccessDenied(f"no node lets this client in ({self._all_reasons()})"))
+                    return
                 await asyncio.sleep(pause)
                 pause = min(2 * pause, longest)
         finally:
@@ -241,20 +261,26 @@ class Link:
         place, address = self._places[index], self._addresses[index]
         wire = _Wire(self, address)
         hello: asyncio.Future[object] = self.loop.create_future()
+        self._denied.discard(address)
         try:
             async with asyncio.timeout(_DIAL):
                 if isinstance(place, str):
                     await self.loop.create_unix_connection(lambda: wire, place)
                 else:
-                    await self.loop.create_connection(lambda: wire, *place)
+                    await self.loop.create_connection(lambda: wire, *place, ssl=self._login.context())
+                    await self._log_in(wire)
                 wire.send(Call(hello, Target(), "HELLO", _DIAL, (VERSION,), True), _DIAL)
                 self.named(wire, Identity.of(await hello))
         except TimeoutError:
             self._reasons[address] = "no answer"
+        except ssl.SSLError as error:
+            self._reasons[address] = f"TLS has failed: {reason_of(error)}. Check tls_ca=, and serve_tls= of the node"
         except OSError as error:
             self._reasons[address] = os.strerror(error.errno) if error.errno else str(error)
         except PaxosError as error:
             self._reasons[address] = wire.why or str(error)
+            if isinstance(error, AccessDenied) or wire.why == _NO_TLS:
+                self._denied.add(address)
         else:
             if wire.open:
                 self._reasons.pop(address, None)
@@ -264,6 +290,14 @@ class Link:
             if wire.cluster is None:
                 wire.end()
         return None
+
+    async def _log_in(self, wire: _Wire) -> None:
+        if words := self._login.words():
+            # PING comes first, so that a forgotten tls_ca= does not send the password unencrypted.
+            for name, arguments in (("PING", ()), ("AUTH", words)):
+                reply: asyncio.Future[object] = self.loop.create_future()
+                wire.send(Call(reply, Target(), name, _DIAL, arguments, True), _DIAL)
+                await reply
 
     def sockets(self) -> list[object]:
         """Returns the sockets of all connections."""
@@ -308,7 +342,7 @@ class _Wire(asyncio.BufferedProtocol):
         self._number = 0  # of the newest call
         self.transport: Any = None  # an asyncio.Transport after connection_made()
         self._parser: Any = hiredis.Reader(replyError=decode_error)
-        self._buffer = bytearray(_RECEIVED)
+        self._buffer = memoryview(bytearray(_RECEIVED))  # the TLS transport writes into slices of it
         self._out: list[bytes] = []  # calls that `_flush` will send
         self._left = False
         self.open = False
@@ -363,7 +397,7 @@ class _Wire(asyncio.BufferedProtocol):
         if self.open:
             self.transport.write(b"".join(out))
 
-    def get_buffer(self, sizehint: int) -> bytearray:
+    def get_buffer(self, sizehint: int) -> memoryview:
         return self._buffer
 
     def buffer_updated(self, nbytes: int) -> None:
@@ -377,6 +411,10 @@ class _Wire(asyncio.BufferedProtocol):
                     self._link.answered(self, call, reply[1])
                 elif reply[0] == 0:
                     self._link.named(self, Identity.of(reply[1]))
+            elif isinstance(reply, AccessDenied):  # the node ends the connection
+                self.end(str(reply))
+            elif isinstance(reply, PaxosError) and str(reply) == NEEDS_TLS:
+                self.end(_NO_TLS)
             else:
                 self.end(f"this is no node that was opened with serve=; its answer is {reply!r:.200}")
         if self._left and not self.calls:

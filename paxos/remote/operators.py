@@ -47,12 +47,14 @@ from paxos.errors import (
     kind_title,
     listed,
 )
+from paxos.logs import logger
 from paxos.members.membership import Members
 from paxos.members.waiting import waits_for
 from paxos.remote.backups import BackupSender
+from paxos.remote.users import User
 from paxos.status import GroupInfo, NodeStatus
 
-__all__ = ["COMMANDS", "LIMIT", "Operator", "PublicNode", "status_fields"]
+__all__ = ["COMMANDS", "LIMIT", "Operator", "PublicNode", "log_command", "status_fields"]
 
 #: Time limit for ``PAXOS.SKIP``, ``PAXOS.UPGRADE`` and ``PAXOS.RESETTIME``, in seconds.
 LIMIT: Final = 30.0
@@ -101,9 +103,12 @@ class Operator:
         self.backup = BackupSender(lambda partial: node.open_backup(partial=partial))
         self._make_map = make_map
 
-    async def run(self, words: Words) -> Any:
-        """Runs a command, and returns its reply. The caller has checked the name and the number of words."""
-        return self._reply(await COMMANDS[words[0].upper()].run(self, words[1:]))
+    async def run(self, words: Words, user: User, address: str) -> Any:
+        """Runs a command, and returns its reply. The caller has checked the name, the number of words and the right."""
+        command = COMMANDS[words[0].upper()]
+        if command.admin and [word.upper() for word in words[:2]] != [b"BACKUP", b"NEXT"]:
+            log_command(words, user, address)
+        return self._reply(await command.run(self, words[1:]))
 
     def _reply(self, result: object) -> object:
         if isinstance(result, dict):
@@ -115,6 +120,12 @@ class Operator:
     def close(self) -> None:
         """Gives up an unfinished backup. Call this when the connection has ended."""
         self.backup.close()
+
+
+def log_command(words: Words, user: User, address: str) -> None:
+    """Logs who has asked for the command of an operator. ``repr`` keeps a client from forging further lines."""
+    text = " ".join(map(_text, words[:16])) + (" ..." if len(words) > 16 else "")
+    logger.info("the user %s at %s asks for %r", user.name.decode(), address, text)
 
 
 async def _call(method: Any, *arguments: object, **options: object) -> Any:
@@ -497,6 +508,11 @@ class Command(NamedTuple):
     run: Callable[[Operator, Words], Awaitable[object]]
     admin: bool = True
     """Whether the command changes the cluster or copies its data. It is then in the ACL category ``admin``."""
+
+    @property
+    def categories(self) -> str:
+        """The ACL categories of the command."""
+        return "admin slow dangerous" if self.admin else "slow dangerous"
 
 
 COMMANDS: Final = {

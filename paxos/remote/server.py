@@ -16,22 +16,25 @@ start again, so its result has a larger budget.
 The first call is HELLO, and its result names the cluster. If the node has no cluster yet, it names the cluster later, in a reply
 with the number 0. That reply comes before all results from the cluster.
 
-People and the command line send the commands of :mod:`paxos.remote.operators`.
+People and the command line send the commands of :mod:`paxos.remote.operators`, and ``AUTH``, ``PING`` and
+``ACL LOAD``. Each call and each command needs a right of :mod:`paxos.remote.rights`.
 """
 
 from __future__ import annotations
 
 import asyncio
 import functools
+import resource
 import threading
 from collections import deque
 from collections.abc import Callable, Sequence
-from typing import Any, Final, cast
+from typing import Any, Final, NamedTuple, cast
 
 import msgspec
 
 from paxos.codec.classes import plain_name
-from paxos.errors import Applied, OutcomeUnknown, PartialOutcome, PaxosError, ValueTooLarge
+from paxos.config import address_text
+from paxos.errors import AccessDenied, Applied, OutcomeUnknown, PartialOutcome, PaxosError, ValueTooLarge
 from paxos.group import tokens
 from paxos.group.group import Group
 from paxos.group.tokens import Outcome, Session, Token
@@ -44,8 +47,12 @@ from paxos.remote._requests import ProtocolError, RequestReader
 from paxos.remote.addresses import Endpoint, give_up
 from paxos.remote.home import Identity
 from paxos.remote.listener import Listener
-from paxos.remote.operators import COMMANDS, Operator, PublicNode
+from paxos.remote.operators import COMMANDS, Operator, PublicNode, log_command
 from paxos.remote.replies import LARGEST, VERSION, Outcomes, Raised, encode, final, size_of
+from paxos.remote.rights import ANY_USER, EVERYBODY, READ, WRITE
+from paxos.remote.strangers import Stranger
+from paxos.remote.tls import Handshakes, Tunnel, reason_of
+from paxos.remote.users import DEFAULT, NOBODY, digest_of
 from paxos.tasks.completion import Completion, complete_raised
 
 __all__ = ["Server"]
@@ -78,6 +85,10 @@ class Server:
         self.commands: set[asyncio.Task[None]] = set()  # the commands of operators that are under way
         # All connections receive into one buffer. A new buffer for each call would take longer than the call itself.
         self.buffer = memoryview(bytearray(_RECEIVED))
+        self.gate = endpoint.gate
+        self.strangers: dict[Stranger, None] = {}
+        self.handshakes = Handshakes()
+        self._renewing: asyncio.Task[None] | None = None
         self._endpoint = endpoint
         self._listener: Listener | None = None
         self._warn_at = 0.0  # time of the event loop from which on the next warning is logged
@@ -85,14 +96,20 @@ class Server:
     async def start(self) -> None:
         """Begins to accept clients."""
         self.loop = asyncio.get_running_loop()
+        self._renewing = self.gate.watch()
         self._listener = Listener(
             self._endpoint.socket,
             lambda: _Connection(self),
             lambda starting: len(self.connections) + starting >= _MOST_CLIENTS,
-            self._warn,
+            self.warn,
         )
 
-    def _warn(self, text: str) -> None:
+    def crowded(self) -> bool:
+        """Whether a new stranger displaces the oldest one. Strangers must not take the descriptors that the node needs."""
+        files = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
+        return len(self.connections) >= _MOST_CLIENTS or 0 < files <= 4 * len(self.strangers)
+
+    def warn(self, text: str) -> None:
         """Logs a warning about clients, at most one a minute."""
         if self.loop.time() >= self._warn_at:
             self._warn_at = self.loop.time() + _WARN_PERIOD
@@ -104,6 +121,8 @@ class Server:
         if self._listener is not None:
             self._listener.close()
         self._endpoint.socket.close()
+        if self._renewing is not None:
+            self._renewing.cancel()
 
     async def close(self) -> None:
         """Sends the last replies, and ends all connections. Call this after the node has ended all calls."""
@@ -113,6 +132,7 @@ class Server:
                 command.cancel()
         for connection in list(self.connections):
             connection.end()
+        self.handshakes.close()
         until = asyncio.get_running_loop().time() + 1
         while self.connections and asyncio.get_running_loop().time() < until:
             await asyncio.sleep(0.001)
@@ -139,6 +159,10 @@ class _Connection(asyncio.BufferedProtocol):
         self._reading = True
         self._operator = Operator(server.node, _flat)
         self._operating = False  # whether the command of an operator is under way
+        self.user = server.gate.first_user()
+        self._digest = b""  # the hash of the password with which the client has logged in
+        self._tunnel: Tunnel | None = None
+        self._stranger: Stranger | None = None
         self._lock = threading.Lock()  # for the next five attributes
         self._out: list[bytes] = []
         self._sending = False  # whether `_flush` will be called soon
@@ -148,12 +172,19 @@ class _Connection(asyncio.BufferedProtocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast("asyncio.Transport", transport)
+        peer = transport.get_extra_info("peername")
+        self.address = address_text(*peer[:2]) if isinstance(peer, tuple) else "the local socket"
         self.server.connections.add(self)
+        if (certificates := self.server.gate.certificates) is not None:
+            self._tunnel = Tunnel(certificates.context, self.transport)
+        self._limit_stranger(0)
 
     def connection_lost(self, exc: Exception | None) -> None:
         self.server.connections.discard(self)
         self._operator.close()
         self._todo.clear()
+        self.server.handshakes.discard(self)
+        self._limit_stranger(0)
         with self._lock:
             self.held += _RESULT_BYTES  # so the calls under way make no more replies
 
@@ -161,11 +192,95 @@ class _Connection(asyncio.BufferedProtocol):
         self.server.loop.call_soon(self._flush)  # the transport has not finished its own step
 
     def get_buffer(self, sizehint: int) -> memoryview:
-        return self.server.buffer
+        return self.server.buffer if self._stranger is None else self.server.buffer[: self._stranger.bytes_left]
 
     def buffer_updated(self, nbytes: int) -> None:
-        self._reader.feed(self.server.buffer[:nbytes])
+        if self._stranger is not None:
+            self._stranger.count_bytes(nbytes)
+        if (tunnel := self._tunnel) is None:
+            self._reader.feed(self.server.buffer[:nbytes])
+            self._take()
+            return
+        data = bytes(self.server.buffer[:nbytes])
+        if tunnel.open:
+            self._decrypt(tunnel, data)
+        else:
+            self._reading = False
+            self.transport.pause_reading()
+            self.server.handshakes.add(self, lambda: tunnel.shake(data), lambda: self._decrypt(tunnel, data))
+
+    def _decrypt(self, tunnel: Tunnel, data: bytes) -> None:
+        if self.transport.is_closing():
+            return
+        try:
+            self._reader.feed(tunnel.receive(data))
+        except OSError as error:
+            self._reject(f"TLS has failed: {reason_of(error)}")
+            return
         self._take()
+        if tunnel.ended:
+            self.end()
+
+    # -- the user
+
+    def _limit_stranger(self, commands: int) -> None:
+        """Begins, enforces or ends the limits for a stranger. ``commands``: how many the client has just sent."""
+        server, stranger = self.server, self._stranger
+        known = self.user is not NOBODY and (self._tunnel is None or self._tunnel.open)
+        if known or self not in server.connections:
+            if stranger is not None:
+                stranger.leave()
+                self._stranger = None
+        elif stranger is None:
+            self._stranger = Stranger(server.strangers, server.crowded(), self._reject)
+        else:
+            stranger.count_commands(commands)
+
+    def _reject(self, why: str) -> None:
+        self.server.warn(f"{self.address} was disconnected: {why}")
+        self._drop(why)
+
+    def _drop(self, why: str) -> None:
+        """Ends the connection at once."""
+        if not (self.transport.is_closing() or self.transport.get_write_buffer_size()):
+            (self._tunnel or self.transport).write(encode(AccessDenied(why)))
+        self.transport.abort()
+        self.connection_lost(None)
+
+    def log_in(self, name: bytes, password: bytes) -> bool:
+        """Changes the user, or returns False and keeps the user."""
+        digest = digest_of(password)
+        if (user := self.server.gate.log_in(name, digest)) is None:
+            # The log does not get the name, because people type passwords in its place.
+            self.server.warn(f"{self.address} has sent a wrong user name or password")
+            return False
+        self.user, self._digest = user, digest
+        return True
+
+    def _denial(self, right: bytes) -> str | None:
+        """Returns why the client lacks a right, or None if it has the right."""
+        user = self.user
+        if right in user.unchecked or right == EVERYBODY or (right == ANY_USER and user is not NOBODY):
+            return None
+        if user is NOBODY:
+            return "this node needs a password"
+        rule = "~*" if right in user.commands else f"+{right.decode().lower()}"
+        why = f"the user {user.name.decode()} lacks the right {rule} in the ACL file of the node"
+        self.server.warn(f"{self.address} was refused: {why}")
+        return why
+
+    async def _load_users(self) -> None:
+        """Runs ``ACL LOAD``. A connection ends if it has lost its password or a right."""
+        log_command([b"ACL", b"LOAD"], self.user, self.address)
+        await self.server.gate.reload()
+        for one in list(self.server.connections):
+            one.user = self.server.gate.renewed(one.user, one._digest) or NOBODY
+            if one is self:  # it still gets the reply
+                self._limit_stranger(0)
+            elif one.user is NOBODY and one._stranger is None:
+                one._drop("the password or the rights of this user have changed: connect again")
+
+    # -- calls and commands
 
     def _has_room(self) -> bool:
         return self.held < _REPLY_BYTES and self._asked < _CALL_BYTES and not self._operating
@@ -174,9 +289,11 @@ class _Connection(asyncio.BufferedProtocol):
         """Starts calls while the budgets allow it, and decides whether to read from the client."""
         todo, closing = self._todo, self.transport.is_closing
         self._taking = True
+        arrived: list[list[bytes]] = []
         try:
             if len(todo) < _AT_ONCE:
-                todo.extend(self._reader.commands(_AT_ONCE))
+                arrived = self._reader.commands(self._stranger.commands_left if self._stranger else _AT_ONCE)
+                todo.extend(arrived)
         except ProtocolError as error:
             self._refuse(str(error))
         for _ in range(min(len(todo), _AT_ONCE)):
@@ -184,6 +301,8 @@ class _Connection(asyncio.BufferedProtocol):
                 break
             self._run(todo.popleft())
         self._taking = False
+        if self._stranger is not None:
+            self._limit_stranger(len(arrived))
         if closing():
             return
         # Until a call has to wait, the connection goes on reading. So it notices when the client has gone.
@@ -212,8 +331,9 @@ class _Connection(asyncio.BufferedProtocol):
             self.owes_cluster = False  # last, so that no reply of another thread comes first
 
     def _refuse(self, why: str) -> None:
-        self.transport.write(encode(PaxosError(why)))
-        self.transport.close()
+        if not self.transport.is_closing():
+            self.answer(encode(PaxosError(why)), 0)
+            self.end()
 
     def _run(self, words: list[bytes]) -> None:
         if len(words) < 5 or words[0] != b"CALL" or words[3] not in _CALLS or not words[1].isdigit():
@@ -224,16 +344,21 @@ class _Connection(asyncio.BufferedProtocol):
         with self._lock:
             self._asked += cost
         try:
-            if words[2]:
+            call = _CALLS[words[3]]
+            if call.right not in self.user.unchecked and (why := self._denial(call.right)) is not None:
+                raise AccessDenied(why + (": give connect() user= and password=" if self.user is NOBODY else ""))
+            if call.right in COMMANDS:
+                log_command([call.right, b"GROUP", words[2].partition(b"\0")[0]], self.user, self.address)
+            if words[2] and call.right != EVERYBODY:  # a stranger must not learn which groups exist
                 self._call_named(reply, words)
             else:
-                _CALLS[words[3]](self.server.runtime.first, reply, float(words[4]), *words[5:])
+                call.run(self.server.runtime.first, reply, float(words[4]), *words[5:])
         except Exception as error:
             reply.set_exception(error)
 
     def _call_named(self, reply: _Reply, words: list[bytes]) -> None:
         """Runs a call for a named group; see :mod:`paxos.node.lookups`."""
-        runtime, call, timeout = self.server.runtime, _CALLS[words[3]], float(words[4])
+        runtime, call, timeout = self.server.runtime, _CALLS[words[3]].run, float(words[4])
         name, _, number = words[2].decode().partition("\0")
         id_ = int(number or 0)
         if words[3] in _LOCAL or (words[3] == b"READ" and words[7:9] == [b"stale", b""]):
@@ -251,10 +376,24 @@ class _Connection(asyncio.BufferedProtocol):
 
     def _start_command(self, words: list[bytes]) -> None:
         """Starts a command of an operator. The next command or call of the connection starts after its reply."""
-        command = COMMANDS.get(words[0].upper())
-        if command is None or not command.least <= len(words) <= command.most:
+        name, command = words[0].upper(), COMMANDS.get(words[0].upper())
+        if name == b"AUTH" and 2 <= len(words) <= 3:
+            known = self.log_in(words[1] if len(words) == 3 else DEFAULT, words[-1])
+            self.answer(
+                b"+OK\r\n" if known else b"-WRONGPASS invalid username-password pair or user is disabled.\r\n", 0
+            )
+            return
+        if name == b"ACL" and len(words) == 2 and words[1].upper() == b"LOAD":
+            name = b"ACL|LOAD"
+        elif not (command.least <= len(words) <= command.most if command else name == b"PING"):
             # The connection ends, because this may be a web page that sends commands in the body of a request.
             self._refuse("this is a node for paxos.connect(), and it knows no such command")
+            return
+        if (why := self._denial(name)) is not None:
+            self.answer(f"-{'NOAUTH' if self.user is NOBODY else 'NOPERM'} {why}\r\n".encode(), 0)
+            return
+        if name == b"PING":
+            self.answer(b"+PONG\r\n", 0)
             return
         self._operating = True
         task = self.server.loop.create_task(self._run_command(words))
@@ -263,7 +402,11 @@ class _Connection(asyncio.BufferedProtocol):
 
     async def _run_command(self, words: list[bytes]) -> None:
         try:
-            data = encode(await self._operator.run(words))
+            if words[0].upper() == b"ACL":
+                await self._load_users()
+                data = b"+OK\r\n"
+            else:
+                data = encode(await self._operator.run(words, self.user, self.address))
         except Exception as error:  # snapshot() of the state machine may raise any exception
             data = b"-ERR " + encode(error).partition(b" ")[2]  # a person does not need the name of the class
         self._operating = False
@@ -301,7 +444,7 @@ class _Connection(asyncio.BufferedProtocol):
         data = b"".join(out)
         out.clear()
         if data:
-            self.transport.write(data)
+            (self._tunnel or self.transport).write(data)
         with self._lock:
             before, self._buffered = self._buffered, self.transport.get_write_buffer_size()
             self.held += self._buffered - before - len(data)
@@ -310,6 +453,8 @@ class _Connection(asyncio.BufferedProtocol):
     def end(self) -> None:
         """Ends the connection after the last reply."""
         self._flush()
+        if self._tunnel is not None and not self.transport.is_closing():
+            self._tunnel.close()
         self.transport.close()
 
 
@@ -335,6 +480,10 @@ class _Reply:
     def here(self) -> bool:
         """Whether this is the applying thread of the node."""
         return self._connection.server.here
+
+    def log_in(self, name: bytes, password: bytes) -> bool:
+        """Changes the user of the connection, or returns False."""
+        return self._connection.log_in(name, password)
 
     def convert_with(self, form: Callable[[Any], object]) -> None:
         """Sends ``form(result)`` instead of the result."""
@@ -596,21 +745,36 @@ def _hello(group: Group, reply: _Reply, timeout: float, version: bytes) -> None:
     reply.answer_hello()
 
 
+def _auth(group: Group, reply: _Reply, timeout: float, name: bytes, password: bytes) -> None:
+    if not reply.log_in(name, password):
+        raise AccessDenied("the user name or the password is wrong, or the user is disabled")
+    reply.set_result(None)
+
+
+class _Call(NamedTuple):
+    """A call, and the right that it needs; see :mod:`paxos.remote.rights`."""
+
+    right: bytes
+    run: Callable[..., None]
+
+
 #: The calls that need no other node.
 _LOCAL: Final = frozenset({b"STATUS", b"MASTER", b"MEMBERS"})
-_CALLS: Final[dict[bytes, Callable[..., None]]] = {
-    b"HELLO": _hello,
-    b"PROPOSE": _propose,
-    b"PROPOSEMANY": _propose_many,
-    b"TERM": _term,
-    b"EXECUTE": _execute,
-    b"READ": _read,
-    b"OPENSESSION": _open_session,
-    b"CLOSESESSION": _close_session,
-    b"OUTCOME": _outcome,
-    b"RESETTIME": _reset_time,
-    b"READY": _ready,
-    b"STATUS": _facts(NodeRuntime.status),
-    b"MASTER": _facts(lambda node, group: group.mastership.now),
-    b"MEMBERS": _facts(lambda node, group: group.members.present()),
+_CALLS: Final[dict[bytes, _Call]] = {
+    b"PING": _Call(EVERYBODY, lambda group, reply, timeout: reply.set_result(None)),
+    b"AUTH": _Call(EVERYBODY, _auth),
+    b"HELLO": _Call(ANY_USER, _hello),
+    b"PROPOSE": _Call(WRITE, _propose),
+    b"PROPOSEMANY": _Call(WRITE, _propose_many),
+    b"TERM": _Call(WRITE, _term),
+    b"EXECUTE": _Call(WRITE, _execute),
+    b"READ": _Call(READ, _read),
+    b"OPENSESSION": _Call(WRITE, _open_session),
+    b"CLOSESESSION": _Call(WRITE, _close_session),
+    b"OUTCOME": _Call(WRITE, _outcome),
+    b"RESETTIME": _Call(b"PAXOS.RESETTIME", _reset_time),
+    b"READY": _Call(ANY_USER, _ready),
+    b"STATUS": _Call(ANY_USER, _facts(NodeRuntime.status)),
+    b"MASTER": _Call(ANY_USER, _facts(lambda node, group: group.mastership.now)),
+    b"MEMBERS": _Call(ANY_USER, _facts(lambda node, group: group.members.present())),
 }

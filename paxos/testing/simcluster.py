@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, Any, Final, Self, TypeVar, Unpack, cast
 from paxos.alarm import Alarm
 from paxos.api.node import Node, end_killed
 from paxos.checkpoints.policy import CheckpointPolicy
-from paxos.config import NodeOptions, Options, engine_options
+from paxos.config import SERVE_FILES, NodeOptions, Options, engine_options
 from paxos.errors import (
     ConfigError,
     Fenced,
@@ -111,7 +111,7 @@ def _options(options: NodeOptions) -> Options:
         )
     if options.get("spin"):
         raise ConfigError("option spin=: a simulated node has no native thread, so omit this option in a simulation")
-    for name in ("serve", "metrics", "tls", "secret", "insecure"):
+    for name in ("serve", *SERVE_FILES, "metrics", "tls", "secret", "insecure"):
         if options.get(name):
             raise ConfigError(
                 f"option {name}=: other processes cannot reach a simulated node, so omit this option in a simulation"

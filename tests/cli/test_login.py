@@ -14,8 +14,9 @@ from kv_wire import with_server
 from paxos.cli import main
 from paxos.cli.app import cli
 from paxos.cli.processes import free_ports
-from paxos.kv import Access, KvServer, commands, tls
+from paxos.kv import Access, KvServer, commands
 from paxos.kv import values as v
+from paxos.remote import tls
 
 TLS = "--tls-ca node/tls.crt --tls-cert client/tls.crt --tls-key client/tls.key"
 ADMIN = "--user admin --password-file password"

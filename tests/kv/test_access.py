@@ -15,9 +15,10 @@ import redis.asyncio
 from kv_fakes import FakeNode
 from kv_wire import Wire, until, with_server
 from paxos import ConfigError
-from paxos.kv import Access, ErrorReply, KvServer, commands, strangers
+from paxos.kv import Access, ErrorReply, KvServer, commands
 from paxos.kv.commands import COMMANDS, RIGHTS
 from paxos.kv.session import Session
+from paxos.remote import strangers
 
 Connect = Callable[[], Awaitable[Wire]]
 

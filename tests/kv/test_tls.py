@@ -20,7 +20,8 @@ from kv_certificates import certificate
 from kv_fakes import FakeNode
 from kv_wire import DEADLINE, Wire, until, with_server
 from paxos import ConfigError
-from paxos.kv import Access, KvServer, strangers, tls
+from paxos.kv import Access, KvServer
+from paxos.remote import strangers, tls
 
 Connect = Callable[[], Awaitable[Wire]]
 

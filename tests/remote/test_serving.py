@@ -79,7 +79,7 @@ def test_a_new_socket_at_the_same_path_is_not_removed(tmp_path: Path) -> None:
         ("unix:{tmp}/none/node.sock", "create the folder .*/none first"),
         ("unix:{tmp}/" + 100 * "x", "has at most 107 bytes"),
         ("node.sock", "is not HOST:PORT"),
-        ("0.0.0.0:{port}", "clients need no password.*serve='public:0.0.0.0:"),
+        ("0.0.0.0:{port}", "need no password.*serve_password_file=.*insecure=True"),
         ("127.0.0.1:{taken}", "another process listens there"),
         (7201, "is no text such as"),
     ],
@@ -100,10 +100,9 @@ def test_an_unusable_address_is_refused_with_the_way_out(serve: Any, words: str,
     assert (tmp_path / "data.txt").read_text() == "kept"
 
 
-@pytest.mark.parametrize("prefix", ["", "public:"])
-def test_a_node_also_serves_a_tcp_port(prefix: str, tmp_path: Path) -> None:
+def test_a_node_also_serves_a_tcp_port(tmp_path: Path) -> None:
     address = f"127.0.0.1:{free_port()}"
-    with opened(tmp_path, prefix + address), paxos.connect_sync(address) as client:
+    with opened(tmp_path, address), paxos.connect_sync(address) as client:
         client.wait_ready(DEADLINE)
         values = [bytes([i]) * 100_000 for i in range(40)]
         assert client.propose_many(values) == values

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 import paxos
-from paxos.config import Options
+from paxos.config import SERVE_FILES, Options
 from paxos.errors import ConfigError, DamagedLog, NodeClosed, NotAvailable, OutcomeUnknown
 from paxos.testing import NotEnded, NotSimulated, SimCluster, simcluster
 from paxos.testing.background import hang_while
@@ -244,7 +244,7 @@ def test_every_option_of_a_node_is_honoured_or_refused(
     monkeypatch: pytest.MonkeyPatch, sim_cluster: MakeSimCluster
 ) -> None:
     refused = {"require_mount": "/data", "serve": "unix:/tmp/socket", "tls": "a", "secret": "b", "insecure": True}
-    refused |= {"metrics": "127.0.0.1:9464", "spin": 0.001}
+    refused |= {"metrics": "127.0.0.1:9464", "spin": 0.001} | dict.fromkeys(SERVE_FILES, "file")
     for name, value in refused.items():
         with pytest.raises(ConfigError, match=f"option {name}=.* omit this option"):
             sim_cluster(Counter, **{name: value})

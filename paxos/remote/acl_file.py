@@ -10,26 +10,19 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
-from paxos import ConfigError
-from paxos.kv.commands import IN_CATEGORY, RIGHTS
-from paxos.kv.users import DEFAULT, User, digest_of
+from paxos.errors import ConfigError
+from paxos.remote.users import CATEGORIES, DEFAULT, Port, User, digest_of
 
 #: Largest sizes in bytes. A password must fit into the bytes that a client may send before it has authenticated.
 _MAX_FILE: Final = 1 << 20
-_MAX_PASSWORD: Final = 4096
-_ALL: Final = frozenset(RIGHTS)
+MAX_PASSWORD: Final = 4096
 
 
-def _with_unchecked(user: User) -> User:
+def _with_unchecked(user: User, port: Port) -> User:
     """Returns the user with the field ``unchecked``, which follows from the rights."""
-    names = [
-        name for name in user.commands if not RIGHTS[name].subcommands and (user.keys or not RIGHTS[name].last_key)
-    ]
+    rights = port.rights
+    names = [name for name in user.commands if not rights[name].subcommands and (user.keys or not rights[name].keys)]
     return replace(user, unchecked=frozenset(names))
-
-
-#: The only user of a server without passwords.
-ANYBODY: Final = _with_unchecked(User(DEFAULT, enabled=True, nopass=True, commands=_ALL, keys=True))
 
 
 def _read(path: Path, what: str) -> bytes:
@@ -46,20 +39,21 @@ def _read(path: Path, what: str) -> bytes:
 def read_password(path: Path) -> bytes:
     """Returns the only line of a file. Raises ConfigError."""
     password = _read(path, "password file").rstrip(b"\r\n")
-    if not password.strip() or b"\n" in password or len(password) > _MAX_PASSWORD:
+    if not password.strip() or b"\n" in password or len(password) > MAX_PASSWORD:
         raise ConfigError(
-            f"the password file {path} must have one line with 1 to {_MAX_PASSWORD} bytes. This command prints a good "
+            f"the password file {path} must have one line with 1 to {MAX_PASSWORD} bytes. This command prints a good "
             "password: openssl rand -hex 32"
         )
     return password
 
 
-def default_user(password: bytes) -> User:
-    """Returns the user ``default`` with this password and all rights."""
-    return _apply(ANYBODY, b">" + password)
+def default_user(password: bytes | None, port: Port) -> User:
+    """Returns the user ``default`` with all rights, and with this password or without one."""
+    user = _with_unchecked(User(DEFAULT, enabled=True, nopass=True, commands=frozenset(port.rights), keys=True), port)
+    return user if password is None else _change_password(user, b">", password)
 
 
-def read_users(path: Path) -> dict[bytes, User]:
+def read_users(path: Path, port: Port) -> dict[bytes, User]:
     """Returns the users in an ACL file, by name. Raises ConfigError."""
     users: dict[bytes, User] = {}
     for number, line in enumerate(_read(path, "ACL file").splitlines(), 1):
@@ -73,16 +67,16 @@ def read_users(path: Path) -> dict[bytes, User]:
         user = User(words[1])
         for place, rule in enumerate(words[2:], 3):
             try:
-                user = _apply(user, rule)
+                user = _apply(user, rule, port)
             except ValueError as error:
                 raise ConfigError(f"{path}, line {number}, word {place}: {error}") from None
-        users[user.name] = _with_unchecked(user)
+        users[user.name] = _with_unchecked(user, port)
     if not any(user.enabled and (user.nopass or user.digests) for user in users.values()):
         raise ConfigError(f"{path}: no user can log in. Add a line such as: user admin on >PASSWORD ~* +@all")
     return users
 
 
-def _apply(user: User, rule: bytes) -> User:
+def _apply(user: User, rule: bytes, port: Port) -> User:
     """Returns the user after one rule. Raises ValueError."""
     word = rule.lower()
     word = {b"allcommands": b"+@all", b"nocommands": b"-@all"}.get(word, word)
@@ -90,7 +84,7 @@ def _apply(user: User, rule: bytes) -> User:
     if sign in b"><#!":
         return _change_password(user, sign, rule[1:])
     if sign in b"+-":
-        named = _commands(word[1:])
+        named = _commands(word[1:], port)
         return replace(user, commands=user.commands | named if sign == b"+" else user.commands - named)
     if word in (b"on", b"off"):
         return replace(user, enabled=word == b"on")
@@ -113,8 +107,8 @@ def _apply(user: User, rule: bytes) -> User:
 
 def _change_password(user: User, sign: bytes, text: bytes) -> User:
     if sign in b"><":
-        if not 1 <= len(text) <= _MAX_PASSWORD:
-            raise ValueError(f"a password must have 1 to {_MAX_PASSWORD} bytes")
+        if not 1 <= len(text) <= MAX_PASSWORD:
+            raise ValueError(f"a password must have 1 to {MAX_PASSWORD} bytes")
         digest = digest_of(text)
     elif re.fullmatch(rb"[0-9a-f]{64}", text):
         digest = bytes.fromhex(text.decode())
@@ -127,15 +121,15 @@ def _change_password(user: User, sign: bytes, text: bytes) -> User:
     return replace(user, digests=user.digests - {digest})
 
 
-def _commands(word: bytes) -> frozenset[bytes]:
+def _commands(word: bytes, port: Port) -> frozenset[bytes]:
     """Returns the commands that a rule names after its sign."""
     if word == b"@all":
-        return _ALL
+        return frozenset(port.rights)
     if word.startswith(b"@"):
-        if word[1:] not in IN_CATEGORY:
-            raise ValueError(f"there is no such category. Use one of: all, {b', '.join(IN_CATEGORY).decode()}")
-        return IN_CATEGORY[word[1:]]
-    found = frozenset(name for name in _ALL if word.upper() in (name, name.partition(b"|")[0]))
+        if (kind := word[1:].decode("latin-1")) not in CATEGORIES:
+            raise ValueError(f"there is no such category. Use one of: all, {', '.join(CATEGORIES)}")
+        return frozenset(name for name, right in port.rights.items() if kind in right.categories.split())
+    found = frozenset(name for name in port.rights if word.upper() in (name, name.partition(b"|")[0]))
     if not found:  # also after a minus, where a typing error would leave the user a right
-        raise ValueError("this service has no such command or subcommand. See docs/reference/redis-commands.md")
+        raise ValueError(f"this service has no such command or subcommand. See {port.commands_page}")
     return found

@@ -1,4 +1,4 @@
-"""TLS for Redis clients, with the module ``ssl``.
+"""TLS for clients, with the module ``ssl``.
 
 The TLS transport of asyncio does not suit this server. It takes a buffer of 256 KiB for each connection, even for that of
 a stranger, and it hides a connection from the server's limits until the handshake has ended. So :class:`Tunnel` passes the
@@ -8,8 +8,8 @@ bytes of a plain transport through ``ssl``.
 from __future__ import annotations
 
 import asyncio
-import logging
 import math
+import os
 import ssl
 import threading
 import time
@@ -19,9 +19,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from paxos import ConfigError
-
-logger = logging.getLogger("paxos")
+from paxos.errors import ConfigError
+from paxos.logs import logger
 
 #: Seconds between two checks of the files.
 _WATCH_PERIOD: Final = 1.0
@@ -32,6 +31,8 @@ _RECORD: Final = 16384
 _HANDSHAKE_BYTES: Final = 8 * 1024
 #: The first byte that a TLS client sends.
 _HANDSHAKE: Final = 0x16
+#: The error reply for a client without TLS.
+NEEDS_TLS: Final = "ERR this port needs TLS"
 
 
 def reason_of(error: OSError) -> str:
@@ -65,6 +66,17 @@ def load_authority(context: ssl.SSLContext, authority: Path) -> None:
         ) from None
 
 
+def client_context(
+    authority: str | os.PathLike[str], certificate: str | os.PathLike[str] | None, key: str | os.PathLike[str] | None
+) -> ssl.SSLContext:
+    """Returns the context of a client. Without ``key``, the file of the certificate has it. Raises ConfigError."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    load_authority(context, Path(authority))
+    if certificate is not None:
+        load_identity(context, Path(certificate), Path(key or certificate))
+    return context
+
+
 def _validity(path: Path) -> tuple[float, float] | None:
     """Returns the start and the end of the certificate in a file that expires first, in seconds since the epoch."""
     try:
@@ -81,7 +93,8 @@ def _validity(path: Path) -> tuple[float, float] | None:
 class Certificates:
     """The certificate of the server, and perhaps the authority for clients. Raises ConfigError if a file is unusable."""
 
-    def __init__(self, directory: Path, client_ca: Path | None) -> None:
+    def __init__(self, directory: Path, client_ca: Path | None, clients: str) -> None:
+        self._clients = clients  # their name in messages
         self._identity = directory / "tls.crt", directory / "tls.key"
         self._client_ca = client_ca
         self._seen = self._versions()
@@ -118,9 +131,9 @@ class Certificates:
         if (now := time.time()) >= self._warn_at:
             self._warn_at = now + _DAY
             logger.error(
-                "a certificate in %s is valid only until %s. After that, Redis clients cannot connect. Replace the "
+                "a certificate in %s is valid only until %s. After that, %s cannot connect. Replace the "
                 "files; the node reads them without a restart",
-                self._identity[0], time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime(self._expires)),
+                self._identity[0], time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime(self._expires)), self._clients,
             )  # fmt: skip
 
     async def watch(self) -> None:
@@ -137,12 +150,12 @@ class Certificates:
                 self.context = await asyncio.to_thread(self._load)
             except ConfigError as error:  # the next round tries again, because a lack of descriptors may pass
                 if str(error) != reported:
-                    logger.warning("Redis clients still get the previous certificate. %s", error)
+                    logger.warning("%s still get the previous certificate. %s", self._clients, error)
                 reported = str(error)
             else:
                 self._seen, reported = versions, ""
                 await self._plan_warning()
-                logger.info("the certificates for Redis clients were loaded again: %s", self._identity[0])
+                logger.info("the certificates for %s were loaded again: %s", self._clients, self._identity[0])
 
 
 class Handshakes:
@@ -228,7 +241,7 @@ class Tunnel:
     def shake(self, data: bytes) -> None:
         """Does a step of the handshake, which may take seconds. Uses neither the transport nor the loop."""
         if not self._shaken and data[0] != _HANDSHAKE:
-            self._out.write(b"-ERR this port needs TLS\r\n")
+            self._out.write(f"-{NEEDS_TLS}\r\n".encode())
             self._step = "the client does not use TLS"
             return
         used = self._in.write(data[: _HANDSHAKE_BYTES - self._shaken])

@@ -1,13 +1,44 @@
-"""A user of the service, with passwords and rights. :mod:`paxos.kv.acl_file` reads the users from files."""
+"""The users of a port, with passwords and rights. :mod:`paxos.remote.acl_file` reads the users from files."""
 
 from __future__ import annotations
 
 import hashlib
 import hmac
+from collections.abc import Mapping
 from dataclasses import dataclass, field
-from typing import Final
+from typing import Final, NamedTuple
 
 DEFAULT: Final = b"default"
+#: The categories of Redis. Some are empty, so that a rule such as ``-@scripting`` is valid.
+CATEGORIES: Final = (
+    "keyspace", "read", "write", "set", "sortedset", "list", "hash", "string", "bitmap", "hyperloglog", "geo",
+    "stream", "pubsub", "admin", "fast", "slow", "blocking", "dangerous", "connection", "transaction", "scripting",
+)  # fmt: skip
+
+
+class Right(NamedTuple):
+    """A command that a user may get the right to run."""
+
+    categories: str
+    keys: bool = False
+    """Whether the user also needs the right to use keys."""
+    subcommands: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class Port:
+    """What differs between the port for Redis clients and the port ``serve=``. The texts are for messages."""
+
+    rights: Mapping[bytes, Right]
+    """By the name of the command. The name of a subcommand is ``COMMAND|SUBCOMMAND``."""
+    clients: str
+    password_file: str
+    acl_file: str
+    tls: str
+    client_ca: str
+    page: str
+    commands_page: str
+    waiver: str = ""
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,0 +1,50 @@
+"""The rights at the port ``serve=``, and the gate that the options of a node describe."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from paxos.config import Options
+from paxos.remote.access import Gate
+from paxos.remote.operators import COMMANDS
+from paxos.remote.users import Port, Right
+
+__all__ = ["ANY_USER", "EVERYBODY", "READ", "WRITE", "ServeGate"]
+
+#: What a call may need, besides the right for a command of an operator. ``EVERYBODY`` includes strangers.
+READ: Final = b"READ"
+WRITE: Final = b"WRITE"
+ANY_USER: Final = b"any user"
+EVERYBODY: Final = b"everybody"
+
+_PORT: Final = Port(
+    rights={
+        READ: Right("read", keys=True),
+        WRITE: Right("write", keys=True),
+        b"PING": Right("fast connection"),
+        b"ACL|LOAD": Right("admin slow dangerous"),
+        **{name: Right(row.categories) for name, row in COMMANDS.items()},
+    },
+    clients="clients of serve=",
+    password_file="serve_password_file=",
+    acl_file="serve_acl_file=",
+    tls="serve_tls=",
+    client_ca="serve_client_ca=",
+    page="docs/how-to/other-processes.md",
+    commands_page="docs/how-to/other-processes.md",
+    waiver="If you trust everybody who reaches it, add insecure=True. ",
+)
+
+
+class ServeGate(Gate):
+    """The users and certificates of the port ``serve=``. Raises ConfigError if a file is unusable."""
+
+    port = _PORT
+
+    def __init__(self, options: Options) -> None:
+        super().__init__(
+            password_file=options.serve_password_file,
+            acl_file=options.serve_acl_file,
+            tls=options.serve_tls,
+            client_ca=options.serve_client_ca,
+        )
