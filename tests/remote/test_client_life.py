@@ -17,6 +17,7 @@ import pytest
 
 import paxos
 from fake_node import Fake, done
+from kv_certificates import certificate
 from nodes import DEADLINE, book, until
 from paxos.recipes import Counter
 from ports import free_port
@@ -210,6 +211,19 @@ assert client.read(Counter.total("a")) == 20
 @pytest.mark.processes
 @pytest.mark.parametrize("program", [PATCH + HEAD + PATCHED, HEAD + PRELOADED], ids=["patched", "preloaded"])
 def test_a_client_works_under_gevent_and_a_node_is_refused(program: str, address: str, tmp_path: Path) -> None:
+    run_program(program, tmp_path, address)
+
+
+@pytest.mark.processes
+def test_a_client_uses_tls_although_gevent_has_patched_ssl_after_its_import(tmp_path: Path) -> None:
+    authority, _ = certificate(tmp_path / "tls")
+    options: dict[str, Any] = {"serve": f"127.0.0.1:{free_port()}", "serve_tls": tmp_path / "tls"}
+    with paxos.SyncNode.open(tmp_path / "data", node_id=1, cluster=book(1), state_machine=Counter, **options):
+        program = PRELOADED.replace("(address,", f"(sys.argv[1], tls_ca={authority!r},")
+        run_program(HEAD + program, tmp_path, options["serve"])
+
+
+def run_program(program: str, folder: Path, address: str) -> None:
     command = [sys.executable, "-W", "ignore", "-c", program, address]
-    ended = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=2 * DEADLINE, check=False)
+    ended = subprocess.run(command, cwd=folder, capture_output=True, text=True, timeout=2 * DEADLINE, check=False)
     assert (ended.returncode, ended.stderr) == (0, "")
