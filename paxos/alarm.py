@@ -33,6 +33,7 @@ Kind = Literal[
     "log-set-aside",
     "log-too-long",
     "majority-lost",
+    "many-keys",
     "mirror-differs",
     "newer-members",
     "old-copy",

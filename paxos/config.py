@@ -290,10 +290,8 @@ class Options:
         names."""
         known = {field.name for field in fields(cls)}
         unknown = sorted(set(options) - known)
-        if "key_lifetime" in unknown:
-            raise ConfigError(
-                "key_lifetime must be the same on all nodes, so it is no option: call set_key_lifetime() once"
-            )
+        for name in sorted({"key_lifetime", "key_limit"}.intersection(unknown)):
+            raise ConfigError(f"{name} must be the same on all nodes, so it is no option: call set_{name}() once")
         if unknown:
             raise ConfigError(f"unknown option {unknown[0]!r}; the options are: {', '.join(sorted(known))}")
         return cls(**options)

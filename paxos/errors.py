@@ -129,14 +129,14 @@ class UnknownGroup(Refused, LookupError):
 
 
 class Fenced(Refused):
-    """The proposal was not executed, and never will be, because ``outcome()`` was called for its token earlier.
+    """The proposal was not executed, and never will be, because of ``abandon()`` for its key or ``outcome()`` for its token.
 
-    To have the value executed, propose it under another token.
+    To have the value executed, propose it under another key or token.
     """
 
 
 class KeyReused(Refused):
-    """``execute`` got a key that was used for another value. This value was not executed."""
+    """``execute`` got a key that was used for another value. This call has executed nothing, but the earlier one may have."""
 
 
 class VersionRefused(Refused):
@@ -177,6 +177,7 @@ class ResultNotKept(Applied):
 
     - The result had more than 4096 bytes.
     - The result was not of type ``bytes``.
+    - The result of a key has made room for newer results.
     - The state machine stores its own state, and was restarted after it had executed the proposal.
     """
 

@@ -171,6 +171,8 @@ class NodeStatus:
     """Number of keys of ``execute`` that the group keeps."""
     key_lifetime: float = 0.0
     """The time in seconds for which the group keeps a new key."""
+    key_limit: int = 0
+    """The number of keys from which on the group refuses new ones."""
     epoch: int = 0
     """The epoch of the group at the last applied instance; see :attr:`paxos.Context.epoch`."""
     certificate_expires: float = 0.0

@@ -31,7 +31,7 @@ from paxos.remote.login import File, Login
 from paxos.remote.replies import LARGEST, VERSION
 from paxos.status import NodeStatus
 from paxos.system.group_table import checked_name
-from paxos.system.keys import checked_key
+from paxos.system.keys import checked_key, required_key
 from paxos.tasks._pending import Pending, pending
 from paxos.tasks.completion import Completion, Then, ThenEach, ThreadFuture
 
@@ -124,6 +124,16 @@ class _Calls:
         (data,) = _sized((_encoded(value, "execute()"),))
         checked, words = checked_key(key), (machine, _classes([value]), data)
         return lambda link: execute(link, self._target, checked, timeout, words)
+
+    def _abandon(self, key: str | bytes, timeout: float) -> Callable[[Link], Coroutine[Any, Any, Outcome]]:
+        """Checks the key. Returns a function that makes the call in the event loop of a link."""
+        checked = required_key(key)
+
+        async def abandon(link: Link) -> Outcome:
+            reply: Any = await execute(link, self._target, checked, timeout, (), "ABANDON")
+            return Outcome(*reply)
+
+        return abandon
 
     def _propose_many(
         self, future: Completion, values: Sequence[bytes | Command[Any]], timeout: float, machine: int
@@ -287,6 +297,10 @@ class ClientGroup(_Calls):
         form = _form(value)
         result = await self._execute(value, key, timeout, machine)(self._link)
         return await self._start(lambda future: Then(future, form).set_result(result))
+
+    async def abandon(self, key: str | bytes, *, timeout: float = 30.0) -> Outcome:
+        """Settles the calls of ``execute`` with this key; see :meth:`paxos.Node.abandon`."""
+        return await self._abandon(key, timeout)(self._link)
 
     async def open_session(self, *, lifetime: int = LIFETIME, timeout: float = 5.0) -> Session:
         """Opens a session, which gives out tokens for proposals; see :meth:`Node.open_session`."""
@@ -590,6 +604,10 @@ class SyncClientGroup(_Calls):
         """Proposes a value until its outcome is known, and applies it only once; see :meth:`paxos.Node.execute`."""
         form = _form(value)
         return form(self._thread.run(self._execute(value, key, timeout, machine)))
+
+    def abandon(self, key: str | bytes, *, timeout: float = 30.0) -> Outcome:
+        """Settles the calls of ``execute`` with this key; see :meth:`paxos.Node.abandon`."""
+        return self._thread.run(self._abandon(key, timeout))
 
     def open_session(self, *, lifetime: int = LIFETIME, timeout: float = 5.0) -> Session:
         """Opens a session, which gives out tokens for proposals; see :meth:`Node.open_session`."""

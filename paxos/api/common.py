@@ -22,12 +22,12 @@ from paxos.members.mastership import Master, no_master
 from paxos.members.membership import ChangeKind, Members, MembershipChange
 from paxos.network._engine import Engine
 from paxos.node.backup import CATCH_UP, BackupStream
-from paxos.node.executing import Executing
+from paxos.node.executing import Abandoning, Executing
 from paxos.node.lookups import Absent, Reference
 from paxos.node.runtime import RUNTIMES, NodeRuntime
 from paxos.remote.server import Server
 from paxos.status import NodeStatus
-from paxos.system.keys import checked_key
+from paxos.system.keys import checked_key, required_key
 from paxos.tasks.completion import Completion, Then, ThenEach
 
 if TYPE_CHECKING:
@@ -248,6 +248,9 @@ class AnyGroup:
     ) -> None:
         future, value = self._encoded(future, value, machine, self._group.proposals.machines.get(machine))
         Executing(self._runtime, self._group, future, value, checked_key(key), timeout, machine).attempt()
+
+    def _abandon(self, future: Completion, key: str | bytes, timeout: float) -> None:
+        Abandoning(self._runtime, self._group, future, required_key(key), timeout).attempt()
 
     def _submit_many(
         self, future: Completion, values: Sequence[bytes | Command[Any]], timeout: float, machine: int

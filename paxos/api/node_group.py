@@ -15,7 +15,7 @@ from paxos.group.reads import Consistency
 from paxos.group.tokens import LIFETIME, Outcome, Session, Token, close_session, open_session, outcome
 from paxos.machine.commands import Command, Query
 from paxos.members.mastership import Master, lease_not_chosen, not_taken_over
-from paxos.node.executing import reset_time, set_key_lifetime
+from paxos.node.executing import reset_time, set_key_lifetime, set_key_limit
 from paxos.node.lookups import Reference
 from paxos.node.runtime import NodeRuntime
 from paxos.system.skip_list import value_id
@@ -140,20 +140,44 @@ class NodeGroup(AnyGroup):
 
         Unlike :meth:`propose`, this method tries again after a change of the master. It takes the same values.
 
-        :param key: your name for this request, such as an HTTP ``Idempotency-Key``. Later calls with this key, at any node,
-            get the first result, and apply nothing. The group keeps a key for an hour; see :meth:`set_key_lifetime`.
+        :param key: your name for this request, such as an HTTP ``Idempotency-Key``. Later calls with this key and an equal
+            value, at any node, get the first result, and apply nothing. The group keeps a key for an hour; see
+            :meth:`set_key_lifetime`.
         :raises OutcomeUnknown: the time is over, or this node has stopped. Call again with the same key, at any node.
         :raises NotAvailable, Overloaded: this call has executed nothing within ``timeout``.
         :raises KeyReused: the key was used for another value.
-        :raises ResultNotKept: the value was executed before, and its result was no plain data of at most 4 KiB.
+        :raises Fenced: the key was abandoned; see :meth:`abandon`.
+        :raises ResultNotKept: the value was executed before. Its result was no plain data of at most 4 KiB, or is gone.
         :raises VersionRefused: the command needs a later version of the rules than the one in force; see :meth:`Node.upgrade`.
         """
         return await self._start_call(lambda future, left: self._execute(future, value, key, left, machine), timeout)
 
+    async def abandon(self, key: str | bytes, *, timeout: float = 30.0) -> Outcome:
+        """Settles the calls of :meth:`execute` with this key: either their value was applied, or it never will be.
+
+        Call this when you give up a call whose outcome is not known. You may repeat it, at any node. Call it within the
+        lifetime of the key, because a forgotten key counts as not applied. It keeps the key for another lifetime. Meanwhile
+        ``execute`` with this key raises :exc:`Fenced` if the value was not applied, and returns the first result otherwise.
+
+        :raises OutcomeUnknown, NotAvailable, Overloaded: the key may not be settled yet. Call again.
+        """
+        outcome: Outcome = await self._start_call(lambda future, left: self._abandon(future, key, left), timeout)
+        return outcome
+
+    async def set_key_limit(self, keys: int, *, timeout: float = 5.0) -> None:
+        """Sets how many keys of :meth:`execute` this group keeps at most. The setting holds on all nodes, and survives restarts.
+
+        The default is 2,500,000. A key takes 72 bytes on each node while it is kept. A full group refuses new keys, and
+        forgets none early. The errors are those of :meth:`propose`.
+        """
+        await self._start_call(
+            lambda future, left: set_key_limit(self._runtime, self._group, future, keys, left), timeout
+        )
+
     async def set_key_lifetime(self, seconds: float, *, timeout: float = 5.0) -> None:
         """Sets for how long this group keeps new keys of :meth:`execute`. The setting holds on all nodes, and survives restarts.
 
-        A group keeps at most 1,048,576 keys. Then it refuses new ones. The errors are those of :meth:`propose`.
+        For the number of keys, see :meth:`set_key_limit`. The errors are those of :meth:`propose`.
         """
         await self._start_call(
             lambda future, left: set_key_lifetime(self._runtime, self._group, future, seconds, left), timeout

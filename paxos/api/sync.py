@@ -30,7 +30,7 @@ from paxos.members.mastership import Master, lease_not_chosen, not_taken_over
 from paxos.members.membership import ChangeKind, Members
 from paxos.network._engine import Engine
 from paxos.node.backup import CATCH_UP
-from paxos.node.executing import reset_time, set_key_lifetime
+from paxos.node.executing import reset_time, set_key_lifetime, set_key_limit
 from paxos.node.kinds import Kinds
 from paxos.node.lookups import Reference
 from paxos.node.real import open_node
@@ -212,6 +212,20 @@ class SyncGroup(AnyGroup):
         """Proposes a value until its outcome is known, and applies it only once; see :meth:`paxos.Node.execute`."""
         return self._ask(
             self._finding(lambda future, left: self._execute(future, value, key, left, machine), timeout), timeout
+        )
+
+    def abandon(self, key: str | bytes, *, timeout: float = 30.0) -> Outcome:
+        """Settles the calls of ``execute`` with this key; see :meth:`paxos.Node.abandon`."""
+        outcome: Outcome = self._ask(
+            self._finding(lambda future, left: self._abandon(future, key, left), timeout), timeout
+        )
+        return outcome
+
+    def set_key_limit(self, keys: int, *, timeout: float = 5.0) -> None:
+        """Sets how many keys this group keeps at most; see :meth:`paxos.Node.set_key_limit`."""
+        self._ask(
+            self._finding(lambda future, left: set_key_limit(self._runtime, self._group, future, keys, left), timeout),
+            timeout,
         )
 
     def reset_time(self, *, timeout: float = 5.0) -> None:

@@ -26,7 +26,7 @@ from paxos.codec.leaves import leaf_of
 from paxos.codec.ordered_set import FrozenOrderedSet, OrderedSet
 from paxos.codec.texts import brief
 
-__all__ = ["Table", "names_for"]
+__all__ = ["Table", "names_for", "read_layout"]
 
 #: Classes that need no annotation.
 _ALWAYS: Final = (
@@ -40,7 +40,7 @@ _ATTRS_HASH: Final = "_attrs_cached_hash"
 
 #: A layout in bytes: the name of the class, a checksum of the type of each field, and the names of the attributes.
 #: None stands for the names of the fields.
-_read_layout: Final = msgspec.msgpack.Decoder(tuple[str, dict[str, int], tuple[str, ...] | None]).decode
+read_layout: Final = msgspec.msgpack.Decoder(tuple[str, dict[str, int], tuple[str, ...] | None]).decode
 
 
 def names_for(classes: Iterable[type]) -> dict[type, str]:
@@ -160,7 +160,7 @@ class Table(Codec):
         return found
 
     def layout_to_read(self, text: bytes) -> Layout:
-        name, theirs, names = _read_layout(text)
+        name, theirs, names = read_layout(text)
         kind = self.class_named(name.encode())
         if kind in _FACTORIES or issubclass(kind, enum.Enum):
             raise Unknown(f"{kind.__name__} has no fields")

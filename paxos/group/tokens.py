@@ -77,10 +77,12 @@ class Outcome:
     result: bytes | None
     """The value that ``apply`` returned. It is None if the proposal was not applied.
 
+    The result of a typed command is encoded. To get it decoded after ``abandon``, repeat ``execute`` with the key.
     It is also None if the result is not known, for one of these reasons:
 
     - The result had more than 4096 bytes.
     - The result was not of type ``bytes``.
+    - The result of a key has made room for newer results.
     - The state machine stores its state itself, and the node was restarted after the proposal was applied.
     """
 

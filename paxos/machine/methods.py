@@ -261,7 +261,7 @@ class Calls(Decoder):
         super().__init__(table)
         self.methods = methods
         self._noun = noun
-        self._table = table
+        self.table = table
 
     @staticmethod
     def refusal(plan: Plan, misfit: Misfit) -> Malformed:
@@ -282,7 +282,7 @@ class Calls(Decoder):
         return Plan(head, method, wanted, names, tuple(parameters[each].shape for each in names), run)
 
     def _runner(self, method: Method, names: tuple[str, ...]) -> Callable[..., object]:
-        parameters, table = method.signature.parameters.values(), self._table
+        parameters, table = method.signature.parameters.values(), self.table
         defaults = {each.name: each.default for each in parameters if each.name not in names}
         # A command may put a default such as [] into the state. So each call gets a copy.
         copied = {

@@ -119,6 +119,8 @@ class Replicated(StateMachine):
     def refuse(self, value: bytes) -> Span:
         """Raises an error if no version of this class takes a value. Otherwise returns the versions that take it."""
         chain = rules_of(type(self)).chain
+        if len(chain) == 1 and _misfit(chain[0], value) is None:  # the usual case
+            return chain[0].versions.start, chain[0].versions[-1]
         errors = [_misfit(rules, value) for rules in chain]
         spans: list[Span] = []  # the oldest first
         for rules, error in zip(chain[::-1], errors[::-1], strict=True):

@@ -18,15 +18,17 @@ from paxos.errors import (
     VersionRefused,
 )
 from paxos.group.group import Group
+from paxos.group.tokens import Outcome
+from paxos.machine.fingerprints import fingerprint
 from paxos.machine.inspection import NEWEST
 from paxos.machine.replicated import why_refused
 from paxos.node.runtime import NodeRuntime
 from paxos.system.answers import Answer, Verdict
-from paxos.system.keys import MAX_KEYS, keyed_value
-from paxos.system.records import EMPTY, KeyedValue, Lifetime, ResetTime
+from paxos.system.keys import NO_FINGERPRINT, key_checksum
+from paxos.system.records import EMPTY, AbandonKey, KeyedValue, KeyLimit, Lifetime, ResetTime
 from paxos.tasks.completion import Completion, complete, complete_with, in_doubt, nanoseconds
 
-__all__ = ["Executing", "Term", "Timing", "reset_time", "set_key_lifetime"]
+__all__ = ["Abandoning", "Executing", "Term", "Timing", "reset_time", "set_key_lifetime", "set_key_limit"]
 
 #: Seconds until the second attempt, and the longest time between later ones.
 FIRST_AGAIN: Final = 0.005
@@ -34,6 +36,7 @@ AGAIN: Final = 0.25
 #: A record expires this many ns after the time limit of its call, because a chosen value may be late.
 MARGIN: Final = 10 * 10**9
 YEAR: Final = 365 * 86400
+MOST_KEYS: Final = 10**9
 #: The bytes that a key adds to a value.
 KEYED_HEAD: Final = KeyedValue.LAYOUT.size
 
@@ -41,14 +44,17 @@ _NO_MAJORITY: Final = "this node has not reached a majority in time; the value w
 _ERRORS: Final[dict[Verdict, tuple[type[PaxosError], str]]] = {
     Verdict.OTHER_VALUE: (
         KeyReused,
-        "this key was used for another value, so this value was not executed: use a new key",
+        "this key was used for another value, so this call has executed nothing. The earlier value may have been applied: "
+        "repeat that request with this key to get its result, or ask abandon(key)",
     ),
+    Verdict.ABANDONED: (Fenced, "this key was abandoned, so no value with it is executed"),
     Verdict.EXPIRED: (NotAvailable, "the call has expired before its value was chosen"),
-    Verdict.FULL: (Overloaded, f"the group keeps {MAX_KEYS} keys, which is the limit: wait, or shorten their lifetime"),
+    Verdict.FULL: (Overloaded, "the group keeps as many keys as its limit allows: wait, or call set_key_limit()"),
     Verdict.FENCED: (Fenced, "no node could apply this value, and an operator has skipped it"),
     Verdict.NOT_KEPT: (
         ResultNotKept,
-        "the value was executed once, but its result was too long or no plain data, or only other nodes know it",
+        "the value was executed once, but its result was too long or no plain data, has made room for newer ones, "
+        "or is known only to other nodes",
     ),
 }
 
@@ -63,7 +69,8 @@ class Term(NamedTuple):
 class Timing:
     """A call that gets the :class:`Term` for a call of ``length`` seconds.
 
-    The first such call of a process in a group proposes an empty record, to learn the steady time of the group.
+    The first such call of a process in a group proposes an empty record, to learn the steady time of the group. So does a
+    call after the group was quiet for half the lifetime of keys.
     ``attempt`` begins the call, on any thread. ``timeout`` is in seconds.
     """
 
@@ -78,6 +85,7 @@ class Timing:
         self._stamps = node.cluster.versions.stamps
         self._term: Term | None = None
         self._proposed_at = 0
+        self._has_time = False  # whether the empty record of this call was applied
 
     def attempt(self) -> None:
         """Makes the next attempt."""
@@ -98,10 +106,13 @@ class Timing:
             raise refusal
         if not self._node.cluster.versions.formed:
             raise NotAvailable(_NO_MAJORITY)
-        if (now := self._stamps.steady_bound(group)) is None:
+        # In this order: a lifetime that is replaced meanwhile was still in force at the time that was seen.
+        seen, lifetime = group.agreed.times.steady, group.agreed.keys.lifetime
+        now = self._stamps.steady_bound(group)
+        if now is None or (now > seen + lifetime // 2 and not self._has_time):
             group.proposals.submit_record(self, EMPTY, self._begin_proposal())
             return None
-        return Term(max(now, 1), now + min(self._length, group.agreed.keys.lifetime))
+        return Term(max(now, 1), min(now + self._length, seen + lifetime))  # a later abandon() outlasts this expiry
 
     def _begin_proposal(self) -> float:
         """Notes the time of a proposal. Returns the seconds that are left for it."""
@@ -114,6 +125,7 @@ class Timing:
     def set_result(self, answer: Answer | None, /) -> None:
         """Takes the result of the pause before the next attempt, which is None, or that of the empty record."""
         if answer is not None:
+            self._has_time = True
             self._stamps.note_answer(self._group, self._proposed_at)
         self.attempt()
 
@@ -160,10 +172,14 @@ class Executing(Timing):
                 f"value of {len(value)} bytes is above the limit of {limit} (option max_value, less "
                 f"{KEYED_HEAD} bytes for the key)"
             )
+        owner = group.proposals.machines[machine].commands_of
+        generated = key is None or (term is not None and not term.kept)
+        # `validate` may replace the value, so only the request is the same in each call.
+        self._fingerprint = NO_FINGERPRINT if generated else fingerprint(machine, owner, value)
         (self._value,) = group.proposals.validate((value,), machine, KEYED_HEAD)
-        self._request, self._key, self._machine, self._term = value, key, machine, term
+        self._key, self._machine, self._term = key, machine, term
         self._version = 0
-        if group.proposals.machines[machine].commands_of is not None:
+        if owner is not None:
             self._check_version()
 
     def _check_version(self) -> VersionRefused | None:
@@ -202,8 +218,9 @@ class Executing(Timing):
         if self._key is None:
             self._key = f"n{group.proposals.unique()} {self._term.kept}".encode()
             self._term = Term(0, self._term.expiry)
-        record = keyed_value(self._key, *self._term, self._machine, self._value, self._version, self._request).encode()
-        group.proposals.submit_record(self, record, self._begin_proposal(), self._machine)
+        key = key_checksum(self._key)
+        record = KeyedValue(0, self._version, self._machine, *self._term, key, self._fingerprint, self._value)
+        group.proposals.submit_record(self, record.encode(), self._begin_proposal(), self._machine)
 
     def set_result(self, answer: Answer | None, /) -> None:
         if answer is None or self._term is None:
@@ -219,18 +236,64 @@ class Executing(Timing):
             else:
                 self.end(refusal)
             return
-        kind, text = _ERRORS[answer.verdict]
-        named = self._key is not None and self._key.startswith(b"k")
-        self.end(kind(f"key {self._key[1:].decode(errors='replace')!r:.80}: {text}" if self._key and named else text))
+        self.end(_error(answer.verdict, self._key))
+
+
+def _error(verdict: Verdict, key: bytes | None) -> PaxosError:
+    kind, text = _ERRORS[verdict]
+    return kind(f"key {key[1:].decode(errors='replace')!r:.80}: {text}" if key and key.startswith(b"k") else text)
+
+
+class Abandoning(Timing):
+    """A call of ``abandon``. Its result is an :class:`Outcome`. ``term`` is that of a client."""
+
+    def __init__(
+        self,
+        node: NodeRuntime,
+        group: Group,
+        completion: Completion,
+        key: bytes,
+        timeout: float,
+        term: Term | None = None,
+    ) -> None:
+        super().__init__(node, group, completion, timeout, timeout)
+        self._key, self._term = key, term
+
+    def _attempt(self) -> None:
+        if self._term is None:
+            self._term = self._find_term()
+        if self._term is not None:
+            record = AbandonKey(*self._term, key_checksum(self._key))
+            self._group.proposals.submit_record(self, record.encode(), self._begin_proposal())
+
+    def set_result(self, answer: Answer | None, /) -> None:
+        if answer is None or self._term is None:
+            super().set_result(answer)
+        elif answer.verdict in (Verdict.EXPIRED, Verdict.FULL):
+            self.end(_error(answer.verdict, self._key))
+        else:
+            applied = answer.verdict in (Verdict.DONE, Verdict.NOT_KEPT)
+            complete(self._completion, Outcome(applied, answer.result if type(answer.result) is bytes else None))
 
 
 def set_key_lifetime(node: NodeRuntime, group: Group, completion: Completion, seconds: float, timeout: float) -> None:
     """Sets the lifetime of new keys; see :meth:`paxos.Node.set_key_lifetime`."""
     if isinstance(seconds, bool) or not isinstance(seconds, int | float) or not 1 <= seconds <= YEAR:
         raise ConfigError(f"the lifetime of keys must be from 1 to {YEAR} seconds, not {seconds!r}")
+    _set(node, group, completion, Lifetime(int(seconds * 1e9)), timeout)
+
+
+def set_key_limit(node: NodeRuntime, group: Group, completion: Completion, keys: int, timeout: float) -> None:
+    """Sets the limit for the number of keys; see :meth:`paxos.Node.set_key_limit`."""
+    if type(keys) is not int or not 1 <= keys <= MOST_KEYS:
+        raise ConfigError(f"the limit of keys must be a whole number from 1 to {MOST_KEYS}, not {keys!r}")
+    _set(node, group, completion, KeyLimit(keys), timeout)
+
+
+def _set(node: NodeRuntime, group: Group, completion: Completion, record: Lifetime | KeyLimit, timeout: float) -> None:
     if not node.cluster.versions.formed:
         raise NotAvailable("the cluster has not been formed yet: call this after wait_ready() has returned")
-    group.proposals.submit_record(completion, Lifetime(int(seconds * 1e9)).encode(), timeout)
+    group.proposals.submit_record(completion, record.encode(), timeout)
 
 
 def reset_time(group: Group, completion: Completion, timeout: float) -> None:

@@ -21,6 +21,7 @@ from paxos.node.cluster import Cluster
 from paxos.node.comparisons import Comparisons
 from paxos.node.groups import SLICE, Groups
 from paxos.node.hangs import Hangs
+from paxos.node.key_alarms import KeyAlarms
 from paxos.node.log_budget import LogBudget
 from paxos.node.lookups import Lookups
 from paxos.node.platform import Platform
@@ -104,6 +105,7 @@ class NodeRuntime:
         self._hangs = hangs
         self._tails = tails
         self._comparisons = Comparisons(groups.running)
+        self._key_alarms = KeyAlarms(groups.running)
         self._appliers = groups.appliers
         # The events that their groups have not handled yet. None: the group has no event, but must watch its time limits.
         self._unhandled: deque[tuple[int, list[Event] | None]] = deque()
@@ -204,6 +206,7 @@ class NodeRuntime:
         self._handle_events()
         if not self.first.closed:
             self._versions.stamps.check_clocks(self._active | self._written)
+            self._key_alarms.check(self._active | self._written)
             self._turns.start_timed()
             self.first.guard(self._turns.start_if_due)  # the log may be long although no values arrive
             self.first.guard(self._log_budget.check)
@@ -252,7 +255,7 @@ class NodeRuntime:
             kind_versions={} if group.kind else self._versions.of_kinds(),
             held_back_by=tuple(self._versions.held_back([group.kind] if group.kind else self._versions.known)),
             time=agreed.times.time / 1e9, steady_time=agreed.times.steady / 1e9,
-            keys=len(agreed.keys), key_lifetime=agreed.keys.lifetime / 1e9,
+            keys=len(agreed.keys), key_lifetime=agreed.keys.lifetime / 1e9, key_limit=agreed.keys.limit,
             epoch=agreed.epoch, certificate_expires=s.certificate_expires, hangs=group.state.hangs,
         )  # fmt: skip
 

@@ -17,9 +17,14 @@ FIRST: Final = 2.0
 
 
 async def execute(
-    link: Link, group: Target, key: bytes | None, timeout: float, words: tuple[int, str, bytes]
+    link: Link,
+    group: Target,
+    key: bytes | None,
+    timeout: float,
+    words: tuple[int | str | bytes, ...],
+    verb: str = "EXECUTE",
 ) -> object:
-    """Sends a value until its outcome is known, and returns its result. ``words`` are the last arguments of EXECUTE.
+    """Sends a value until its outcome is known, and returns its result. ``words`` are the last arguments of the call ``verb``.
 
     All attempts must have the same expiry. So this function first asks a node for the expiry, with the call TERM.
     """
@@ -31,7 +36,7 @@ async def execute(
     while True:
         begun = now()
         left = max(until - begun, 0)
-        name, arguments = ("TERM", (left,)) if keyed is None else ("EXECUTE", (*keyed, *words))
+        name, arguments = ("TERM", (left,)) if keyed is None else (verb, (*keyed, *words))
         reply = link.loop.create_future()
         call = Call(reply, group, name, min(left, length), arguments, keyed is not None, moves=moves)
         link.begin(call)

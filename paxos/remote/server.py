@@ -40,7 +40,7 @@ from paxos.group.group import Group
 from paxos.group.tokens import Outcome, Session, Token
 from paxos.logs import logger
 from paxos.machine.rules import classes_of
-from paxos.node.executing import Executing, Term, Timing, reset_time
+from paxos.node.executing import Abandoning, Executing, Term, Timing, reset_time
 from paxos.node.lookups import Reference
 from paxos.node.runtime import NodeRuntime
 from paxos.remote._requests import ProtocolError, RequestReader
@@ -670,13 +670,23 @@ def _term(group: Group, reply: _Reply, timeout: float, length: bytes) -> None:
     Timing(reply.runtime, group, reply, timeout, float(length)).attempt()
 
 
+def _checked_term(kept: bytes, expiry: bytes) -> Term:
+    term = Term(int(kept), int(expiry))
+    if not (0 <= term.kept < 1 << 63 and 0 <= term.expiry < 1 << 63):
+        raise PaxosError(f"{term} is no answer of the call TERM")
+    return term
+
+
+def _abandon(group: Group, reply: _Reply, timeout: float, key: bytes, kept: bytes, expiry: bytes) -> None:
+    reply.convert_with(lambda outcome: [outcome.applied, outcome.result])
+    Abandoning(reply.runtime, group, reply, key, timeout, _checked_term(kept, expiry)).attempt()
+
+
 def _execute(
     group: Group, reply: _Reply, timeout: float, key: bytes, kept: bytes, expiry: bytes, machine: bytes, classes: bytes,
     value: bytes,
 ) -> None:  # fmt: skip
-    term = Term(int(kept), int(expiry))
-    if not 0 <= term.kept <= term.expiry < 1 << 63:
-        raise PaxosError(f"{term} is no answer of the call TERM")
+    term = _checked_term(kept, expiry)
     _check(group, int(machine), classes)
     Executing(reply.runtime, group, reply, value, key, timeout, int(machine), term).attempt()
 
@@ -768,6 +778,7 @@ _CALLS: Final[dict[bytes, _Call]] = {
     b"PROPOSEMANY": _Call(WRITE, _propose_many),
     b"TERM": _Call(WRITE, _term),
     b"EXECUTE": _Call(WRITE, _execute),
+    b"ABANDON": _Call(WRITE, _abandon),
     b"READ": _Call(READ, _read),
     b"OPENSESSION": _Call(WRITE, _open_session),
     b"CLOSESESSION": _Call(WRITE, _close_session),

@@ -30,6 +30,7 @@ from paxos.system.records import (
     GroupSchema,
     Incarnation,
     KeyedValue,
+    KeyLimit,
     Knows,
     Lifetime,
     Raise,
@@ -196,7 +197,7 @@ class Agreed:
         """Gives the value to its state machine, unless the key has an outcome already."""
         return self.keys.take(record, self.times.steady, self.in_force, step, self._applies)
 
-    def change(self, change: Knows | Raise | Lifetime | ResetTime) -> None:
+    def change(self, change: Knows | Raise | Lifetime | KeyLimit | ResetTime) -> None:
         """Applies a record. Raises UnknownVersion if the record names a format that this build does not know."""
         self.news = True
         if isinstance(change, Knows):
@@ -211,8 +212,10 @@ class Agreed:
             self.kinds = self.kinds | raised
         elif isinstance(change, ResetTime):
             self._resets_time = True  # all values of an instance have the same time
+        elif isinstance(change, KeyLimit):
+            self.keys.set_limit(change.keys)
         else:
-            self.keys.set_lifetime(change.ns)
+            self.keys.set_lifetime(change.ns, self.times.steady)
 
     def _raise_format(self, number: int) -> None:
         if number > self.newest_format:

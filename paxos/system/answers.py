@@ -64,6 +64,8 @@ class Verdict(enum.IntEnum):
     """The key belongs to another value. Nothing was applied."""
     OTHER_VERSION = 13
     """The value with a key was not checked for the version of the rules that is in force. Nothing was applied."""
+    ABANDONED = 20
+    """The key was abandoned. No value with this key was applied, and none will be."""
 
 
 # Each value with a key makes an Answer and a Given. A struct is made ten times faster than a frozen dataclass.

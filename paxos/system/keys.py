@@ -8,152 +8,166 @@ As for sessions, no decision depends on a result.
 
 from __future__ import annotations
 
-import hashlib
-import heapq
 import struct
 from collections.abc import Callable
+from functools import partial
+from hashlib import sha256
 from typing import Final
 
 import msgspec
 
 from paxos.errors import ConfigError
 from paxos.machine.statemachine import StateMachine
+from paxos.system._keystore import KeyStore
 from paxos.system.answers import EXPIRED, FENCED, FULL, MAX_RESULT, Answer, Given, Step, Verdict
-from paxos.system.records import KeyedValue
+from paxos.system.records import AbandonKey, KeyedValue
 
-__all__ = ["MAX_KEYS", "KeyTable", "checked_key", "keyed_value"]
+__all__ = ["NO_FINGERPRINT", "KeyTable", "checked_key", "key_checksum", "required_key"]
 
-_TABLE: Final = struct.Struct("<QI")  # lifetime, keys
-_ENTRY: Final = struct.Struct("<16s16sQBI")  # key, value, until, verdict, size of the result
+_SETTINGS: Final = struct.Struct("<QQQ")  # lifetime, limit, the latest expiry under an earlier lifetime
+_NEVER: Final = (1 << 64) - 1
 
-# These limits are part of the format, because all nodes must use the same ones.
-MAX_KEYS: Final = 1 << 20
+# These numbers are part of the format, because all nodes must use the same ones.
+LIMIT: Final = 2_500_000
 LIFETIME: Final = 3600 * 10**9
 #: An instance forgets at most this many keys. Otherwise the first instance after a quiet hour could take seconds.
 AT_ONCE: Final = 4096
+#: The bytes for all results of a group that do not fit into the entry of their key.
+RESULT_BUDGET: Final = 64 << 20
+#: For a key that no other request can use.
+NO_FINGERPRINT: Final = bytes(16)
 
-
-def _checksum(data: bytes) -> bytes:
-    return hashlib.blake2b(data, digest_size=16).digest()
+# The states of a key. In the first three, its value was applied. The store sets the state 0 when it drops a result.
+_STATES: Final = range(5)
+_NO_RESULT, _BYTES, _MSGPACK, _SKIPPED, _ABANDONED = _STATES
 
 
 def checked_key(key: object) -> bytes | None:
+    """Like :func:`required_key`, but None stays None."""
+    return None if key is None else required_key(key)
+
+
+def required_key(key: object) -> bytes:
     """Returns the key of a caller as bytes. Raises ConfigError if it is not valid."""
-    if key is None:
-        return None
-    if not isinstance(key, str | bytes) or not 0 < len(key) <= 1024:
+    if not isinstance(key, (str, bytes)) or not 0 < len(key) <= 1024:
         raise ConfigError(f"key={key!r:.80} must be a str or bytes with a length of 1 to 1024")
     return b"k" + (key if isinstance(key, bytes) else key.encode("utf-8", "surrogatepass"))
 
 
-def keyed_value(
-    key: bytes, kept: int, expiry: int, machine: int, value: bytes, version: int = 0, request: bytes | None = None
-) -> KeyedValue:
-    """Returns the record for a value with a key. Computes the checksums of both.
-
-    ``request`` is the value of the caller, if ``validate`` may have replaced it. Only that value is the same in each call.
-    """
-    checksum = _checksum(_checksum(value if request is None else request) + machine.to_bytes(4, "little"))
-    return KeyedValue(0, version, machine, kept, expiry, _checksum(key), checksum, value)
+def key_checksum(key: bytes) -> bytes:
+    """Returns the 16 bytes that stand for a key in records."""
+    return sha256(key).digest()[:16]
 
 
-def _encoded(result: object) -> bytes | Verdict:
-    """Returns a result as it is kept, or NOT_KEPT if a later caller would not get the same result."""
+def _packed(result: object) -> bytes | None:
+    """Returns a result as it is kept, or None if a later caller would not get the same result."""
     try:
         data = msgspec.msgpack.encode(result)
         if len(data) <= MAX_RESULT and type(back := msgspec.msgpack.decode(data)) is type(result) and back == result:
             return data
     except Exception:  # a result may be any object. The first caller gets it, and later ones get ResultNotKept
-        return Verdict.NOT_KEPT
-    return Verdict.NOT_KEPT
-
-
-class _Key(msgspec.Struct, gc=False):  # the garbage collector need not visit a million keys
-    value: bytes  # the checksum of the value
-    until: int
-    outcome: bytes | Verdict | Given = Verdict.NOT_KEPT
-
-    def keep(self, result: object, machine: StateMachine) -> Answer:
-        self.outcome = _encoded(result)
-        return Answer(Verdict.DONE, result)
+        return None
+    return None
 
 
 class KeyTable:
     """The keys of a group. The table is equal on all nodes at the same instance, except for the results."""
 
-    __slots__ = ("_ends", "_keys", "lifetime")
+    __slots__ = ("_given", "_old_expiry", "_store", "lifetime", "limit")
 
     def __init__(self) -> None:
         self.lifetime = LIFETIME
-        self._keys: dict[bytes, _Key] = {}
-        # A heap with one entry for each key. A later record may have extended the time of the key.
-        self._ends: list[tuple[int, bytes]] = []
+        self.limit = LIMIT
+        self._old_expiry = 0  # no call that has begun under an earlier lifetime expires later
+        self._store = KeyStore(RESULT_BUDGET)
+        self._given: dict[bytes, Given] = {}  # the values of this instance, until they have their results
 
     def __len__(self) -> int:
-        return len(self._keys)
+        return len(self._store)
 
-    def set_lifetime(self, ns: int) -> None:
+    def set_lifetime(self, ns: int, time: int) -> None:
         """Sets the lifetime of new keys."""
+        self._old_expiry = max(self._old_expiry, time + self.lifetime)
         self.lifetime = ns
+
+    def set_limit(self, keys: int) -> None:
+        """Sets the number of keys from which on new ones are refused."""
+        self.limit = keys
 
     def forget(self, time: int) -> None:
         """Forgets the oldest keys whose time is over."""
-        least = len(self._keys) - AT_ONCE
-        while self._ends and self._ends[0][0] < time and len(self._keys) > least:
-            until, key = heapq.heappop(self._ends)
-            if self._keys[key].until == until:
-                del self._keys[key]
-            else:
-                heapq.heappush(self._ends, (self._keys[key].until, key))
+        self._store.forget(time, AT_ONCE)
 
     def take(
         self, record: KeyedValue, time: int, version: int, step: Step, applies: Callable[[int], bool]
     ) -> Answer | Given:
         """Takes a record. ``applies(machine)`` is False if a state machine has stored this instance already."""
-        key, kept, expiry = record.key, record.kept, record.expiry
-        entry = self._keys.get(key)
-        if entry is not None and time <= entry.until:
-            if entry.value != record.checksum:
+        key, kept, expiry, store = record.key, record.kept, record.expiry, self._store
+        entry = store.get(key)
+        if entry is not None and time <= entry[1]:
+            checksum, _, state, result = entry
+            store.extend(key, expiry)
+            if checksum != record.checksum and state != _ABANDONED:
                 return Answer(Verdict.OTHER_VALUE)
-            entry.until = max(entry.until, expiry)
-            if isinstance(entry.outcome, bytes):
-                return Answer(Verdict.DONE, msgspec.msgpack.decode(entry.outcome))
-            return entry.outcome if isinstance(entry.outcome, Given) else Answer(entry.outcome)
+            return self._outcome(key, state, result)
         if time > expiry:
             return EXPIRED
         if record.version not in (0, version):
             return Answer(Verdict.OTHER_VERSION)
-        if entry is None and len(self._keys) >= MAX_KEYS:
+        if entry is None and len(store) >= self.limit:
             return FULL
-        until = max(expiry, max(time, kept) + self.lifetime if kept else 0)
-        if entry is None:
-            heapq.heappush(self._ends, (until, key))
-        entry = self._keys[key] = _Key(record.checksum, until)
+        until = max(expiry, self._end(time, kept) if kept else 0)
+        store.add(key, record.checksum, until, _SKIPPED if record.skipped else _NO_RESULT)
         if record.skipped:
-            entry.outcome = Verdict.FENCED
             return FENCED
         if not applies(record.machine):
             return step.give(record.machine, record.value)  # this node does not learn the result
-        given = entry.outcome = step.give(record.machine, record.value, entry.keep)
+        given = self._given[key] = step.give(record.machine, record.value, partial(self._keep, key))
         return given
+
+    def abandon(self, record: AbandonKey, time: int) -> Answer | Given:
+        """Returns the outcome of a key. If it has none, no value with this key is applied from now on."""
+        # No call expires later than a lifetime after a time that its node has seen. So the key outlives all earlier calls.
+        key, until = record.key, max(self._end(time, record.kept), self._old_expiry)
+        entry = self._store.get(key)
+        if entry is not None and time <= entry[1]:
+            self._store.extend(key, until)
+            return self._outcome(key, *entry[2:])
+        if time > record.expiry:
+            return EXPIRED
+        if entry is None and len(self._store) >= self.limit:
+            return FULL
+        self._store.add(key, NO_FINGERPRINT, until, _ABANDONED)
+        return Answer(Verdict.ABANDONED)
+
+    def _end(self, time: int, kept: int) -> int:
+        return min(max(time, kept) + self.lifetime, _NEVER)
+
+    def _outcome(self, key: bytes, state: int, result: bytes) -> Answer | Given:
+        if state == _NO_RESULT:
+            return self._given.get(key) or Answer(Verdict.NOT_KEPT)
+        if state in (_BYTES, _MSGPACK):
+            return Answer(Verdict.DONE, result if state == _BYTES else msgspec.msgpack.decode(result))
+        return FENCED if state == _SKIPPED else Answer(Verdict.ABANDONED)
+
+    def _keep(self, key: bytes, result: object, machine: StateMachine) -> Answer:
+        del self._given[key]
+        if type(result) is bytes:
+            if len(result) <= MAX_RESULT:
+                self._store.keep(key, _BYTES, result)
+        elif (data := _packed(result)) is not None:
+            self._store.keep(key, _MSGPACK, data)
+        return Answer(Verdict.DONE, result)
 
     def snapshot(self, write: Callable[[bytes], object]) -> None:
         """Writes the table to a checkpoint."""
-        write(_TABLE.pack(self.lifetime, len(self._keys)))
-        for key, entry in self._keys.items():
-            verdict = entry.outcome if isinstance(entry.outcome, Verdict) else Verdict.DONE
-            result = entry.outcome if isinstance(entry.outcome, bytes) else b""
-            write(_ENTRY.pack(key, entry.value, entry.until, verdict, len(result)) + result)
+        write(_SETTINGS.pack(self.lifetime, self.limit, self._old_expiry))
+        self._store.save(write)
 
     @classmethod
     def restored(cls, take: Callable[[int], bytes]) -> KeyTable:
         """Reads a table. ``take(size)`` returns the next bytes. Raises ValueError if the data is not valid."""
         table = cls()
-        table.lifetime, count = _TABLE.unpack(take(_TABLE.size))
-        for _ in range(count):
-            key, value, until, verdict, size = _ENTRY.unpack(take(_ENTRY.size))
-            if size > MAX_RESULT:
-                raise ValueError(f"the keys in the checkpoint have a result of {size} bytes")
-            table._keys[key] = _Key(value, until, take(size) if size else Verdict(verdict))
-        table._ends = sorted((entry.until, key) for key, entry in table._keys.items())
+        table.lifetime, table.limit, table._old_expiry = _SETTINGS.unpack(take(_SETTINGS.size))
+        table._store.load(take, len(_STATES))
         return table

@@ -27,6 +27,7 @@ __all__ = [
     "EMPTY",
     "SKIPS",
     "SYSTEM",
+    "AbandonKey",
     "BeginDrop",
     "Bind",
     "Check",
@@ -38,6 +39,7 @@ __all__ = [
     "GroupSchema",
     "Incarnation",
     "JoinParts",
+    "KeyLimit",
     "KeyedValue",
     "KnownKinds",
     "Knows",
@@ -196,8 +198,21 @@ class KeyedValue(_Fixed):
     key: bytes
     """The checksum of the key."""
     checksum: bytes
-    """The checksum of ``machine``, and of the value as it was before ``validate``."""
+    """The fingerprint of ``machine``, and of the value as it was before ``validate``."""
     value: bytes
+
+
+class AbandonKey(_Fixed):
+    """Asks for the outcome of a key. If it has none, no value with this key is applied. See :class:`KeyedValue`."""
+
+    PREFIX = _prefix(24)
+    LAYOUT = struct.Struct("<4sQQ16s")
+
+    kept: int
+    expiry: int
+    key: bytes
+    rest: bytes = b""
+    """Always empty."""
 
 
 class ValuePart(_Fixed):
@@ -300,6 +315,12 @@ class Lifetime(_Tagged, frozen=True):
     """Sets the lifetime of new keys."""
 
     ns: Annotated[int, msgspec.Meta(ge=0, lt=1 << 62)]
+
+
+class KeyLimit(_Tagged, frozen=True):
+    """Sets the number of keys from which on a group refuses new ones."""
+
+    keys: Annotated[int, msgspec.Meta(ge=1, le=1 << 30)]
 
 
 class NewEpoch(_Tagged, frozen=True, omit_defaults=True):
@@ -435,15 +456,15 @@ class ReportVoters(TableRecord, frozen=True):
 _Rare = (
     OpenSession | CloseSession | FenceToken | Knows | Raise | Lifetime | ResetTime | Skip | Seal | BeginDrop | NewEpoch
     | CreateGroup | DropGroup | KnownKinds | NodeLeaving | SetHosts | SetVoters | NodeJoining | ReportVoters | Check
-    | Bind
+    | Bind | KeyLimit
 )  # fmt: skip
-Record = Stamp | TokenValue | KeyedValue | ValuePart | JoinParts | _Rare
+Record = Stamp | TokenValue | KeyedValue | ValuePart | JoinParts | AbandonKey | _Rare
 
 _decode_json: Final = msgspec.json.Decoder(_Rare).decode
 #: By prefix: the class, the function that reads the fields after the prefix, and the size of the layout.
 _FIXED: Final[dict[bytes, tuple[Callable[..., Record], Callable[[bytes], tuple[Any, ...]], int]]] = {
     kind.PREFIX: (kind, struct.Struct(kind.LAYOUT.format.replace("4s", "4x", 1)).unpack_from, kind.LAYOUT.size)
-    for kind in (Stamp, TokenValue, KeyedValue, ValuePart, JoinParts)
+    for kind in (Stamp, TokenValue, KeyedValue, ValuePart, JoinParts, AbandonKey)
 }
 
 

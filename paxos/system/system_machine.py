@@ -111,13 +111,15 @@ class SystemMachine(StateMachine):
                 return self.sessions.open(r.SessionId(instance, index, record.mark), record.lifetime)
             case r.FenceToken():
                 return self.sessions.fence(instance, record)
+            case r.AbandonKey():
+                return self.agreed.keys.abandon(record, self.agreed.times.steady)
             case r.CloseSession():
                 return self.sessions.close(instance, record.session)
             case r.ValuePart():
                 return TAKEN if self.parts.add(instance, record) else LOST
             case r.JoinParts():
                 return self._join(instance, index, record, step)
-            case r.Knows() | r.Raise() | r.Lifetime() | r.ResetTime():
+            case r.Knows() | r.Raise() | r.Lifetime() | r.KeyLimit() | r.ResetTime():
                 self.agreed.change(record)
                 return DONE
             case r.Check():

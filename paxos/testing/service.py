@@ -225,6 +225,8 @@ class Answers:
     results: list[Entry] = field(default_factory=list)
     refused: list[str] = field(default_factory=list)
     """The requests that were reported as not executed."""
+    applied: list[str] = field(default_factory=list)
+    """The requests that ``abandon`` has reported as applied."""
     length: int = 0
     """The largest number of entries that any answer has shown."""
     asked: dict[str, float] = field(default_factory=dict)
@@ -273,6 +275,9 @@ def judge(group: str, answers: Answers, entries: Sequence[Entry]) -> None:
     for result in answers.results:
         if result.place >= len(entries) or entries[result.place] != result:
             raise Violation(f"a client got {result}, but group {group!r} has no such entry")
+    for request in answers.applied:
+        if request not in applied:
+            raise Violation(f"abandon has called the request {request} applied, but group {group!r} has no such entry")
     for request in answers.refused:
         if request in applied:
             raise Violation(f"a client was refused, but group {group!r} has {applied[request]}")
@@ -446,9 +451,9 @@ class Service:
     # -- the clients
 
     async def _client(self, pause: float) -> None:
-        operations = (self._with_key, self._without_key, self._new_command, self._read)
+        operations = (self._with_key, self._without_key, self._new_command, self._read, self._give_up)
         while self._sim.now < self._sim.seconds:
-            (operation,) = self._dice.choices(operations, (4, 2, 1, 2))
+            (operation,) = self._dice.choices(operations, (4, 2, 1, 2, 1))
             await operation(self._dice.choice(self.groups))
             await asyncio.sleep(self._dice.expovariate(1 / pause))
 
@@ -482,6 +487,29 @@ class Service:
                 self.hits["keys reused"] += 1
             except (Refused, OutcomeUnknown):
                 self.hits["unknown"] += 1
+
+    async def _give_up(self, group: str) -> None:
+        """Abandons a key while its call may be under way. ``judge`` finds it if the answer is wrong."""
+        request, payload = self._new_request()
+
+        async def call() -> None:
+            try:
+                await self._execute(group, request, payload, request)
+            except (Refused, OutcomeUnknown):
+                self.hits["unknown"] += 1
+
+        async def abandon() -> None:
+            await asyncio.sleep(self._dice.choice([0, 0.001, 0.05]))
+            outcome = await self._repeat(
+                group, request, lambda: self._handle(self._any_node(), group).abandon(request, timeout=1)
+            )
+            if outcome is None:
+                return
+            self.hits["keys abandoned too late" if outcome.applied else "keys abandoned"] += 1
+            (self.answers[group].applied if outcome.applied else self.answers[group].refused).append(request)
+            await call()
+
+        await asyncio.gather(call(), abandon())
 
     async def _without_key(self, group: str) -> None:
         """Makes a single call. The node may propose the value several times, but must apply it at most once."""

@@ -13,11 +13,11 @@ import pytest
 import paxos
 from banks import Bank
 from nodes import DEADLINE, Cluster, Journal, book, run, until
-from paxos.system import keys
+from paxos.node.executing import Term, Timing
 from paxos.system.answers import Answer, Verdict
-from paxos.system.keys import keyed_value
+from paxos.system.keys import NO_FINGERPRINT, key_checksum
 from paxos.system.machines import Machines
-from paxos.system.records import SYSTEM, Stamp
+from paxos.system.records import SYSTEM, KeyedValue, Stamp
 from paxos.system.skip_list import SkipList
 from paxos.testing import SimCluster, simulate
 
@@ -52,8 +52,9 @@ async def test_keys_are_kept_for_their_lifetime(world: SimCluster) -> None:
     await one.set_key_lifetime(60)
     assert await one.execute(Bank.deposit(1), key="a", timeout=1) == 1
     await world.sleep(55)
-    with pytest.raises(paxos.KeyReused, match="key 'a'"):
-        await two.execute(Bank.deposit(2), key="a")
+    with pytest.raises(paxos.KeyReused, match="key 'a'") as reused:
+        await two.execute(Bank.deposit(2), key="a", timeout=1)
+    assert "new key" not in str(reused.value)
     assert await two.execute(Bank.deposit(1), key=b"a", timeout=1) == 1
     await world.sleep(20)
     assert await two.execute(Bank.deposit(1), key="b") == 2
@@ -77,6 +78,82 @@ async def test_a_call_that_may_have_been_executed_is_never_called_refused(world:
         await call
 
 
+@simulate(Bank, seeds=1, faults="none")
+async def test_the_limit_is_replicated_and_an_alarm_comes_before_it(world: SimCluster) -> None:
+    one, two, _ = world.nodes
+    assert one.status().key_limit * 0.75 >= 500 * one.status().key_lifetime, "500 keys a second raise no alarm"
+    await one.set_key_lifetime(60)
+    await one.set_key_limit(8)
+    for turn in (1, 2):
+        for count in range(1, 9):
+            await two.execute(Bank.deposit(1), key=f"{turn} {count}")
+            await world.sleep(2.5)
+            assert one.status().alarms.get("many-keys", 0) == turn - (count < 6)
+        for call in (two.execute(Bank.deposit(1), key="new"), two.abandon("new")):
+            with pytest.raises(paxos.Overloaded, match="set_key_limit"):
+                await call
+        assert await one.execute(Bank.deposit(1), key=f"{turn} 8") == 8 * turn
+        await world.sleep(100)
+    for bad in (0, 1.5, True, 10**10):
+        with pytest.raises(paxos.ConfigError, match="limit of keys"):
+            await one.set_key_limit(bad)  # type: ignore[arg-type]
+
+
+@simulate(Bank, seeds=1, faults="none")
+async def test_abandon_settles_a_call_that_is_under_way(world: SimCluster) -> None:
+    one, two, _ = world.nodes
+    await one.execute(Bank.deposit(1), key="done")
+    world.partition([1], [2, 3])
+    call = asyncio.create_task(one.execute(Bank.deposit(1), key="given up"))
+    assert await two.abandon("given up") == await two.abandon(b"given up") == paxos.Outcome(False, None)
+    world.heal()
+    with pytest.raises(paxos.Fenced, match="key 'given up': this key was abandoned"):
+        await call
+    assert (await two.abandon("done")).applied
+    assert await two.execute(Bank.deposit(1), key="done") == 1
+    assert await two.execute(Bank.deposit(1)) == 2
+    with pytest.raises(paxos.ConfigError, match="must be a str or bytes"):
+        await one.abandon(None)  # type: ignore[arg-type]
+
+
+@simulate(Bank, seeds=1, faults="none")
+async def test_no_call_expires_later_than_a_lifetime_after_the_present_time(world: SimCluster) -> None:
+    """Otherwise a late attempt could outlast the key that ``abandon`` leaves."""
+    node = world.node(1)
+    await node.set_key_lifetime(60)
+    await node.execute(Bank.deposit(1))
+    for quiet in (20, 100):
+        await world.sleep(quiet)
+        future: asyncio.Future[Term] = asyncio.get_running_loop().create_future()
+        Timing(node._runtime, node._group, future, 5, 600).attempt()
+        term = await future
+        assert term.kept + 30 * 10**9 <= term.expiry <= node._group.agreed.times.steady + 60 * 10**9
+
+
+class Echo(paxos.StateMachine):
+    def apply(self, instance: int, value: bytes) -> bytes:
+        return value
+
+
+def test_clients_abandon_keys(tmp_path: Path) -> None:
+    socket = f"unix:{tmp_path}/node.sock"
+    applied, never = paxos.Outcome(True, b"result"), paxos.Outcome(False, None)
+
+    async def story() -> None:
+        async with paxos.connect(socket) as client:
+            assert (await client.abandon("a"), await client.abandon("c")) == (applied, never)
+            with pytest.raises(paxos.Fenced):
+                await client.execute(b"late", key="b")
+
+    with (
+        paxos.SyncNode.open(tmp_path / "data", node_id=1, cluster=book(1), state_machine=Echo, serve=socket) as node,
+        paxos.connect_sync(socket) as client,
+    ):
+        node.execute(b"result", key="a")
+        assert (client.abandon("a"), client.abandon("b")) == (applied, never)
+        asyncio.run(story())
+
+
 class Table:
     """The keys of one node, without a cluster. It is restored from a checkpoint before each instance."""
 
@@ -93,7 +170,8 @@ class Table:
         # The steady time leaves out a thousandth of each interval, rounded up.
         passed = time - self.applier.agreed.times.steady
         self.reading += passed + (passed > 0)
-        records = [keyed_value(key, 1, expiry, 0, b"x").encode(), Stamp(clock=1, reading=self.reading).encode()]
+        record = KeyedValue(0, 0, 0, 1, expiry, key_checksum(key), NO_FINGERPRINT, b"x")
+        records = [record.encode(), Stamp(clock=1, reading=self.reading).encode()]
         return self.applier.apply(self.instance, [(SYSTEM, records)])[0][0]
 
 
@@ -106,9 +184,9 @@ def test_a_late_copy_does_not_look_like_a_new_key() -> None:
     assert (len(table.journal.values), len(table.applier.agreed.keys)) == (1, 0)
 
 
-def test_a_full_table_refuses_new_keys_and_forgets_none(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(keys, "MAX_KEYS", 2)
+def test_a_full_table_refuses_new_keys_and_forgets_none() -> None:
     table = Table()
+    table.applier.agreed.keys.set_limit(2)
     assert [table.take(10, key, 50).verdict.name for key in (b"a", b"b", b"c", b"a")] == [
         "DONE",
         "DONE",
@@ -139,11 +217,17 @@ def test_threads_results_and_skipped_values(tmp_path: Path, size: int) -> None:
         assert type(node.execute(b"tuple", key="b")) is tuple
         with pytest.raises(paxos.ResultNotKept):
             node.execute(b"tuple", key="b")
+        node.set_key_limit(1000)
+        assert (node.abandon("b"), node.abandon("d")) == (paxos.Outcome(True, None), paxos.Outcome(False, None))
         with pytest.raises(paxos.StateMachineFailed):
             node.execute(b"poison" + bytes(size), key="c")
         node.skip(alarms[0].instance, alarms[0].place, alarms[0].checksum)  # type: ignore[arg-type]
-    with paxos.SyncNode.open(tmp_path, **options) as node, pytest.raises(paxos.Fenced, match="skipped"):
-        node.execute(b"poison" + bytes(size), key="c")
+    with paxos.SyncNode.open(tmp_path, **options) as node:
+        with pytest.raises(paxos.Fenced, match="skipped"):
+            node.execute(b"poison" + bytes(size), key="c")
+        with pytest.raises(paxos.Fenced, match="abandoned"):
+            node.execute(bytes(size), key="d")
+        assert (node.abandon("c").applied, node.status().key_limit) == (False, 1000)
 
 
 def test_a_client_goes_on_at_another_node(tmp_path: Path) -> None:

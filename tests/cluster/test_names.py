@@ -388,6 +388,8 @@ CALLS: dict[str, Callable[[paxos.NodeGroup], object]] = {
     "stale read": lambda group: group.read(Account.get(), consistency="stale"),
     "open_session": lambda group: group.open_session(),
     "set_key_lifetime": lambda group: group.set_key_lifetime(100),
+    "set_key_limit": lambda group: group.set_key_limit(1000),
+    "abandon": lambda group: group.abandon("key"),
     "reset_time": lambda group: group.reset_time(),
     "wait_ready": lambda group: group.wait_ready(5),
     "set_lease": lambda group: group.set_lease(0),

@@ -64,6 +64,8 @@ WRITTEN: list[tuple[r.Record, bytes]] = [
         r.Check(4, 1, [(0, b"k")], [r.Checksums(0, 4, 7, 8, None)]),
         tagged('{"type":"Check","first":4,"revision":1,"samples":[[0,"aw=="]],"checksums":[[0,4,7,8,null]]}'),
     ),
+    (r.AbandonKey(4, 5, b"k" * 16), fixed("01180000", "0400000000000000", "0500000000000000", "6b" * 16)),
+    (r.KeyLimit(7), tagged('{"type":"KeyLimit","keys":7}')),
 ]  # fmt: skip
 
 

@@ -1,0 +1,40 @@
+"""Warns before the table of keys of a group is full."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Iterable, Mapping
+from typing import Final
+
+from paxos.group.group import Group
+
+__all__ = ["KeyAlarms"]
+
+#: Parts of the limit. The alarm sounds at the first, and can sound again after the table was below the second.
+HIGH: Final = 0.75
+LOW: Final = 0.6
+
+
+class KeyAlarms:
+    """Raises the alarm ``many-keys`` for the ``running`` groups of a node."""
+
+    def __init__(self, running: Mapping[int, Group]) -> None:
+        self._running = running
+        self._raised: set[int] = set()
+
+    def check(self, changed: Iterable[int]) -> None:
+        """Call this once in a second, with the ids of the groups that have applied values."""
+        for id_ in changed:
+            if (group := self._running.get(id_)) is None:
+                continue
+            keys = group.agreed.keys
+            if len(keys) < LOW * keys.limit:
+                self._raised.discard(id_)
+            elif len(keys) >= HIGH * keys.limit and id_ not in self._raised:
+                self._raised = {id_, *filter(self._running.__contains__, self._raised)}
+                group.alarms.sound(
+                    "many-keys",
+                    "the group keeps %d keys of execute(), and refuses new ones from %d on. Raise the limit with "
+                    "set_key_limit(); a key takes 72 bytes on each node. A shorter set_key_lifetime() helps only for new keys",
+                    len(keys), keys.limit, level=logging.WARNING,
+                )  # fmt: skip

@@ -1,0 +1,30 @@
+from collections.abc import Callable
+from typing import final
+
+@final
+class KeyStore:
+    """Maps keys of 16 bytes to a fingerprint of 16 bytes, a time, a state and a result. Only ``len`` is safe on other threads.
+
+    A key takes 72 bytes, including a result of at most 14 bytes. Longer results together take at most ``budget`` bytes. The
+    oldest of them make room for new ones, and their keys get the state 0.
+    """
+
+    def __new__(cls, budget: int) -> KeyStore: ...
+    def __len__(self) -> int: ...
+    @property
+    def result_bytes(self) -> int:
+        """The part of the budget that is used."""
+    def get(self, key: bytes) -> tuple[bytes, int, int, bytes] | None:
+        """Returns the fingerprint, the time, the state and the result of a key."""
+    def add(self, key: bytes, fingerprint: bytes, until: int, state: int) -> None:
+        """Adds a key with an empty result, or replaces it."""
+    def extend(self, key: bytes, until: int) -> None:
+        """Raises the time of a key to ``until``, unless it is later already. Raises KeyError."""
+    def keep(self, key: bytes, state: int, result: bytes) -> None:
+        """Sets the state of a key, and its result of at most 4,096 bytes. Raises KeyError."""
+    def forget(self, time: int, most: int) -> None:
+        """Removes at most ``most`` keys whose time is before ``time``, in the order of time and key."""
+    def save(self, write: Callable[[bytes], object]) -> None:
+        """Writes the keys in pieces. docs/reference/checkpoint-format.md has the layout."""
+    def load(self, take: Callable[[int], bytes], states: int) -> None:
+        """Reads what ``save`` has written into an empty store. Each state must be below ``states``. Raises ValueError."""
