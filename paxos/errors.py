@@ -183,7 +183,7 @@ class ResultNotKept(Applied):
 
 
 class PartialOutcome(PaxosError):
-    """``propose_many`` has no result for some of its values.
+    """``execute_many`` or ``propose_many`` has no result for some of its values.
 
     ``outcomes`` has one item for each value, in order. An item is the result of ``apply``, or the error for this value:
     a :class:`Refused`, an :class:`Applied`, an :class:`OutcomeUnknown`, or an exception that its command declares.

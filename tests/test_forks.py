@@ -30,6 +30,7 @@ def calls(node, token):
         "remove": lambda: node.remove(1), "replace": lambda: node.replace(1, 2, "127.0.0.1:1"),
         "skip": lambda: node.skip(0, 0, "00000000"), "groups": node.groups, "group": lambda: node.group("a"),
         "create_group": lambda: node.create_group("a", kind="b"), "drop_group": lambda: node.drop_group("a"),
+        "execute_many": lambda: node.execute_many([b"x"]),
         "abandon": lambda: node.abandon("k"), "set_key_limit": lambda: node.set_key_limit(5),
         "execute": lambda: node.execute(b"x"), "set_key_lifetime": lambda: node.set_key_lifetime(5), "upgrade": node.upgrade,
         "resign": node.resign, "set_lease": lambda: node.set_lease(1), "status": node.status,

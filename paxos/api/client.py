@@ -23,6 +23,7 @@ from paxos.machine.commands import Command, Query, method_for
 from paxos.members.mastership import Master, no_master
 from paxos.members.membership import Members
 from paxos.remote.addresses import give_up
+from paxos.remote.calling import execute_many, execute_one
 from paxos.remote.executing import execute
 from paxos.remote.home import Home
 from paxos.remote.link import Call, Link, Target
@@ -123,7 +124,21 @@ class _Calls:
         """
         (data,) = _sized((_encoded(value, "execute()"),))
         checked, words = checked_key(key), (machine, _classes([value]), data)
+        if checked is None:
+            return lambda link: execute_one(link, self._target, timeout, words)
         return lambda link: execute(link, self._target, checked, timeout, words)
+
+    def _execute_many(
+        self, values: Sequence[bytes | Command[Any]], timeout: float, machine: int
+    ) -> tuple[Callable[[Link], Coroutine[Any, Any, object]], Callable[[Completion, object], None]]:
+        """Is ``_execute`` for several values. The second function gives the decoded results to a completion."""
+        values = list(values)  # the checks would use up an iterator
+        data = [_sized((_encoded(value, "execute_many()"),))[0] for value in values]
+        forms, words = [_form(value) for value in values], (machine, _classes(values))
+        return (
+            lambda link: execute_many(link, self._target, timeout, words, data),
+            lambda future, outcomes: Then(ThenEach(future, forms), _outcomes).set_result(outcomes),
+        )
 
     def _abandon(self, key: str | bytes, timeout: float) -> Callable[[Link], Coroutine[Any, Any, Outcome]]:
         """Checks the key. Returns a function that makes the call in the event loop of a link."""
@@ -297,6 +312,25 @@ class ClientGroup(_Calls):
         form = _form(value)
         result = await self._execute(value, key, timeout, machine)(self._link)
         return await self._start(lambda future: Then(future, form).set_result(result))
+
+    @overload
+    async def execute_many(
+        self, values: Sequence[Command[R]], *, timeout: float = 30.0, machine: int = 0
+    ) -> list[R]: ...
+    @overload
+    async def execute_many(
+        self, values: Sequence[bytes | Command[Any]], *, timeout: float = 30.0, machine: int = 0
+    ) -> list[Any]: ...
+    async def execute_many(
+        self, values: Sequence[bytes | Command[Any]], *, timeout: float = 30.0, machine: int = 0
+    ) -> list[Any]:
+        """Executes values in order, each only once; see :meth:`paxos.Node.execute_many`.
+
+        The node checks each batch when it arrives. So it may refuse a value after it has executed earlier batches.
+        """
+        call, finish = self._execute_many(values, timeout, machine)
+        outcomes = await call(self._link)
+        return await self._start(lambda future: finish(future, outcomes))
 
     async def abandon(self, key: str | bytes, *, timeout: float = 30.0) -> Outcome:
         """Settles the calls of ``execute`` with this key; see :meth:`paxos.Node.abandon`."""
@@ -604,6 +638,21 @@ class SyncClientGroup(_Calls):
         """Proposes a value until its outcome is known, and applies it only once; see :meth:`paxos.Node.execute`."""
         form = _form(value)
         return form(self._thread.run(self._execute(value, key, timeout, machine)))
+
+    @overload
+    def execute_many(self, values: Sequence[Command[R]], *, timeout: float = 30.0, machine: int = 0) -> list[R]: ...
+    @overload
+    def execute_many(
+        self, values: Sequence[bytes | Command[Any]], *, timeout: float = 30.0, machine: int = 0
+    ) -> list[Any]: ...
+    def execute_many(
+        self, values: Sequence[bytes | Command[Any]], *, timeout: float = 30.0, machine: int = 0
+    ) -> list[Any]:
+        """Executes values in order, each only once; see :meth:`Client.execute_many`."""
+        call, finish = self._execute_many(values, timeout, machine)
+        future: ThreadFuture[list[Any]] = ThreadFuture()
+        finish(future, self._thread.run(call))
+        return future.result()
 
     def abandon(self, key: str | bytes, *, timeout: float = 30.0) -> Outcome:
         """Settles the calls of ``execute`` with this key; see :meth:`paxos.Node.abandon`."""

@@ -21,13 +21,14 @@ from paxos.machine.statemachine import StateMachine
 from paxos.members.mastership import Master, no_master
 from paxos.members.membership import ChangeKind, Members, MembershipChange
 from paxos.network._engine import Engine
+from paxos.node import calling
 from paxos.node.backup import CATCH_UP, BackupStream
 from paxos.node.executing import Abandoning, Executing
 from paxos.node.lookups import Absent, Reference
 from paxos.node.runtime import RUNTIMES, NodeRuntime
 from paxos.remote.server import Server
 from paxos.status import NodeStatus
-from paxos.system.keys import checked_key, required_key
+from paxos.system.keys import required_key
 from paxos.tasks.completion import Completion, Then, ThenEach
 
 if TYPE_CHECKING:
@@ -246,8 +247,31 @@ class AnyGroup:
     def _execute(
         self, future: Completion, value: bytes | Command[Any], key: str | bytes | None, timeout: float, machine: int
     ) -> None:
+        if key is None:
+            self._execute_without_key(future, value, timeout, machine)
+            return
         future, value = self._encoded(future, value, machine, self._group.proposals.machines.get(machine))
-        Executing(self._runtime, self._group, future, value, checked_key(key), timeout, machine).attempt()
+        Executing(self._runtime, self._group, future, value, required_key(key), timeout, machine).attempt()
+
+    def _execute_without_key(
+        self, future: Completion, value: bytes | Command[Any], timeout: float, machine: int
+    ) -> None:
+        group = self._group
+        taker = group.proposals.machines.get(machine)
+        if isinstance(value, _CALLS):
+            form, data = method_for(value, taker).result, value.data
+        else:
+            form, data = None, self._encoded(future, value, machine, taker)[1]
+        calling.execute(self._runtime, group, future, data, form, timeout, machine, self._soon)
+
+    def _soon(self, call: Callable[[], object]) -> None:
+        """Runs a function after the calls that begin together with the present one."""
+        self._runtime.tasks.background.soon(call)
+
+    def _execute_many(
+        self, future: Completion, values: Sequence[bytes | Command[Any]], timeout: float, machine: int
+    ) -> None:
+        calling.execute_many(self._runtime, self._group, *self._all_encoded(future, values, machine), timeout, machine)
 
     def _abandon(self, future: Completion, key: str | bytes, timeout: float) -> None:
         Abandoning(self._runtime, self._group, future, required_key(key), timeout).attempt()
@@ -255,6 +279,12 @@ class AnyGroup:
     def _submit_many(
         self, future: Completion, values: Sequence[bytes | Command[Any]], timeout: float, machine: int
     ) -> None:
+        self._group.proposals.submit_many(*self._all_encoded(future, values, machine), timeout, machine)
+
+    def _all_encoded(
+        self, future: Completion, values: Sequence[bytes | Command[Any]], machine: int
+    ) -> tuple[Completion, Sequence[bytes]]:
+        """Is ``_encoded`` for several values."""
         taker = self._group.proposals.machines.get(machine)
         values = list(values)  # the checks would use up an iterator
         if taker is not None and taker.commands_of is not None:
@@ -267,7 +297,7 @@ class AnyGroup:
                 ThenEach(future, forms),
                 [each.data if isinstance(each, _CALLS) else each for each in values],
             )
-        self._group.proposals.submit_many(future, cast("Sequence[bytes]", values), timeout, machine)
+        return future, cast("Sequence[bytes]", values)
 
 
 class AnyNode(AnyGroup):

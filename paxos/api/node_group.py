@@ -138,7 +138,8 @@ class NodeGroup(AnyGroup):
     ) -> Any:
         """Proposes a value until its outcome is known, and returns its result. The value is applied only once.
 
-        Unlike :meth:`propose`, this method tries again after a change of the master. It takes the same values.
+        Unlike :meth:`propose`, this method tries again after a change of the master. It takes the same values. Calls without a
+        key share batches, so they are much faster than calls with keys. Cancelling a call does not take its value back.
 
         :param key: your name for this request, such as an HTTP ``Idempotency-Key``. Later calls with this key and an equal
             value, at any node, get the first result, and apply nothing. The group keeps a key for an hour; see
@@ -150,7 +151,40 @@ class NodeGroup(AnyGroup):
         :raises ResultNotKept: the value was executed before. Its result was no plain data of at most 4 KiB, or is gone.
         :raises VersionRefused: the command needs a later version of the rules than the one in force; see :meth:`Node.upgrade`.
         """
-        return await self._start_call(lambda future, left: self._execute(future, value, key, left, machine), timeout)
+        if key is not None or self._reference is not None:
+            return await self._start_call(
+                lambda future, left: self._execute(future, value, key, left, machine), timeout
+            )
+        future: asyncio.Future[Any] = self._new_future()
+        if not self._last.proposals.collector.add(future, value, timeout, machine):
+            self._execute_without_key(future, value, timeout, machine)
+        return await future
+
+    def _soon(self, call: Callable[[], object]) -> None:
+        self._loop.call_soon(call)
+
+    @overload
+    async def execute_many(
+        self, values: Sequence[Command[R]], *, timeout: float = 30.0, machine: int = 0
+    ) -> list[R]: ...
+    @overload
+    async def execute_many(
+        self, values: Sequence[bytes | Command[Any]], *, timeout: float = 30.0, machine: int = 0
+    ) -> list[Any]: ...
+    async def execute_many(
+        self, values: Sequence[bytes | Command[Any]], *, timeout: float = 30.0, machine: int = 0
+    ) -> list[Any]:
+        """Executes values in order, each only once, and returns one result for each; see :meth:`execute`.
+
+        Many values travel in several batches, and other calls may come between them. So the call is no transaction.
+
+        :raises PartialOutcome: some values have no result, or commands have raised exceptions. ``outcomes`` has the result or
+            the error of each value. Each other error is the outcome of all values.
+        """
+        results: list[Any] = await self._start_call(
+            lambda future, left: self._execute_many(future, values, left, machine), timeout
+        )
+        return results
 
     async def abandon(self, key: str | bytes, *, timeout: float = 30.0) -> Outcome:
         """Settles the calls of :meth:`execute` with this key: either their value was applied, or it never will be.

@@ -210,8 +210,28 @@ class SyncGroup(AnyGroup):
         self, value: bytes | Command[Any], *, key: str | bytes | None = None, timeout: float = 30.0, machine: int = 0
     ) -> Any:
         """Proposes a value until its outcome is known, and applies it only once; see :meth:`paxos.Node.execute`."""
+        if key is not None or self._reference is not None:
+            return self._ask(
+                self._finding(lambda future, left: self._execute(future, value, key, left, machine), timeout), timeout
+            )
+        self._not_here()
+        answer: _Answer[Any] = _Answer()
+        if not self._last.proposals.collector.add(answer, value, timeout, machine):
+            self._execute_without_key(answer, value, timeout, machine)
+        return answer.wait(timeout)
+
+    @overload
+    def execute_many(self, values: Sequence[Command[R]], *, timeout: float = 30.0, machine: int = 0) -> list[R]: ...
+    @overload
+    def execute_many(
+        self, values: Sequence[bytes | Command[Any]], *, timeout: float = 30.0, machine: int = 0
+    ) -> list[Any]: ...
+    def execute_many(
+        self, values: Sequence[bytes | Command[Any]], *, timeout: float = 30.0, machine: int = 0
+    ) -> list[Any]:
+        """Executes values in order, each only once; see :meth:`paxos.Node.execute_many`."""
         return self._ask(
-            self._finding(lambda future, left: self._execute(future, value, key, left, machine), timeout), timeout
+            self._finding(lambda future, left: self._execute_many(future, values, left, machine), timeout), timeout
         )
 
     def abandon(self, key: str | bytes, *, timeout: float = 30.0) -> Outcome:

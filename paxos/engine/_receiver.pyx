@@ -34,6 +34,7 @@ from paxos.errors import PaxosError
 from paxos.machine import statemachine
 
 cdef uint32_t RESERVED = statemachine.RESERVED
+cdef uint32_t CALLS = 0xFFFFFFFBU       # see system/records.py
 cdef bytes STAMP_PREFIX = int(STAMP_KIND).to_bytes(4, "little")
 
 
@@ -108,6 +109,15 @@ cdef bint _has_records(const Event *e) noexcept nogil:
     return False
 
 
+cdef Py_ssize_t _calls_in(list values) except -1:
+    """Returns the number of values in a run for the id CALLS, without the records that begin its batches."""
+    cdef Py_ssize_t at = 0, records = 0
+    while at < len(values):
+        records += 1
+        at += 1 + int.from_bytes(values[at][12:16], "little")       # the field `count`
+    return len(values) - records
+
+
 cdef class Callers:
     """See the stub _receiver.pyi."""
 
@@ -178,6 +188,9 @@ cdef class Receiver:
             return apply(instance, runs)
         cdef Py_ssize_t count = 0
         for machine, values in runs:
+            if machine == CALLS:
+                count += _calls_in(values)
+                continue
             count += len(values) - (machine >= RESERVED and values[len(values) - 1].startswith(STAMP_PREFIX))
         cdef int64_t begun = boottime()
         results = apply(instance, runs)

@@ -16,11 +16,13 @@ from paxos.engine._node_engine import GroupEngine
 from paxos.engine._receiver import Callers, plain_size
 from paxos.engine.events import UNKNOWN
 from paxos.errors import DiskFull, NotAvailable, OutcomeUnknown, Overloaded, PaxosError, ValueTooLarge
+from paxos.group._batches import Collector
 from paxos.group.large_values import Budget, InOrder, LargeValues
+from paxos.group.numbers import Numbers
 from paxos.group.state import GroupState
 from paxos.machine.statemachine import RESERVED, StateMachine, validates
 from paxos.machine.validation import validated
-from paxos.system.records import SKIPS, SYSTEM
+from paxos.system.records import CALLS, SKIPS, SYSTEM
 from paxos.tasks.background import Background
 from paxos.tasks.completion import Completion, Many, Part, cuts, fail, nanoseconds
 from paxos.tasks.runner import Future
@@ -84,9 +86,11 @@ class Proposals(Callers):
         "_start",
         "_state",
         "_validating",
+        "collector",
         "large",
         "machines",
         "max_value",
+        "numbers",
     )
 
     def __init__(
@@ -111,6 +115,8 @@ class Proposals(Callers):
         self._start, self._numbers = start, itertools.count()
         self._validating = frozenset(id_ for id_, machine in machines.items() if validates(machine))
         self.large = LargeValues(self, engine, state.node_id, start, budget, background)
+        #: The open batch of ``execute``, and the numbers of all batches; see :mod:`paxos.node.calling`.
+        self.collector, self.numbers = Collector(), Numbers()
         self.machine = next(iter(machines))
         if machines[self.machine].commands_of is None:
             self.submit_one = engine.submit_one
@@ -344,6 +350,26 @@ class Proposals(Callers):
         else:
             self.hand_over(completion, (record,), deadline, SYSTEM)
 
+    def submit_batch(self, completion: Completion, batch: list[bytes], timeout: float, machine: int) -> None:
+        """Like ``submit_record``, for a ``Calls`` record and its values. The completion needs ``set_results``."""
+        if (refusal := self._refusal(machine)) is not None:
+            raise self.counted(refusal)
+        self.hand_over(completion, batch, self._engine.now() + nanoseconds(timeout), CALLS)
+
+    def send_batch(self) -> None:
+        """Sends the open batch of ``execute``, if there is one."""
+        if (batch := self.collector.take()) is not None:
+            batch.send()
+
+    @property
+    def chunk_limits(self) -> tuple[int, int]:
+        """The most bytes and values that one submission should have."""
+        return min(self._options.batch_bytes - 64, self.large.above), self._options.batch_values
+
+    def validates(self, machine: int) -> bool:
+        """Returns whether a state machine has a method ``validate``."""
+        return machine in self._validating
+
     def submit_cluster_record(self, completion: Completion, record: bytes, timeout: float) -> None:
         """Like ``submit_record``, for a record about the cluster. A first group that has failed still applies those."""
         if self._state.follows_cluster:
@@ -408,3 +434,4 @@ class Proposals(Callers):
         """Ends all waiting proposals, because the group was closed."""
         self.end_all(lambda: OutcomeUnknown(f"{self._state.gone()} while the proposal was under way"))
         self.large.close(self._state.gone)
+        self.send_batch()  # the closed group refuses it

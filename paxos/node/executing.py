@@ -24,7 +24,7 @@ from paxos.machine.inspection import NEWEST
 from paxos.machine.replicated import why_refused
 from paxos.node.runtime import NodeRuntime
 from paxos.system.answers import Answer, Verdict
-from paxos.system.keys import NO_FINGERPRINT, key_checksum
+from paxos.system.keys import key_checksum
 from paxos.system.records import EMPTY, AbandonKey, KeyedValue, KeyLimit, Lifetime, ResetTime
 from paxos.tasks.completion import Completion, complete, complete_with, in_doubt, nanoseconds
 
@@ -130,7 +130,7 @@ class Timing:
         self.attempt()
 
     def set_exception(self, error: BaseException, /) -> None:
-        if self._term is None and isinstance(error, OutcomeUnknown):
+        if self._only_asks() and isinstance(error, OutcomeUnknown):
             error = NotAvailable(_NO_MAJORITY)  # only the empty record is in doubt
         self._doubt |= isinstance(error, OutcomeUnknown)
         passing = isinstance(error, NotAvailable | Overloaded | DiskFull | OutcomeUnknown)
@@ -144,13 +144,17 @@ class Timing:
         else:
             self.end(error)
 
+    def _only_asks(self) -> bool:
+        """Returns whether this call has proposed nothing but the empty record."""
+        return self._term is None
+
     def end(self, error: BaseException) -> None:
         """Ends the call with an error."""
         complete_with(self._completion, in_doubt(error) if self._doubt else error)
 
 
 class Executing(Timing):
-    """A call of ``execute``. Without a ``key``, it makes its own. ``term`` is that of a client that has tried other nodes."""
+    """A call of ``execute`` with a key. ``term`` is that of a client that has tried other nodes."""
 
     def __init__(
         self,
@@ -158,7 +162,7 @@ class Executing(Timing):
         group: Group,
         completion: Completion,
         value: bytes,
-        key: bytes | None,
+        key: bytes,
         timeout: float,
         machine: int,
         term: Term | None = None,
@@ -173,9 +177,8 @@ class Executing(Timing):
                 f"{KEYED_HEAD} bytes for the key)"
             )
         owner = group.proposals.machines[machine].commands_of
-        generated = key is None or (term is not None and not term.kept)
         # `validate` may replace the value, so only the request is the same in each call.
-        self._fingerprint = NO_FINGERPRINT if generated else fingerprint(machine, owner, value)
+        self._fingerprint = fingerprint(machine, owner, value)
         (self._value,) = group.proposals.validate((value,), machine, KEYED_HEAD)
         self._key, self._machine, self._term = key, machine, term
         self._version = 0
@@ -215,9 +218,6 @@ class Executing(Timing):
             self._term = self._find_term()
         if self._term is None:
             return
-        if self._key is None:
-            self._key = f"n{group.proposals.unique()} {self._term.kept}".encode()
-            self._term = Term(0, self._term.expiry)
         key = key_checksum(self._key)
         record = KeyedValue(0, self._version, self._machine, *self._term, key, self._fingerprint, self._value)
         group.proposals.submit_record(self, record.encode(), self._begin_proposal(), self._machine)
@@ -239,9 +239,9 @@ class Executing(Timing):
         self.end(_error(answer.verdict, self._key))
 
 
-def _error(verdict: Verdict, key: bytes | None) -> PaxosError:
+def _error(verdict: Verdict, key: bytes) -> PaxosError:
     kind, text = _ERRORS[verdict]
-    return kind(f"key {key[1:].decode(errors='replace')!r:.80}: {text}" if key and key.startswith(b"k") else text)
+    return kind(f"key {key[1:].decode(errors='replace')!r:.80}: {text}")
 
 
 class Abandoning(Timing):

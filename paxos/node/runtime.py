@@ -5,6 +5,7 @@ All groups of a node share its log, its connections, its native thread and the t
 
 from __future__ import annotations
 
+import os
 from collections import deque
 from collections.abc import Hashable
 from typing import Final
@@ -89,6 +90,8 @@ class NodeRuntime:
         tails: Tails,
     ) -> None:
         self.engine = platform.engine
+        #: Makes the ids of callers random, so that they differ even if the data directory was copied.
+        self.salt = b"" if platform.simulated else os.urandom(16)
         self._background = platform.background
         self._workers = platform.workers
         #: The tasks of the node. Their steps also run while the state machine of a group runs on its own thread.

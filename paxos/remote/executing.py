@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from typing import Any, Final
 
 from paxos.errors import NotAvailable, OutcomeUnknown, Overloaded
@@ -19,20 +18,21 @@ FIRST: Final = 2.0
 async def execute(
     link: Link,
     group: Target,
-    key: bytes | None,
+    key: bytes,
     timeout: float,
     words: tuple[int | str | bytes, ...],
     verb: str = "EXECUTE",
+    moves: int | None = None,
 ) -> object:
-    """Sends a value until its outcome is known, and returns its result. ``words`` are the last arguments of the call ``verb``.
+    """Sends a value until its outcome is known, and returns its result. ``words`` are the last arguments of ``verb``.
 
     All attempts must have the same expiry. So this function first asks a node for the expiry, with the call TERM.
+    The expiry and the key mean nothing in another cluster. ``moves`` are those of the client when the call has begun, if known.
     """
     now = link.loop.time
     until = now() + nanoseconds(timeout) / 1e9
     length, doubt = FIRST, False
     keyed: tuple[bytes, int, int] | None = None
-    moves: int | None = None  # the expiry and the key mean nothing in another cluster
     while True:
         begun = now()
         left = max(until - begun, 0)
@@ -59,4 +59,4 @@ async def execute(
         if keyed is not None:
             return result
         (kept, expiry), moves = result, call.moves
-        keyed = (b"c" + os.urandom(16), 0, expiry) if key is None else (key, kept, expiry)
+        keyed = key, kept, expiry

@@ -26,6 +26,7 @@ from paxos.errors import (
     PaxosError,
     UnknownGroup,
 )
+from paxos.group.numbers import Numbers
 from paxos.logs import logger
 from paxos.remote.addresses import parse_endpoint
 from paxos.remote.home import Home, Identity
@@ -101,6 +102,8 @@ class Link:
         if not self._places:
             raise ConfigError("there is no address: name at least one node")
         self.loop = asyncio.get_running_loop()
+        #: The numbers of the batches of ``execute``; see :mod:`paxos.remote.calling`.
+        self.numbers = Numbers()
         self._next = 0  # the address to try next
         self._wire: _Wire | None = None  # the connection for new calls
         self._wires: set[_Wire] = set()

@@ -40,11 +40,13 @@ from paxos.group.group import Group
 from paxos.group.tokens import Outcome, Session, Token
 from paxos.logs import logger
 from paxos.machine.rules import classes_of
+from paxos.node.calling import MOST_VALUES, Sending, checked
 from paxos.node.executing import Abandoning, Executing, Term, Timing, reset_time
 from paxos.node.lookups import Reference
 from paxos.node.runtime import NodeRuntime
 from paxos.remote._requests import ProtocolError, RequestReader
 from paxos.remote.addresses import Endpoint, give_up
+from paxos.remote.calling import NAME
 from paxos.remote.home import Identity
 from paxos.remote.listener import Listener
 from paxos.remote.operators import COMMANDS, Operator, PublicNode, log_command
@@ -691,6 +693,19 @@ def _execute(
     Executing(reply.runtime, group, reply, value, key, timeout, int(machine), term).attempt()
 
 
+def _batch(
+    group: Group, reply: _Reply, timeout: float, name: bytes, kept: bytes, expiry: bytes, machine: bytes, classes: bytes,
+    *values: bytes,
+) -> None:  # fmt: skip
+    if len(name) != NAME.size or not 0 <= int(expiry) < 1 << 63 or not 0 < len(values) <= MOST_VALUES:
+        raise PaxosError(f"a batch needs a name of {NAME.size} bytes, an answer of TERM, and 1 to {MOST_VALUES} values")
+    into, (caller, number, watermark) = int(machine), NAME.unpack(name)
+    _check(group, into, classes)
+    group.proposals.check_commands(values, into)  # the client may run other code
+    named = caller, number, watermark, int(expiry)
+    Sending(reply.runtime, group, reply, checked(group, values, into), timeout, into, named).attempt()
+
+
 def _read(
     group: Group,
     reply: _Reply,
@@ -779,6 +794,7 @@ _CALLS: Final[dict[bytes, _Call]] = {
     b"TERM": _Call(WRITE, _term),
     b"EXECUTE": _Call(WRITE, _execute),
     b"ABANDON": _Call(WRITE, _abandon),
+    b"BATCH": _Call(WRITE, _batch),
     b"READ": _Call(READ, _read),
     b"OPENSESSION": _Call(WRITE, _open_session),
     b"CLOSESESSION": _Call(WRITE, _close_session),

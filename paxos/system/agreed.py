@@ -190,6 +190,10 @@ class Agreed:
         for machine in self._machines.values():
             serving(machine)  # converts the state, if another class serves this version
 
+    def applies(self, machine: int) -> bool:
+        """Returns whether a state machine gets the values of the present instance. It may have stored them already."""
+        return self._applies(machine)
+
     def _applies(self, machine: int) -> bool:
         return self._instance > self._last.get(machine, -1)
 

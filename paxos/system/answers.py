@@ -25,6 +25,7 @@ __all__ = [
     "TAKEN",
     "Answer",
     "Given",
+    "GivenMany",
     "Runs",
     "Step",
     "Verdict",
@@ -106,18 +107,54 @@ class Given(msgspec.Struct):
     answer: object = NOT_KEPT
 
 
+class GivenMany(msgspec.Struct):
+    """The values of a batch, which a state machine must apply next. ``offsets`` are their indexes in the batch."""
+
+    run: int
+    place: int
+    offsets: Sequence[int]
+    keep: Callable[[list[object]], Answer]
+    """Stores the results of the values, and returns the answer."""
+    answer: object = NOT_KEPT
+
+
+_GIVEN: Final = Given, GivenMany
+
+
+class _Batches(msgspec.Struct):
+    """A run of ``size`` values for the id ``CALLS``. ``answers`` has the answer to each record, by its index in the run."""
+
+    size: int
+    answers: dict[int, Answer | Given | GivenMany]
+
+    def index(self, run: int, place: int) -> int | None:
+        """Returns the index in this run of a value that was given, or None."""
+        for at, given in self.answers.items():
+            if isinstance(given, GivenMany) and given.run == run and 0 <= place - given.place < len(given.offsets):
+                return at + 1 + given.offsets[place - given.place]
+        return None
+
+    def wrapped(self) -> list[object]:
+        found: list[object] = [None] * self.size
+        for at, each in self.answers.items():
+            found[at] = each if isinstance(each, Answer) else each.answer
+        return found
+
+
 class Step:
     """The values that the state machines must apply for an instance with system records.
 
     The object also remembers which record gets which result as its answer.
     """
 
-    __slots__ = ("_given", "_own", "_places", "runs")
+    __slots__ = ("_given", "_many", "_own", "_places", "runs")
 
     def __init__(self) -> None:
         #: The values to apply, as (state machine, values), like the runs that the engine delivers.
         self.runs: list[tuple[int, list[bytes]]] = []
-        self._places: list[int | list[object]] = []  # for each run of the instance: an index in `runs`, or answers
+        # For each run of the instance: an index in `runs`, or answers.
+        self._places: list[int | list[object] | _Batches] = []
+        self._many: list[GivenMany] = []
         self._given: list[Given] = []
         self._own = False  # whether the newest entry of `runs` has only values from records
 
@@ -143,6 +180,11 @@ class Step:
             if isinstance(at, int):
                 place += len(self.runs[at][1])
                 continue
+            if isinstance(at, _Batches):
+                if (found := at.index(run, index)) is not None:
+                    return place + found
+                place += at.size
+                continue
             for answer in at:
                 if isinstance(answer, Given) and (answer.run, answer.place) == (run, index):
                     return place
@@ -158,6 +200,22 @@ class Step:
     def add_answers(self, answers: list[object]) -> None:
         """Adds the answers to a run of records. :meth:`wrap` replaces each :class:`Given` among them."""
         self._places.append(answers)
+
+    def add_batches(self, size: int, answers: dict[int, Answer | Given | GivenMany]) -> None:
+        """Adds the answers to the records in a run of ``size`` values for the id ``CALLS``, by their indexes."""
+        self._places.append(_Batches(size, answers))
+
+    def give_many(
+        self, machine: int, values: list[bytes], offsets: Sequence[int], keep: Callable[[list[object]], Answer]
+    ) -> GivenMany:
+        """Adds the values of a batch. For the other parameters, see :class:`GivenMany`."""
+        if not self._own or self.runs[-1][0] != machine:
+            self.runs.append((machine, []))
+            self._own = True
+        given = GivenMany(len(self.runs) - 1, len(self.runs[-1][1]), offsets, keep)
+        self._many.append(given)
+        self.runs[-1][1].extend(values)
+        return given
 
     def give(self, machine: int, value: bytes, keep: Callable[[object, StateMachine], Answer] | None = None) -> Given:
         """Adds the value of a record. For ``keep``, see :class:`Given`."""
@@ -175,9 +233,13 @@ class Step:
         for given in self._given:
             result = results[given.run][given.place]
             given.answer = result if given.keep is None else given.keep(result, machines[given.machine])
+        for many in self._many:
+            many.answer = many.keep(list(results[many.run][many.place : many.place + len(many.offsets)]))
         return [
             results[place]
             if isinstance(place, int)
-            else [each.answer if isinstance(each, Given) else each for each in place]
+            else place.wrapped()
+            if isinstance(place, _Batches)
+            else [each.answer if isinstance(each, _GIVEN) else each for each in place]
             for place in self._places
         ]

@@ -15,7 +15,7 @@ from paxos.protocol._codec import checksum
 from paxos.system.agreed import is_stamp
 from paxos.system.answers import DONE, Runs, Step
 from paxos.system.group_table import GroupTable
-from paxos.system.records import SKIPS, SYSTEM, Check, Checksums, Samples, decode
+from paxos.system.records import CALLS, SKIPS, SYSTEM, Check, Checksums, Samples, decode
 from paxos.system.results import Results
 from paxos.system.skip_list import SkipList, ValueId, skipped_by
 from paxos.system.system_machine import SystemMachine
@@ -116,7 +116,7 @@ class Machines:
             stamped = bool(runs) and runs[-1][0] == SYSTEM and len(runs[-1][1]) == 1 and is_stamp(runs[-1][1][0])
             values = runs[:-1] if stamped else runs
             ids = [id_ for id_, _ in values]
-            if SYSTEM in ids:
+            if SYSTEM in ids or CALLS in ids:
                 step = self.system.unwrap(instance, runs)
                 values = step.runs
                 ids = [id_ for id_, _ in values]

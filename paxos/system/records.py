@@ -24,12 +24,14 @@ from paxos.errors import ConfigError, UnknownVersion
 from paxos.machine.inspection import Span
 
 __all__ = [
+    "CALLS",
     "EMPTY",
     "SKIPS",
     "SYSTEM",
     "AbandonKey",
     "BeginDrop",
     "Bind",
+    "Calls",
     "Check",
     "Checksums",
     "CloseSession",
@@ -69,6 +71,9 @@ __all__ = [
 SYSTEM: Final = 0xFFFF_FFFC
 #: The id for :class:`Skip` and :class:`Seal` records.
 SKIPS: Final = 0xFFFF_FFFE
+#: The id for a batch with several values: a :class:`Calls` record, and then the values as they are.
+#: engine/_receiver.pyx repeats this number.
+CALLS: Final = 0xFFFF_FFFB
 
 #: The id of a member, and its incarnation as 32 hexadecimal digits.
 Incarnation = tuple[int, str]
@@ -199,6 +204,26 @@ class KeyedValue(_Fixed):
     """The checksum of the key."""
     checksum: bytes
     """The fingerprint of ``machine``, and of the value as it was before ``validate``."""
+    value: bytes
+
+
+class Calls(_Fixed):
+    """A batch of calls without keys; see :mod:`paxos.system.callers`."""
+
+    PREFIX = _prefix(19)
+    LAYOUT = struct.Struct("<4sIII16sQQQ")
+
+    skipped: int
+    """1 if the cluster may have skipped values of the batch, else 0."""
+    machine: int
+    count: int
+    """The number of values that follow the record, under the id ``CALLS``. 0: the record contains the only value."""
+    caller: bytes
+    number: int
+    watermark: int
+    """The caller makes no more attempts for the batches below this number."""
+    expiry: int
+    """After this steady time in ns the record has no effect."""
     value: bytes
 
 
@@ -458,13 +483,13 @@ _Rare = (
     | CreateGroup | DropGroup | KnownKinds | NodeLeaving | SetHosts | SetVoters | NodeJoining | ReportVoters | Check
     | Bind | KeyLimit
 )  # fmt: skip
-Record = Stamp | TokenValue | KeyedValue | ValuePart | JoinParts | AbandonKey | _Rare
+Record = Stamp | TokenValue | KeyedValue | Calls | ValuePart | JoinParts | AbandonKey | _Rare
 
 _decode_json: Final = msgspec.json.Decoder(_Rare).decode
 #: By prefix: the class, the function that reads the fields after the prefix, and the size of the layout.
 _FIXED: Final[dict[bytes, tuple[Callable[..., Record], Callable[[bytes], tuple[Any, ...]], int]]] = {
     kind.PREFIX: (kind, struct.Struct(kind.LAYOUT.format.replace("4s", "4x", 1)).unpack_from, kind.LAYOUT.size)
-    for kind in (Stamp, TokenValue, KeyedValue, ValuePart, JoinParts, AbandonKey)
+    for kind in (Stamp, TokenValue, KeyedValue, Calls, ValuePart, JoinParts, AbandonKey)
 }
 
 

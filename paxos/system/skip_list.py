@@ -20,7 +20,20 @@ from paxos.errors import ConfigError, StorageError, UnknownVersion, how_to_name
 from paxos.log._files import Files
 from paxos.logs import logger
 from paxos.system.answers import Runs
-from paxos.system.records import SKIPS, SYSTEM, FenceToken, JoinParts, KeyedValue, Seal, Skip, TokenValue, decode
+from paxos.system.callers import LEFT_OUT
+from paxos.system.records import (
+    CALLS,
+    SKIPS,
+    SYSTEM,
+    Calls,
+    FenceToken,
+    JoinParts,
+    KeyedValue,
+    Seal,
+    Skip,
+    TokenValue,
+    decode,
+)
 
 __all__ = ["UNDECIDED", "SkipList", "ValueId", "advice", "skipped_by", "value_id"]
 
@@ -76,11 +89,23 @@ def _without_value(data: bytes) -> bytes:
     record = decode(data)
     if isinstance(record, JoinParts) and record.machine == SYSTEM:
         record = decode(bytes(record.beginning))  # the token or key of a large value is at its beginning
+    if isinstance(record, Calls):
+        return replace(record, skipped=1, value=b"").encode()
     if isinstance(record, TokenValue):
         return FenceToken(record.session, record.seq, record.acked).encode()
     if isinstance(record, KeyedValue):
         return replace(record, skipped=1, value=b"").encode()
     return b""
+
+
+def _without_calls(run: list[bytes], places: set[int]) -> list[bytes]:
+    """Returns a run for the id ``CALLS`` with ``LEFT_OUT`` at these places. The other values of a batch are applied."""
+    left = [LEFT_OUT if place in places else value for place, value in enumerate(run)]
+    at = 0
+    while at < len(run) and isinstance(record := decode(run[at]), Calls):
+        left[at] = replace(record, skipped=1).encode()
+        at += 1 + record.count
+    return left
 
 
 def value_id(instance: object, place: object, checksum: object) -> ValueId:
@@ -216,6 +241,10 @@ class SkipList:
         left: list[tuple[int, list[bytes]]] = []
         at = 0
         for id_, values in runs:
+            if id_ == CALLS:
+                left.append((id_, _without_calls(values, {place - at for place in places})))
+                at += len(values)
+                continue
             left.append((id_, []))
             for place, value in enumerate(values, at):
                 if place not in places:

@@ -16,6 +16,7 @@ from paxos.machine.statemachine import RESERVED, SnapshotReader, SnapshotWriter,
 from paxos.system import records as r
 from paxos.system.agreed import Agreed, is_stamp
 from paxos.system.answers import DONE, LOST, MALFORMED, TAKEN, Runs, Step
+from paxos.system.callers import CallerTable
 from paxos.system.group_table import GroupTable
 from paxos.system.parts import PartTable
 from paxos.system.results import Results
@@ -48,6 +49,7 @@ class SystemMachine(StateMachine):
         self.agreed = Agreed(machines, last, first=table is not None)
         self.results = results or Results(machines)
         self.sessions = SessionTable()
+        self.callers = CallerTable()
         self.parts = PartTable()
         self.table = table
         #: The values that this state lacks because they were skipped, each with the instance of its first record (rule 34).
@@ -65,6 +67,9 @@ class SystemMachine(StateMachine):
         self.torn = True
         self.parts.expire(instance)
         for id_, values in runs:
+            if id_ == r.CALLS:
+                self.callers.take_run(values, self.agreed.times.steady, step, self.agreed.applies)
+                continue
             if id_ != r.SYSTEM:
                 step.add_values(id_, values)
                 continue
@@ -102,6 +107,8 @@ class SystemMachine(StateMachine):
         """Applies one record, and returns its answer. The most frequent records come first."""
         if type(record) is r.KeyedValue:
             return self.agreed.take_keyed(record, step)
+        if type(record) is r.Calls:
+            return self.callers.take(record, self.agreed.times.steady, step, self.agreed.applies)
         if type(record) is r.Stamp:
             return DONE  # Agreed.begin has applied the stamp, because it holds for the whole instance
         if type(record) is r.TokenValue:
@@ -152,6 +159,7 @@ class SystemMachine(StateMachine):
         writer.write(_COUNT.pack(len(self.skipped)))
         for value, decided in self.skipped.items():
             writer.write(_SKIPPED.pack(value.instance, value.place, int(value.checksum, 16), decided))
+        self.callers.snapshot(writer.write)
         self.sessions.snapshot(writer.write)
         self.parts.snapshot(writer.write)
         self.results.snapshot(writer.write)
@@ -170,6 +178,7 @@ class SystemMachine(StateMachine):
         for _ in range(_COUNT.unpack(take(_COUNT.size))[0]):
             instance, place, checksum, decided = _SKIPPED.unpack(take(_SKIPPED.size))
             self.skipped[ValueId(instance, place, f"{checksum:08x}")] = decided
+        self.callers = CallerTable.restored(take)
         self.sessions = SessionTable.restored(take)
         self.parts = PartTable.restored(take)
         self.results.restore(take)

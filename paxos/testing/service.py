@@ -18,7 +18,7 @@ from collections.abc import Awaitable, Callable, Mapping, MutableSequence, Seque
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple, TypeVar, cast
 from zlib import crc32
 
 from paxos.alarm import Alarm
@@ -30,6 +30,7 @@ from paxos.errors import (
     KeyReused,
     NotAvailable,
     OutcomeUnknown,
+    PartialOutcome,
     PaxosError,
     Refused,
     StateMachineFailed,
@@ -451,9 +452,9 @@ class Service:
     # -- the clients
 
     async def _client(self, pause: float) -> None:
-        operations = (self._with_key, self._without_key, self._new_command, self._read, self._give_up)
+        operations = (self._with_key, self._without_key, self._new_command, self._read, self._give_up, self._in_batches)
         while self._sim.now < self._sim.seconds:
-            (operation,) = self._dice.choices(operations, (4, 2, 1, 2, 1))
+            (operation,) = self._dice.choices(operations, (4, 2, 1, 2, 1, 1))
             await operation(self._dice.choice(self.groups))
             await asyncio.sleep(self._dice.expovariate(1 / pause))
 
@@ -521,6 +522,36 @@ class Service:
             self.hits["refused"] += 1
         except OutcomeUnknown:
             self.hits["unknown"] += 1
+
+    async def _in_batches(self, group: str) -> None:
+        """Makes calls without keys that share a batch: with ``execute_many``, or in one iteration of the event loop."""
+        node, timeout = self._any_node(), self._dice.choice([0.05, 1.0, 3.0])
+        requests = [self._new_request() for _ in range(3)]
+        calls = [self._sim.code[node].enter(request, payload, False) for request, payload in requests]
+        for request, _ in requests:
+            self.answers[group].asked[request] = self.real_time()
+        outcomes: Sequence[object]
+        try:
+            handle = self._handle(node, group)
+            if self._dice.random() < 0.5:
+                outcomes = await handle.execute_many(calls, timeout=timeout)
+            else:
+                together = [handle.execute(call, timeout=timeout) for call in calls]
+                outcomes = await asyncio.gather(*together, return_exceptions=True)
+        except PartialOutcome as error:
+            outcomes = error.outcomes
+        except (Refused, OutcomeUnknown) as error:
+            outcomes = [error] * len(calls)
+        for (request, payload), outcome in zip(requests, outcomes, strict=True):
+            if isinstance(outcome, Refused):
+                self.answers[group].refused.append(request)
+            elif isinstance(outcome, OutcomeUnknown):
+                self.hits["unknown"] += 1
+            elif isinstance(outcome, BaseException):
+                raise outcome
+            else:
+                self._note(group, request, payload, cast("Entry", outcome))
+                self.hits["answered in batches"] += 1
 
     async def _new_command(self, group: str) -> None:
         """Calls the command of version 2. Before the upgrade, the command must be refused and have no effect."""

@@ -243,7 +243,7 @@ def test_a_client_goes_on_at_another_node(tmp_path: Path) -> None:
             (connection,) = c.nodes[1]._server.connections  # type: ignore[union-attr]
             answer = connection.answer
             connection.answer = lambda data, cost: answer(b"" if b"$" in data else data, cost)  # results are lost
-            calls = asyncio.gather(*[client.execute(Bank.deposit(1)) for _ in range(20)])
+            calls = asyncio.gather(*[client.execute(Bank.deposit(1), key=f"k{n}") for n in range(20)])
             await until(lambda: c.nodes[2].status().keys == 21, "the values are applied")
             await c.stop(1)
             assert sorted(await calls) == list(range(2, 22))

@@ -279,9 +279,13 @@ def test_execute_names_the_part_that_does_not_fit_the_version_in_force() -> None
     async def story(world: SimCluster) -> None:
         await install(world, Venue)
         with pytest.raises(paxos.VersionRefused, match=r"needs version 2 .*\(book: .*vip"):
+            await world.node(1).execute(Venue.book("1A", "ada", vip=True), key="a")
+        with pytest.raises(paxos.VersionRefused, match=r"Venue.book does not fit version 1 .* no parameter vip"):
             await world.node(1).execute(Venue.book("1A", "ada", vip=True))
         await world.node(1).upgrade()
         with pytest.raises(paxos.VersionRefused, match=r"needs version 1 .*\(clear: there is no command clear"):
+            await world.node(1).execute(VenueV1.clear(), key="a")
+        with pytest.raises(paxos.VersionRefused, match=r"does not fit version 2 .* no command clear"):
             await world.node(1).execute(VenueV1.clear())
 
     play(story)
@@ -353,7 +357,7 @@ def test_clients_with_the_old_and_the_new_class(tmp_path: Path) -> None:
         async with paxos.connect(serve, timeout=DEADLINE) as client:
             await client.execute(Venue.book("1B", "bob", vip=False))
             for early in (Venue.book("1C", "eve", vip=True), Venue.cancel("ada")):
-                with pytest.raises(paxos.VersionRefused, match="version 2"):
+                with pytest.raises(paxos.VersionRefused, match="does not fit version 1"):
                     await client.execute(early)
             assert await client.read(Venue.guest("1A")) == GuestV1("ada"), "a renamed field does not fit the new class"
             await c.nodes[1].upgrade(timeout=DEADLINE)

@@ -65,6 +65,9 @@ WRITTEN: list[tuple[r.Record, bytes]] = [
         tagged('{"type":"Check","first":4,"revision":1,"samples":[[0,"aw=="]],"checksums":[[0,4,7,8,null]]}'),
     ),
     (r.AbandonKey(4, 5, b"k" * 16), fixed("01180000", "0400000000000000", "0500000000000000", "6b" * 16)),
+    (r.Calls(1, 2, 3, b"c" * 16, 4, 5, 6, b"v"), fixed(
+        "01130000", "01000000", "02000000", "03000000", "63" * 16, "0400000000000000", "0500000000000000", "0600000000000000",
+        "76")),
     (r.KeyLimit(7), tagged('{"type":"KeyLimit","keys":7}')),
 ]  # fmt: skip
 

@@ -12,7 +12,7 @@ NOW = EPOCH / SECOND
 #: A campaign in which one of these never happens has not tested it.
 FEATURES = (
     "answered under version 1", "answered under version 2", "too early", "keys repeated", "keys reused", "keys abandoned",
-    "keys abandoned too late", "timers",
+    "keys abandoned too late", "timers", "answered in batches",
     "values in parts", "groups made", "groups dropped", "read", "unknown", "answers under a reused name",
     "calls of dropped groups", "skips",
 )  # fmt: skip

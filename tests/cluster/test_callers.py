@@ -1,0 +1,319 @@
+"""``execute`` without a key, and ``execute_many``: a batch is applied once (rule 39)."""
+
+from __future__ import annotations
+
+import asyncio
+import io
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import paxos
+from banks import Bank
+from nodes import Cluster, Journal, book, run, until
+from paxos.engine._meter import Meter
+from paxos.group.numbers import Numbers
+from paxos.system import callers
+from paxos.system.answers import Answer, Verdict
+from paxos.system.machines import Machines
+from paxos.system.records import CALLS, SYSTEM, Calls, Stamp
+from paxos.system.skip_list import SkipList
+from paxos.testing import SimCluster, simulate
+
+SECOND = 10**9
+
+
+def batch(number: int, watermark: int, expiry: int, *values: bytes, caller: bytes = b"a") -> list[bytes]:
+    return [Calls(0, 0, len(values), caller * 16, number, watermark, expiry * SECOND, b"").encode(), *values]
+
+
+class Table:
+    """The callers of one node, without a cluster. It is restored from a checkpoint before each instance."""
+
+    def __init__(self, stored: int = -1, machine: Any = None) -> None:
+        self.journal, self.instance = machine or Journal(), -1
+        self.applier = Machines({0: self.journal}, {0: stored}, SkipList())
+
+    @property
+    def callers(self) -> callers.CallerTable:
+        return self.applier.system.callers
+
+    def take(self, seconds: int, run: list[bytes]) -> list[Any]:
+        """Returns the answers to the records in ``run``."""
+        state, size = io.BytesIO(), self.callers.size
+        self.applier.system.snapshot(state)
+        self.applier.system.restore(io.BytesIO(state.getvalue()))
+        assert self.callers.size in (size, 0)
+        self.instance += 1
+        stamp = Stamp(clock=1, reading=seconds * SECOND).encode()
+        answers = self.applier.apply(self.instance, [(CALLS, run), (SYSTEM, [stamp])])[0]
+        return [answer for answer in answers if answer is not None]
+
+
+def done(*results: object) -> Answer:
+    return Answer(Verdict.DONE, list(results))
+
+
+def test_copies_of_a_batch_get_the_first_results() -> None:
+    table, first, second = Table(), batch(0, 0, 50, b"x", b"y"), batch(1, 0, 50, b"x", b"y")
+    assert table.take(0, second + first + second) == [done(0, 1), done(2, 3), done(0, 1)]
+    assert table.take(1, first + batch(0, 0, 50, b"z", caller=b"b")) == [done(2, 3), done(4)]
+
+
+def test_an_acknowledged_batch_is_never_applied_again() -> None:
+    table, first = Table(), batch(0, 0, 50, b"x")
+    assert table.take(0, first + batch(1, 1, 50, b"y")) == [done(0), done(1)]
+    assert table.take(1, first) == [Answer(Verdict.ACKNOWLEDGED)]
+    table.take(2, batch(9000, 9000, 50, b"z"))
+    assert [row[2:] for row in table.callers.decided()] == [(9000, [9000])]
+
+
+def test_a_late_copy_does_not_look_like_a_new_caller() -> None:
+    table, long = Table(), batch(0, 0, 100, b"x")
+    table.take(0, long + batch(1, 0, 10, b"y"))
+    assert table.take(50, long) == [done(0)], "the shorter call of the same caller has expired"
+    assert table.take(102, long) == [Answer(Verdict.EXPIRED)]
+    assert (len(table.journal.values), len(table.callers), table.callers.size) == (2, 0, 0)
+
+
+def test_values_in_a_batch_are_never_taken_for_records() -> None:
+    table, values = Table(), [Stamp(version=9).encode(), batch(7, 7, 50, b"x")[0], b""]
+    assert table.take(0, batch(0, 0, 50, *values)) == [done(0, 1, 2)]
+    for bad in (batch(1, 2, 50, b"x"), batch(callers.WINDOW, 0, 50, b"x"), batch(1, 0, 50, b"x")[:1], [b"x"]):
+        assert table.take(0, bad) == [Answer(Verdict.MALFORMED)]
+    assert len(table.journal.values) == 3
+
+
+def test_a_state_machine_that_has_stored_the_effect_invents_no_result() -> None:
+    table = Table(stored=0)
+    table.take(0, batch(0, 0, 50, b"x"))
+    assert table.take(1, batch(0, 0, 50, b"x")) == [Answer(Verdict.NOT_KEPT, [Verdict.NOT_KEPT])]
+
+
+class Echo(paxos.StateMachine):
+    """Returns its state itself for ``state``, which later values change."""
+
+    def __init__(self) -> None:
+        self.values: list[bytes] = []
+
+    def apply(self, instance: int, value: bytes) -> object:
+        assert not value.startswith(b"poison")
+        self.values.append(value[:10])
+        return {b"state": self.values, b"tuple": (), b"none": None, b"true": True}.get(value, value[:5000])
+
+
+def test_kept_results_are_copies_and_have_a_budget(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(callers, "BUDGET", 3000)
+    table, odd = Table(machine=Echo()), batch(0, 0, 50, b"tuple", bytes(5000), b"none", b"true", b"state")
+    table.take(0, odd)
+    seen = table.journal.values.copy()
+    large = [batch(number, 0, 50, bytes(1000), caller=b"b") for number in range(3)]
+    assert [table.take(0, each) for each in large] == [[done(bytes(1000))]] * 3
+    assert table.take(0, large[0])[0].result == [Verdict.NOT_KEPT]
+    assert table.take(0, odd)[0].result == [Verdict.NOT_KEPT, Verdict.NOT_KEPT, None, True, seen]
+    assert len(table.journal.values) == 8
+
+
+def test_a_straggler_holds_the_watermark_but_no_other_batch() -> None:
+    numbers, ids = Numbers(), iter([b"a", b"b"])
+    straggler = numbers.open(ids.__next__)
+    for number in range(1, callers.WINDOW + 2):
+        ticket = numbers.open(ids.__next__)
+        later = number - callers.WINDOW
+        assert numbers.name(ticket) == ((b"a", number, 0) if later < 0 else (b"b", later, later))
+        numbers.close(ticket)
+    assert numbers.name(straggler) == (b"a", 0, 0)
+
+
+@simulate(Bank, seeds=4, faults="network,partition,election,mastership", checkpoint_instances=30)
+async def test_calls_that_share_batches_count_once_under_faults(world: SimCluster) -> None:
+    node, balances = world.node(1), []
+
+    async def one_by_one(pause: float) -> None:
+        while world.now < world.seconds:
+            balances.extend(await asyncio.gather(*[node.execute(Bank.deposit(1), timeout=60) for _ in range(3)]))
+            await world.sleep(pause)
+
+    async def many() -> None:
+        while world.now < world.seconds:
+            results = await node.execute_many([Bank.deposit(1)] * 3, timeout=60)
+            assert results == sorted(results)
+            balances.extend(results)
+            await world.sleep(0.11)
+
+    await asyncio.gather(one_by_one(0.05), one_by_one(0.07), many())
+    assert sorted(balances) == list(range(1, len(balances) + 1))
+
+
+@simulate(Bank, seeds=1, faults="none", batch_bytes=1 << 16)
+async def test_calls_of_one_iteration_share_a_batch_and_leave_nothing_behind(world: SimCluster) -> None:
+    node = world.node(1)
+    await asyncio.gather(*[node.execute(Bank.deposit(0)) for _ in range(3)])
+    table = node._group.applier.machines.system.callers
+    before = table.decided()[0][3][-1]
+    calls = [asyncio.create_task(node.execute(Bank.deposit(1))) for _ in range(100)]
+    await asyncio.sleep(0)
+    calls.pop(0).cancel()
+    assert await asyncio.gather(*calls) == list(range(2, 101))
+    assert table.decided()[0][3][-1] <= before + 2
+    world.partition([1], [2, 3])
+    calls = [asyncio.create_task(node.execute(Bank.deposit(0), timeout=seconds)) for seconds in (1, 1, 1, 3)]
+    await world.sleep(0.1)
+    calls.pop().cancel()
+    errors = await asyncio.gather(*calls, return_exceptions=True)
+    assert all(isinstance(error, paxos.OutcomeUnknown | paxos.NotAvailable) for error in errors)
+    assert len(set(map(id, errors))) == 3
+    await world.sleep(5)
+    world.heal()
+    assert await node.execute(Bank.deposit(0)) == 100
+    ((_, _, watermark, batches),) = table.decided()
+    assert (batches, node.status().keys) == ([watermark], 0)
+
+
+@simulate(Echo, seeds=1, faults="none", batch_values=4, batch_bytes=1 << 16)
+async def test_many_values_travel_in_order_in_several_batches(world: SimCluster) -> None:
+    node, values = world.node(2), [b"%d" % number for number in range(20)]
+    values[7] = bytes(60_000)
+    assert await node.execute_many([]) == []
+    assert await node.execute_many(values) == [value[:5000] for value in values]
+    assert await node.execute(b"state") == [*[value[:10] for value in values], b"state"]
+    world.partition([2], [1, 3])
+    with pytest.raises((paxos.PartialOutcome, paxos.NotAvailable)) as raised:
+        await node.execute_many(values, timeout=1)
+    if isinstance(raised.value, paxos.PartialOutcome):
+        assert list(map(type, raised.value.outcomes)) == [paxos.OutcomeUnknown] * 3 + [paxos.NotAvailable] * 17
+    world.heal()
+
+
+class Checked(Echo):
+    calls = 0
+
+    def validate(self, value: bytes) -> bytes:
+        Checked.calls += 1
+        assert value != b"bad"
+        return value.upper()
+
+
+@simulate(Checked, seeds=1, faults="none", batch_bytes=1 << 16)
+async def test_validate_sees_each_call_once_and_refuses_only_its_own(world: SimCluster) -> None:
+    node, Checked.calls = world.node(1), 0
+    calls = [node.execute(value) for value in (b"a", b"b", b"bad", b"c")]
+    results = await asyncio.gather(*calls, return_exceptions=True)
+    assert isinstance(results.pop(2), paxos.InvalidValue)
+    assert (results, Checked.calls) == ([b"A", b"B", b"C"], 4)
+    with pytest.raises(paxos.InvalidValue, match="value 1 of 2"):
+        await node.execute_many([b"d", b"bad"])
+
+
+def test_a_skip_leaves_out_only_its_value_of_a_batch() -> None:
+    skips, run = SkipList(), batch(0, 0, 50, b"a") + batch(1, 0, 50, b"b", b"poison 1", b"c", b"poison 2")
+    for place in (5, 7, None):
+        table = Table(machine=Echo())
+        table.applier.skips = skips
+        try:
+            answers = table.applier.apply(0, [(0, [b"first"]), (CALLS, run)])
+        except AssertionError:
+            assert table.applier.failed is not None
+            assert table.applier.failed.place == place
+            skips.add(table.applier.failed, 1)
+    table.instance = 0
+    expected = Answer(Verdict.NOT_KEPT, [b"b", Verdict.FENCED, b"c", Verdict.FENCED])
+    assert [answers[1][2], table.take(0, run)[1]] == [expected, expected]
+    assert table.journal.values == [b"first", b"a", b"b", b"c"]
+
+
+@pytest.mark.parametrize("values", [[b"poison"], [b"poison" + bytes(3 << 19)], [b"a", b"poison", b"b"]], ids=len)
+def test_a_node_starts_without_a_skipped_value(tmp_path: Path, values: list[bytes]) -> None:
+    alarms: list[paxos.Alarm] = []
+    options: Any = {"node_id": 1, "cluster": book(1), "state_machine": Echo, "max_value": 2 << 20}
+    with paxos.SyncNode.open(tmp_path, on_alarm=alarms.append, **options) as node:
+        with pytest.raises(paxos.StateMachineFailed):
+            node.execute_many(values)
+        node.skip(alarms[0].instance, alarms[0].place, alarms[0].checksum)  # type: ignore[arg-type]
+    with paxos.SyncNode.open(tmp_path, **options) as node:
+        assert node.execute(b"state") == [*values[:-1:2], *values[2:], b"state"]
+
+
+class OnOwnThread(Echo):
+    own_thread = True
+
+
+@pytest.mark.parametrize("machine", [Echo, OnOwnThread])
+def test_threads_and_their_clients_get_their_own_results(tmp_path: Path, machine: type[Echo]) -> None:
+    options: Any = {"node_id": 1, "cluster": book(1), "state_machine": machine, "batch_values": 8}
+    socket, values = f"unix:{tmp_path}/node.sock", [b"%d" % number for number in range(1100)]
+    with paxos.SyncNode.open(tmp_path / "data", serve=socket, **options) as node, ThreadPoolExecutor(8) as pool:
+        assert list(pool.map(node.execute, values[:200])) == values[:200]
+        assert node.execute_many(values[:20]) == values[:20]
+        with paxos.connect_sync(socket) as client:
+            assert list(pool.map(client.execute, values[:20])) == values[:20]
+            assert client.execute_many(values) == values
+            assert client.execute_many([]) == []
+        assert (len(node.execute(b"state")), node.status().keys) == (1341, 0)
+
+
+class Till(paxos.Replicated):
+    def __init__(self) -> None:
+        self.total: int = 0
+
+    @paxos.command(raises=ValueError)
+    def add(self, amount: int) -> int:
+        if amount < 0:
+            raise ValueError(amount)
+        self.total += amount
+        return self.total
+
+
+def test_each_call_of_a_batch_is_checked_and_gets_its_own_outcome(tmp_path: Path) -> None:
+    async def story(c: Cluster) -> None:
+        node, meter = c.nodes[1], Meter()
+        assert await node.execute_many([Till.add(0)] * 2) == [0, 0]
+        node._group.proposals.measure(meter)
+        values: list[Any] = [Till.add(1), Till.add(-1), b"no command", Bank.deposit(1), "text", Till.add(2)]
+        calls = [*map(node.execute, values), node.execute(Till.add(4), machine=9)]
+        outcomes = await asyncio.gather(*calls, return_exceptions=True)
+        found = [type(each) if isinstance(each, Exception) else each for each in outcomes]
+        assert found == [1, ValueError, paxos.InvalidValue, TypeError, TypeError, 3, paxos.ConfigError]
+        assert await node.execute_many([Till.add(0)] * 50) == [3] * 50
+        assert 53 <= meter.values < 70, "the other values are records of the library"
+        with pytest.raises(paxos.PartialOutcome) as raised:
+            await node.execute_many([Till.add(-1), Till.add(1)])
+        assert (type(raised.value.outcomes[0]), raised.value.outcomes[1]) == (ValueError, 4)
+
+    run(tmp_path, story, machine=Till)
+
+
+def test_a_call_in_an_open_batch_ends_when_the_node_closes(tmp_path: Path) -> None:
+    async def story(c: Cluster) -> None:
+        node = c.nodes[1]
+        node._group.proposals.collector.alone = False
+        call = asyncio.get_running_loop().create_future()
+        node._soon = lambda _: None  # type: ignore[method-assign, assignment]  # as with threads, whose callbacks are dropped
+        node._execute_without_key(call, b"x", 60, 0)
+        await c.stop(1)
+        assert isinstance(call.exception(), paxos.NodeClosed)
+
+    run(tmp_path, story)
+
+
+def test_a_client_repeats_its_batch_at_another_node(tmp_path: Path) -> None:
+    async def story(c: Cluster) -> None:
+        await c.stop()
+        sockets = [f"unix:{tmp_path}/{node}.sock" for node in (1, 2, 3)]
+        for node in (1, 2, 3):
+            await c.start(node, serve=sockets[node - 1])
+        async with paxos.connect(sockets) as client:
+            assert await client.execute(Bank.deposit(1)) == 1
+            (connection,) = c.nodes[1]._server.connections  # type: ignore[union-attr]
+            answer = connection.answer
+            connection.answer = lambda data, cost: answer(b"" if b"$" in data else data, cost)  # results are lost
+            call = asyncio.create_task(client.execute_many([Bank.deposit(1)] * 3))
+            table = c.nodes[2]._group.applier.machines.system.callers
+            await until(lambda: [row[3] for row in table.decided()] == [[1]], "the batch is applied")
+            await c.stop(1)
+            assert await call == [2, 3, 4]
+            assert await client.execute(Bank.deposit(1)) == 5
+
+    run(tmp_path, story, machine=Bank, max_wait=0)
