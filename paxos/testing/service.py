@@ -525,14 +525,14 @@ class Service:
 
     async def _in_batches(self, group: str) -> None:
         """Makes calls without keys that share a batch: with ``execute_many``, or in one iteration of the event loop."""
-        node, timeout = self._any_node(), self._dice.choice([0.05, 1.0, 3.0])
+        timeout = self._dice.choice([0.05, 1.0, 3.0])
         requests = [self._new_request() for _ in range(3)]
-        calls = [self._sim.code[node].enter(request, payload, False) for request, payload in requests]
         for request, _ in requests:
             self.answers[group].asked[request] = self.real_time()
         outcomes: Sequence[object]
         try:
-            handle = self._handle(node, group)
+            handle = self._handle(node := self._any_node(), group)
+            calls = [self._sim.code[node].enter(request, payload, False) for request, payload in requests]
             if self._dice.random() < 0.5:
                 outcomes = await handle.execute_many(calls, timeout=timeout)
             else:
@@ -541,7 +541,7 @@ class Service:
         except PartialOutcome as error:
             outcomes = error.outcomes
         except (Refused, OutcomeUnknown) as error:
-            outcomes = [error] * len(calls)
+            outcomes = [error] * len(requests)
         for (request, payload), outcome in zip(requests, outcomes, strict=True):
             if isinstance(outcome, Refused):
                 self.answers[group].refused.append(request)
