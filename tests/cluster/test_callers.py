@@ -172,6 +172,18 @@ async def test_calls_of_one_iteration_share_a_batch_and_leave_nothing_behind(wor
     assert (batches, node.status().keys) == ([watermark], 0)
 
 
+@simulate(Bank, seeds=1, faults="none", batch_bytes=1 << 16)
+async def test_a_batch_in_doubt_is_repeated_under_its_name(world: SimCluster) -> None:
+    node = world.node(1)
+    assert await node.execute(Bank.deposit(0)) == 0
+    calls = asyncio.gather(node.execute(Bank.deposit(1)), node.execute_many([Bank.deposit(1)] * 2))
+    await asyncio.sleep(0)
+    assert len(node._group.proposals.waiting) >= 2
+    node._group.proposals.end_all(lambda: paxos.OutcomeUnknown("as after a change of the master"))
+    assert await calls == [1, [2, 3]]
+    assert await node.execute(Bank.deposit(0)) == 3
+
+
 @simulate(Echo, seeds=1, faults="none", batch_values=4, batch_bytes=1 << 16)
 async def test_many_values_travel_in_order_in_several_batches(world: SimCluster) -> None:
     node, values = world.node(2), [b"%d" % number for number in range(20)]

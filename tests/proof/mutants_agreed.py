@@ -294,7 +294,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
         "39: each attempt of a client has another key",
         "remote/executing.py:execute",
         "                continue\n",
-        "                keyed = None\n                continue\n",
+        "                keyed, key = None, key + b'2'\n                continue\n",
         hunt="test cluster/test_keys.py::test_a_client_goes_on_at_another_node",
     ),
     Mutant(
@@ -303,7 +303,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
         "system/callers.py:take",
         "(batch := caller.batches.get(number)) is not None",
         "(batch := None) is not None",
-        hunt="service",
+        hunt="test cluster/test_callers.py::test_a_batch_in_doubt_is_repeated_under_its_name",
     ),
     Mutant(
         "acknowledged-batch-applied",
@@ -351,7 +351,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
         "node/calling.py:_attempt",
         "if self._ticket is None:",
         "if True:",
-        hunt="test cluster/test_callers.py::test_calls_that_share_batches_count_once_under_faults",
+        hunt="test cluster/test_callers.py::test_a_batch_in_doubt_is_repeated_under_its_name",
     ),
     Mutant(
         "skip-misses-a-batch",
