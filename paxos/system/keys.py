@@ -34,7 +34,7 @@ LIFETIME: Final = 3600 * 10**9
 AT_ONCE: Final = 4096
 #: The bytes for all results of a group that do not fit into the entry of their key.
 RESULT_BUDGET: Final = 64 << 20
-#: For a key that no other request can use.
+#: For an abandoned key.
 NO_FINGERPRINT: Final = bytes(16)
 
 # The states of a key. In the first three, its value was applied. The store sets the state 0 when it drops a result.
@@ -116,7 +116,7 @@ class KeyTable:
             return Answer(Verdict.OTHER_VERSION)
         if entry is None and len(store) >= self.limit:
             return FULL
-        until = max(expiry, self._end(time, kept) if kept else 0)
+        until = max(expiry, self._end(time, kept))
         store.add(key, record.checksum, until, _SKIPPED if record.skipped else _NO_RESULT)
         if record.skipped:
             return FENCED

@@ -196,8 +196,7 @@ class KeyedValue(_Fixed):
     and the key is not used up. 0: each version takes the value."""
     machine: int
     kept: int
-    """The time at which the lifetime of the key begins. 0: no later call will use this key, so the table keeps the key only
-    until the expiry."""
+    """The time at which the lifetime of the key begins."""
     expiry: int
     """After this time the record has no effect."""
     key: bytes

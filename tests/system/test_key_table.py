@@ -183,7 +183,8 @@ def test_an_abandoned_key_outlasts_calls_under_an_earlier_lifetime() -> None:
 def test_an_instance_forgets_few_keys_and_an_old_key_counts_as_new(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(keys, "AT_ONCE", 2)
     table = KeyTable()
+    table.lifetime = 8
     names = sorted(key_checksum(b"%d" % number) for number in range(5))
-    applied(table, 1, [KeyedValue(0, 0, 0, 0, 9, name, SAME, b"old") for name in names])
-    assert applied(table, 10, [KeyedValue(0, 0, 0, 0, 19, names[-1], SAME, b"new")])[1] == [b"new"]
+    applied(table, 1, [KeyedValue(0, 0, 0, 1, 9, name, SAME, b"old") for name in names])
+    assert applied(table, 10, [KeyedValue(0, 0, 0, 10, 19, names[-1], SAME, b"new")])[1] == [b"new"]
     assert len(table) == 3
