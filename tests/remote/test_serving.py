@@ -181,12 +181,15 @@ node = paxos.SyncNode.open(
 client = paxos.connect_sync(f"unix:{path}/node.sock")
 client.wait_ready(30)
 assert client.propose(b"parent") == b"parent"
+parent = os.getpid()
 child = os.fork()
 if child == 0:
     signal.alarm(60)
     assert client.propose(b"child") == b"child"  # the client connects again
     client.close()
     print("child", os.getpid(), flush=True)
+    while os.getppid() == parent:  # the next line of the input is for the parent
+        time.sleep(0.01)
     sys.stdin.read()  # until the test ends
     os._exit(0)
 assert client.propose(b"parent") == b"parent"
