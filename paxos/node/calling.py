@@ -15,7 +15,7 @@ from paxos.errors import Fenced, NotAvailable, OutcomeUnknown, PartialOutcome, P
 from paxos.group._batches import deliver
 from paxos.group.group import Group
 from paxos.group.numbers import Ticket
-from paxos.node.executing import MARGIN, Timing
+from paxos.node.executing import Timing
 from paxos.node.runtime import NodeRuntime
 from paxos.system.answers import Answer, Verdict
 from paxos.system.records import Calls
@@ -88,7 +88,7 @@ class Sending(Timing):
     ) -> None:
         super().__init__(node, group, completion, timeout, timeout)
         self._values, self._machine, self._name = values, machine, name
-        self._lasts = min(nanoseconds(timeout) + MARGIN, LONGEST)
+        self._lasts = min(self._length, LONGEST)
         self._ticket: Ticket | None = None
         self._expiry = 0
 
@@ -235,7 +235,9 @@ def execute(
         batch.send()
         return
     size, count = _limits(group)
-    owner = _UNCHECKED if proposals.validates(machine) else proposals.machines[machine].commands_of
+    # `Collector.add` only checks that a value fits into the batch.
+    needs_check = proposals.validates(machine) or size > proposals.max_value - HEAD
+    owner = _UNCHECKED if needs_check else proposals.machines[machine].commands_of
     earlier = collector.open(
         batch, batch.values, batch.completions, batch.forms, timeout, machine, owner, count - 1, size - len(value) - 4
     )

@@ -79,7 +79,7 @@ class Timing:
         self._group = group
         self._completion = completion
         self._until = group.engine.now() + nanoseconds(timeout)
-        self._length = nanoseconds(length) + MARGIN
+        self._length = max(nanoseconds(length), 0) + MARGIN
         self._pause = FIRST_AGAIN
         self._doubt = False
         self._stamps = node.cluster.versions.stamps
@@ -92,7 +92,7 @@ class Timing:
         try:
             if not self.done():
                 self._attempt()
-        except PaxosError as error:
+        except Exception as error:  # an attempt may run in a callback, so only the completion reaches the caller
             self.set_exception(error)
 
     def _attempt(self) -> None:
@@ -112,6 +112,7 @@ class Timing:
         if now is None or (now > seen + lifetime // 2 and not self._has_time):
             group.proposals.submit_record(self, EMPTY, self._begin_proposal())
             return None
+        now = max(now, seen)  # the clock of this node may be slow
         return Term(max(now, 1), min(now + self._length, seen + lifetime))  # a later abandon() outlasts this expiry
 
     def _begin_proposal(self) -> float:

@@ -329,3 +329,49 @@ def test_a_client_repeats_its_batch_at_another_node(tmp_path: Path) -> None:
             assert await client.execute(Bank.deposit(1)) == 5
 
     run(tmp_path, story, machine=Bank, max_wait=0)
+
+
+def test_a_value_that_is_too_large_fails_alone(tmp_path: Path) -> None:
+    async def story(c: Cluster) -> None:
+        values = [b"a", b"b", bytes(1000), bytes(5000), b"c"]
+        outcomes = await asyncio.gather(*map(c.nodes[1].execute, values), return_exceptions=True)
+        found = [type(each) if isinstance(each, Exception) else each for each in outcomes]
+        assert found == [b"a", b"b", paxos.ValueTooLarge, paxos.ValueTooLarge, b"c"]
+
+    run(tmp_path, story, machine=Echo, max_value=1024, batch_bytes=1 << 16)
+
+
+@simulate(Echo, seeds=1, faults="none", batch_bytes=1 << 16)
+async def test_a_time_limit_in_the_past_counts_as_zero(world: SimCluster) -> None:
+    node = world.node(1)
+    await node.execute(b"a")
+    calls = [node.execute(b"a", key=key, timeout=-1e6) for key in (None, None, None, "key")]
+    for outcome in await asyncio.wait_for(asyncio.gather(*calls, return_exceptions=True), 20):
+        assert outcome == b"a" or isinstance(outcome, paxos.NotAvailable | paxos.OutcomeUnknown)
+
+
+@simulate(Echo, seeds=1, faults="none", batch_bytes=1 << 16)
+async def test_any_error_of_an_attempt_ends_the_calls_and_frees_the_watermark(world: SimCluster) -> None:
+    def fail(self: Calls) -> bytes:
+        raise MemoryError
+
+    node = world.node(1)
+    await node.execute(b"a")
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(Calls, "encode", fail)
+        calls = asyncio.gather(*[node.execute(b"a") for _ in range(3)], return_exceptions=True)
+        assert list(map(type, await asyncio.wait_for(calls, 20))) == [MemoryError] * 3
+    await node.execute(b"a")
+    ((_, _, watermark, batches),) = node._group.applier.machines.system.callers.decided()
+    assert batches == [watermark]
+
+
+@simulate(Echo, seeds=1, faults="none")
+async def test_a_slow_clock_does_not_make_a_call_expire(world: SimCluster) -> None:
+    node = world.node(1)
+    await node.execute(b"a")
+    await world.sleep(12)
+    await world.node(2).execute(b"b")
+    await node.read_many([])
+    node._runtime.cluster.versions.stamps._bounds[0] -= 12 * SECOND  # as if the clock of this node had stood still
+    assert await node.execute(b"c", timeout=1) == b"c"
