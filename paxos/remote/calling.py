@@ -9,7 +9,7 @@ import os
 import struct
 from typing import Any, Final
 
-from paxos.errors import PartialOutcome
+from paxos.errors import PartialOutcome, ValueTooLarge
 from paxos.node.calling import MOST_BYTES, MOST_VALUES
 from paxos.remote.executing import execute
 from paxos.remote.link import Link, Target
@@ -55,10 +55,14 @@ async def execute_many(
     sequel.send_next()
     moves = None  # later batches must go to the cluster that has executed the first one
     while due:
+        batch = due.pop()
         try:
-            outcomes = await execute_batch(link, group, max(until - link.loop.time(), 0), (*words, *due.pop()), moves)
+            outcomes = await execute_batch(link, group, max(until - link.loop.time(), 0), (*words, *batch), moves)
         except Exception as error:
-            sequel.set_exception(error)
+            if isinstance(error, ValueTooLarge) and len(batch) > 1:  # the options of the node allow less
+                sequel.send_half()
+            else:
+                sequel.set_exception(error)
         else:
             moves = link.home.moves if moves is None else moves
             sequel.set_result(outcomes)

@@ -13,6 +13,7 @@ from typing import Any, Final, Protocol, TypeVar
 
 from paxos.alarm import ends_process
 from paxos.errors import (
+    Applied,
     Fenced,
     KeyReused,
     NotAvailable,
@@ -284,6 +285,11 @@ class Sequel:
         else:
             complete(self._completion, self._outcomes)
 
+    def send_half(self) -> None:
+        """Sends the first half of a batch that was refused. The batch must have several values."""
+        self._ends.append((len(self._outcomes) + self._ends[-1]) // 2)
+        self.send_next()
+
     def done(self) -> bool:
         return self._completion.done()
 
@@ -306,8 +312,11 @@ class Sequel:
 
 
 def in_doubt(error: BaseException) -> BaseException:
-    """Returns the error for a call of which an earlier attempt may have been executed."""
-    if not isinstance(error, Refused) or isinstance(error, KeyReused | Fenced):
+    """Returns the error for a call of which an earlier attempt may have been executed.
+
+    Most errors only speak of the last attempt, such as the TypeError of a node that runs other code.
+    """
+    if isinstance(error, OutcomeUnknown | Applied | KeyReused | Fenced):
         return error
     doubt = OutcomeUnknown(f"an attempt of this call may have been executed. The last attempt has ended with {error!r}")
     doubt.__cause__ = error

@@ -12,9 +12,11 @@ import pytest
 
 import paxos
 from banks import Bank
+from fake_node import Fake
 from nodes import Cluster, Journal, book, run, until
 from paxos.engine._meter import Meter
 from paxos.group.numbers import Numbers
+from paxos.remote.replies import encode
 from paxos.system import callers
 from paxos.system.answers import Answer, Verdict
 from paxos.system.machines import Machines
@@ -375,3 +377,30 @@ async def test_a_slow_clock_does_not_make_a_call_expire(world: SimCluster) -> No
     await node.read_many([])
     node._runtime.cluster.versions.stamps._bounds[0] -= 12 * SECOND  # as if the clock of this node had stood still
     assert await node.execute(b"c", timeout=1) == b"c"
+
+
+def test_a_client_divides_a_batch_that_is_too_large_for_its_node(tmp_path: Path) -> None:
+    options: Any = {"node_id": 1, "cluster": book(1), "state_machine": Echo, "max_value": 4096, "batch_bytes": 4096}
+    socket, values = f"unix:{tmp_path}/node.sock", [b"%1000d" % number for number in range(11)]
+    with paxos.SyncNode.open(tmp_path / "data", serve=socket, **options), paxos.connect_sync(socket) as client:
+        assert client.execute_many(values) == values
+        with pytest.raises(paxos.PartialOutcome) as raised:
+            client.execute_many([b"a", bytes(5000), b"b"])
+        assert list(map(type, raised.value.outcomes)) == [bytes, paxos.ValueTooLarge, paxos.NotAvailable]
+        assert len(client.execute(b"state")) == 13
+
+
+@pytest.mark.parametrize("key", [None, "key"])
+@pytest.mark.parametrize("refusal", [TypeError, paxos.ConfigError, paxos.PaxosError, paxos.InvalidValue])
+def test_a_node_with_other_code_does_not_settle_a_call_in_doubt(
+    tmp_path: Path, refusal: type[Exception], key: str | None
+) -> None:
+    replies = [b"", encode(refusal("Nothing was proposed"))]  # the first attempt loses its connection
+
+    async def story() -> None:
+        fake = Fake(tmp_path / "node", lambda words: encode([1, 2]) if words[3] == b"TERM" else replies.pop(0))
+        async with fake, paxos.connect(fake.address) as client:
+            with pytest.raises(paxos.OutcomeUnknown, match="Nothing was proposed"):
+                await client.execute(b"x", key=key)
+
+    asyncio.run(story())
