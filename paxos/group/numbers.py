@@ -6,11 +6,15 @@ import threading
 from collections import OrderedDict
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from paxos.system import callers
 
-__all__ = ["Numbers", "Ticket"]
+__all__ = ["MOST_BYTES", "MOST_VALUES", "Numbers", "Ticket"]
+
+#: A batch has at most this many values, and this many bytes unless it has only one value.
+MOST_VALUES: Final = 1024
+MOST_BYTES: Final = 128 << 10
 
 
 @dataclass(slots=True)

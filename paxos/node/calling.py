@@ -14,7 +14,7 @@ from paxos.alarm import ends_process
 from paxos.errors import Fenced, NotAvailable, OutcomeUnknown, PartialOutcome, PaxosError, ResultNotKept, ValueTooLarge
 from paxos.group._batches import deliver
 from paxos.group.group import Group
-from paxos.group.numbers import Ticket
+from paxos.group.numbers import MOST_BYTES, MOST_VALUES, Ticket
 from paxos.node.executing import Timing
 from paxos.node.runtime import NodeRuntime
 from paxos.system.answers import Answer, Verdict
@@ -29,13 +29,10 @@ from paxos.tasks.completion import (
     nanoseconds,
 )
 
-__all__ = ["MOST_BYTES", "MOST_VALUES", "Sending", "checked", "execute", "execute_many"]
+__all__ = ["Sending", "checked", "execute", "execute_many"]
 
 #: The bytes that the record adds to a batch.
 HEAD: Final = Calls.LAYOUT.size
-#: A batch has at most this many values, and this many bytes unless it has only one value.
-MOST_VALUES: Final = 1024
-MOST_BYTES: Final = 128 << 10
 #: A batch expires after at most this many ns, so that the group forgets a caller that has died.
 LONGEST: Final = 3600 * 10**9
 

@@ -10,7 +10,7 @@ import struct
 from typing import Any, Final
 
 from paxos.errors import PartialOutcome, ValueTooLarge
-from paxos.node.calling import MOST_BYTES, MOST_VALUES
+from paxos.group.numbers import MOST_BYTES, MOST_VALUES
 from paxos.remote.executing import execute
 from paxos.remote.link import Link, Target
 from paxos.tasks.completion import Sequel, cuts, nanoseconds

@@ -37,10 +37,11 @@ from paxos.config import address_text
 from paxos.errors import AccessDenied, Applied, OutcomeUnknown, PartialOutcome, PaxosError, ValueTooLarge
 from paxos.group import tokens
 from paxos.group.group import Group
+from paxos.group.numbers import MOST_VALUES
 from paxos.group.tokens import Outcome, Session, Token
 from paxos.logs import logger
 from paxos.machine.rules import classes_of
-from paxos.node.calling import MOST_VALUES, Sending, checked
+from paxos.node.calling import Sending, checked
 from paxos.node.executing import Abandoning, Executing, Term, Timing, reset_time
 from paxos.node.lookups import Reference
 from paxos.node.runtime import NodeRuntime

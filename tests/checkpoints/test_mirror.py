@@ -449,10 +449,11 @@ def test_an_error_in_the_child_process_is_reported(tmp_path: Path, factory: Any,
             nothing_left(tmp_path / "1")
             assert not descriptors() - before
             # The next checkpoint works.
-            await asyncio.to_thread(make_checkpoint, job_of(nodes[1], tmp_path / "1", machines.Journal))
+            job = job_of(nodes[1], tmp_path / "1", machines.Journal)
+            await asyncio.to_thread(make_checkpoint, job)
             nothing_left(tmp_path / "1", job.cut.instance)
             with pytest.raises(CheckpointFailed, match="exists already"):
-                await asyncio.to_thread(make_checkpoint, job_of(nodes[1], tmp_path / "1", machines.Journal))
+                await asyncio.to_thread(make_checkpoint, job)
             nothing_left(tmp_path / "1", job.cut.instance)
 
     run(story())

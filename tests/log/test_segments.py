@@ -351,14 +351,14 @@ def test_leftover_spares_are_used_or_removed(tmp_path: Path) -> None:
     for file in log.glob("spare-*"):
         file.unlink()
     (log / "spare-41.tmp").write_bytes(b"\xff" * SIZE)
-    (log / "spare-42.tmp").write_bytes(b"\xff" * 100)
+    (log / "spare-40.tmp").write_bytes(b"\xff" * 100)  # new spares get higher numbers
     (log / "spare-xx.tmp").write_bytes(b"\xff" * SIZE)
     (log / "probe.tmp").write_bytes(b"")
     (log / "report.tmp").write_bytes(b"of another program: the user has named a wrong directory")
     with open_store(tmp_path) as store:
         left = set(os.listdir(log))  # without the files that are being prepared meanwhile
         assert {"spare-41.tmp", "report.tmp"} <= left
-        assert not left & {"spare-42.tmp", "spare-xx.tmp", "probe.tmp"}
+        assert not left & {"spare-40.tmp", "spare-xx.tmp", "probe.tmp"}
         count = fill_segment(store)
         assert store.counters()["spares_late"] == 0
     with open_store(tmp_path) as store:

@@ -362,7 +362,7 @@ def test_clients_with_the_old_and_the_new_class(tmp_path: Path) -> None:
             assert await client.read(Venue.guest("1A")) == GuestV1("ada"), "a renamed field does not fit the new class"
             await c.nodes[1].upgrade(timeout=DEADLINE)
             await client.execute(VenueV1.book("1C", "eve"))
-            with pytest.raises(paxos.VersionRefused, match="version 2 is in force"):
+            with pytest.raises(paxos.VersionRefused, match=r"does not fit version 2.*no command clear"):
                 await client.execute(VenueV1.clear())
             assert await client.read(VenueV1.emails()) == ADA | {"1B": "bob", "1C": "eve"}
             assert await client.read(Venue.guest("1C")) == Guest("eve", vip=False)

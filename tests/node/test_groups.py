@@ -21,6 +21,7 @@ from paxos.members.mastership import Master
 from paxos.members.membership import Table
 from paxos.node.runtime import NodeRuntime
 from paxos.system.group_table import GroupRow, GroupTable
+from paxos.system.keys import KeyTable
 from paxos.system.records import CreateGroup, DropGroup, KnownKinds, SetHosts
 from scripted_engine import Script, node
 
@@ -57,6 +58,7 @@ def mock_group(row: GroupRow) -> Any:
     side.checkpoints.under_way = False
     side.checkpoints.unapplied.size = 0
     side.members.now.members = ()
+    side.agreed.keys = KeyTable()
     side.agreed.times.time = side.agreed.times.wall = 0
     side.members.read.return_value = (Table.decode(table((1, 0))), 5)
     return side
