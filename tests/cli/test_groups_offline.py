@@ -18,9 +18,9 @@ from paxos.kv import KvServer, KvStateMachine
 
 
 async def _live(path: Path) -> None:
-    """Runs a node with the groups 1 and 3. Group 2 was dropped.."""
+    """Runs a node with the groups 1 and 3. Group 2 was dropped. No record of the checks follows a checkpoint."""
     kinds: Any = {"journal": Journal}
-    async with cluster(path, 1, machine=KvStateMachine, mirror=False, kinds=kinds) as nodes:
+    async with cluster(path, 1, machine=KvStateMachine, mirror=False, kinds=kinds, check_results=False) as nodes:
         for name in ("one", "gone", "three"):
             group = await nodes[1].create_group(name, kind="journal", timeout=DEADLINE)
             await group.propose(name.encode())

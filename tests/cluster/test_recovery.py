@@ -220,7 +220,7 @@ def test_a_fetched_checkpoint_replaces_a_damaged_one_of_the_same_instance(tmp_pa
             "once before the fetch, and once after two newer ones were made"
         )
 
-    run(tmp_path, story)
+    run(tmp_path, story, check_results=False)  # a record of the checks would add an instance
 
 
 def test_a_state_machine_of_files_is_restored_from_a_checkpoint(tmp_path: Path) -> None:
@@ -519,7 +519,7 @@ def test_proposals_above_an_installed_checkpoint_are_answered(tmp_path: Path) ->
         assert all(result is not None for result in await asyncio.gather(*later))
         assert node.status().checkpoint == made
 
-    run(tmp_path, story)
+    run(tmp_path, story, check_results=False)  # a record of the checks would add an instance
 
 
 @pytest.mark.usefixtures("impatient")

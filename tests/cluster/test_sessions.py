@@ -140,7 +140,8 @@ def test_a_mirror_continues_from_a_checkpoint_with_sessions(tmp_path: Path) -> N
     kind = mirror_machines.Counted
 
     async def before() -> tuple[paxos.Token, paxos.Token]:
-        async with cluster(tmp_path, 1, machine=kind, addresses=addresses) as nodes:
+        # A record of the checks would add an instance.
+        async with cluster(tmp_path, 1, machine=kind, addresses=addresses, check_results=False) as nodes:
             session = await nodes[1].open_session()
             first, second = session.token(), session.token()
             assert await nodes[1].propose(b"a", token=first) == b"0 a"

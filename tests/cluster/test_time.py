@@ -252,7 +252,8 @@ def test_real_nodes_keep_the_times_in_groups_and_in_checkpoints_of_a_mirror(tmp_
         assert await c.nodes[1].execute(Lock.acquire("a", 3600)) is None
         assert await c.nodes[1].execute(Lock.acquire("a", 3600), key="mine") == 1
 
-    run(tmp_path, story, machine=Lock, kinds={"timer": Timer})
+    # A record of the checks would advance the times.
+    run(tmp_path, story, machine=Lock, kinds={"timer": Timer}, check_results=False)
 
 
 def test_the_context_is_no_part_of_the_state() -> None:

@@ -39,7 +39,7 @@ def alone(path: Path, **options: Any) -> Any:
 @pytest.mark.parametrize("early", [True, False], ids=["collector first", "group first"])
 def test_proposals_are_counted_and_timed(tmp_path: Path, kind: str | None, early: bool) -> None:
     async def main() -> None:
-        async with alone(tmp_path) as node:
+        async with alone(tmp_path, check_results=False) as node:  # a record of the checks would add an instance
             collector = Collector(node) if early else None
             made = await node.create_group("g", kind=kind or "slow")
             group = node if kind is None else made
