@@ -317,9 +317,8 @@ def serving(machine: M, *, changes: bool = False) -> M:
 
 def _take_over(machine: Replicated, running: _Running, old: Replicated) -> None:
     before = _running_of(old)
-    running.state.read(
-        machine, io.BytesIO(running.new)
-    )  # a checkpoint may have taken this node back to the old version
+    # The object may not be new, because a checkpoint may have taken this node back to the old version.
+    running.state.read(machine, io.BytesIO(running.new))
     # Code that has retired the old class begins such a group with a new object. So all nodes must.
     if before.changed:
         convert(old, before.state, machine, running.state)
