@@ -62,6 +62,7 @@ def test_a_start_knows_the_checkpoint_of_an_idle_group(name: str, code: Any) -> 
     async def story(sim: Failing) -> None:
         await start_busy(sim)
         await sim.make(name)
+        await asyncio.sleep(5)  # simulated seconds, after which the group has written its checksums and is idle
         await sim.at(1, name).checkpoint()
         await sim.crash(1)
         await sim.deploy(1, kinds={"shop": code, "sum": Sum})
