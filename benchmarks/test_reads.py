@@ -93,9 +93,11 @@ def test_get_beside_set(report: Report, service: Service, tiny: bool, where: str
     windows: dict[str, list[dict[str, float]]] = {"set": [], "get": []}
     for _ in range(turns):
         for kind, command in commands.items():
-            for _ in range(TRIES):
+            for left in reversed(range(TRIES)):
                 found = asyncio.run(service_window(service, at, command, seconds, warmup))
-                if not found["elections"]:
+                # The record with the checksums of the SETs comes some seconds after them. Writes of GETs would come again.
+                disturbed = kind == "get" and (found["log_writes"] or found["commits"])
+                if not found["elections"] and not (disturbed and left):
                     windows[kind].append(found)
                     break
             else:
@@ -201,7 +203,7 @@ def test_leased(report: Report, tmp_path: Path, tiny: bool, batch: int) -> None:
     windows: list[dict[str, float]] = []
 
     async def main() -> None:
-        async with cluster(tmp_path, machine=Table) as nodes:
+        async with cluster(tmp_path, machine=Table, check_results=False) as nodes:  # their record would be a log write
             master = await master_of(nodes)
             await master.propose(b"k" * SIZE)
             await master.set_lease(LEASE)

@@ -222,8 +222,14 @@ class Nodes:
         }
 
     def steady_window(self, call: str = "propose(bytes)", **arguments: Any) -> dict[str, Any]:
-        """Like :meth:`window`, but returns only a window without an election and without an error."""
-        for _ in range(TRIES):
-            if (found := self.window(call, **arguments))["steady"]:
+        """Like :meth:`window`, but returns only a window without an election and without an error.
+
+        The record with the checksums of earlier writes may fall into a window of reads. Such a window is repeated, too. If
+        reads cost log writes, each window has some, and the caller gets the last one.
+        """
+        for left in reversed(range(TRIES)):
+            found = self.window(call, **arguments)
+            disturbed = call.startswith("read") and any(counts["log_writes"] for counts in found["counts"].values())
+            if found["steady"] and not (disturbed and left):
                 return found
         raise AssertionError(f"each of {TRIES} windows had an election or an error: {found}")

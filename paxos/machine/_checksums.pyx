@@ -1,7 +1,8 @@
-# cython: language_level=3
+# cython: language_level=3, overflowcheck=False
 """Checksums of Python objects that are the same in each process. They are a part of the format of the log.
 
 No code of the user runs here. So a result cannot raise an exception, or change while it is read.
+All sums and products wrap around on purpose.
 """
 from decimal import Decimal
 

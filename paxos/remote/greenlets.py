@@ -35,8 +35,8 @@ def refuse_greenlets() -> None:
 
 def greenlet_loop() -> asyncio.AbstractEventLoop:
     """Returns a loop that lets other greenlets run while it waits, and that these greenlets do not see."""
-    from gevent.event import Event
-    from gevent.selectors import GeventSelector
+    from gevent.event import Event  # type: ignore[import-untyped]
+    from gevent.selectors import GeventSelector  # type: ignore[import-untyped]
 
     selector, pid = GeventSelector(), os.getpid()
     select = selector.select
@@ -56,8 +56,8 @@ def greenlet_loop() -> asyncio.AbstractEventLoop:
 
 class _Loop(asyncio.SelectorEventLoop):
     def run_forever(self) -> None:
-        import gevent
-        import greenlet
+        import gevent  # type: ignore[import-untyped]
+        import greenlet  # type: ignore[import-untyped]
 
         others = _tracer(gevent.get_hub()).others
         others[greenlet.getcurrent()] = _exchange((None, None))
