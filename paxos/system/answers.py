@@ -29,6 +29,7 @@ __all__ = [
     "Runs",
     "Step",
     "Verdict",
+    "packed",
 ]
 
 #: The values of an instance in order, as (state machine, values).
@@ -36,6 +37,17 @@ Runs = Sequence[tuple[int, list[bytes]]]
 
 #: The size in bytes of the longest result that is kept for a token or a key.
 MAX_RESULT: Final = 4096
+
+
+def packed(result: object) -> bytes | None:
+    """Returns a result as it is kept, or None if a later caller would not get the same result."""
+    try:
+        data = msgspec.msgpack.encode(result)
+        if len(data) <= MAX_RESULT and type(back := msgspec.msgpack.decode(data)) is type(result) and back == result:
+            return data
+    except Exception:  # a result may be any object. The first caller gets it, and later ones get ResultNotKept
+        return None
+    return None
 
 
 class Verdict(enum.IntEnum):

@@ -30,6 +30,7 @@ from paxos.system.answers import (
     GivenMany,
     Step,
     Verdict,
+    packed,
 )
 from paxos.system.records import Calls, decode
 
@@ -70,13 +71,8 @@ def _kept(result: object) -> _Kept:
         return result
     if result is Verdict.FENCED:
         return int(Verdict.FENCED)
-    try:
-        data = msgspec.msgpack.encode(result)
-        if len(data) <= MAX_RESULT and type(back := msgspec.msgpack.decode(data)) is type(result) and back == result:
-            return [data]
-    except Exception:  # a result may be any object. The first attempt gets it, and later ones get ResultNotKept
-        return int(Verdict.NOT_KEPT)
-    return int(Verdict.NOT_KEPT)
+    data = packed(result)
+    return int(Verdict.NOT_KEPT) if data is None else [data]
 
 
 def _all_kept(results: list[object]) -> tuple[list[_Kept], int]:

@@ -19,7 +19,7 @@ import msgspec
 from paxos.errors import ConfigError
 from paxos.machine.statemachine import StateMachine
 from paxos.system._keystore import KeyStore
-from paxos.system.answers import EXPIRED, FENCED, FULL, MAX_RESULT, Answer, Given, Step, Verdict
+from paxos.system.answers import EXPIRED, FENCED, FULL, MAX_RESULT, Answer, Given, Step, Verdict, packed
 from paxos.system.records import AbandonKey, KeyedValue
 
 __all__ = ["NO_FINGERPRINT", "KeyTable", "checked_key", "key_checksum", "required_key"]
@@ -57,17 +57,6 @@ def required_key(key: object) -> bytes:
 def key_checksum(key: bytes) -> bytes:
     """Returns the 16 bytes that stand for a key in records."""
     return sha256(key).digest()[:16]
-
-
-def _packed(result: object) -> bytes | None:
-    """Returns a result as it is kept, or None if a later caller would not get the same result."""
-    try:
-        data = msgspec.msgpack.encode(result)
-        if len(data) <= MAX_RESULT and type(back := msgspec.msgpack.decode(data)) is type(result) and back == result:
-            return data
-    except Exception:  # a result may be any object. The first caller gets it, and later ones get ResultNotKept
-        return None
-    return None
 
 
 class KeyTable:
@@ -155,7 +144,7 @@ class KeyTable:
         if type(result) is bytes:
             if len(result) <= MAX_RESULT:
                 self._store.keep(key, _BYTES, result)
-        elif (data := _packed(result)) is not None:
+        elif (data := packed(result)) is not None:
             self._store.keep(key, _MSGPACK, data)
         return Answer(Verdict.DONE, result)
 
