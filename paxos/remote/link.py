@@ -60,6 +60,16 @@ class Target:
         if id_ and "\0" not in self.word:
             self.word += f"\0{id_}"
 
+    def follow(self, moves: int) -> UnknownGroup | None:
+        """Notes the moves of the client. Returns an error instead if the handle names a group of an earlier cluster."""
+        if self.moves != moves:
+            name, bound, _ = self.word.partition("\0")
+            if bound:
+                text = "this handle is out of date: the client has moved, because the cluster was restored or recovered"
+                return UnknownGroup(f"{text}. Call group({name!r}) for a new handle")
+            self.moves = moves
+        return None
+
 
 @dataclass(slots=True, eq=False)
 class Call:
@@ -373,13 +383,9 @@ class _Wire(asyncio.BufferedProtocol):
                 )
             )
             return
-        if group.moves != moves:
-            name, bound, _ = group.word.partition("\0")
-            if bound:
-                text = "this handle is out of date: the client has moved, because the cluster was restored or recovered"
-                call.end(UnknownGroup(f"{text}. Call group({name!r}) for a new handle"))
-                return
-            group.moves = moves
+        if (outdated := group.follow(moves)) is not None:
+            call.end(outdated)
+            return
         self._number += 1
         words: Any = "CALL", self._number, group.word, call.name, timeout, *call.words
         try:
