@@ -69,7 +69,7 @@ class Place(NamedTuple):
 
     @property
     def use(self) -> tuple[bool, bool]:
-        """What decides the rules for an annotation. An annotation is read once for each use."""
+        """The use of an annotation, which decides its rules. An annotation is read once for each use."""
         return self.in_state, self.in_command
 
     def within(self, field: str) -> Place:
@@ -103,7 +103,7 @@ class Annotations:
         self.in_state: dict[type, Place] = {}
         #: The shapes of the fields of each class, and of the keys of each TypedDict.
         self.fields: dict[type, dict[str, Shape]] = {}
-        #: What each alias from a ``type`` statement stands for, by its name.
+        #: The type behind each alias from a ``type`` statement, by the name of the alias.
         self.aliases: dict[str, str] = {}
         #: The user's protocols and abstract classes, with their places. The values there have other classes.
         self.abstract: list[tuple[type, Place]] = []

@@ -62,7 +62,7 @@ _VERSION_SUFFIX: Final = re.compile(r"(?<=\w)V\d+\b")
 
 @dataclass(frozen=True, slots=True)
 class Description:
-    """What the codec knows about a class."""
+    """The fields of a class, and the places in which its objects keep their content."""
 
     kind: type
     style: str

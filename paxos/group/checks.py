@@ -51,7 +51,7 @@ _Objections = dict[int, Objection | OtherResults | None]
 
 
 class _Round:
-    """What a node remembers while the log lacks some checksums. An idle group has no such object."""
+    """The progress of a comparison whose checksums are not in the log yet. An idle group has no such object."""
 
     def __init__(self, first: int, applied: int, now: int) -> None:
         #: The beginning of the open range, and the time at which the master has noticed it.

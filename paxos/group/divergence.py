@@ -45,7 +45,7 @@ UNDECIDED: Final = 10
 
 
 class Verdict(enum.Enum):
-    """What a comparison of checksums says about this node (rule 19)."""
+    """The outcome of a comparison of checksums for this node (rule 19)."""
 
     EQUAL = "all nodes that answered agree with this one"
     RIGHT = "the majority agrees with this node"

@@ -180,7 +180,7 @@ class Replicated(StateMachine):
 
 
 class _Running:
-    """What the library keeps for one object. It is not in the object, whose attributes are the state."""
+    """The library's own data for one state machine. It is kept apart, because the attributes are the state."""
 
     __slots__ = ("changed", "class_values", "new", "old", "state")
 

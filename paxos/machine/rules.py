@@ -1,4 +1,4 @@
-"""What a class of typed state machines declares: its commands, its queries, its state, and its older class."""
+"""The declarations of a typed state machine: its commands, its queries, its state, and its older class."""
 
 from __future__ import annotations
 

@@ -50,7 +50,7 @@ _Index = Annotated[int, msgspec.Meta(ge=0, le=1 << 48)]
 
 
 class _Part(msgspec.Struct, array_like=True, omit_defaults=True):
-    """What counts of a value, besides its class and its length. None in the place of a _Part stands for a whole value."""
+    """The parts that count, besides the class and the length. None, in place of a _Part, means the whole value."""
 
     attributes: dict[str, _Part | None] = {}
     keys: dict[bytes, _Part | None] = {}

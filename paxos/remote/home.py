@@ -14,7 +14,7 @@ __all__ = ["Home", "Identity"]
 
 
 class Identity(msgspec.Struct, frozen=True):
-    """What a node tells a client about its cluster."""
+    """The identity of a cluster, which a node sends to a client."""
 
     signature: str
     """Empty while the node belongs to no cluster."""

@@ -11,7 +11,7 @@ from paxos.remote.users import Port, Right
 
 __all__ = ["ANY_USER", "EVERYBODY", "READ", "WRITE", "ServeGate"]
 
-#: What a call may need, besides the right for a command of an operator. ``EVERYBODY`` includes strangers.
+#: The rights that a call may need, besides the right for a command of an operator. ``EVERYBODY`` includes strangers.
 READ: Final = b"READ"
 WRITE: Final = b"WRITE"
 ANY_USER: Final = b"any user"

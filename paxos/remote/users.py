@@ -27,7 +27,7 @@ class Right(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Port:
-    """What differs between the port for Redis clients and the port ``serve=``. The texts are for messages."""
+    """The differences between the port for Redis clients and the port ``serve=``. The texts are for messages."""
 
     rights: Mapping[bytes, Right]
     """By the name of the command. The name of a subcommand is ``COMMAND|SUBCOMMAND``."""

@@ -106,7 +106,7 @@ class Results:
         self.tally = Tally(revision is not None)
         #: The range before the open one, if the log does not have its checksums yet.
         self.closed: Checksums | None = None
-        #: What this node has computed before its restart, for instances that no record covered.
+        #: The checksums that this node has computed before its restart, for instances that no record covered.
         self.tail: Check | None = None
         #: Whether the replay has computed other checksums than ``tail`` has.
         self.objects = False
