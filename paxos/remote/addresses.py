@@ -2,18 +2,20 @@
 
 from __future__ import annotations
 
+import asyncio
 import errno
 import fcntl
 import os
 import socket
 import stat
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import Any, Final
 
 from paxos.config import parse_address
 from paxos.errors import ConfigError
 from paxos.remote.access import Gate
+from paxos.remote.listener import Listener
 
 __all__ = ["Endpoint", "give_up", "parse_endpoint"]
 
@@ -93,6 +95,12 @@ class Endpoint:
             return sock
         finally:
             os.close(folder)
+
+    def listen(
+        self, make: Callable[[], asyncio.BaseProtocol], full: Callable[[int], bool], warn: Callable[[str], object]
+    ) -> Listener | None:
+        """Begins to accept clients; see :class:`Listener`. A simulated endpoint needs no listener, and returns None."""
+        return Listener(self.socket, make, full, warn)
 
     def close(self) -> None:
         """Stops listening."""

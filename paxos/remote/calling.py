@@ -5,7 +5,6 @@ The client is the caller. So a batch keeps its name when the client continues at
 
 from __future__ import annotations
 
-import os
 import struct
 from typing import Any, Final
 
@@ -25,7 +24,7 @@ async def execute_batch(
     link: Link, group: Target, timeout: float, words: tuple[Any, ...], moves: int | None = None
 ) -> list[object]:
     """Returns the result or the error of each value. ``words`` are the state machine, the classes, and the values."""
-    ticket = link.numbers.open(lambda: os.urandom(16))
+    ticket = link.numbers.open(lambda: link.random_bytes(16))
     try:
         name = NAME.pack(*link.numbers.name(ticket))
         outcomes: Any = await execute(link, group, name, timeout, words, "BATCH", moves)

@@ -114,9 +114,11 @@ class Link:
         self.loop = asyncio.get_running_loop()
         #: The numbers of the batches of ``execute``; see :mod:`paxos.remote.calling`.
         self.numbers = Numbers()
+        #: Returns this many random bytes. In a simulated loop, they follow from the seed.
+        self.random_bytes: Callable[[int], bytes] = getattr(self.loop, "random_bytes", os.urandom)
         self._next = 0  # the address to try next
         self._wire: _Wire | None = None  # the connection for new calls
-        self._wires: set[_Wire] = set()
+        self._wires: dict[_Wire, None] = {}  # in order, so that a simulation can be repeated
         self._waiting: dict[Call, None] = {}  # calls that were not sent, in order
         self._reasons: dict[str, str] = {}  # why there is no connection, by address
         self._refusals: dict[str, str] = {}  # the last foreign cluster that was logged, by address
@@ -186,7 +188,7 @@ class Link:
 
     def opened(self, wire: _Wire) -> None:
         """Receives the start of a connection."""
-        self._wires.add(wire)
+        self._wires[wire] = None
         if self.closed:
             wire.end()
 
@@ -226,7 +228,7 @@ class Link:
         calls = list(wire.calls.values())
         wire.calls.clear()
         self._leave(wire)
-        self._wires.discard(wire)
+        self._wires.pop(wire, None)
         for call in calls:
             call.tried += 1
             if call.changes or self.closed or call.tried > len(self._places):

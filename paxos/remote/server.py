@@ -100,11 +100,8 @@ class Server:
         """Begins to accept clients."""
         self.loop = asyncio.get_running_loop()
         self._renewing = self.gate.watch()
-        self._listener = Listener(
-            self._endpoint.socket,
-            lambda: _Connection(self),
-            lambda starting: len(self.connections) + starting >= _MOST_CLIENTS,
-            self.warn,
+        self._listener = self._endpoint.listen(
+            lambda: _Connection(self), lambda starting: len(self.connections) + starting >= _MOST_CLIENTS, self.warn
         )
 
     def crowded(self) -> bool:
