@@ -47,7 +47,7 @@ GROUPS = {
         "SnapshotReader",
     ],
     "Reads, members and mastership": ["Consistency", "Master", "Member", "Members"],
-    "Sessions": ["Session", "Token", "Outcome"],
+    "Keys": ["Outcome"],
 }
 
 

@@ -3,8 +3,8 @@
     python examples/kv.py 1          in three terminals: 1, 2 and 3; then type commands
     python examples/kv.py --demo     all three nodes in this process
 
-The commands are: set NAME VALUE, get NAME, add NAME NUMBER. A repeated "add" must not add twice. So each command gets
-its own token, and each retry uses the same token.
+The commands are: set NAME VALUE, get NAME, add NAME NUMBER. An "add" must not add twice. ``execute`` applies it once,
+even if the master changes meanwhile.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ CLUSTER = {1: "127.0.0.1:27161", 2: "127.0.0.1:27162", 3: "127.0.0.1:27163"}
 
 
 class Store(paxos.StateMachine):
-    """Names and values. Results are bytes, because the cluster keeps them together with the tokens."""
+    """Names and values."""
 
     def __init__(self) -> None:
         self.values: dict[str, str] = {}
@@ -51,23 +51,18 @@ class Store(paxos.StateMachine):
         self.values = json.loads(b"".join(iter(lambda: reader.read(1 << 16), b"")))
 
 
-async def execute(node: paxos.Node, session: paxos.Session, line: str) -> str:
+async def execute(node: paxos.Node, line: str) -> str:
     """Executes a typed line and returns the text to print."""
     match line.split():
         case ["get", name]:
             return str(await node.read(name))
         case ["set" | "add", _, _]:
-            token = session.token()
-            while True:
-                try:
-                    result = await node.propose(line.encode(errors="replace"), token=token)
-                except paxos.SessionExpired:
-                    return "the session has expired: it is no longer known whether the command was executed"
-                except (paxos.NotAvailable, paxos.Overloaded, paxos.OutcomeUnknown):
-                    await asyncio.sleep(0.1)
-                else:
-                    session.acknowledge(token)
-                    return str(result.decode())
+            try:
+                return str((await node.execute(line.encode(errors="replace"))).decode())
+            except paxos.Refused as error:
+                return f"not executed: {error}"
+            except paxos.OutcomeUnknown as error:
+                return f"perhaps executed: {error}"
     return "known commands: set NAME VALUE, get NAME, add NAME NUMBER"
 
 
@@ -77,11 +72,10 @@ async def demo(data: Path) -> None:
         opening = [paxos.Node.open(data / str(me), node_id=me, cluster=CLUSTER, state_machine=Store) for me in CLUSTER]
         nodes = [await stack.enter_async_context(await one) for one in opening]
         await nodes[0].wait_ready(30)
-        session = await nodes[0].open_session(timeout=30)
         for number, line in enumerate(
             ["set answer 40", "add answer 2", "get answer", "get question", "add answer two"]
         ):
-            print(f"{line}: {await execute(nodes[number % 3], session, line)}")
+            print(f"{line}: {await execute(nodes[number % 3], line)}")
 
 
 async def main() -> None:
@@ -99,9 +93,8 @@ async def main() -> None:
     place = options.data / str(options.node)
     async with await paxos.Node.open(place, node_id=options.node, cluster=CLUSTER, state_machine=Store) as node:
         await node.wait_ready()
-        session = await node.open_session()
         while line := await asyncio.to_thread(sys.stdin.readline):
-            print(await execute(node, session, line))
+            print(await execute(node, line))
 
 
 if __name__ == "__main__":

@@ -26,7 +26,6 @@ if TYPE_CHECKING:
     from paxos.config import Options, parse_address
     from paxos.errors import *
     from paxos.group.reads import Consistency
-    from paxos.group.tokens import Outcome, Session, Token
     from paxos.machine.commands import Command, Query, command, query
     from paxos.machine.context import Context
     from paxos.machine.replicated import Replicated
@@ -34,6 +33,7 @@ if TYPE_CHECKING:
     from paxos.members.mastership import Master
     from paxos.members.membership import Member, Members
     from paxos.status import BackupInfo, GroupInfo, NodeStatus
+    from paxos.system.keys import Outcome
 
 _CORE = os.path.join(__path__[0], "_core")
 if os.path.exists(_CORE + ".pyx") and not any(os.path.exists(_CORE + suffix) for suffix in EXTENSION_SUFFIXES):
@@ -91,8 +91,6 @@ __all__ = [
     "Replicated",
     "ResultNotKept",
     "SchemaDiffers",
-    "Session",
-    "SessionExpired",
     "SnapshotReader",
     "SnapshotWriter",
     "StateMachine",
@@ -102,7 +100,6 @@ __all__ = [
     "SyncClientGroup",
     "SyncGroup",
     "SyncNode",
-    "Token",
     "Transient",
     "UnknownGroup",
     "UnknownVersion",
@@ -131,7 +128,7 @@ _MODULES = (
     "group.reads",
     "members.mastership",
     "members.membership",
-    "group.tokens",
+    "system.keys",
     "api.client",
     "api.node_group",
     "api.node",

@@ -39,7 +39,6 @@ __all__ = [
     "Refused",
     "ResultNotKept",
     "SchemaDiffers",
-    "SessionExpired",
     "StateMachineFailed",
     "StorageError",
     "UnknownGroup",
@@ -129,9 +128,9 @@ class UnknownGroup(Refused, LookupError):
 
 
 class Fenced(Refused):
-    """The proposal was not executed, and never will be, because of ``abandon()`` for its key or ``outcome()`` for its token.
+    """The proposal was not executed, and never will be, because ``abandon()`` has settled its key, or it was skipped.
 
-    To have the value executed, propose it under another key or token.
+    To have the value executed, execute it under another key.
     """
 
 
@@ -153,15 +152,6 @@ class StateMachineFailed(OutcomeUnknown):
 
     The value was chosen, or may be chosen later. This node cannot return the result of the value, but it continues to
     vote. The exception is in ``__cause__`` and in the log messages of this node.
-    """
-
-
-class SessionExpired(OutcomeUnknown):
-    """The session of the token does not exist or has expired, or the client has already acknowledged the token.
-
-    This attempt was not executed. Copies of it that are still in the network will not be executed either. The cluster
-    no longer knows whether an earlier attempt with the same token was executed. Further attempts with this token raise
-    the same error.
     """
 
 

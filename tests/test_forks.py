@@ -18,13 +18,13 @@ class Machine(paxos.StateMachine):
     def read(self, query):
         return query
 
-def calls(node, token):
+def calls(node):
     return {
         "add": lambda: node.add(2, "127.0.0.1:1"), "checkpoint": node.checkpoint, "is_master": node.is_master,
-        "close_session": lambda: node.close_session(token), "master": node.master, "masters": node.masters,
+        "master": node.master, "masters": node.masters,
         "members": node.members, "memberships": node.memberships, "move": lambda: node.move(1, "127.0.0.1:1"),
-        "on_master_change": lambda: node.on_master_change(print), "open_session": node.open_session,
-        "on_members_change": lambda: node.on_members_change(print), "outcome": lambda: node.outcome(token),
+        "on_master_change": lambda: node.on_master_change(print),
+        "on_members_change": lambda: node.on_members_change(print),
         "promote": lambda: node.promote(2), "propose": lambda: node.propose(b"x"), "read": lambda: node.read(1),
         "propose_many": lambda: node.propose_many([b"x"]), "read_many": lambda: node.read_many([1]),
         "remove": lambda: node.remove(1), "replace": lambda: node.replace(1, 2, "127.0.0.1:1"),
@@ -45,8 +45,8 @@ def ended(call):
     if asyncio.iscoroutine(result):
         result.send(None)
 
-def child(node, token, masters):
-    made = calls(node, token)
+def child(node, masters):
+    made = calls(node)
     public = {name for name in dir(node) if not name.startswith("_")} - {"open", "close"}
     assert public == set(made), public ^ set(made)
     if masters is not None:
@@ -78,11 +78,10 @@ def forked(run):
 def threads():
     with paxos.SyncNode.open(sys.argv[1], node_id=1, cluster={1: sys.argv[2]}, state_machine=Machine) as node:
         node.propose(b"a", timeout=30)
-        token = node.open_session(timeout=30).token()
         masters = node.masters()
         next(masters)
         def run():
-            child(node, token, masters)
+            child(node, masters)
             del masters_of[:]
             node.close()
             with node:
@@ -95,9 +94,8 @@ def threads():
 async def loop():
     async with await paxos.Node.open(sys.argv[1], node_id=1, cluster={1: sys.argv[2]}, state_machine=Machine) as node:
         await node.propose(b"a", timeout=30)
-        token = (await node.open_session(timeout=30)).token()
         def run():
-            child(node, token, None)
+            child(node, None)
             asyncio.events._set_running_loop(None)
             asyncio.run(node.close())
         forked(run)

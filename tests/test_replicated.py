@@ -39,10 +39,8 @@ def test_nodes_take_typed_commands_and_queries(tmp_path: Path) -> None:
                 )
             assert partial.value.outcomes[0] == 2
             assert isinstance(partial.value.outcomes[1], Poor)
-            session = await nodes[2].open_session(timeout=DEADLINE)
-            token = session.token()
             for node in (nodes[2], nodes[3]):
-                assert await node.propose(Bank.deposit("dave", 5), token=token, timeout=DEADLINE) == Entry("dave", 5)
+                assert await node.execute(Bank.deposit("dave", 5), key="k", timeout=DEADLINE) == Entry("dave", 5)
             assert await nodes[1].read(Bank.balance("dave"), timeout=DEADLINE) == 5
 
     asyncio.run(main())

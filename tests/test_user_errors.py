@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import concurrent.futures
+import uuid
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from pathlib import Path
@@ -92,30 +93,30 @@ class Batched(Plain):
 
 
 MACHINES = {0: Typed, 1: Plain, 2: Batched}
-#: Each call gets a handle, its number and a token.
-CALLS: dict[str, Callable[[Any, int, paxos.Token], Any]] = {
-    "command": lambda at, n, token: at.propose(Typed.fail(n)),
-    "command, submit": lambda at, n, token: getattr(at, "submit", at.propose)(Typed.fail(n)),
-    "command, token": lambda at, n, token: at.propose(Typed.fail(n), token=token),
-    "command, many": lambda at, n, token: at.propose_many([Typed.fail(n)]),
-    "command, execute": lambda at, n, token: at.execute(Typed.fail(n)),
-    "read, query": lambda at, n, token: at.read(Typed.ask(n)),
-    "read": lambda at, n, token: at.read(b"%d" % n, machine=1),
-    "read, stale": lambda at, n, token: at.read(b"%d" % n, machine=1, consistency="stale"),
-    "read, batch": lambda at, n, token: at.read_many([b"%d" % n], machine=2),
-    "validate": lambda at, n, token: at.propose(b"%d" % n, machine=1),
-    "validate, token": lambda at, n, token: at.propose(b"%d" % n, machine=1, token=token),
-    "validate, many": lambda at, n, token: at.propose_many([b"%d" % n], machine=1),
-    "validate, execute": lambda at, n, token: at.execute(b"%d" % n, machine=1),
+#: Each call gets a handle and its number.
+CALLS: dict[str, Callable[[Any, int], Any]] = {
+    "command": lambda at, n: at.propose(Typed.fail(n)),
+    "command, submit": lambda at, n: getattr(at, "submit", at.propose)(Typed.fail(n)),
+    "command, key": lambda at, n: at.execute(Typed.fail(n), key=uuid.uuid4().hex),
+    "command, many": lambda at, n: at.propose_many([Typed.fail(n)]),
+    "command, execute": lambda at, n: at.execute(Typed.fail(n)),
+    "read, query": lambda at, n: at.read(Typed.ask(n)),
+    "read": lambda at, n: at.read(b"%d" % n, machine=1),
+    "read, stale": lambda at, n: at.read(b"%d" % n, machine=1, consistency="stale"),
+    "read, batch": lambda at, n: at.read_many([b"%d" % n], machine=2),
+    "validate": lambda at, n: at.propose(b"%d" % n, machine=1),
+    "validate, key": lambda at, n: at.execute(b"%d" % n, machine=1, key=uuid.uuid4().hex),
+    "validate, many": lambda at, n: at.propose_many([b"%d" % n], machine=1),
+    "validate, execute": lambda at, n: at.execute(b"%d" % n, machine=1),
 }
 #: A client gets an exception that ``apply`` returns as the error Applied.
-CLIENT_CALLS: dict[str, Callable[[Any, int, paxos.Token], Any]] = {
-    "returned": lambda at, n, token: at.propose(b"=%d" % n, machine=1),
-    "returned, execute": lambda at, n, token: at.execute(b"=%d" % n, machine=1),
+CLIENT_CALLS: dict[str, Callable[[Any, int], Any]] = {
+    "returned": lambda at, n: at.propose(b"=%d" % n, machine=1),
+    "returned, execute": lambda at, n: at.execute(b"=%d" % n, machine=1),
 }
 
 
-def cases(client: bool) -> Iterator[tuple[str, Callable[[Any, int, paxos.Token], Any], int]]:
+def cases(client: bool) -> Iterator[tuple[str, Callable[[Any, int], Any], int]]:
     RUNS.clear()
     for row, (name, call) in enumerate((CALLS | CLIENT_CALLS if client else CALLS).items()):
         for index in range(len(KINDS)):
@@ -144,14 +145,13 @@ def judge(name: str, number: int, error: BaseException | None, threads: bool) ->
 
 
 async def with_asyncio(handle: Callable[[], Any], client: bool) -> None:
-    async def error_in(call: Callable[[Any, int, paxos.Token], Awaitable[object]], number: int) -> BaseException | None:
+    async def error_in(call: Callable[[Any, int], Awaitable[object]], number: int) -> BaseException | None:
         try:
-            await call(handle(), number, session.token())
+            await call(handle(), number)
         except BaseException as error:
             return error
         return None
 
-    session = await handle().open_session(timeout=DEADLINE)
     for name, call, number in cases(client):
         task = asyncio.ensure_future(error_in(call, number))
         await asyncio.wait([task], timeout=DEADLINE)
@@ -160,11 +160,10 @@ async def with_asyncio(handle: Callable[[], Any], client: bool) -> None:
 
 
 def with_threads(handle: Callable[[], Any], client: bool) -> None:
-    session = handle().open_session(timeout=DEADLINE)
     for name, call, number in cases(client):
         found = None
         try:
-            if isinstance(future := call(handle(), number, session.token()), concurrent.futures.Future):
+            if isinstance(future := call(handle(), number), concurrent.futures.Future):
                 future.result(DEADLINE)
         except BaseException as error:
             found = error

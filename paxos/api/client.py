@@ -18,7 +18,6 @@ from paxos.api.opening import Opening
 from paxos.codec.classes import plain_name
 from paxos.errors import NodeClosed, PartialOutcome, PaxosError, ValueTooLarge
 from paxos.group.reads import Consistency
-from paxos.group.tokens import LIFETIME, Outcome, Session, Token
 from paxos.machine.commands import Command, Query, method_for
 from paxos.members.mastership import Master, no_master
 from paxos.members.membership import Members
@@ -32,7 +31,7 @@ from paxos.remote.login import File, Login
 from paxos.remote.replies import LARGEST, VERSION
 from paxos.status import NodeStatus
 from paxos.system.group_table import checked_name
-from paxos.system.keys import checked_key, required_key
+from paxos.system.keys import Outcome, checked_key, required_key
 from paxos.tasks._pending import Pending, pending
 from paxos.tasks.completion import Completion, Then, ThenEach, ThreadFuture
 
@@ -101,9 +100,7 @@ class _Calls:
     def _begin(self, call: Call) -> None:
         raise NotImplementedError
 
-    def _propose(
-        self, future: Completion, value: bytes | Command[Any], timeout: float, machine: int, token: Token | None
-    ) -> None:
+    def _propose(self, future: Completion, value: bytes | Command[Any], timeout: float, machine: int) -> None:
         classes = ""
         if type(value) is bytes:  # the fast path
             data = value
@@ -113,7 +110,7 @@ class _Calls:
                 future, classes = Then(future, _form(value)), plain_name(value.method.owner)
         if len(data) > LARGEST:
             _sized((data,))
-        self._begin(Call(future, self._target, "PROPOSE", timeout, (machine, classes, str(token or ""), data), True))
+        self._begin(Call(future, self._target, "PROPOSE", timeout, (machine, classes, data), True))
 
     def _execute(
         self, value: bytes | Command[Any], key: str | bytes | None, timeout: float, machine: int
@@ -191,21 +188,6 @@ class _Calls:
         words = machine, _classes(queries), consistency, staleness, int(single), *data
         self._begin(Call(Then(future, formed), self._target, "READ", timeout, words, False))
 
-    def _open_session(self, future: Completion, lifetime: int, timeout: float) -> None:
-        def opened(text: bytes) -> Session:
-            return Session(Token.parse(text.decode()).session, lifetime)
-
-        self._begin(Call(Then(future, opened), self._target, "OPENSESSION", timeout, (lifetime,), True))
-
-    def _close_session(self, future: Completion, session: Session | Token, timeout: float) -> None:
-        token = session if isinstance(session, Token) else Token(session.id, 0)
-        self._begin(Call(future, self._target, "CLOSESESSION", timeout, (str(token),), True))
-
-    def _outcome(self, future: Completion, token: Token, timeout: float) -> None:
-        self._begin(
-            Call(Then(future, lambda parts: Outcome(*parts)), self._target, "OUTCOME", timeout, (str(token),), True)
-        )
-
     def _reset_time(self, future: Completion, timeout: float) -> None:
         self._begin(Call(future, self._target, "RESETTIME", timeout, (), True))
 
@@ -235,20 +217,14 @@ class ClientGroup(_Calls):
         return future
 
     @overload
-    def propose(
-        self, value: Command[R], *, timeout: float = 5.0, machine: int = 0, token: Token | None = None
-    ) -> Pending[R]: ...
+    def propose(self, value: Command[R], *, timeout: float = 5.0, machine: int = 0) -> Pending[R]: ...
     @overload
-    def propose(
-        self, value: bytes, *, timeout: float = 5.0, machine: int = 0, token: Token | None = None
-    ) -> Pending[Any]: ...
-    def propose(
-        self, value: bytes | Command[Any], *, timeout: float = 5.0, machine: int = 0, token: Token | None = None
-    ) -> Pending[Any]:
+    def propose(self, value: bytes, *, timeout: float = 5.0, machine: int = 0) -> Pending[Any]: ...
+    def propose(self, value: bytes | Command[Any], *, timeout: float = 5.0, machine: int = 0) -> Pending[Any]:
         """Proposes a value or a command; see :meth:`Node.propose`. All errors come from the returned future, except
         TypeError and ValueTooLarge for values that cannot be sent."""
         future: asyncio.Future[Any] = self._loop.create_future()
-        self._propose(future, value, timeout, machine, token)
+        self._propose(future, value, timeout, machine)
         return pending(future)
 
     @overload
@@ -335,18 +311,6 @@ class ClientGroup(_Calls):
     async def abandon(self, key: str | bytes, *, timeout: float = 30.0) -> Outcome:
         """Settles the calls of ``execute`` with this key; see :meth:`paxos.Node.abandon`."""
         return await self._abandon(key, timeout)(self._link)
-
-    async def open_session(self, *, lifetime: int = LIFETIME, timeout: float = 5.0) -> Session:
-        """Opens a session, which gives out tokens for proposals; see :meth:`Node.open_session`."""
-        return await self._start(lambda future: self._open_session(future, lifetime, timeout))
-
-    async def outcome(self, token: Token, *, timeout: float = 5.0) -> Outcome:
-        """Returns the final outcome of a proposal; see :meth:`Node.outcome`."""
-        return await self._start(lambda future: self._outcome(future, token, timeout))
-
-    async def close_session(self, session: Session | Token, *, timeout: float = 5.0) -> None:
-        """Closes a session, and deletes the outcomes of its tokens; see :meth:`Node.close_session`."""
-        await self._start(lambda future: self._close_session(future, session, timeout))
 
     async def reset_time(self, *, timeout: float = 5.0) -> None:
         """Sets the agreed time of this group back to the wall clocks; see :meth:`paxos.Node.reset_time`."""
@@ -556,33 +520,25 @@ class SyncClientGroup(_Calls):
         return future.result()
 
     @overload
-    def submit(
-        self, value: Command[R], *, timeout: float = 5.0, machine: int = 0, token: Token | None = None
-    ) -> concurrent.futures.Future[R]: ...
+    def submit(self, value: Command[R], *, timeout: float = 5.0, machine: int = 0) -> concurrent.futures.Future[R]: ...
     @overload
+    def submit(self, value: bytes, *, timeout: float = 5.0, machine: int = 0) -> concurrent.futures.Future[Any]: ...
     def submit(
-        self, value: bytes, *, timeout: float = 5.0, machine: int = 0, token: Token | None = None
-    ) -> concurrent.futures.Future[Any]: ...
-    def submit(
-        self, value: bytes | Command[Any], *, timeout: float = 5.0, machine: int = 0, token: Token | None = None
+        self, value: bytes | Command[Any], *, timeout: float = 5.0, machine: int = 0
     ) -> concurrent.futures.Future[Any]:
         """Proposes a value or a command, and returns at once with a future for the result; see
         :meth:`Client.propose`."""
         future: concurrent.futures.Future[Any] = ThreadFuture()
-        self._propose(future, value, timeout, machine, token)
+        self._propose(future, value, timeout, machine)
         return future
 
     @overload
-    def propose(
-        self, value: Command[R], *, timeout: float = 5.0, machine: int = 0, token: Token | None = None
-    ) -> R: ...
+    def propose(self, value: Command[R], *, timeout: float = 5.0, machine: int = 0) -> R: ...
     @overload
-    def propose(self, value: bytes, *, timeout: float = 5.0, machine: int = 0, token: Token | None = None) -> Any: ...
-    def propose(
-        self, value: bytes | Command[Any], *, timeout: float = 5.0, machine: int = 0, token: Token | None = None
-    ) -> Any:
+    def propose(self, value: bytes, *, timeout: float = 5.0, machine: int = 0) -> Any: ...
+    def propose(self, value: bytes | Command[Any], *, timeout: float = 5.0, machine: int = 0) -> Any:
         """Proposes a value or a command, and returns its result; see :meth:`Client.propose`."""
-        return self._ask(lambda future: self._propose(future, value, timeout, machine, token))
+        return self._ask(lambda future: self._propose(future, value, timeout, machine))
 
     @overload
     def propose_many(self, values: Sequence[Command[R]], *, timeout: float = 5.0, machine: int = 0) -> list[R]: ...
@@ -657,18 +613,6 @@ class SyncClientGroup(_Calls):
     def abandon(self, key: str | bytes, *, timeout: float = 30.0) -> Outcome:
         """Settles the calls of ``execute`` with this key; see :meth:`paxos.Node.abandon`."""
         return self._thread.run(self._abandon(key, timeout))
-
-    def open_session(self, *, lifetime: int = LIFETIME, timeout: float = 5.0) -> Session:
-        """Opens a session, which gives out tokens for proposals; see :meth:`Node.open_session`."""
-        return self._ask(lambda future: self._open_session(future, lifetime, timeout))
-
-    def outcome(self, token: Token, *, timeout: float = 5.0) -> Outcome:
-        """Returns the final outcome of a proposal; see :meth:`Node.outcome`."""
-        return self._ask(lambda future: self._outcome(future, token, timeout))
-
-    def close_session(self, session: Session | Token, *, timeout: float = 5.0) -> None:
-        """Closes a session, and deletes the outcomes of its tokens; see :meth:`Node.close_session`."""
-        self._ask(lambda future: self._close_session(future, session, timeout))
 
     def reset_time(self, *, timeout: float = 5.0) -> None:
         """Sets the agreed time of this group back to the wall clocks; see :meth:`paxos.Node.reset_time`."""

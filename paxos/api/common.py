@@ -15,7 +15,6 @@ from paxos.config import Options
 from paxos.engine._receiver import plain_size
 from paxos.errors import NodeClosed, NotAvailable, PaxosError, UnknownGroup
 from paxos.group.group import Group
-from paxos.group.tokens import Token, propose
 from paxos.machine.commands import Command, Query, method_for
 from paxos.machine.statemachine import StateMachine
 from paxos.members.mastership import Master, no_master
@@ -179,14 +178,12 @@ class AnyGroup:
         """Adds what is known about the group to the error of a call that has not ended in time."""
         return self._last.state.explain(late) if self._has_group else late
 
-    def _propose(
-        self, future: Completion, value: bytes | Command[Any], timeout: float, machine: int, token: Token | None
-    ) -> None:
+    def _propose(self, future: Completion, value: bytes | Command[Any], timeout: float, machine: int) -> None:
         """Begins a proposal that cannot take the fast path."""
         if self._reference is None:
-            self._submit(future, value, timeout, machine, token)
+            self._submit(future, value, timeout, machine)
         else:
-            self._call(future, timeout, lambda completion, left: self._submit(completion, value, left, machine, token))
+            self._call(future, timeout, lambda completion, left: self._submit(completion, value, left, machine))
 
     def _leave_to_parent(self) -> None:
         """Makes each later call raise NodeClosed, because this process is a forked child."""
@@ -221,17 +218,12 @@ class AnyGroup:
         """Returns the present state and the counters of this node."""
         return self._runtime.status(self._group)
 
-    def _submit(
-        self, future: Completion, value: bytes | Command[Any], timeout: float, machine: int, token: Token | None
-    ) -> None:
+    def _submit(self, future: Completion, value: bytes | Command[Any], timeout: float, machine: int) -> None:
         taker = self._group.proposals.machines.get(machine)
         # This test is cheap, and is enough for values in bytes.
         if type(value) is not bytes or (taker is not None and taker.commands_of is not None):
             future, value = self._encoded(future, value, machine, taker)
-        if token is None:
-            self._group.proposals.submit(future, value, timeout, machine)
-        else:
-            propose(self._group.proposals, future, value, token, timeout, machine)
+        self._group.proposals.submit(future, value, timeout, machine)
 
     def _encoded(
         self, future: Completion, value: bytes | Command[Any], machine: int, taker: StateMachine | None

@@ -12,12 +12,12 @@ from paxos.errors import PaxosError
 from paxos.group.group import Group
 from paxos.group.master_calls import hand_over, set_lease
 from paxos.group.reads import Consistency
-from paxos.group.tokens import LIFETIME, Outcome, Session, Token, close_session, open_session, outcome
 from paxos.machine.commands import Command, Query
 from paxos.members.mastership import Master, lease_not_chosen, not_taken_over
 from paxos.node.executing import reset_time, set_key_lifetime, set_key_limit
 from paxos.node.lookups import Reference
 from paxos.node.runtime import NodeRuntime
+from paxos.system.keys import Outcome
 from paxos.system.skip_list import value_id
 from paxos.tasks._pending import Pending, pending
 from paxos.tasks.completion import Completion
@@ -31,7 +31,7 @@ R = TypeVar("R")
 class NodeGroup(AnyGroup):
     """One of the groups on a node, for asyncio. :meth:`Node.create_group` and :meth:`Node.group` return it.
 
-    A group has its own values, state machine, master, checkpoints and sessions. Call all methods on the thread of the
+    A group has its own values, state machine, master, checkpoints and keys. Call all methods on the thread of the
     event loop in which the node was opened. All timeouts are in seconds.
     """
 
@@ -51,16 +51,10 @@ class NodeGroup(AnyGroup):
         self._iterating = iterating
 
     @overload
-    def propose(
-        self, value: Command[R], *, timeout: float = 5.0, machine: int = 0, token: Token | None = None
-    ) -> Pending[R]: ...
+    def propose(self, value: Command[R], *, timeout: float = 5.0, machine: int = 0) -> Pending[R]: ...
     @overload
-    def propose(
-        self, value: bytes, *, timeout: float = 5.0, machine: int = 0, token: Token | None = None
-    ) -> Pending[Any]: ...
-    def propose(
-        self, value: bytes | Command[Any], *, timeout: float = 5.0, machine: int = 0, token: Token | None = None
-    ) -> Pending[Any]:
+    def propose(self, value: bytes, *, timeout: float = 5.0, machine: int = 0) -> Pending[Any]: ...
+    def propose(self, value: bytes | Command[Any], *, timeout: float = 5.0, machine: int = 0) -> Pending[Any]:
         """Proposes a value, or a command of a :class:`paxos.Replicated`. Await the returned future to get what ``apply``
         or the command returns.
 
@@ -78,19 +72,8 @@ class NodeGroup(AnyGroup):
         ``StopIteration``, ``GeneratorExit`` and ``CancelledError``. For these it ends with a RuntimeError that names the
         exception, and has it in ``__cause__``. With threads, the caller gets the exception itself.
 
-        With a token, the value is applied only once, even if you propose it several times or at several nodes. Each
-        proposal gets the result of that single execution. The result must be ``bytes``. These errors are possible as
-        well:
-
-        - :exc:`Fenced`: the value was not executed, and never will be, because :meth:`outcome` was called for the
-          token.
-        - :exc:`ResultNotKept`: the value was executed once, but the cluster no longer has its result.
-        - :exc:`SessionExpired`: this attempt was not executed. An earlier attempt may have been executed.
-
         :param timeout: the time after which the future ends with ``NotAvailable`` or ``OutcomeUnknown``.
         :param machine: the id of the state machine, if there are several.
-        :param token: a token of :meth:`Session.token`. Use the same token for each attempt, and a new one for each
-            value.
         :raises ValueTooLarge: the value is larger than ``max_value``.
         :raises InvalidValue: :meth:`StateMachine.validate` has refused the value.
         :raises Overloaded: too many proposals are under way.
@@ -98,12 +81,8 @@ class NodeGroup(AnyGroup):
         :raises NodeClosed: the node was closed.
         """
         future: asyncio.Future[Any] = self._new_future()
-        if (
-            token is not None
-            or self._reference is not None
-            or not self._last.proposals.submit_plain(future, value, timeout, machine)
-        ):
-            self._propose(future, value, timeout, machine, token)
+        if self._reference is not None or not self._last.proposals.submit_plain(future, value, timeout, machine):
+            self._propose(future, value, timeout, machine)
         return pending(future)
 
     @overload
@@ -224,48 +203,6 @@ class NodeGroup(AnyGroup):
         they are. The errors are those of :meth:`propose`. You may repeat the call.
         """
         await self._start_call(lambda future, left: reset_time(self._group, future, left), timeout)
-
-    async def open_session(self, *, lifetime: int = LIFETIME, timeout: float = 5.0) -> Session:
-        """Opens a session, which gives out tokens for proposals. Its tokens can be used at any node.
-
-        :param lifetime: the session expires if it is not used for this number of instances. If there are more than
-            16,384 sessions or 131,072 tokens, the longest unused session expires earlier.
-        :raises OutcomeUnknown, NotAvailable: the session may or may not exist. Open another one. An unused session
-            expires by itself.
-        """
-        session: Session = await self._start_call(
-            lambda future, left: open_session(self._group.proposals, future, lifetime, left), timeout
-        )
-        return session
-
-    async def outcome(self, token: Token, *, timeout: float = 5.0) -> Outcome:
-        """Returns the final outcome of a proposal. The outcome says whether the proposal was applied, and with which
-        result. If the proposal was not applied, it never will be.
-
-        The call itself prevents a later execution. So use this method only to give up a proposal. To have the value
-        applied, call :meth:`propose` again with the same token.
-
-        :raises SessionExpired: the outcome is no longer known. Copies of the proposal that are still in the network
-            will not be executed.
-        :raises OutcomeUnknown, NotAvailable: the outcome is not final yet. Call this method again, at any node.
-        """
-        final: Outcome = await self._start_call(
-            lambda future, left: outcome(self._group.proposals, future, token, left), timeout
-        )
-        return final
-
-    async def close_session(self, session: Session | Token, *, timeout: float = 5.0) -> None:
-        """Closes a session, and deletes the outcomes of its tokens. This call is optional, because sessions expire.
-
-        If a proposal with a token of this session was not executed yet, it will never be executed. If the session has
-        expired, nothing happens.
-
-        :param session: the session, or one of its tokens.
-        :raises OutcomeUnknown, NotAvailable: the session may still be open. Call this method again, at any node.
-        """
-        await self._start_call(
-            lambda future, left: close_session(self._group.proposals, future, session, left), timeout
-        )
 
     @overload
     def read(

@@ -22,7 +22,6 @@ from paxos.errors import NotAvailable, OutcomeUnknown, PaxosError
 from paxos.group.group import Group
 from paxos.group.master_calls import hand_over, set_lease
 from paxos.group.reads import Consistency
-from paxos.group.tokens import LIFETIME, Outcome, Session, Token, close_session, open_session, outcome
 from paxos.logs import logs_as
 from paxos.machine.commands import Command, Query
 from paxos.machine.statemachine import StateMachineFactory
@@ -42,6 +41,7 @@ from paxos.remote.rights import ServeGate
 from paxos.remote.server import Server
 from paxos.status import BackupInfo, GroupInfo
 from paxos.system.group_table import GroupRow
+from paxos.system.keys import Outcome
 from paxos.system.skip_list import value_id
 from paxos.tasks.completion import FOREVER, Completion, ThreadFuture
 
@@ -141,47 +141,31 @@ class SyncGroup(AnyGroup):
         self._iterating = iterating
 
     @overload
-    def submit(
-        self, value: Command[R], *, timeout: float = 5.0, machine: int = 0, token: Token | None = None
-    ) -> concurrent.futures.Future[R]: ...
+    def submit(self, value: Command[R], *, timeout: float = 5.0, machine: int = 0) -> concurrent.futures.Future[R]: ...
     @overload
+    def submit(self, value: bytes, *, timeout: float = 5.0, machine: int = 0) -> concurrent.futures.Future[Any]: ...
     def submit(
-        self, value: bytes, *, timeout: float = 5.0, machine: int = 0, token: Token | None = None
-    ) -> concurrent.futures.Future[Any]: ...
-    def submit(
-        self, value: bytes | Command[Any], *, timeout: float = 5.0, machine: int = 0, token: Token | None = None
+        self, value: bytes | Command[Any], *, timeout: float = 5.0, machine: int = 0
     ) -> concurrent.futures.Future[Any]:
         """Proposes a value, and returns at once with a future for the result.
 
         Parameters and errors are those of :meth:`paxos.Node.propose`.
         """
         future: _Reply[Any] = _Reply((self._last if self._has_group else self._runtime.first).alarms, timeout)
-        if (
-            token is not None
-            or self._reference is not None
-            or not self._last.proposals.submit_plain(future, value, timeout, machine)
-        ):
-            self._propose(future, value, timeout, machine, token)
+        if self._reference is not None or not self._last.proposals.submit_plain(future, value, timeout, machine):
+            self._propose(future, value, timeout, machine)
         return future
 
     @overload
-    def propose(
-        self, value: Command[R], *, timeout: float = 5.0, machine: int = 0, token: Token | None = None
-    ) -> R: ...
+    def propose(self, value: Command[R], *, timeout: float = 5.0, machine: int = 0) -> R: ...
     @overload
-    def propose(self, value: bytes, *, timeout: float = 5.0, machine: int = 0, token: Token | None = None) -> Any: ...
-    def propose(
-        self, value: bytes | Command[Any], *, timeout: float = 5.0, machine: int = 0, token: Token | None = None
-    ) -> Any:
+    def propose(self, value: bytes, *, timeout: float = 5.0, machine: int = 0) -> Any: ...
+    def propose(self, value: bytes | Command[Any], *, timeout: float = 5.0, machine: int = 0) -> Any:
         """Proposes a value, and returns the result of ``apply`` on this node; see :meth:`paxos.Node.propose`."""
         self._not_here()
         answer: _Answer[Any] = _Answer()
-        if (
-            token is not None
-            or self._reference is not None
-            or not self._last.proposals.submit_plain(answer, value, timeout, machine)
-        ):
-            self._propose(answer, value, timeout, machine, token)
+        if self._reference is not None or not self._last.proposals.submit_plain(answer, value, timeout, machine):
+            self._propose(answer, value, timeout, machine)
         return answer.wait(timeout)
 
     @overload
@@ -258,26 +242,6 @@ class SyncGroup(AnyGroup):
             self._finding(
                 lambda future, left: set_key_lifetime(self._runtime, self._group, future, seconds, left), timeout
             ),
-            timeout,
-        )
-
-    def open_session(self, *, lifetime: int = LIFETIME, timeout: float = 5.0) -> Session:
-        """Opens a session, which gives out tokens for proposals; see :meth:`paxos.Node.open_session`."""
-        return self._ask(
-            self._finding(lambda future, left: open_session(self._group.proposals, future, lifetime, left), timeout),
-            timeout,
-        )
-
-    def outcome(self, token: Token, *, timeout: float = 5.0) -> Outcome:
-        """Returns the final outcome of a proposal; see :meth:`paxos.Node.outcome`."""
-        return self._ask(
-            self._finding(lambda future, left: outcome(self._group.proposals, future, token, left), timeout), timeout
-        )
-
-    def close_session(self, session: Session | Token, *, timeout: float = 5.0) -> None:
-        """Closes a session, and deletes the outcomes of its tokens; see :meth:`paxos.Node.close_session`."""
-        self._ask(
-            self._finding(lambda future, left: close_session(self._group.proposals, future, session, left), timeout),
             timeout,
         )
 

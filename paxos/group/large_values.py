@@ -292,7 +292,7 @@ class LargeValues:
         return True
 
     def answered(self, record: _Record, answer: object) -> None:
-        """Handles the answer of the session table to a record. For a JOIN record, this is the result of the value."""
+        """Handles the answer of the system state machine to a record. For a JOIN record, this is the result of the value."""
         large = record.large
         if isinstance(answer, Answer) and answer.verdict is Verdict.LOST:
             error = NotAvailable("parts of the value were lost, so it was not executed: propose it again")

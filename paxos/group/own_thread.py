@@ -1,7 +1,7 @@
 """Runs the state machines of a group on other threads than the rest of the node; see :attr:`StateMachine.own_thread`.
 
 Only ``apply_batch``, and the methods that write or restore a snapshot, run there. While such a method runs, the events and
-callbacks of its group wait until it has returned. So no other code of the group uses its state machines, sessions and
+callbacks of its group wait until it has returned. So no other code of the group uses its state machines, keys and
 results at the same time. The other groups go on.
 
 Time limits hold meanwhile. Only the applier notices that its state machine is slow. So the applier tells the engine when to

@@ -324,13 +324,13 @@ class Proposals(Callers):
     def validate(self, values: Sequence[bytes], machine: int, head: int = 0) -> Sequence[bytes]:
         """Returns the values to propose: the state machine may replace them. Raises InvalidValue if it refuses one.
 
-        A token or a key will add ``head`` bytes to each value. Raises ValueTooLarge if a replacement has no room then.
+        The record of ``execute`` will add ``head`` bytes to each value. Raises ValueTooLarge if a replacement has no room then.
         """
         if machine not in self._validating:
             return values
         values = validated(self.machines[machine], values)
         if (size := max(map(len, values), default=0)) > self.max_value - head:
-            less = f", less {head} bytes for the token or the key" if head else ""
+            less = f", less {head} bytes for the record of execute()" if head else ""
             raise ValueTooLarge(
                 f"validate() has returned a value of {size} bytes, which is above the limit of {self.max_value - head} "
                 f"(option max_value{less}). Nothing was proposed"
@@ -387,13 +387,6 @@ class Proposals(Callers):
             if not answer.done():
                 raise OutcomeUnknown(f"{closing}, while a proposal was under way") from closing
         return answer.result()
-
-    def mark(self) -> int:
-        """Returns the number in each session id that stands for this group of this cluster; 0: the cluster is not formed."""
-        if self._state.closed:
-            raise self._state.gone()
-        cluster = int(self._engine.node.signature()[:8] or "0", 16)
-        return cluster and (cluster - 1 + self._engine.id) % 0xFFFF_FFFF + 1
 
     def _too_large(self, value: bytes) -> ValueTooLarge:
         return ValueTooLarge(f"value of {len(value)} bytes is above the limit of {self.max_value} (option max_value)")

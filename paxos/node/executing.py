@@ -18,13 +18,12 @@ from paxos.errors import (
     VersionRefused,
 )
 from paxos.group.group import Group
-from paxos.group.tokens import Outcome
 from paxos.machine.fingerprints import fingerprint
 from paxos.machine.inspection import NEWEST
 from paxos.machine.replicated import why_refused
 from paxos.node.runtime import NodeRuntime
 from paxos.system.answers import Answer, Verdict
-from paxos.system.keys import key_checksum
+from paxos.system.keys import Outcome, key_checksum
 from paxos.system.records import EMPTY, AbandonKey, KeyedValue, KeyLimit, Lifetime, ResetTime
 from paxos.tasks.completion import Completion, complete, complete_with, in_doubt, nanoseconds
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from paxos import Replicated, Token, command, query
+from paxos import Replicated, command, query
 from paxos.recipes.handle import AnyNode, Handle
 
 __all__ = ["AsyncCounter", "Counter"]
@@ -16,7 +16,7 @@ class Counter(Replicated):
     """A state machine with any number of counters. A counter that nobody has changed is 0.
 
     :meth:`on` returns one of them, for asyncio. With threads, use the commands and queries:
-    ``node.propose(Counter.add("visits", 1))``.
+    ``node.execute(Counter.add("visits", 1))``.
     """
 
     _totals: dict[str, int]
@@ -47,20 +47,19 @@ class Counter(Replicated):
 
 
 class AsyncCounter(Handle):
-    """A counter on a node, for asyncio. The errors are those of :meth:`paxos.Node.propose` and :meth:`paxos.Node.read`."""
+    """A counter on a node, for asyncio. The errors are those of :meth:`paxos.Node.execute` and :meth:`paxos.Node.read`."""
 
     def __init__(self, node: AnyNode, name: str, machine: int, timeout: float) -> None:
         super().__init__(node, machine, timeout)
         self._name = name
 
-    async def add(self, amount: int = 1, *, key: str | None = None, token: Token | None = None) -> int:
+    async def add(self, amount: int = 1, *, key: str | None = None) -> int:
         """Adds ``amount``, which may be negative, and returns the new total.
 
-        After :exc:`paxos.OutcomeUnknown`, call this method again only with the same key or token. Otherwise the amount may be
+        After :exc:`paxos.OutcomeUnknown`, call this method again only with the same key. Otherwise the amount may be
         added twice.
         """
-        call = Counter.add(self._name, amount)
-        return await (self._propose(call, token) if key is None else self._execute(call, key))
+        return await self._execute(Counter.add(self._name, amount), key)
 
     async def total(self) -> int:
         """Returns the total. It contains every amount whose ``add`` has returned."""

@@ -9,7 +9,7 @@ from typing import Annotated, Any, Final, TypeAlias
 
 import msgspec
 
-from paxos import PaxosError, Replicated, Token, command, query
+from paxos import PaxosError, Replicated, command, query
 from paxos.recipes.handle import POLL_PERIOD, AnyNode, Handle
 
 __all__ = ["AsyncDict", "Change", "Dict", "HistoryLost"]
@@ -52,7 +52,7 @@ class Dict(Replicated):
     your own is refused, because the nodes do not know it.
 
     :meth:`on` returns the dict with methods for asyncio. With threads, use the commands and queries:
-    ``node.propose(Dict.set("color", "blue"))``.
+    ``node.execute(Dict.set("color", "blue"))``.
     """
 
     # Both dicts are in the order of the numbers, the newest last.
@@ -143,12 +143,12 @@ class Dict(Replicated):
 class AsyncDict(Handle):
     """A replicated dict on a node, for asyncio; see :class:`Dict`.
 
-    The errors are those of :meth:`paxos.Node.propose` and :meth:`paxos.Node.read`.
+    The errors are those of :meth:`paxos.Node.execute` and :meth:`paxos.Node.read`.
     """
 
     async def set(self, key: str, value: Any) -> None:
         """Stores a value. ``None`` deletes the key."""
-        await self._propose(Dict.set(key, value))
+        await self._execute(Dict.set(key, value))
 
     async def get(self, key: str) -> Any:
         """Returns the value of a key, or None. All writes that have returned before, at any node, are visible."""
@@ -156,14 +156,15 @@ class AsyncDict(Handle):
 
     async def delete(self, key: str) -> bool:
         """Deletes a key. Returns whether it had a value."""
-        return await self._propose(Dict.delete(key))
+        return await self._execute(Dict.delete(key))
 
-    async def compare_and_set(self, key: str, expected: Any, value: Any, *, token: Token | None = None) -> bool:
+    async def compare_and_set(self, key: str, expected: Any, value: Any, *, idempotency_key: str | None = None) -> bool:
         """Stores ``value`` if the present value is ``expected``. Returns whether it was. ``None`` stands for no value.
 
-        After :exc:`paxos.OutcomeUnknown`, repeat this call with the same token to learn what the first call has done.
+        ``idempotency_key`` is the ``key`` of :meth:`paxos.Node.execute`. After :exc:`paxos.OutcomeUnknown`, repeat this call
+        with the same one to learn what the first call has done.
         """
-        return await self._propose(Dict.compare_and_set(key, expected, value), token)
+        return await self._execute(Dict.compare_and_set(key, expected, value), idempotency_key)
 
     async def items(self, prefix: str = "") -> list[tuple[str, Any]]:
         """Returns the keys that begin with ``prefix``, in alphabetical order, with their values."""

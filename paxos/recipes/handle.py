@@ -6,7 +6,7 @@ from typing import Annotated, Final, TypeAlias, TypeVar
 
 import msgspec
 
-from paxos import ClientGroup, Command, Consistency, NodeGroup, NotAvailable, OutcomeUnknown, Overloaded, Query, Token
+from paxos import ClientGroup, Command, Consistency, NodeGroup, NotAvailable, OutcomeUnknown, Overloaded, Query
 
 __all__ = ["POLL_PERIOD", "TEMPORARY_ERRORS", "AnyNode", "Handle", "Seconds"]
 
@@ -28,14 +28,11 @@ class Handle:
         if not isinstance(node, NodeGroup | ClientGroup):
             raise TypeError(
                 f"on() takes a paxos.Node, a client of paxos.connect() or a group of these, not {node!r:.80}. With threads, "
-                "give the commands and queries of the class to propose() and read()"
+                "give the commands and queries of the class to execute() and read()"
             )
         self._node = node
         self._machine = machine
         self._timeout = timeout
-
-    async def _propose(self, call: Command[R], token: Token | None = None) -> R:
-        return await self._node.propose(call, timeout=self._timeout, machine=self._machine, token=token)
 
     async def _execute(self, call: Command[R], key: str | None = None) -> R:
         return await self._node.execute(call, key=key, timeout=self._timeout, machine=self._machine)

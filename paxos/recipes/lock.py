@@ -133,7 +133,7 @@ class Lock(Replicated):
             while not ended.wait(lease / 8):
                 asked = time.monotonic()
                 with contextlib.suppress(PaxosError):  # if no attempt succeeds, the end of the block raises LockLost
-                    holds = node.propose(cls.renew(name, token, lease), timeout=lease / 4, machine=machine)
+                    holds = node.execute(cls.renew(name, token, lease), timeout=lease / 4, machine=machine)
                     sure = asked + SURE * lease if holds else asked
 
         threading.Thread(target=renew, args=(token,), name="paxos-lock", daemon=True).start()
@@ -223,6 +223,6 @@ class AsyncLock(Handle):
             await asyncio.sleep(self._lease / 8)
             asked = asyncio.get_running_loop().time()
             with contextlib.suppress(PaxosError):  # if no attempt succeeds, the limit ends the block
-                holds = await self._propose(Lock.renew(self._name, token, self._lease))
+                holds = await self._execute(Lock.renew(self._name, token, self._lease))
                 if not limit.expired():
                     limit.reschedule(asked + SURE * self._lease if holds else asked)

@@ -130,7 +130,7 @@ class AsyncQueue(Handle):
         """Waits for an item, also while the cluster has no master. Call :meth:`ack` after the work is done."""
         while True:
             with contextlib.suppress(*TEMPORARY_ERRORS):  # if an item was taken nevertheless, it comes back
-                if (job := await self._propose(self._take)) is not None:
+                if (job := await self._execute(self._take)) is not None:
                     return job
                 while not await self._read(Queue.waiting(self._name), "stale"):
                     await asyncio.sleep(POLL_PERIOD)

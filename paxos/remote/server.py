@@ -35,10 +35,8 @@ import msgspec
 from paxos.codec.classes import plain_name
 from paxos.config import address_text
 from paxos.errors import AccessDenied, Applied, OutcomeUnknown, PartialOutcome, PaxosError, ValueTooLarge
-from paxos.group import tokens
 from paxos.group.group import Group
 from paxos.group.numbers import MOST_VALUES
-from paxos.group.tokens import Outcome, Session, Token
 from paxos.logs import logger
 from paxos.machine.rules import classes_of
 from paxos.node.calling import Sending, checked
@@ -647,16 +645,11 @@ def _check(group: Group, machine: int, classes: bytes) -> None:
             raise TypeError(f"this is a call of {name}, but the state machine {what}. Nothing was proposed")
 
 
-def _propose(
-    group: Group, reply: _Reply, timeout: float, machine: bytes, classes: bytes, token: bytes, value: bytes
-) -> None:
+def _propose(group: Group, reply: _Reply, timeout: float, machine: bytes, classes: bytes, value: bytes) -> None:
     into = int(machine)
     _check(group, into, classes)
     group.proposals.check_commands((value,), into)  # the client may run other code
-    if token:
-        tokens.propose(group.proposals, reply, value, Token.parse(token.decode()), timeout, into)
-    else:
-        group.proposals.submit(reply, value, timeout, into)
+    group.proposals.submit(reply, value, timeout, into)
 
 
 def _propose_many(group: Group, reply: _Reply, timeout: float, machine: bytes, classes: bytes, *values: bytes) -> None:
@@ -722,26 +715,6 @@ def _read(
     )  # fmt: skip
 
 
-def _open_session(group: Group, reply: _Reply, timeout: float, lifetime: bytes) -> None:
-    def opened(session: Session) -> bytes:
-        return str(Token(session.id, 0)).encode()
-
-    reply.convert_with(opened)
-    tokens.open_session(group.proposals, reply, int(lifetime), timeout)
-
-
-def _close_session(group: Group, reply: _Reply, timeout: float, token: bytes) -> None:
-    tokens.close_session(group.proposals, reply, Token.parse(token.decode()), timeout)
-
-
-def _outcome(group: Group, reply: _Reply, timeout: float, token: bytes) -> None:
-    def known(outcome: Outcome) -> list[object]:
-        return [outcome.applied, outcome.result]
-
-    reply.convert_with(known)
-    tokens.outcome(group.proposals, reply, Token.parse(token.decode()), timeout)
-
-
 def _reset_time(group: Group, reply: _Reply, timeout: float) -> None:
     reply.convert_with(lambda answer: None)
     reset_time(group, reply, timeout)
@@ -794,9 +767,6 @@ _CALLS: Final[dict[bytes, _Call]] = {
     b"ABANDON": _Call(WRITE, _abandon),
     b"BATCH": _Call(WRITE, _batch),
     b"READ": _Call(READ, _read),
-    b"OPENSESSION": _Call(WRITE, _open_session),
-    b"CLOSESESSION": _Call(WRITE, _close_session),
-    b"OUTCOME": _Call(WRITE, _outcome),
     b"RESETTIME": _Call(b"PAXOS.RESETTIME", _reset_time),
     b"READY": _Call(ANY_USER, _ready),
     b"STATUS": _Call(ANY_USER, _facts(NodeRuntime.status)),

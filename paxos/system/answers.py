@@ -9,11 +9,9 @@ from typing import Any, Final
 import msgspec
 
 from paxos.machine.statemachine import StateMachine
-from paxos.system.records import SessionId
 
 __all__ = [
     "ACKNOWLEDGED",
-    "CLOSED",
     "DONE",
     "EXPIRED",
     "FENCED",
@@ -35,7 +33,7 @@ __all__ = [
 #: The values of an instance in order, as (state machine, values).
 Runs = Sequence[tuple[int, list[bytes]]]
 
-#: The size in bytes of the longest result that is kept for a token or a key.
+#: The size in bytes of the longest result that is kept for a key or a caller.
 MAX_RESULT: Final = 4096
 
 
@@ -53,8 +51,6 @@ def packed(result: object) -> bytes | None:
 class Verdict(enum.IntEnum):
     """The outcome of a record."""
 
-    OPENED = 1
-    CLOSED = 2
     DONE = 3
     """The value was applied, now or by an earlier copy of the record. The result is known."""
     NOT_KEPT = 4
@@ -62,11 +58,11 @@ class Verdict(enum.IntEnum):
     FENCED = 5
     """The value was not applied, and it never will be."""
     EXPIRED = 6
-    """The session does not exist, or has expired. The value was not applied now, but an earlier copy may have been."""
+    """The record has expired. The value was not applied now, but an earlier copy may have been."""
     ACKNOWLEDGED = 7
-    """The client has acknowledged the token, so its outcome is not kept any more. The value was not applied now."""
+    """The caller has acknowledged the batch, so its outcome is not kept any more. The value was not applied now."""
     FULL = 8
-    """The session has too many tokens that are not acknowledged. No copy of the value was applied."""
+    """The table has no room for a new entry. No copy of the value was applied."""
     MALFORMED = 9
     """The record is not valid. Nothing was applied."""
     TAKEN = 10
@@ -87,12 +83,9 @@ class Answer(msgspec.Struct, frozen=True):
 
     verdict: Verdict
     result: Any = None
-    session: SessionId | None = None
-    detail: str = ""
 
 
 DONE: Final = Answer(Verdict.DONE)
-CLOSED: Final = Answer(Verdict.CLOSED)
 FENCED: Final = Answer(Verdict.FENCED)
 EXPIRED: Final = Answer(Verdict.EXPIRED)
 ACKNOWLEDGED: Final = Answer(Verdict.ACKNOWLEDGED)
@@ -100,22 +93,20 @@ FULL: Final = Answer(Verdict.FULL)
 MALFORMED: Final = Answer(Verdict.MALFORMED)
 TAKEN: Final = Answer(Verdict.TAKEN)
 LOST: Final = Answer(Verdict.LOST)
-NOT_KEPT: Final = Answer(
-    Verdict.NOT_KEPT, detail="the result was too long, or not of type bytes, or only other nodes know it"
-)
+NOT_KEPT: Final = Answer(Verdict.NOT_KEPT)
 
 
 class Given(msgspec.Struct):
     """A value from a record, which a state machine must apply next.
 
-    Later records with the same token or key in the same instance get the same answer.
+    Later records with the same key in the same instance get the same answer.
     """
 
     machine: int
     run: int
     place: int
     keep: Callable[[object, StateMachine], Answer] | None
-    """Stores the result of a state machine for a token or key, and returns the answer. None: the result is the answer."""
+    """Stores the result of a state machine for a key, and returns the answer. None: the result is the answer."""
     answer: object = NOT_KEPT
 
 

@@ -3,13 +3,14 @@
 The table forgets a key after some steady time. A forgotten key would look like a new one. So each record has an expiry,
 after which it has no effect, and the table keeps a key at least until the expiry of each record that has named it.
 
-As for sessions, no decision depends on a result.
+No decision depends on a result, because a node whose state machine stores its own state does not learn old results again.
 """
 
 from __future__ import annotations
 
 import struct
 from collections.abc import Callable
+from dataclasses import dataclass
 from functools import partial
 from hashlib import sha256
 from typing import Final
@@ -17,12 +18,12 @@ from typing import Final
 import msgspec
 
 from paxos.errors import ConfigError
-from paxos.machine.statemachine import StateMachine
+from paxos.machine.statemachine import RESERVED, StateMachine
 from paxos.system._keystore import KeyStore
-from paxos.system.answers import EXPIRED, FENCED, FULL, MAX_RESULT, Answer, Given, Step, Verdict, packed
+from paxos.system.answers import EXPIRED, FENCED, FULL, MALFORMED, MAX_RESULT, Answer, Given, Step, Verdict, packed
 from paxos.system.records import AbandonKey, KeyedValue
 
-__all__ = ["NO_FINGERPRINT", "KeyTable", "checked_key", "key_checksum", "required_key"]
+__all__ = ["NO_FINGERPRINT", "KeyTable", "Outcome", "checked_key", "key_checksum", "required_key"]
 
 _SETTINGS: Final = struct.Struct("<QQQ")  # lifetime, limit, the latest expiry under an earlier lifetime
 _NEVER: Final = (1 << 64) - 1
@@ -40,6 +41,25 @@ NO_FINGERPRINT: Final = bytes(16)
 # The states of a key. In the first three, its value was applied. The store sets the state 0 when it drops a result.
 _STATES: Final = range(5)
 _NO_RESULT, _BYTES, _MSGPACK, _SKIPPED, _ABANDONED = _STATES
+
+
+@dataclass(frozen=True, slots=True)
+class Outcome:
+    """What ``abandon`` returns: the final outcome of a key. Attempts that are still under way cannot change it."""
+
+    applied: bool
+    """True: the value was applied exactly once. False: it was not applied, and it never will be."""
+    result: bytes | None
+    """The value that ``apply`` returned. It is None if the value was not applied.
+
+    The result of a typed command is encoded. To get it decoded, repeat ``execute`` with the key.
+    It is also None for one of these reasons:
+
+    - The result had more than 4096 bytes.
+    - The result was not of type ``bytes``.
+    - The result has made room for newer results.
+    - The state machine stores its state itself, and the node was restarted after the value was applied.
+    """
 
 
 def checked_key(key: object) -> bytes | None:
@@ -91,6 +111,8 @@ class KeyTable:
         self, record: KeyedValue, time: int, version: int, step: Step, applies: Callable[[int], bool]
     ) -> Answer | Given:
         """Takes a record. ``applies(machine)`` is False if a state machine has stored this instance already."""
+        if record.machine >= RESERVED:
+            return MALFORMED
         key, kept, expiry, store = record.key, record.kept, record.expiry, self._store
         entry = store.get(key)
         if entry is not None and time <= entry[1]:

@@ -34,10 +34,8 @@ __all__ = [
     "Calls",
     "Check",
     "Checksums",
-    "CloseSession",
     "CreateGroup",
     "DropGroup",
-    "FenceToken",
     "GroupSchema",
     "Incarnation",
     "JoinParts",
@@ -49,20 +47,17 @@ __all__ = [
     "NewEpoch",
     "NodeJoining",
     "NodeLeaving",
-    "OpenSession",
     "Raise",
     "Record",
     "ReportVoters",
     "ResetTime",
     "Samples",
     "Seal",
-    "SessionId",
     "SetHosts",
     "SetVoters",
     "Skip",
     "Stamp",
     "TableRecord",
-    "TokenValue",
     "ValuePart",
     "decode",
 ]
@@ -82,16 +77,6 @@ GroupSchema = dict[int, dict[str, str]]
 
 _Unsigned32 = Annotated[int, msgspec.Meta(ge=0, lt=1 << 32)]
 _Epoch = Annotated[int, msgspec.Meta(ge=0, lt=1 << 41)]
-
-
-class SessionId(NamedTuple):
-    """The id of a session. It says where in the log the session was opened, so no two sessions have the same id."""
-
-    instance: int
-    place: int
-    """The index of the record that opened the session, among the system records of this instance."""
-    mark: int
-    """Made of the cluster's signature and the id of the group, so that a token is not valid in another group or cluster."""
 
 
 #: For some state machines: the id, and the bytes that name a sample of its state; see :mod:`paxos.machine.samples`.
@@ -161,26 +146,6 @@ class Stamp(_Fixed):
 
 #: A record that changes nothing. It gives the master a batch to stamp.
 EMPTY: Final = Stamp().encode()
-
-
-class TokenValue(_Fixed):
-    """A value with a token; see :mod:`paxos.system.sessions`. The first three fields are the id of the session."""
-
-    PREFIX = _prefix(4)
-    LAYOUT = struct.Struct("<4sQIIQQI")
-
-    instance: int
-    place: int
-    mark: int
-    seq: int
-    acked: int
-    machine: int
-    value: bytes
-
-    @property
-    def session(self) -> SessionId:
-        """The id of the session."""
-        return SessionId(self.instance, self.place, self.mark)
 
 
 class KeyedValue(_Fixed):
@@ -281,27 +246,6 @@ class _Tagged(msgspec.Struct, tag=True, frozen=True, forbid_unknown_fields=True)
         except (TypeError, ValueError, msgspec.MsgspecError) as error:
             raise ConfigError(f"{self!r:.200} is not valid: {error}") from error
         return _JSON + text
-
-
-class OpenSession(_Tagged, frozen=True):
-    """Opens a session that expires after ``lifetime`` instances without use. For ``mark``, see :class:`SessionId`."""
-
-    mark: _Unsigned32
-    lifetime: int
-
-
-class CloseSession(_Tagged, frozen=True):
-    """Closes a session."""
-
-    session: SessionId
-
-
-class FenceToken(_Tagged, frozen=True):
-    """Asks for the outcome of a token. If the token has no outcome yet, no value with this token is ever applied."""
-
-    session: SessionId
-    seq: int
-    acked: int
 
 
 class Knows(_Tagged, frozen=True):
@@ -478,17 +422,17 @@ class ReportVoters(TableRecord, frozen=True):
 # -- decoding
 
 _Rare = (
-    OpenSession | CloseSession | FenceToken | Knows | Raise | Lifetime | ResetTime | Skip | Seal | BeginDrop | NewEpoch
+    Knows | Raise | Lifetime | ResetTime | Skip | Seal | BeginDrop | NewEpoch
     | CreateGroup | DropGroup | KnownKinds | NodeLeaving | SetHosts | SetVoters | NodeJoining | ReportVoters | Check
     | Bind | KeyLimit
 )  # fmt: skip
-Record = Stamp | TokenValue | KeyedValue | Calls | ValuePart | JoinParts | AbandonKey | _Rare
+Record = Stamp | KeyedValue | Calls | ValuePart | JoinParts | AbandonKey | _Rare
 
 _decode_json: Final = msgspec.json.Decoder(_Rare).decode
 #: By prefix: the class, the function that reads the fields after the prefix, and the size of the layout.
 _FIXED: Final[dict[bytes, tuple[Callable[..., Record], Callable[[bytes], tuple[Any, ...]], int]]] = {
     kind.PREFIX: (kind, struct.Struct(kind.LAYOUT.format.replace("4s", "4x", 1)).unpack_from, kind.LAYOUT.size)
-    for kind in (Stamp, TokenValue, KeyedValue, Calls, ValuePart, JoinParts, AbandonKey)
+    for kind in (Stamp, KeyedValue, Calls, ValuePart, JoinParts, AbandonKey)
 }
 
 

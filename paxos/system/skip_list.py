@@ -26,12 +26,10 @@ from paxos.system.records import (
     SKIPS,
     SYSTEM,
     Calls,
-    FenceToken,
     JoinParts,
     KeyedValue,
     Seal,
     Skip,
-    TokenValue,
     decode,
 )
 
@@ -84,15 +82,13 @@ def skipped_by(data: bytes) -> ValueId | None:
 def _without_value(data: bytes) -> bytes:
     """Returns the replacement for a system record whose value is skipped.
 
-    The replacement applies nothing. It also keeps further attempts with the same key or token from being applied.
+    The replacement applies nothing. It also keeps further attempts with the same key or batch from being applied.
     """
     record = decode(data)
     if isinstance(record, JoinParts) and record.machine == SYSTEM:
-        record = decode(bytes(record.beginning))  # the token or key of a large value is at its beginning
+        record = decode(bytes(record.beginning))  # the key or caller of a large value is at its beginning
     if isinstance(record, Calls):
         return replace(record, skipped=1, value=b"").encode()
-    if isinstance(record, TokenValue):
-        return FenceToken(record.session, record.seq, record.acked).encode()
     if isinstance(record, KeyedValue):
         return replace(record, skipped=1, value=b"").encode()
     return b""

@@ -20,13 +20,12 @@ from paxos.system.callers import CallerTable
 from paxos.system.group_table import GroupTable
 from paxos.system.parts import PartTable
 from paxos.system.results import Results
-from paxos.system.sessions import SessionTable
 from paxos.system.skip_list import ValueId
 
 __all__ = ["SystemMachine"]
 
 #: The version of the snapshot.
-VERSION: Final = 3
+VERSION: Final = 4
 _VERSION: Final = struct.Struct("<I")
 _COUNT: Final = struct.Struct("<I")
 _SKIPPED: Final = struct.Struct("<QIIQ")  # instance, place, checksum, instance of the record
@@ -48,7 +47,6 @@ class SystemMachine(StateMachine):
     ) -> None:
         self.agreed = Agreed(machines, last, first=table is not None)
         self.results = results or Results(machines)
-        self.sessions = SessionTable()
         self.callers = CallerTable()
         self.parts = PartTable()
         self.table = table
@@ -63,7 +61,6 @@ class SystemMachine(StateMachine):
         Raises UnknownVersion if this build does not know a record.
         """
         step = Step()
-        index = 0
         self.torn = True
         self.parts.expire(instance)
         for id_, values in runs:
@@ -73,11 +70,7 @@ class SystemMachine(StateMachine):
             if id_ != r.SYSTEM:
                 step.add_values(id_, values)
                 continue
-            answers = []
-            for data in values:
-                answers.append(self._dispatch(instance, index, r.decode(data), step))
-                index += 1
-            step.add_answers(answers)
+            step.add_answers([self._dispatch(instance, r.decode(data), step) for data in values])
         self.torn = False
         return step
 
@@ -100,10 +93,10 @@ class SystemMachine(StateMachine):
 
     def _cluster_answer(self, instance: int, record: r.Record | None) -> object:
         if isinstance(record, r.TableRecord | r.Knows | r.Raise | r.Bind):
-            return self._dispatch(instance, 0, record, Step())
+            return self._dispatch(instance, record, Step())
         return DONE
 
-    def _dispatch(self, instance: int, index: int, record: r.Record | None, step: Step) -> object:
+    def _dispatch(self, instance: int, record: r.Record | None, step: Step) -> object:
         """Applies one record, and returns its answer. The most frequent records come first."""
         if type(record) is r.KeyedValue:
             return self.agreed.take_keyed(record, step)
@@ -111,21 +104,13 @@ class SystemMachine(StateMachine):
             return self.callers.take(record, self.agreed.times.steady, step, self.agreed.applies)
         if type(record) is r.Stamp:
             return DONE  # Agreed.begin has applied the stamp, because it holds for the whole instance
-        if type(record) is r.TokenValue:
-            return self.sessions.take_value(instance, record, step)
         match record:
-            case r.OpenSession():
-                return self.sessions.open(r.SessionId(instance, index, record.mark), record.lifetime)
-            case r.FenceToken():
-                return self.sessions.fence(instance, record)
             case r.AbandonKey():
                 return self.agreed.keys.abandon(record, self.agreed.times.steady)
-            case r.CloseSession():
-                return self.sessions.close(instance, record.session)
             case r.ValuePart():
                 return TAKEN if self.parts.add(instance, record) else LOST
             case r.JoinParts():
-                return self._join(instance, index, record, step)
+                return self._join(instance, record, step)
             case r.Knows() | r.Raise() | r.Lifetime() | r.KeyLimit() | r.ResetTime():
                 self.agreed.change(record)
                 return DONE
@@ -142,12 +127,12 @@ class SystemMachine(StateMachine):
                 return self.table.change(instance, record, self.agreed.begin_kind)
         return MALFORMED
 
-    def _join(self, instance: int, index: int, record: r.JoinParts, step: Step) -> object:
+    def _join(self, instance: int, record: r.JoinParts, step: Step) -> object:
         value = self.parts.join(record)
         if value is None:
             return LOST
-        if record.machine == r.SYSTEM:  # a large value with a token or a key
-            return self._dispatch(instance, index, r.decode(value), step)
+        if record.machine == r.SYSTEM:  # a large value with a key, or of a caller
+            return self._dispatch(instance, r.decode(value), step)
         return step.give(record.machine, value) if record.machine < RESERVED else MALFORMED
 
     # -- checkpoints
@@ -160,7 +145,6 @@ class SystemMachine(StateMachine):
         for value, decided in self.skipped.items():
             writer.write(_SKIPPED.pack(value.instance, value.place, int(value.checksum, 16), decided))
         self.callers.snapshot(writer.write)
-        self.sessions.snapshot(writer.write)
         self.parts.snapshot(writer.write)
         self.results.snapshot(writer.write)
 
@@ -168,7 +152,7 @@ class SystemMachine(StateMachine):
         """Restores what :meth:`snapshot` has written. Raises ValueError if the data is not valid."""
 
         def take(size: int) -> bytes:
-            return read_exactly(reader, size, "the versions, keys and sessions")
+            return read_exactly(reader, size, "the versions, keys and callers")
 
         (version,) = _VERSION.unpack(take(_VERSION.size))
         if version != VERSION:
@@ -179,7 +163,6 @@ class SystemMachine(StateMachine):
             instance, place, checksum, decided = _SKIPPED.unpack(take(_SKIPPED.size))
             self.skipped[ValueId(instance, place, f"{checksum:08x}")] = decided
         self.callers = CallerTable.restored(take)
-        self.sessions = SessionTable.restored(take)
         self.parts = PartTable.restored(take)
         self.results.restore(take)
         self.torn = False

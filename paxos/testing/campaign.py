@@ -35,13 +35,13 @@ from paxos.group.master_calls import hand_over
 from paxos.log._recovery import recover
 from paxos.testing.cluster import MS, SECOND, Callback, Cluster, Replica, Violation, quiet
 from paxos.testing.faults import KINDS, Fault, Faults, draw, draw_for_formation, fewest
+from paxos.testing.key_clients import KeyClient, judge_tables
 from paxos.testing.leases import Leases, lease_of
 from paxos.testing.long_logs import TRIMMED_WITHIN, logs_over_budget
 from paxos.testing.many_groups import KIND, ManyGroups, groups_of
 from paxos.testing.member_changes import Moves, Operator
 from paxos.testing.restores import run_with_restore
 from paxos.testing.service import Service, ServiceCluster
-from paxos.testing.token_clients import TokenClient, judge_sessions
 from paxos.testing.workload import Probe, Registers, Workload, machine_for
 
 __all__ = ["Outcome", "Plan", "run", "schedule_of", "shrink", "workload_of"]
@@ -376,7 +376,7 @@ def _run_registers(plan: Plan, outcome: Outcome, inspect: Inspect | None) -> Non
     )
     if seed % 2 == 0:
         chance = random.Random(seed * 2 + 3)
-        workload.clients.extend(TokenClient(workload, number, chance) for number in range(chance.choice([1, 2, 3])))
+        workload.clients.extend(KeyClient(workload, number, chance) for number in range(chance.choice([1, 2, 3])))
     leases = lease_of(seed)
     if leases is not None:
         leases.begin(cluster, plan.seconds, changing=plan.spares > 0)
@@ -416,7 +416,7 @@ def _run_registers(plan: Plan, outcome: Outcome, inspect: Inspect | None) -> Non
             cluster.run(plan.seconds)
             members = _peace(cluster, faults, workload, moves, groups)
             workload.judge()
-            judge_sessions(members)
+            judge_tables(members)
             if groups is not None:
                 groups.judge(members)
         outcome.operations.update(workload.outcomes)

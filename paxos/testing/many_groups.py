@@ -19,8 +19,8 @@ from paxos.group.group import Group
 from paxos.system.group_table import GroupRow
 from paxos.testing.cluster import MS, SECOND, Callback, Cluster, Replica, Violation
 from paxos.testing.faults import Faults
+from paxos.testing.key_clients import KeyClient, judge_tables
 from paxos.testing.member_changes import ASKED_FOR
-from paxos.testing.token_clients import TokenClient, judge_sessions
 from paxos.testing.workload import Probe, Workload
 
 __all__ = ["KIND", "Majorities", "ManyGroups", "groups_of"]
@@ -184,7 +184,7 @@ class ManyGroups:
         if self.leased:
             load.use_leases(random.Random(f"leases {group} {load.mean}"))
         if not idle and dice.random() < 0.3:
-            load.clients.append(TokenClient(load, 1, dice))
+            load.clients.append(KeyClient(load, 1, dice))
         load.start()
         return load
 
@@ -291,7 +291,7 @@ class ManyGroups:
         for load in self.loads.values():
             load.judge()
         for id_ in self.cluster.rows():
-            judge_sessions(self._hosts(id_, replicas), id_)
+            judge_tables(self._hosts(id_, replicas), id_)
 
     def _states(self, group: int, replicas: Sequence[Replica]) -> str:
         texts = []

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
 from functools import partial
@@ -26,17 +26,17 @@ from paxos.errors import (
     ConfigError,
     Fenced,
     InvalidValue,
+    KeyReused,
     NotAvailable,
     OutcomeUnknown,
     PaxosError,
     Refused,
-    SessionExpired,
     StorageError,
     UnknownGroup,
     ValueTooLarge,
     error_repr,
 )
-from paxos.group.tokens import Token
+from paxos.machine.commands import Command
 from paxos.machine.inspection import known_versions
 from paxos.machine.replicated import serving
 from paxos.machine.statemachine import StateMachine, StateMachineFactory, make_machines
@@ -557,33 +557,44 @@ class SimCluster:
         """Waits for this many simulated seconds, like ``asyncio.sleep``."""
         await asyncio.sleep(seconds)
 
-    async def propose(self, value: bytes, *, timeout: float = 5.0, machine: int = 0, token: Token | None = None) -> Any:
+    async def propose(self, value: bytes, *, timeout: float = 5.0, machine: int = 0) -> Any:
         """Proposes a value at a random running node. If the node refuses the proposal, tries again at a random node.
-
-        With a token, this method also tries again after an unknown outcome, until ``timeout`` seconds have passed.
 
         :raises OutcomeUnknown: the value may have been executed, or may still be executed later.
         :raises Refused: no node took the value within ``timeout`` seconds.
         """
+        return await self._write(lambda node, left: node.propose(value, timeout=left, machine=machine), timeout, False)
+
+    async def execute(
+        self, value: bytes | Command[Any], *, key: str | bytes | None = None, timeout: float = 30.0, machine: int = 0
+    ) -> Any:
+        """Like :meth:`propose`, but calls :meth:`paxos.Node.execute`.
+
+        With a key, this method also tries again after an unknown outcome, for example after a crash of the node.
+        """
+        return await self._write(
+            lambda node, left: node.execute(value, key=key, timeout=left, machine=machine), timeout, key is not None
+        )
+
+    async def _write(self, write: Callable[[Node, float], Awaitable[Any]], timeout: float, repeatable: bool) -> Any:
         until = self.loop.time() + timeout
+        unknown: OutcomeUnknown | None = None  # a later refusal does not end this doubt
         while True:
             refusal: PaxosError = NotAvailable("all nodes are down")
             left = until - self.loop.time()
             if self._nodes and left > 0:
                 try:
-                    return await self._dice.choice(self.nodes).propose(
-                        value, timeout=left, machine=machine, token=token
-                    )
-                except (ValueTooLarge, InvalidValue, Fenced, SessionExpired):
+                    return await write(self._dice.choice(self.nodes), left)
+                except (ValueTooLarge, InvalidValue, Fenced, KeyReused):
                     raise
                 except OutcomeUnknown as error:
-                    if token is None:
+                    if not repeatable:
                         raise
-                    refusal = error
+                    unknown = error
                 except Refused as error:
                     refusal = error
             if self.loop.time() + 0.02 >= until:
-                raise refusal
+                raise unknown or refusal
             await asyncio.sleep(0.02)
 
     # -- actions of a test

@@ -50,7 +50,7 @@ class Registers(StateMachine):
                 if old == expected:
                     state[key] = new
                 results.append((instance, old == expected))
-            elif kind == b"tok":  # an append under a token; results under tokens must be bytes
+            elif kind == b"key":  # an append under a key; `abandon` returns only results that are bytes
                 state[key] = (old or b"") + word
                 results.append(b"%d %d" % (instance, len(state[key])))
             else:

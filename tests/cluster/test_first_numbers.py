@@ -37,10 +37,8 @@ def test_nodes_work_at_instances_above_32_bits(tmp_path: Path) -> None:
 
     async def story(c: Cluster) -> None:
         node = c.nodes[1]
-        session = await node.open_session(timeout=DEADLINE)
-        token = session.token()
-        answer = await node.propose(b"once", token=token, timeout=DEADLINE)
-        assert await c.nodes[2].propose(b"once", token=token, timeout=DEADLINE) == answer
+        answer = await node.execute(b"once", key="k", timeout=DEADLINE)
+        assert await c.nodes[2].execute(b"once", key="k", timeout=DEADLINE) == answer
         while any(each.status().first_kept == instance for each in c.nodes.values()):
             await c.write(500)
         # Node 3 loses everything, and fetches a checkpoint from the others.
@@ -50,7 +48,7 @@ def test_nodes_work_at_instances_above_32_bits(tmp_path: Path) -> None:
         await c.level()
         assert c.nodes[3].status().first_kept > instance
         assert c.of(3).values[0] == b"once"
-        assert await c.nodes[3].outcome(token, timeout=DEADLINE) == paxos.Outcome(True, answer)
+        assert await c.nodes[3].abandon("k", timeout=DEADLINE) == paxos.Outcome(True, answer)
 
     run(tmp_path, story)
 

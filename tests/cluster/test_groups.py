@@ -322,16 +322,15 @@ def test_every_call_to_a_dropped_group_names_it(tmp_path: Path) -> None:
 
     async def story(c: Cluster) -> None:
         group = await c.nodes[1].create_group("a", kind="sum", timeout=DEADLINE)
-        session = await group.open_session(timeout=DEADLINE)
         await c.nodes[1].drop_group("a", timeout=DEADLINE)
 
         async def status() -> object:
             return group.status()
 
         calls: list[Callable[[], Awaitable[object]]] = [
-            status, group.checkpoint, group.wait_ready, group.open_session, group.resign, lambda: group.set_lease(1),
+            status, group.checkpoint, group.wait_ready, group.resign, lambda: group.set_lease(1),
             lambda: group.read(None), lambda: group.propose(b"1"), lambda: group.propose_many([b"1"]),
-            lambda: group.close_session(session), lambda: group.outcome(session.token()),
+            lambda: group.execute(b"1"), lambda: group.execute(b"1", key="k"), lambda: group.abandon("k"),
         ]  # fmt: skip
         for call in calls:
             with pytest.raises(paxos.UnknownGroup, match="group 'a' has been dropped"):

@@ -247,8 +247,7 @@ def test_a_client_goes_on_at_another_node(tmp_path: Path) -> None:
             await until(lambda: c.nodes[2].status().keys == 21, "the values are applied")
             await c.stop(1)
             assert sorted(await calls) == list(range(2, 22))
-            session = await client.open_session(timeout=DEADLINE)
-            many = [client.propose(Bank.deposit(1), token=session.token(), timeout=DEADLINE) for _ in range(1000)]
-            assert max(await asyncio.gather(*many)) == 1021, "a session takes 1,000 requests at once"
+            many = [client.execute(Bank.deposit(1), key=f"m{n}", timeout=DEADLINE) for n in range(1000)]
+            assert max(await asyncio.gather(*many)) == 1021, "a client takes 1,000 requests at once"
 
     run(tmp_path, story, machine=Bank, max_wait=0)

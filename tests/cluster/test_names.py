@@ -360,17 +360,15 @@ def test_a_known_group_works_without_the_first_group() -> None:
     simulate(story)
 
 
-def test_handles_and_tokens_do_not_work_in_a_new_group() -> None:
+def test_handles_and_keys_do_not_work_in_a_new_group() -> None:
     async def story(sim: SimCluster) -> None:
         node = sim.node(1)
         old = await node.create_group("a", kind="echo")
         unused = node.group("a")
-        session = await old.open_session()
+        await old.execute(b"old", key="k")
         await node.drop_group("a")
         new = await node.create_group("a", kind="echo")
-        assert (await new.open_session()).id[:2] == session.id[:2]  # so only the mark tells the sessions apart
-        with pytest.raises(paxos.SessionExpired):
-            await new.propose(b"x", token=session.token())
+        await new.execute(b"new", key="k")  # the old group would raise KeyReused
         for handle in (old, unused):
             with pytest.raises(paxos.UnknownGroup, match="'a' has been dropped"):
                 await handle.propose(b"x")
@@ -386,7 +384,6 @@ CALLS: dict[str, Callable[[paxos.NodeGroup], object]] = {
     "read": lambda group: group.read(Account.get()),
     "read_many": lambda group: group.read_many([Account.get()]),
     "stale read": lambda group: group.read(Account.get(), consistency="stale"),
-    "open_session": lambda group: group.open_session(),
     "set_key_lifetime": lambda group: group.set_key_lifetime(100),
     "set_key_limit": lambda group: group.set_key_limit(1000),
     "abandon": lambda group: group.abandon("key"),

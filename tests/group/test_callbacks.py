@@ -104,20 +104,18 @@ def test_every_call_ends_in_time_while_apply_is_blocked(tmp_path: Path) -> None:
     node = paxos.SyncNode.open(tmp_path / "1", node_id=1, cluster=book(1), state_machine=Blocked, **SMALL)
     try:
         node.wait_ready(DEADLINE)
-        token = node.open_session(timeout=DEADLINE).token()
         node.submit(b"block", timeout=DEADLINE)
         assert blocked.wait(DEADLINE)
         calls: dict[str, Callable[[], object]] = {
             "propose": lambda: node.propose(b"x", timeout=0.1),
-            "propose with a token": lambda: node.propose(b"x", token=token, timeout=0.1),
+            "execute": lambda: node.execute(b"x", timeout=0.1),
+            "execute with a key": lambda: node.execute(b"x", key="k", timeout=0.1),
             "propose_many": lambda: node.propose_many([b"x"], timeout=0.1),
             "submit": lambda: node.submit(b"x", timeout=0.1).result(),
             "read": lambda: node.read(1, timeout=0.1),
             "stale read": lambda: node.read(1, consistency="stale", timeout=0.1),
             "read_many": lambda: node.read_many([1], timeout=0.1),
-            "open_session": lambda: node.open_session(timeout=0.1),
-            "outcome": lambda: node.outcome(token, timeout=0.1),
-            "close_session": lambda: node.close_session(token, timeout=0.1),
+            "abandon": lambda: node.abandon("k", timeout=0.1),
             "wait_ready": lambda: node.wait_ready(0.1),
             "transfer": lambda: node.resign(0.1),
             "set_lease": lambda: node.set_lease(1, 0.1),

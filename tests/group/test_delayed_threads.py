@@ -27,7 +27,7 @@ SOON = 5.0  # after close() has returned, all other calls must end within this m
 MISSING = {"SyncNode._each", "Tasks.start"}
 MODULES = [
     ["api/sync.py", "api/common.py", "alarm.py", "tasks/background.py", "tasks/completion.py", "members/mastership.py"],
-    ["group/group.py", "system/machines.py", "tasks/subscriptions.py", "group/tokens.py"],
+    ["group/group.py", "system/machines.py", "tasks/subscriptions.py", "node/executing.py"],
     ["group/state.py", "group/applier.py", "group/proposals.py", "node/runtime.py", "tasks/runner.py"],
     ["group/reads.py", "members/membership_changes.py", "group/skip_vote.py"],
     ["checkpoints/manager.py", "checkpoints/maker.py", "checkpoints/checkpoint.py", "checkpoints/snapshot.py"],
@@ -66,7 +66,7 @@ class Callers:
         """Starts a thread for each kind of call."""
         node = self.node
         calls: list[Callable[[int], object]] = [
-            self.propose, self.propose_many, self.use_token,
+            self.propose, self.propose_many, self.use_key,
             lambda _: node.checkpoint(),
             lambda _: node.wait_ready(DEADLINE),
             lambda number: node.set_lease(0.01 * (1 + number % 2), DEADLINE),
@@ -109,12 +109,9 @@ class Callers:
         values = [b"many-%d-%d" % (number, i) for i in range(5)]
         self.places.update(zip(values, self.node.propose_many(values, timeout=DEADLINE), strict=True))
 
-    def use_token(self, number: int) -> None:
-        session = self.node.open_session(timeout=DEADLINE)
-        token = session.token()
-        self.node.submit(b"token-%d" % number, timeout=DEADLINE, token=token)
-        self.node.outcome(token, timeout=DEADLINE)
-        self.node.close_session(session, timeout=DEADLINE)
+    def use_key(self, number: int) -> None:
+        self.node.execute(b"key-%d" % number, key=str(number), timeout=DEADLINE)
+        self.node.abandon(str(number), timeout=DEADLINE)
 
 
 def play(path: Path, delay: Delay) -> list[str]:

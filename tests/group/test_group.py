@@ -25,10 +25,9 @@ from paxos.engine.engine_status import Recovered
 from paxos.engine.events import AppliedAhead, Chosen, ChunkFailed, LogLine, MasterChanged
 from paxos.group.group import Group
 from paxos.group.master_calls import hand_over, set_lease
-from paxos.group.tokens import propose
 from paxos.log._segments import LogStore
 from paxos.network._engine import Engine
-from paxos.system.records import OpenSession, SessionId, Skip
+from paxos.system.records import KeyLimit, Skip
 from paxos.system.skip_list import ValueId
 from proof._large_frames import SendQueue
 from scripted_engine import Script, chosen, drain, group
@@ -104,10 +103,10 @@ class HandledAtOnce:
     [
         lambda g, result: g.proposals.submit(result, b"v", 1.0, 0),
         lambda g, result: g.proposals.submit_many(result, [b"v"], 1.0, 0),
-        lambda g, result: g.proposals.submit_record(result, OpenSession(1, 1).encode(), 1.0),
+        lambda g, result: g.proposals.submit_record(result, KeyLimit(1).encode(), 1.0),
         lambda g, result: g.proposals.propose_unapplied(result, Skip(*ValueId(5, 0, "00000000")).encode(), 1),
     ],
-    ids=["value", "values", "session", "skip"],
+    ids=["value", "values", "record", "skip"],
 )
 def test_a_result_that_arrives_during_the_call_is_not_lost(call: Callable[[Group, Any], None]) -> None:
     class Fast(Script):
@@ -178,8 +177,6 @@ def test_a_value_that_validate_refuses_is_not_proposed() -> None:
     assert isinstance(raised.value, paxos.Refused)
     with pytest.raises(paxos.InvalidValue, match="value 2 of 3, b'six'"):
         g.proposals.submit_many(future(), [b"4", b"5", b"six"], 1.0, 0)
-    with pytest.raises(paxos.InvalidValue):
-        propose(g.proposals, future(), b"five", paxos.Token(SessionId(1, 0, 1), 0), 1.0, 0)
     assert script.submitted == 0
     g.proposals.submit(future(), b"5", 1.0, 0)
     g.proposals.submit(future(), b"five", 1.0, 1)

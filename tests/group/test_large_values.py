@@ -22,7 +22,7 @@ from paxos.group.group import Group
 from paxos.group.large_values import Budget, LargeValues
 from paxos.system.answers import Answer, Verdict
 from paxos.system.parts import LIFETIME, PartTable
-from paxos.system.records import SYSTEM, FenceToken, JoinParts, SessionId, TokenValue, ValuePart
+from paxos.system.records import SYSTEM, JoinParts, KeyedValue, ValuePart
 from paxos.system.skip_list import SkipList, ValueId
 from paxos.system.system_machine import SystemMachine
 from paxos.testing.campaign import Plan, run
@@ -255,25 +255,24 @@ def fence_instead(record: bytes) -> bytes:
     return skips.leave_out(1, [(SYSTEM, [record])])[0][1][0]
 
 
-def test_a_skipped_large_value_fences_its_token() -> None:
-    record = TokenValue(*SessionId(1, 2, 3), 4, 0, 0, LONG).encode()
+def test_a_skipped_large_value_fences_its_key() -> None:
+    record = KeyedValue(0, 1, 2, 3, 4, b"k" * 16, b"c" * 16, LONG).encode()
     assert (
-        fence_instead(JoinParts(1, 5, 1, SYSTEM, memoryview(record)[:60]).encode())
-        == FenceToken(SessionId(1, 2, 3), 4, 0).encode()
+        fence_instead(JoinParts(1, 5, 1, SYSTEM, memoryview(record)[:80]).encode())
+        == KeyedValue(1, 1, 2, 3, 4, b"k" * 16, b"c" * 16, b"").encode()
     )
     assert one(SystemMachine({}, {}), fence_instead(JoinParts(1, 5, 1, 0, memoryview(LONG)).encode())) == Answer(
         Verdict.MALFORMED
     )
 
 
-def test_nodes_take_large_values_with_and_without_tokens(tmp_path: Path) -> None:
+def test_nodes_take_large_values_with_and_without_keys(tmp_path: Path) -> None:
     async def main() -> None:
         async with cluster(tmp_path, max_value=4 << 20) as nodes:
             large = bytes(3 << 20)
             assert await nodes[1].propose(large, timeout=DEADLINE) == 0
-            session = await nodes[2].open_session(timeout=DEADLINE)
-            with pytest.raises(paxos.ResultNotKept):  # the result is an int
-                await nodes[2].propose(large + b"1", token=session.token(), timeout=DEADLINE)
+            for node in nodes[2], nodes[3]:
+                assert await node.execute(large + b"1", key="k", timeout=DEADLINE) == 1
             assert await nodes[3].propose_many([b"a", large, b"b"], timeout=DEADLINE) == [2, 3, 4]
 
     asyncio.run(main())

@@ -288,20 +288,19 @@ def test_a_node_without_the_necessary_log_fetches_a_state_without_the_value(tmp_
     run(tmp_path, story)
 
 
-def test_the_token_of_a_skipped_value_is_never_applied(tmp_path: Path) -> None:
+def test_the_key_of_a_skipped_value_is_never_applied(tmp_path: Path) -> None:
     async def story(nodes: Nodes) -> None:
         for node in nodes.nodes.values():
             await node.wait_ready(DEADLINE)
-        token = (await nodes.nodes[1].open_session(timeout=DEADLINE)).token()
-        with pytest.raises(paxos.OutcomeUnknown):
-            await nodes.nodes[1].propose(POISON, token=token, timeout=DEADLINE)
+        with pytest.raises((paxos.OutcomeUnknown, paxos.StateMachineFailed)):
+            await nodes.nodes[1].execute(POISON, key="k", timeout=DEADLINE)
         await nodes.failed(1, 2, 3)
         alarm = nodes.alarms[2][0]
         await nodes.nodes[2].skip(alarm.instance, alarm.place, alarm.checksum, timeout=DEADLINE)
         await nodes.restart(machine=Cured)
-        assert await nodes.nodes[3].outcome(token, timeout=DEADLINE) == paxos.Outcome(applied=False, result=None)
+        assert await nodes.nodes[3].abandon("k", timeout=DEADLINE) == paxos.Outcome(applied=False, result=None)
         with pytest.raises(paxos.Fenced):
-            await nodes.nodes[1].propose(POISON, token=token, timeout=DEADLINE)
+            await nodes.nodes[1].execute(POISON, key="k", timeout=DEADLINE)
         await nodes.agree()
 
     run(tmp_path, story)

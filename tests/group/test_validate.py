@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import itertools
+import uuid
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import Any, ClassVar
@@ -59,16 +60,16 @@ class Shop(BankV1):
     pass
 
 
-def paths(at: Any, session: paxos.Session) -> list[Callable[[Any], Awaitable[Any]]]:
+def paths(at: Any) -> list[Callable[[Any], Awaitable[Any]]]:
     async def many(value: Any) -> Any:
         first, second = await at.propose_many([value, value], timeout=DEADLINE)
         assert first == second
         return first
 
-    async def single(value: Any, **options: Any) -> Any:
-        return await at.propose(value, timeout=DEADLINE, **options)
+    async def single(value: Any) -> Any:
+        return await at.propose(value, timeout=DEADLINE)
 
-    return [single, many, lambda value: single(value, token=session.token()), at.execute]
+    return [single, many, lambda value: at.execute(value, key=uuid.uuid4().hex), at.execute]
 
 
 def at_node_and_client(path: Path, machine: type[paxos.StateMachine], body: Body) -> None:
@@ -88,13 +89,12 @@ def at_node_and_client(path: Path, machine: type[paxos.StateMachine], body: Body
 
 
 async def replaces_bytes(at: Any, limit: int = LIMIT) -> None:
-    session = await at.open_session(timeout=DEADLINE)
-    for index, call in enumerate(paths(at, session)):
+    for index, call in enumerate(paths(at)):
         assert await call(b"kept") == b"4:kept"
         for size in 0, 3, limit // 2:  # at a real node, the last one travels in parts
             assert await call(b"%d" % size) == b"%d:%b" % (size, b"x" * min(size, 10))
         with pytest.raises(paxos.ValueTooLarge, match=r"validate\(\) has returned a value of"):
-            await call(b"%d" % (limit + 1 if index < 2 else limit))  # a token or a key needs room, too
+            await call(b"%d" % (limit + 1 if index < 2 else limit))  # the record of execute needs room, too
         for value, kind in (b"true", "bool"), (b"text", "str"), (b"command", "Command"):
             with pytest.raises(paxos.InvalidValue, match=f"Rewriting.validate .* has the type {kind}. Return None"):
                 await call(value)
@@ -106,7 +106,7 @@ async def replaces_bytes(at: Any, limit: int = LIMIT) -> None:
 
 
 async def replaces_commands(at: Any) -> None:
-    for call in paths(at, await at.open_session(timeout=DEADLINE)):
+    for call in paths(at):
         assert [await call(Bank.deposit(amount)) for amount in (0, 1, 7)] == [100, 101, 7]
         for amount in 2, 3:
             with pytest.raises(
@@ -155,7 +155,7 @@ def test_the_simulator_replaces_values_once_for_all_attempts() -> None:
 def test_a_client_may_have_another_release_of_the_class(tmp_path: Path) -> None:
     async def body(at: Any) -> None:
         if isinstance(at, paxos.Client):
-            for call in paths(at, await at.open_session(timeout=DEADLINE)):
+            for call in paths(at):
                 assert await call(BankV1.deposit(7)) == await call(Bank.deposit(7)) == 7
 
     at_node_and_client(tmp_path, type("BankV2", (BankV1,), {}), body)

@@ -102,25 +102,24 @@ def test_a_backup_under_writes_is_restored_with_equal_state(tmp_path: Path) -> N
         wait(lambda: (now := nodes[0].master()) and now.version > master.version + 1000, "fencing tokens leap")
 
 
-def test_sessions_keys_time_and_versions_are_restored(tmp_path: Path) -> None:
+def test_keys_time_and_versions_are_restored(tmp_path: Path) -> None:
     def agreed(group: paxos.SyncGroup) -> tuple[int, int]:
         return group._group.agreed.times.time, group._group.agreed.keys.lifetime
 
     with running(tmp_path / "old", kinds={"listed": Listed, "old": Bank, "new": FeeBank}) as (node,):
         known = []
         for group in (node, node.create_group("a", kind="listed", timeout=DEADLINE)):
-            token = group.open_session().token()
             group.set_key_lifetime(777)
             group.execute(b"0", key="makes the group use the time")
-            known.append((token, group.propose(b"1", token=token), group.execute(b"2", key="k"), agreed(group)))
+            known.append((group.execute(b"1", key="j"), group.execute(b"2", key="k"), agreed(group)))
         assert [node.create_group(kind, kind=kind).execute(Bank.deposit(10)) for kind in ("old", "new")] == [10, 9]
         node.backup(out := io.BytesIO())
     restore(io.BytesIO(out.getvalue()), to=tmp_path / "new", nodes=[1])
     with running(tmp_path / "new", kinds={"listed": Listed, "old": FeeBank, "new": FeeBank}) as (node,):
-        for group, (token, one, two, (time, lifetime)) in zip((node, node.group("a")), known, strict=True):
+        for group, (one, two, (time, lifetime)) in zip((node, node.group("a")), known, strict=True):
             assert agreed(group)[0] >= time > 0
             assert agreed(group)[1] == lifetime
-            assert (group.execute(b"2", key="k"), group.propose(b"1", token=token)) == (two, one)
+            assert (group.execute(b"2", key="k"), group.execute(b"1", key="j")) == (two, one)
             assert group.read(None) == [b"0", b"1", b"2"]
         assert [node.group(kind).execute(Bank.deposit(10)) for kind in ("old", "new")] == [20, 18]
         node.upgrade()

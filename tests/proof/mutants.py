@@ -16,7 +16,6 @@ from proof.mutants_members import MEMBERS
 from proof.mutants_reads import READING
 from proof.mutants_running import RUNNING
 from proof.mutants_segments import SEGMENTS
-from proof.mutants_sessions import SESSIONS
 from proof.mutants_skips import SKIPS
 from proof.mutants_state import STATE
 from proof.mutants_tls import TLS
@@ -686,8 +685,6 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     *RUNNING,
     # -- rule 20: reads
     *READING,
-    # -- rule 18: sessions
-    *SESSIONS,
     # -- rules 33 and 34: skipped values
     *SKIPS,
     *AGREED,

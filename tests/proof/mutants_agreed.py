@@ -226,6 +226,20 @@ AGREED: Final[tuple[Mutant, ...]] = (
         hunt="test cluster/test_schemas.py::test_calls_during_an_upgrade_are_applied_once_or_leave_their_keys_unused",
     ),
     Mutant(
+        "key-applied-again",
+        "39: a value is applied again although its key was applied",
+        "system/keys.py:take",
+        "        if entry is not None and time <= entry[1]:\n",
+        "        if entry is not None and time <= entry[1] and entry[2] in (_SKIPPED, _ABANDONED):\n",
+    ),
+    Mutant(
+        "abandoned-key-applied",
+        "39: a late copy is applied although its key is abandoned",
+        "system/keys.py:take",
+        "        if entry is not None and time <= entry[1]:\n",
+        "        if entry is not None and time <= entry[1] and entry[2] != _ABANDONED:\n",
+    ),
+    Mutant(
         "expired-call-applied",
         "39: a late copy is applied after its key was forgotten",
         "system/keys.py:take",

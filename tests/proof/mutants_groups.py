@@ -114,14 +114,6 @@ GROUPS: Final[tuple[Mutant, ...]] = (
         hunt="test cluster/test_names.py::test_a_late_record_does_not_drop_a_new_group",
     ),
     Mutant(
-        "token-of-a-dropped-group",
-        "41: a token of a dropped group works in a new group with its name",
-        "group/proposals.py:mark",
-        " + self._engine.id",
-        "",
-        hunt="test cluster/test_names.py::test_handles_and_tokens_do_not_work_in_a_new_group",
-    ),
-    Mutant(
         "client-follows-a-name",
         "41: the handle of a client moves on to a new group with the same name",
         "remote/link.py:bind",

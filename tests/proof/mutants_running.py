@@ -182,7 +182,7 @@ RUNNING: Final[tuple[Mutant, ...]] = (
     ),
     Mutant(
         "result-before-its-caller",
-        "liveness: the result of a session record is lost if it arrives before the call has returned",
+        "liveness: the result of a system record is lost if it arrives before the call has returned",
         "group/proposals.py:hand_over",
         "            self.waiting[seq] = entry, deadline, begun\n",
         "        self.waiting[seq] = entry, deadline, begun\n",

@@ -158,9 +158,7 @@ def test_counters_add_and_never_overflow(tmp_path: Path) -> None:
         async with cluster(tmp_path, 1, machine={0: Dict, 1: Counter}) as nodes:
             visits = Counter.on(nodes[1], "visits", machine=1)
             assert [await visits.add(), await visits.add(5), await visits.total()] == [1, 6, 6]
-            session = await nodes[1].open_session()
-            token = session.token()
-            assert [await visits.add(2, token=token) for _ in range(2)] == [8, 8]
+            assert [await visits.add(2, key="k") for _ in range(2)] == [8, 8]
             with pytest.raises(
                 OverflowError, match=r"the counter 'visits' would be 9223372036854775813, but the limit"
             ):

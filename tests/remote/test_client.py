@@ -101,19 +101,14 @@ def test_a_client_has_the_results_and_facts_of_the_node(tmp_path: Path) -> None:
     with_node(tmp_path, body)
 
 
-def test_tokens_of_a_client_apply_a_value_once(tmp_path: Path) -> None:
+def test_keys_of_a_client_apply_a_value_once(tmp_path: Path) -> None:
     async def body(client: paxos.Client, node: paxos.Node) -> None:
-        session = await client.open_session()
-        first, second = session.token(), session.token()
-        assert [await client.propose(b"a", token=first) for _ in range(2)] == [b"a", b"a"]
+        assert [await client.execute(b"a", key="first") for _ in range(2)] == [b"a", b"a"]
         assert await node.read(b"count") == 1
-        assert await client.outcome(first) == paxos.Outcome(True, b"a")
-        assert await client.outcome(second) == paxos.Outcome(False, None)
+        assert await client.abandon("first") == paxos.Outcome(True, b"a")
+        assert await client.abandon("second") == paxos.Outcome(False, None)
         with pytest.raises(paxos.Fenced):
-            await client.propose(b"b", token=second)
-        await client.close_session(session)
-        with pytest.raises(paxos.SessionExpired):
-            await client.propose(b"a", token=first)
+            await client.execute(b"b", key="second")
 
     with_node(tmp_path, body)
 
@@ -485,11 +480,8 @@ def test_threads_share_a_client(tmp_path: Path) -> None:
         assert client.master() == node.master()
         assert client.members() == node.members()
         assert client.status().node_id == 1
-        session = client.open_session()
-        token = session.token()
-        assert client.propose(Bank.deposit("a", 1), token=token) == 202
-        assert client.outcome(token).applied
-        client.close_session(session)
+        assert client.execute(Bank.deposit("a", 1), key="k") == 202
+        assert client.abandon("k").applied
         refused: list[BaseException | None] = []
 
         def inside(_: object) -> None:

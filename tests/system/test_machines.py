@@ -10,7 +10,7 @@ import pytest
 import paxos
 from paxos.protocol._codec import checksum
 from paxos.system.machines import Machines
-from paxos.system.records import SYSTEM, OpenSession, SessionId, TokenValue
+from paxos.system.records import SYSTEM, KeyedValue
 from paxos.system.skip_list import SkipList, ValueId
 
 POISON = b"poison"
@@ -53,11 +53,12 @@ def test_the_failing_value_is_found_among_others_in_its_instance() -> None:
     assert failure(One(), [(5, [b"a", POISON, POISON])]) == ValueId(7, 1, f"{checksum(POISON):08x}")
 
 
-def test_the_failing_value_is_found_among_values_with_tokens() -> None:
-    session = SessionId(0, 0, 1)
-    taken, bad = TokenValue(*session, 0, 0, 0, b"a").encode(), TokenValue(*session, 1, 0, 0, POISON).encode()
+def test_the_failing_value_is_found_among_values_with_keys() -> None:
+    taken, bad = (
+        KeyedValue(0, 0, 0, 1, 9, key * 16, bytes(16), v).encode() for key, v in ((b"a", b"a"), (b"b", POISON))
+    )
     runs = [(0, [b"a"]), (SYSTEM, [taken, b"?", taken, bad]), (0, [b"b"])]
-    assert failure(One(), runs, [(SYSTEM, [OpenSession(1, 100).encode()])]) == ValueId(7, 4, f"{checksum(bad):08x}")
+    assert failure(One(), runs) == ValueId(7, 4, f"{checksum(bad):08x}")
 
 
 @pytest.mark.parametrize(

@@ -14,7 +14,6 @@ from paxos.system.answers import MALFORMED
 from paxos.system.group_table import GroupTable
 from paxos.system.system_machine import SystemMachine
 
-SESSION = r.SessionId(0x0102, 3, 0x04050607)
 MEMBER = 1, "01" * 16
 
 
@@ -29,15 +28,10 @@ def tagged(text: str) -> bytes:
 #: Logs contain these bytes. A change needs a new format; see CONTRIBUTING.md.
 WRITTEN: list[tuple[r.Record, bytes]] = [
     (r.Stamp(2, 3, 4, 5, 6, 7), fixed("01100000", "02000000", *[f"0{n}00000000000000" for n in range(3, 8)])),
-    (r.TokenValue(*SESSION, 8, 5, 2, b"v"), fixed(
-        "01040000", "02010000000000000300000007060504", "0800000000000000", "0500000000000000", "02000000", "76")),
     (r.KeyedValue(1, 2, 3, 4, 5, b"k" * 16, b"c" * 16, b"v"), fixed(
         "01120000", "01000000", "02000000", "03000000", "0400000000000000", "0500000000000000", "6b" * 16, "63" * 16, "76")),
     (r.ValuePart(1, 2, 3, b"v"), fixed("01050000", "01000000", "0200000000000000", "03000000", "76")),
     (r.JoinParts(1, 2, 3, 4, b"v"), fixed("01060000", "01000000", "0200000000000000", "03000000", "04000000", "76")),
-    (r.OpenSession(7, 9), tagged('{"type":"OpenSession","mark":7,"lifetime":9}')),
-    (r.CloseSession(SESSION), tagged('{"type":"CloseSession","session":[258,3,67438087]}')),
-    (r.FenceToken(SESSION, 8, 5), tagged('{"type":"FenceToken","session":[258,3,67438087],"seq":8,"acked":5}')),
     (r.Knows(1, "ab", {"": (1, 2)}, {"": {2: "c"}}, {"c": {0: {"p": "t"}}}), tagged(
         '{"type":"Knows","node":1,"incarnation":"ab","spans":{"":[1,2]},"schemas":{"":{"2":"c"}},"texts":{"c":{"0":{"p":"t"}}}}')),
     (r.Bind(3, {1: "c"}, {"c": {0: {"p": "t"}}}), tagged(
@@ -93,7 +87,7 @@ def test_the_bytes_of_all_records_have_not_changed() -> None:
 
 @pytest.mark.parametrize(
     "data",
-    [b"", b"\x02{}", b"\x01", b"\x01[]", tagged(""), tagged('{"type":"DropGroup"'), r.EMPTY[:-1], WRITTEN[12][1]],
+    [b"", b"\x02{}", b"\x01", b"\x01[]", tagged(""), tagged('{"type":"DropGroup"'), r.EMPTY[:-1], WRITTEN[8][1]],
 )
 def test_bytes_that_are_no_system_record_change_nothing(data: bytes) -> None:
     system = SystemMachine({}, {}, GroupTable())
@@ -120,10 +114,10 @@ def test_a_node_stops_at_a_record_that_a_newer_build_may_apply(data: bytes) -> N
     assert state(system) == before
 
 
-@pytest.mark.parametrize("seq", [1.0, True, "1", object()], ids=lambda seq: type(seq).__name__)
-def test_a_record_that_would_stop_all_nodes_is_refused_before_it_is_proposed(seq: Any) -> None:
+@pytest.mark.parametrize("keys", [1.0, True, "1", object()], ids=lambda keys: type(keys).__name__)
+def test_a_record_that_would_stop_all_nodes_is_refused_before_it_is_proposed(keys: Any) -> None:
     with pytest.raises(paxos.ConfigError, match="is not valid"):
-        r.FenceToken(SESSION, seq, 0).encode()
+        r.KeyLimit(keys).encode()
 
 
 def test_only_the_first_group_takes_records_about_groups() -> None:
