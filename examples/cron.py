@@ -27,7 +27,7 @@ def run(address: str) -> None:
     today = datetime.date.today().isoformat()
     with paxos.connect_sync(address) as node:
         last = node.read(Dict.get("backup"))
-        if last != today and node.propose(Dict.compare_and_set("backup", last, today)):
+        if last != today and node.execute(Dict.compare_and_set("backup", last, today)):
             back_up()
 
 

@@ -33,14 +33,14 @@ class Echo(paxos.StateMachine):
 
 
 async def talk(me: int, data: Path) -> None:
-    """Proposes each typed line."""
+    """Writes each typed line."""
     async with await paxos.Node.open(
         data / str(me), node_id=me, cluster=CLUSTER, state_machine=lambda: Echo(me)
     ) as node:
         await node.wait_ready()
         while line := await asyncio.to_thread(sys.stdin.readline):
             try:
-                await node.propose(line.strip().encode())
+                await node.execute(line.strip().encode())
             except paxos.Refused as error:
                 print(f"not sent: {error}")
             except paxos.OutcomeUnknown as error:
@@ -48,7 +48,7 @@ async def talk(me: int, data: Path) -> None:
 
 
 async def demo(data: Path) -> None:
-    """Each node proposes a line, and all nodes print the same lines."""
+    """Each node writes a line, and all nodes print the same lines."""
     machines = {me: Echo(me) for me in CLUSTER}
     async with contextlib.AsyncExitStack() as stack:
         nodes = {}
@@ -59,7 +59,7 @@ async def demo(data: Path) -> None:
             nodes[me] = await stack.enter_async_context(await opening)
         for me, node in nodes.items():
             await node.wait_ready(30)
-            await node.propose(b"node %d was here" % me, timeout=30)
+            await node.execute(b"node %d was here" % me)
         while any(len(machine.heard) < len(CLUSTER) for machine in machines.values()):
             await asyncio.sleep(0.01)
     assert len({tuple(machine.heard) for machine in machines.values()}) == 1, "the same lines, in the same order"

@@ -25,7 +25,7 @@ CLUSTER = {1: "127.0.0.1:27141", 2: "127.0.0.1:27142", 3: "127.0.0.1:27143"}
 
 
 class Printed(paxos.StateMachine):
-    """Counts the printed pages. A value is the number of the next page. The first node to propose it may print it."""
+    """Counts the printed pages. A value is the number of the next page. The first node to write it may print it."""
 
     def __init__(self) -> None:
         self.pages = 0
@@ -61,7 +61,7 @@ async def lead(node: paxos.Node, me: int, version: int, printer: Printer, every:
     while True:
         page = await node.read(None) + 1
         # The page is chosen first, then printed. If a master fails in between, a page is missing, but none comes twice.
-        if await node.propose(b"%d" % page) and not printer.print(version, f"page {page} by node {me}"):
+        if await node.execute(b"%d" % page) and not printer.print(version, f"page {page} by node {me}"):
             return  # another node is the master already, as the next change will show
         await asyncio.sleep(every)
 

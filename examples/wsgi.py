@@ -47,7 +47,7 @@ def app(environ: WSGIEnvironment, start_response: StartResponse) -> Iterable[byt
     try:
         if environ["REQUEST_METHOD"] == "POST":
             line = environ["wsgi.input"].read(int(environ.get("CONTENT_LENGTH") or 0)).decode(errors="replace")
-            answer = f"You are guest {client.propose(GuestBook.sign(line))}"
+            answer = f"You are guest {client.execute(GuestBook.sign(line))}"
         else:
             answer = "\n".join(client.read(GuestBook.read_all()))
     except paxos.Refused as error:
