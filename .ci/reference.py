@@ -150,7 +150,7 @@ def class_page(name: str, module: ModuleType = paxos) -> str:
     out = [f"### `{name}`\n", markdown(owner.__doc__) + "\n"]
     if name == "Options":
         out.append("The fields are on a page of their own: [options](options.md).\n")
-    else:
+    elif owner is not paxos.Query:  # it is compiled, so it has no source
         out.append(fields_table(owner))
     for key, member in members(owner, module.__name__).items():
         plain = member.__func__ if isinstance(member, classmethod | staticmethod) else member

@@ -25,11 +25,10 @@ if TYPE_CHECKING:
     from paxos.codec.ordered_set import FrozenOrderedSet, OrderedSet
     from paxos.config import Options, parse_address
     from paxos.errors import *
-    from paxos.group.reads import Consistency
     from paxos.machine.commands import Command, Query, command, query
     from paxos.machine.context import Context
     from paxos.machine.replicated import Replicated
-    from paxos.machine.statemachine import SnapshotReader, SnapshotWriter, StateMachine
+    from paxos.machine.statemachine import Consistency, SnapshotReader, SnapshotWriter, StateMachine
     from paxos.members.mastership import Master
     from paxos.members.membership import Member, Members
     from paxos.status import BackupInfo, GroupInfo, NodeStatus
@@ -125,7 +124,6 @@ _MODULES = (
     "status",
     "alarm",
     "config",
-    "group.reads",
     "members.mastership",
     "members.membership",
     "system.keys",

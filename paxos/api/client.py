@@ -17,8 +17,8 @@ import msgspec
 from paxos.api.opening import Opening
 from paxos.codec.classes import plain_name
 from paxos.errors import NodeClosed, PartialOutcome, PaxosError, ValueTooLarge
-from paxos.group.reads import Consistency
 from paxos.machine.commands import Command, Query, method_for
+from paxos.machine.statemachine import Consistency
 from paxos.members.mastership import Master, no_master
 from paxos.members.membership import Members
 from paxos.remote.addresses import give_up

@@ -150,7 +150,24 @@ class AnyGroup:
         here: bool,
     ) -> None:
         """Begins a read. ``here`` says whether this is the applying thread."""
+        group = self._last
+        if self._reference is None and group.state.serves:
+            at_once = here and not group.applier.applying
+            group.reads.submit(future, queries, single, machine, consistency, max_staleness, timeout, at_once)
+        else:
+            self._find_and_read(future, queries, single, consistency, max_staleness, timeout, machine, here)
 
+    def _find_and_read(
+        self,
+        future: Completion,
+        queries: Sequence[Any],
+        single: bool,
+        consistency: str,
+        max_staleness: float | None,
+        timeout: float,
+        machine: int,
+        here: bool,
+    ) -> None:
         def begin(completion: Completion, left: float) -> None:
             group = self._group
             at_once = here and not group.applier.applying

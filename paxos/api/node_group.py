@@ -11,8 +11,8 @@ from paxos.engine._receiver import future_maker
 from paxos.errors import PaxosError
 from paxos.group.group import Group
 from paxos.group.master_calls import hand_over, set_lease
-from paxos.group.reads import Consistency
 from paxos.machine.commands import Command, Query
+from paxos.machine.statemachine import Consistency
 from paxos.members.mastership import Master, lease_not_chosen, not_taken_over
 from paxos.node.executing import reset_time, set_key_lifetime, set_key_limit
 from paxos.node.lookups import Reference
@@ -261,7 +261,7 @@ class NodeGroup(AnyGroup):
         :raises NotAvailable: the state machine of this node has failed, or the node was removed from the cluster.
         :raises NodeClosed: the node was closed.
         """
-        future: asyncio.Future[Any] = self._loop.create_future()
+        future: asyncio.Future[Any] = self._new_future()
         self._read(future, (query,), True, consistency, max_staleness, timeout, machine, True)
         return pending(future)
 

@@ -21,10 +21,9 @@ from paxos.config import NodeOptions, Options, own_name_known
 from paxos.errors import NotAvailable, OutcomeUnknown, PaxosError
 from paxos.group.group import Group
 from paxos.group.master_calls import hand_over, set_lease
-from paxos.group.reads import Consistency
 from paxos.logs import logs_as
 from paxos.machine.commands import Command, Query
-from paxos.machine.statemachine import StateMachineFactory
+from paxos.machine.statemachine import Consistency, StateMachineFactory
 from paxos.members.mastership import Master, lease_not_chosen, not_taken_over
 from paxos.members.membership import ChangeKind, Members
 from paxos.network._engine import Engine

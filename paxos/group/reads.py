@@ -16,50 +16,27 @@ seem newer than it is.
 
 from __future__ import annotations
 
-import threading
 from collections import deque
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Literal, TypeAlias
+from collections.abc import Callable, Iterator, Mapping
+from typing import TYPE_CHECKING
 
-from paxos.alarm import ends_process
-from paxos.errors import ConfigError, NotAvailable, Overloaded
+from paxos.errors import NotAvailable
+from paxos.group._reads import Read, WaitingReads
 from paxos.machine.statemachine import StateMachine
 from paxos.tasks.background import Background
-from paxos.tasks.completion import Completion, complete, complete_raised, complete_with, nanoseconds
+from paxos.tasks.completion import complete_with
 
-if TYPE_CHECKING:  # clients use this module, too, and must not load the engine
+if TYPE_CHECKING:
     from paxos.engine._node_engine import GroupEngine
     from paxos.group.state import GroupState
 
-__all__ = ["CONSISTENCIES", "GRACE", "Consistency", "Reads"]
+__all__ = ["GRACE", "Reads"]
 
-#: The guarantee of a read; see :meth:`paxos.Node.read`.
-Consistency: TypeAlias = Literal["linearizable", "lease", "stale"]
-
-CONSISTENCIES = ("linearizable", "lease", "stale")
-MAX_WAITING = 65536  # maximum number of waiting calls; further calls are refused
-ANSWERED_AT_ONCE = 2048  # maximum number of queries to answer before the event loop can run other tasks
-COUNTED_AT_ONCE = 16  # queries of a client that are answered before the size of the answers is checked
-NO_READS: deque[Any] = deque()  # in place of empty queues, because most groups have no reads; it always stays empty
 GRACE = 2.0  # seconds after a crash for which stale reads wait for a master; see `Applier.unproven`
-TIMER_SLACK = 50_000_000  # a read may exceed its deadline by this many ns, so that several reads can share a timer
 
 
-@dataclass(slots=True)
-class _Read:
-    """One call of read() or read_many()."""
-
-    completion: Completion
-    queries: Sequence[Any]
-    single: bool
-    machine: int
-    deadline: int
-    count: Callable[[Sequence[object]], None] | None
-
-
-class Reads:
-    """Accepts and answers the reads of one group.
+class Reads(WaitingReads):
+    """Accepts and answers the reads of one group. Its compiled base class does the work for each single read.
 
     ``submit`` may be called on any thread. Use all other methods on the applying thread only.
 
@@ -81,88 +58,18 @@ class Reads:
         tokens: Iterator[int],
         unproven: Callable[[], bool] = bool,
     ) -> None:
-        self._engine = engine
-        self._machines = machines
-        self._known = known
-        self._state = state
+        super().__init__(engine, state, machines, known, unproven)
         self._background = background
-        self._lock = threading.Lock()  # protects the lists of reads, and the token
-        self._new: list[_Read] = []  # reads that wait for the next question to the master
-        self._asked: list[_Read] = []  # reads that wait for the answer to question `_token`, sent at `_asked_at`
-        # Reads that wait until this node has applied all instances below their read index. Each entry is (time of the
-        # question, read index, reads).
-        self._ready: deque[tuple[int, int, deque[_Read]]] = NO_READS
-        self._now: deque[_Read] = NO_READS  # stale reads, which the present state can answer
-        self._waiting = 0
         self._tokens = tokens
-        self._token = 0
+        self._token = 0  # of the present question, which was sent at `_asked_at`
         self._asked_at = 0
-        self._fresh_at: int | None = None  # the state contains everything that was chosen before this time
-        self._timer_at: int | None = None
-        self._unproven = unproven
         self._poked = False  # whether a timer ends the wait for a master
-        self.answered = 0
 
-    def submit(
-        self,
-        completion: Completion,
-        queries: Sequence[Any],
-        single: bool,
-        machine: int,
-        consistency: str,
-        max_staleness: float | None,
-        timeout: float,
-        at_once: bool = False,
-        count: Callable[[Sequence[object]], None] | None = None,
-    ) -> None:
-        """Accepts a read. ``completion`` later receives the answer or an error.
-
-        ``timeout`` and ``max_staleness`` are in seconds. ``at_once`` allows an answer within this call. Set it only on
-        the applying thread, between two instances. Raises the same errors as :meth:`paxos.Node.read`.
-
-        ``count`` gets the answers in parts, as they are made. It may end the read with an error, before all take memory.
-        """
-        if consistency not in CONSISTENCIES:
-            raise ConfigError(f"consistency={consistency!r}: use one of {', '.join(map(repr, CONSISTENCIES))}")
-        if max_staleness is not None and (consistency != "stale" or not max_staleness >= 0):
-            raise ConfigError(f"max_staleness={max_staleness!r} is a time in seconds, for consistency='stale' only")
-        now = self._engine.now()
-        read = _Read(completion, queries, single, machine, now + nanoseconds(timeout), count)
-        stale = consistency == "stale" and (
-            max_staleness is None or (self._fresh_at is not None and now - self._fresh_at <= max_staleness * 1e9)
-        )
-        with self._lock:  # `end` must find every read that is accepted here
-            error = self._state.refusal(machine, "read")
-            if error is not None:
-                raise error
-            # Check the lease before `_known`. If the lease ends after this line, `leased` is still correct for this
-            # read, because the read arrived earlier.
-            leased = self._engine.lease() if consistency == "lease" else -1
-            held = stale and self._unproven()
-            if held and not self._poked:
-                self._poked = True
-                self._background.later(GRACE, self._engine.poke)
-            at_once = at_once and not self._now and not held and (stale or 0 <= leased <= self._known())
-            if not at_once:
-                if self._waiting >= MAX_WAITING:
-                    raise Overloaded(f"{self._waiting} reads are waiting already: try again later")
-                self._waiting += 1
-                if stale:
-                    self._now = self._now or deque()
-                    self._now.append(read)
-                elif leased >= 0:
-                    self._ready = self._ready or deque()
-                    self._ready.append((now, leased, deque((read,))))
-                else:
-                    self._new.append(read)
-                    if not self._asked:
-                        self._ask()
-                if (held or not stale) and (self._timer_at is None or read.deadline + TIMER_SLACK < self._timer_at):
-                    self._expire_at(read.deadline)
-        if at_once:
-            self._answer(read)
-        elif stale or leased >= 0:
-            self._engine.poke()
+    def _hold(self) -> None:
+        """Makes sure that stale reads do not wait for a master for ever. The caller must hold the lock."""
+        if not self._poked:
+            self._poked = True
+            self._background.later(GRACE, self._engine.poke)
 
     def _ask(self) -> None:
         """Asks the master for a read index. The caller must hold the lock."""
@@ -191,69 +98,6 @@ class Reads:
             if self._new:
                 self._ask()
 
-    def ready(self) -> bool:
-        """Whether ``answer`` may have something to do."""
-        return bool(self._now or self._ready)
-
-    def answer(self) -> None:
-        """Answers reads that the present state can answer, up to a limit. Do not call this while ``apply`` runs."""
-        last = self.answered + ANSWERED_AT_ONCE
-        while self._now and self.answered < last and not self._unproven():
-            self._take(self._now)
-        while self._ready and self._ready[0][1] <= self._known():
-            asked_at, _, reads = self._ready[0]
-            while reads and self.answered < last:
-                self._take(reads)
-            if reads:
-                break
-            self._ready.popleft()
-            self._fresh_at = asked_at
-        if self.answered >= last:
-            self._engine.poke()
-
-    def _take(self, reads: deque[_Read]) -> None:
-        # Take one read at a time. If an exception such as Ctrl-C ends this method, later reads must not be lost.
-        with self._lock:
-            if not reads:
-                return
-            read = reads.popleft()
-            self._waiting -= 1
-        self._answer(read)
-
-    def _answer(self, read: _Read) -> None:
-        if read.completion.done():
-            return
-        stopped = self._state.refusal(read.machine, "read")
-        if stopped is not None:
-            complete_with(read.completion, stopped)
-            return
-        result: object
-        try:
-            if read.count is None:
-                answers = self._machines[read.machine].read_batch(read.queries)
-            else:
-                answers = []
-                for at in range(0, len(read.queries), COUNTED_AT_ONCE):
-                    part = self._machines[read.machine].read_batch(read.queries[at : at + COUNTED_AT_ONCE])
-                    read.count(part)
-                    answers.extend(part)
-            if len(answers) != len(read.queries):
-                raise TypeError(
-                    f"{type(self._machines[read.machine]).__name__}.read_batch returned {len(answers)} answers to "
-                    f"{len(read.queries)} queries"
-                )
-            result = answers[0] if read.single else list(answers)
-        except BaseException as error:
-            # The error is in the query or in the state machine's read(). A read does not change the state, so the node
-            # can continue.
-            complete_raised(read.completion, error)
-            if ends_process(error):
-                self._engine.poke()  # so that the remaining reads are answered, too
-                raise
-            return
-        self.answered += len(answers)
-        complete(read.completion, result)
-
     # -- time limits
 
     def _expire_at(self, deadline: int) -> None:
@@ -267,9 +111,9 @@ class Reads:
             return  # another timer has replaced this one, and handles all reads
         now = self._engine.now()
         self.end_late(now)
-        late: list[_Read] = []
+        late: list[Read] = []
 
-        def living(reads: list[_Read]) -> list[_Read]:
+        def living(reads: list[Read]) -> list[Read]:
             late.extend(read for read in reads if read.deadline <= now)
             return [read for read in reads if read.deadline > now]
 

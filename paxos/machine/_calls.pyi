@@ -1,11 +1,36 @@
 from collections.abc import Callable, Iterable
-from typing import Any, final
+from types import GenericAlias
+from typing import Any, Generic, TypeVar, final
 
 from typing_extensions import disjoint_base
 
 from paxos.codec._shapes import Shape
 from paxos.codec._values import Codec
 from paxos.codec.errors import Malformed, Unstorable
+from paxos.codec.table import Table
+from paxos.machine.methods import Method
+
+_R_co = TypeVar("_R_co", covariant=True)
+
+#: The queries that run now, by the id of their state machine.
+ANSWERING: dict[int, Method]
+
+@final
+class Query(Generic[_R_co]):
+    """A call of a query, ready for ``node.read(Bank.balance("alice"))``."""
+
+    def __init__(self, method: Method, data: bytes) -> None: ...
+    def __class_getitem__(cls, item: Any, /) -> GenericAlias: ...
+    @property
+    def method(self) -> Method: ...
+    @property
+    def data(self) -> bytes: ...
+
+@disjoint_base
+class MethodOrMaker:
+    """A descriptor. On an instance it is ``self._bound(machine)``. On a class it is ``self._maker(owner)``, which it keeps."""
+
+    def __get__(self, machine: Any, owner: type | None = None, /) -> Any: ...
 
 def usual_maker(
     method: object, makes: type, encode: Callable[..., bytes], form: Any, count: int, general: Callable[..., object]
@@ -56,3 +81,24 @@ class Decoder:
         unsendable: Callable[[object, Unstorable], bytes],
     ) -> list[bytes]:
         """Runs commands, and returns their outcomes. An exception that a command does not declare ends the call."""
+
+@final
+class Answerer:
+    """Runs the queries of one class. ``calls`` decodes them, and ``results`` encodes their results.
+
+    ``check(root, query)`` raises an error if an unusual query is not meant for the state machine. ``refused(root, error)``
+    returns the outcome of a query that the class lacks, or raises an error.
+    """
+
+    def __init__(
+        self,
+        calls: Decoder,
+        results: Table,
+        check: Callable[[Any, object], None],
+        refused: Callable[[Any, Malformed], bytes],
+    ) -> None: ...
+    def answer(self, root: object, machine: object, queries: Iterable[object]) -> list[object]:
+        """Returns a copy of the result for each Query, and the encoded outcome for each query in bytes.
+
+        ``root`` is the state machine that the node has, and ``machine`` the object that serves for it.
+        """

@@ -1,21 +1,77 @@
 # cython: language_level=3
-"""The work that is done for each call of a command. See the stub _calls.pyi."""
+"""The work that is done for each call of a command or a query. See the stub _calls.pyi."""
 cimport cython
 from cpython.bytes cimport PyBytes_FromStringAndSize
+from cpython.object cimport PyObject_TypeCheck, PyTypeObject
 from libc.string cimport memchr, memcmp
+from paxos.codec._objects cimport Access, access_of
 
+from collections import defaultdict
+from types import GenericAlias
+
+from paxos.alarm import ends_process
 from paxos.codec._shapes import first_misfit
 from paxos.codec.errors import Malformed, Unavailable, Unstorable
+from paxos.machine import outcomes as _outcomes
+
+cdef extern from "Python.h":
+    object PyObject_GenericGetDict(object value, void *context)
+
+cdef type DefaultDict = defaultdict
+cdef dict answering = {}
+ANSWERING = answering
 
 cdef enum:
     CACHED = 1024               # plans
     LONGEST_HEAD = 0x10000      # bytes
 
 
+# A query lives as long as its read. Objects from the free list do not count for the garbage collector, which would
+# otherwise run during each burst of reads.
+@cython.final
+@cython.freelist(2048)
+cdef class Query:
+    """A call of a query, ready for ``node.read(Bank.balance("alice"))``."""
+
+    cdef readonly object method
+    cdef readonly bytes data
+
+    def __init__(self, method, bytes data not None):
+        self.method, self.data = method, data
+
+    @classmethod
+    def __class_getitem__(cls, item, /):
+        return GenericAlias(cls, item)
+
+    def __reduce__(self):
+        return Query, (self.method, self.data)
+
+    def __repr__(self):
+        return self.method.shown(self.data)
+
+
+cdef class MethodOrMaker:
+    """See the stub _calls.pyi."""
+
+    cdef dict makers
+
+    def __cinit__(self):
+        self.makers = {}
+
+    def __get__(self, machine, owner):
+        if machine is not None:
+            return self._bound(machine)
+        maker = self.makers.get(owner)
+        if maker is None:
+            maker = self.makers[owner] = self._maker(owner)
+        return maker
+
+
 def usual_maker(method, makes, encode, form, Py_ssize_t count, general):
     head, shapes, defaults = form.head, form.shapes, form.defaults
 
     def make(*values, **named):
+        cdef Query query
         if named or len(values) != count:
             return general(*values, **named)
         try:
@@ -24,6 +80,10 @@ def usual_maker(method, makes, encode, form, Py_ssize_t count, general):
             data = None
         if data is None or first_misfit(shapes, values) is not None:
             return general(*values)
+        if makes is Query:
+            query = Query.__new__(Query)
+            query.method, query.data = method, data
+            return query
         call = makes.__new__(makes)
         call.method, call.data = method, data
         return call
@@ -113,3 +173,85 @@ cdef class Decoder:
             except Unstorable as error:
                 outcomes.append(unsendable(result, error))
         return outcomes
+
+
+cdef list sizes_of_defaultdicts(machine):
+    """Returns each stored attribute that is a defaultdict, with its length. None: there is no such attribute."""
+    cdef Access access = access_of(machine)
+    cdef list sizes = None
+    for _, descriptor in access.slots or ():
+        try:
+            value = descriptor.__get__(machine)
+        except AttributeError:
+            continue                # the slot has no value
+        if PyObject_TypeCheck(value, <PyTypeObject *>DefaultDict):
+            sizes = [(value, len(value)), *(sizes or ())]
+    if access.has_dict:
+        for name, value in (<dict>PyObject_GenericGetDict(machine, NULL)).items():
+            if PyObject_TypeCheck(value, <PyTypeObject *>DefaultDict) and name not in access.skipped:
+                sizes = [(value, len(value)), *(sizes or ())]
+    return sizes
+
+
+cdef inline bint needs_no_copy(value) noexcept:
+    kind = type(value)
+    return value is None or kind is bytes or kind is int or kind is str or kind is float or kind is bool
+
+
+@cython.final
+cdef class Answerer:
+    """See the stub _calls.pyi."""
+
+    cdef Decoder calls
+    cdef object results, encode, check, refused
+
+    def __init__(self, Decoder calls not None, results, check, refused):
+        self.calls, self.results, self.encode, self.check, self.refused = calls, results, results.encode_result, check, refused
+
+    def answer(self, root, machine, queries):
+        cdef list answers = []
+        for query in queries:
+            if isinstance(query, bytes):        # from another process
+                answers.append(self.run(root, machine, query, None))
+                continue
+            if type(query) is not Query or (<Query>query).method.owner is not type(root):
+                self.check(root, query)
+            answers.append(self.run(root, machine, (<Query?>query).data, (<Query>query).method))
+        return answers
+
+    cdef run(self, root, machine, bytes call, method):
+        """Returns the result for a caller that has `method`. For a remote caller, returns the encoded outcome."""
+        cdef Plan plan
+        cdef list values, sizes
+        try:
+            plan = self.calls.plan_for(call)
+            values = self.calls.arguments(plan, call)
+        except Malformed as error:
+            outcome = self.refused(root, error)
+            return outcome if method is None else method.result(outcome)
+        # `self.votes[name]` adds a key to a defaultdict. That must not happen on one node only.
+        sizes = sizes_of_defaultdicts(machine)
+        cdef object number = <size_t><void *>machine        # its id
+        answering[number] = plan.method
+        try:
+            if len(values) == 1:
+                result = plan.run(machine, values[0])
+            else:
+                result = plan.run(machine, *values)
+            if method is not None and needs_no_copy(result):
+                return result
+            try:
+                outcome = self.encode(result, False)
+            except Unstorable as error:
+                outcome = _outcomes.of_query(result, error, self.results)
+        except BaseException as error:
+            if method is not None or ends_process(error):
+                raise
+            outcome = _outcomes.raised_by_query(error, self.results)
+        finally:
+            del answering[number]
+            if sizes is not None:
+                for mapping, size in sizes:
+                    while len(mapping) > size:
+                        mapping.popitem()
+        return outcome if method is None else method.result(outcome)

@@ -8,24 +8,22 @@ commands can call each other, and unit tests need no node.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, ClassVar, Concatenate, Final, Generic, ParamSpec, TypeVar, overload
+from typing import TYPE_CHECKING, Any, ClassVar, Concatenate, Generic, ParamSpec, TypeVar, overload
 
 from paxos.codec.caching import cached
 from paxos.codec.errors import Malformed, Unavailable
 from paxos.errors import InvalidValue
+from paxos.machine._calls import ANSWERING, MethodOrMaker, Query
 from paxos.machine.methods import Declaration, Method
 from paxos.machine.rules import classes_of, rules_of
 from paxos.machine.statemachine import StateMachine
 
-__all__ = ["ANSWERING", "Command", "Query", "command", "method_for", "query", "takes_calls_of"]
+__all__ = ["Command", "Query", "command", "method_for", "query", "takes_calls_of"]
 
 P = ParamSpec("P")
 R = TypeVar("R")
 S = TypeVar("S")
 R_co = TypeVar("R_co", covariant=True)
-
-#: The queries that run now, by the id of their state machine.
-ANSWERING: Final[dict[int, Method]] = {}
 
 
 class Command(Generic[R_co]):
@@ -67,47 +65,21 @@ class Command(Generic[R_co]):
         return self.method.shown(self.data)
 
 
-class Query(Generic[R_co]):
-    """A call of a query, ready for ``node.read(Bank.balance("alice"))``."""
-
-    __slots__ = ("data", "method")
-
-    def __init__(self, method: Method, data: bytes) -> None:
-        self.method = method
-        self.data = data
-
-    def __repr__(self) -> str:
-        return self.method.shown(self.data)
-
-
-class _Descriptor(Declaration, Generic[S, P, R]):
+class _Descriptor(Declaration, MethodOrMaker, Generic[S, P, R]):
     """A method that makes a typed value on the class, and is the plain method on an instance."""
 
     _makes: ClassVar[type]
 
     def __init__(self, function: Callable[Concatenate[S, P], R], raises: tuple[type[BaseException], ...] = ()) -> None:
         super().__init__(function, raises)
-        self._made: dict[type, Callable[..., Any]] = {}
 
-    def _make(self, owner: type) -> Callable[..., Any]:
+    def _maker(self, owner: type) -> Callable[..., Any]:
         """Returns the function that makes a typed value, for calls such as ``Bank.transfer("alice", "bob", 10)``."""
         name = next(name for base in owner.__mro__ for name, found in vars(base).items() if found is self)
-        made = self._made[owner] = rules_of(owner).method(name).maker(self._makes)
-        return made
+        return rules_of(owner).method(name).maker(self._makes)
 
-
-class CommandMethod(_Descriptor[S, P, R]):
-    _makes = Command
-    is_query = False
-
-    @overload
-    def __get__(self, machine: None, owner: type) -> Callable[P, Command[R]]: ...
-    @overload
-    def __get__(self, machine: object, owner: type) -> Callable[P, R]: ...
-    def __get__(self, machine: Any, owner: type) -> Any:
-        if machine is None:
-            return self._made.get(owner) or self._make(owner)
-        if ANSWERING and id(machine) in ANSWERING:
+    def _bound(self, machine: object) -> object:
+        if ANSWERING and not self.is_query and id(machine) in ANSWERING:
             raise TypeError(
                 f"the query {ANSWERING[id(machine)].what} calls the command {self.function.__name__}. A query runs on one node "
                 "only, so it must not change the state. Make it a command"
@@ -115,16 +87,30 @@ class CommandMethod(_Descriptor[S, P, R]):
         return self.function.__get__(machine)
 
 
+class CommandMethod(_Descriptor[S, P, R]):
+    _makes = Command
+    is_query = False
+
+    if TYPE_CHECKING:
+
+        @overload
+        def __get__(self, machine: None, owner: type | None = None, /) -> Callable[P, Command[R]]: ...
+        @overload
+        def __get__(self, machine: object, owner: type | None = None, /) -> Callable[P, R]: ...
+        def __get__(self, machine: Any, owner: type | None = None, /) -> Any: ...
+
+
 class QueryMethod(_Descriptor[S, P, R]):
     _makes = Query
     is_query = True
 
-    @overload
-    def __get__(self, machine: None, owner: type) -> Callable[P, Query[R]]: ...
-    @overload
-    def __get__(self, machine: object, owner: type) -> Callable[P, R]: ...
-    def __get__(self, machine: Any, owner: type) -> Any:
-        return (self._made.get(owner) or self._make(owner)) if machine is None else self.function.__get__(machine)
+    if TYPE_CHECKING:
+
+        @overload
+        def __get__(self, machine: None, owner: type | None = None, /) -> Callable[P, Query[R]]: ...
+        @overload
+        def __get__(self, machine: object, owner: type | None = None, /) -> Callable[P, R]: ...
+        def __get__(self, machine: Any, owner: type | None = None, /) -> Any: ...
 
 
 @cached

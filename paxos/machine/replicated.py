@@ -7,20 +7,18 @@ import io
 import struct
 import sys
 import weakref
-from collections import defaultdict
 from collections.abc import Sequence
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
-from paxos.alarm import ends_process
 from paxos.codec._checksum import Walk
-from paxos.codec._objects import attributes
 from paxos.codec.caching import cached
 from paxos.codec.classes import describe
-from paxos.codec.errors import Malformed, Unavailable, Unknown, Unstorable
+from paxos.codec.errors import Malformed, Unavailable, Unknown
 from paxos.errors import ConfigError, InvalidValue, VersionRefused
 from paxos.machine import outcomes
-from paxos.machine.commands import ANSWERING, Query, takes_calls_of
+from paxos.machine._calls import Answerer
+from paxos.machine.commands import Query, takes_calls_of
 from paxos.machine.context import attach, read_without_node
 from paxos.machine.conversion import convert, rehearse
 from paxos.machine.inspection import Span
@@ -142,14 +140,14 @@ class Replicated(StateMachine):
         raise InvalidValue(f"{value[:40]!r} is no command of {name}: {errors[0]}. Propose {name}.method(...)")
 
     def read(self, query: Any) -> object:
-        if isinstance(query, bytes):  # from another process
-            return _answer(self, query, remote=True)
-        name = type(self).__name__
-        if not isinstance(query, Query):
-            raise TypeError(f"{name} answers queries such as {name}.method(...), not a {type(query).__name__}")
-        if query.method.owner is not type(self) and not takes_calls_of(type(self), query.method.owner):
-            raise TypeError(f"{query!r} was asked, but the state machine is a {name}")
-        return query.method.result(_answer(self, query.data))
+        return self.read_batch((query,))[0]
+
+    def read_batch(self, queries: Sequence[Any]) -> Sequence[object]:
+        running = _running.get(id(self))
+        if running is not None and running.state.rules.older is None:  # the usual case
+            return running.answerer.answer(self, self, queries)
+        machine = serving(self)
+        return _running_of(machine).answerer.answer(self, machine, queries)
 
     def snapshot(self, writer: SnapshotWriter) -> None:
         machine = serving(self)
@@ -182,10 +180,11 @@ class Replicated(StateMachine):
 class _Running:
     """The library's own data for one state machine. It is kept apart, because the attributes are the state."""
 
-    __slots__ = ("changed", "class_values", "new", "old", "state")
+    __slots__ = ("answerer", "changed", "class_values", "new", "old", "state")
 
     def __init__(self, state: State, new: bytes) -> None:
         self.state = state
+        self.answerer = Answerer(state.rules.queries, state.rules.results, _check_query, _unknown_query)
         #: The bytes of the new object, with which a conversion begins. Empty if the class has no older one.
         self.new = new
         self.class_values = state.class_values()
@@ -353,31 +352,15 @@ def _misfit(rules: Rules, value: bytes) -> Exception | None:
 # -- queries
 
 
-def _answer(root: Replicated, query: bytes, *, remote: bool = False) -> bytes:
-    """Runs a query, and returns its outcome. For a ``remote`` caller, an exception of the query is an outcome, too."""
-    machine = serving(root)
-    rules = _running_of(machine).state.rules
-    try:
-        plan, arguments = rules.queries.decode(query)
-    except Malformed as error:
-        if len(rules_of(type(root)).chain) == 1:
-            raise TypeError(f"{type(root).__name__} has no such query: {error}") from None
-        return outcomes.refused(_not_in_force(root, error, "Nothing was read"))
-    # `self.votes[name]` adds a key to a defaultdict. That must not happen on one node only.
-    sizes = [(each, len(each)) for each in attributes(machine).values() if isinstance(each, defaultdict)]
-    ANSWERING[id(machine)] = plan.method
-    try:
-        result = plan.run(machine, *arguments)
-        try:
-            return rules.results.encode_result(result, False)
-        except Unstorable as error:
-            return outcomes.of_query(result, error, rules.results)
-    except BaseException as error:
-        if not remote or ends_process(error):
-            raise
-        return outcomes.raised_by_query(error, rules.results)
-    finally:
-        del ANSWERING[id(machine)]
-        for mapping, size in sizes:
-            while len(mapping) > size:
-                mapping.popitem()
+def _check_query(root: Replicated, query: object) -> None:
+    name = type(root).__name__
+    if not isinstance(query, Query):
+        raise TypeError(f"{name} answers queries such as {name}.method(...), not a {type(query).__name__}")
+    if not takes_calls_of(type(root), query.method.owner):
+        raise TypeError(f"{query!r} was asked, but the state machine is a {name}")
+
+
+def _unknown_query(root: Replicated, error: Malformed) -> bytes:
+    if len(rules_of(type(root)).chain) == 1:
+        raise TypeError(f"{type(root).__name__} has no such query: {error}") from None
+    return outcomes.refused(_not_in_force(root, error, "Nothing was read"))

@@ -6,7 +6,7 @@ import difflib
 import inspect
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, ClassVar, Final, Never, Protocol
+from typing import TYPE_CHECKING, Any, ClassVar, Final, Literal, Never, Protocol, TypeAlias
 from weakref import WeakSet
 
 from paxos.errors import ConfigError
@@ -15,6 +15,7 @@ from paxos.machine.inspection import NEWEST, Span, annotated_names, known_versio
 
 __all__ = [
     "RESERVED",
+    "Consistency",
     "SnapshotReader",
     "SnapshotWriter",
     "StateMachine",
@@ -35,6 +36,10 @@ class SnapshotWriter(Protocol):
 
     def write(self, data: bytes, /) -> object:
         """Appends all of ``data`` to the snapshot."""
+
+
+#: The guarantee of a read; see :meth:`paxos.Node.read`.
+Consistency: TypeAlias = Literal["linearizable", "lease", "stale"]
 
 
 def read_exactly(reader: SnapshotReader, size: int, what: str) -> bytes:

@@ -11,8 +11,8 @@ from collections.abc import Callable
 from typing import Any
 
 from paxos.errors import NotAvailable, OutcomeUnknown, Overloaded, StateMachineFailed, UnknownGroup
+from paxos.group._reads import MAX_WAITING
 from paxos.group.group import Group
-from paxos.group.reads import MAX_WAITING
 from paxos.node.groups import Groups
 from paxos.system.records import EMPTY
 from paxos.tasks.completion import Completion, complete, complete_raised, complete_with, nanoseconds

@@ -25,10 +25,16 @@ from paxos.engine._node_engine import GroupEngine
 from paxos.engine.engine_status import EngineStatus
 from paxos.errors import DamagedLog, PaxosError, StorageError, error_parts
 from paxos.group.group import Group
-from paxos.group.reads import Consistency
 from paxos.machine.inspection import Span
 from paxos.machine.outcomes import compared
-from paxos.machine.statemachine import SnapshotReader, SnapshotWriter, StateMachine, StateMachineFactory, has_snapshot
+from paxos.machine.statemachine import (
+    Consistency,
+    SnapshotReader,
+    SnapshotWriter,
+    StateMachine,
+    StateMachineFactory,
+    has_snapshot,
+)
 from paxos.members.mastership import Master
 from paxos.node.assemble import assemble
 from paxos.node.groups import Groups

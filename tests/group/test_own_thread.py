@@ -16,7 +16,7 @@ import pytest
 import paxos
 from nodes import DEADLINE, SMALL, Cluster, book, run, until
 from paxos.engine.events import Chosen
-from paxos.group import own_thread, reads
+from paxos.group import _reads, own_thread
 from paxos.tasks.background import Threads
 
 
@@ -135,7 +135,7 @@ def test_a_slow_snapshot_delays_only_its_own_group(tmp_path: Path) -> None:
 
 def test_methods_of_one_group_never_run_at_the_same_time(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Values, reads and checkpoints of a busy group take turns."""
-    monkeypatch.setattr(reads, "ANSWERED_AT_ONCE", 1)  # so that reads often wait for their turn
+    monkeypatch.setattr(_reads, "ANSWERED_AT_ONCE", 1)  # so that reads often wait for their turn
 
     class Careful(Plain):
         own_thread = True

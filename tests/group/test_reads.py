@@ -14,8 +14,9 @@ from paxos.checkpoints.manifest import Manifest
 from paxos.engine._node_engine import GroupEngine
 from paxos.engine.events import ReadAnswer
 from paxos.errors import PaxosError
+from paxos.group._reads import MAX_WAITING
 from paxos.group.group import Group
-from paxos.group.reads import MAX_WAITING, Reads
+from paxos.group.reads import Reads
 from paxos.testing.cluster import MS
 from paxos.testing.cluster import Cluster as SimulatedCluster
 from paxos.testing.workload import Registers
@@ -93,7 +94,7 @@ class World:
         self.machines = {0: Machine(self), 1: Machine(self)}
         self.timers: list[tuple[int, Callable[[], object]]] = []
         machines = cast("dict[int, paxos.StateMachine]", self.machines)
-        state = Mock(refusal=lambda machine, do: self.refusal, explain=lambda error: error)
+        state = Mock(serves=False, refusal=lambda machine, do: self.refusal, explain=lambda error: error)
         self.reads = Reads(
             cast(GroupEngine, self.engine), state, machines, lambda: self.applied, cast("Any", self), itertools.count(1)
         )
@@ -427,7 +428,7 @@ def test_cancelled_reads_are_not_executed() -> None:
 
 def test_too_many_waiting_reads_are_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     assert MAX_WAITING >= 10_000
-    monkeypatch.setattr("paxos.group.reads.MAX_WAITING", 3)
+    monkeypatch.setattr("paxos.group._reads.MAX_WAITING", 3)
     world = World()
     calls = [world.read("a"), world.read("b", timeout=1), world.read("c", consistency="stale")]
     for consistency in ("linearizable", "stale"):

@@ -95,16 +95,16 @@ READING: Final[tuple[Mutant, ...]] = (
     Mutant(
         "read-before-it-is-applied",
         "20: a node answers a read after the confirmation, without waiting until it has applied enough",
-        "group/reads.py:answer",
-        "        while self._ready and self._ready[0][1] <= self._known():\n",
+        "group/_reads.pyx:answer",
+        "        while self._ready and self._ready[0][1] <= self.known():\n",
         "        while self._ready:\n",
     ),
     Mutant(
         "read-joins-a-question-under-way",
         "20: a read is answered together with a question that was sent before the read arrived",
-        "group/reads.py:submit",
-        "                    self._new.append(read)\n",
-        "                    (self._asked or self._new).append(read)\n",
+        "group/_reads.pyx:add",
+        "            self._new.append(read)\n",
+        "            (self._asked or self._new).append(read)\n",
         hunt="test group/test_reads.py::test_reads_that_arrive_during_a_question_wait_for_the_next",
     ),
     Mutant(
@@ -138,9 +138,9 @@ READING: Final[tuple[Mutant, ...]] = (
     Mutant(
         "fresh-since-the-answer",
         "20: the age of the state counts from the answer, not from the question",
-        "group/reads.py:answer",
-        "            self._fresh_at = asked_at\n",
-        "            self._fresh_at = self._engine.now()\n",
+        "group/_reads.pyx:answer",
+        "            self.fresh_at = asked_at\n",
+        "            self.fresh_at = self._engine.now()\n",
         hunt="test group/test_reads.py::test_staleness_is_counted_from_when_the_question_was_sent",
     ),
 )

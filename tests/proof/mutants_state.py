@@ -67,7 +67,7 @@ STATE: Final = (
     Mutant(
         "query-adds-a-key",
         "46: a query adds a key to a defaultdict on one node",
-        "machine/replicated.py:_answer",
+        "machine/_calls.pyx:run",
         "len(mapping) > size",
         "False",
         hunt="test machine/test_calls.py::test_a_query_does_not_change_the_state",
