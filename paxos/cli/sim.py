@@ -159,6 +159,9 @@ def _print(options: SimOptions, total: Outcome, played: int, wall: float) -> Non
     console.print(table)
     if report["faults"]:
         console.print("faults: " + ", ".join(f"{kind} {count:,}" for kind, count in report["faults"].items()))
+    if total.operations["connections"]:
+        names = [name for name in report["operations"] if name.startswith(("connections", "fail-overs", "batches"))]
+        console.print("clients: " + ", ".join(f"{name} {total.operations[name]:,}" for name in names))
     if not total.chosen:
         console.print("[bold]nothing was chosen, so these simulations have tested nothing[/bold]")
 
@@ -304,9 +307,11 @@ Examples:
 @click.option("--groups", type=click.Choice([*map(str, range(21)), "mixed"]), default="mixed", metavar="N|mixed",
               show_default=True,
               help="Number of groups besides the first one, at most 20. mixed: a part of the seeds has groups.")  # fmt: skip
-@click.option("--workload", type=click.Choice(["registers", "service", "mixed"]), default="mixed", show_default=True,
+@click.option("--workload", type=click.Choice(["registers", "service", "clients", "mixed"]), default="mixed",
+              show_default=True,
               help="registers: clients propose bytes. service: clients execute typed commands in groups, with keys, timers, "
-              "large values and a rolling upgrade. mixed: each of them in half of the seeds.")  # fmt: skip
+              "large values and a rolling upgrade. clients: every call that writes, over connections that break. "
+              "mixed: one of them, depending on the seed.")  # fmt: skip
 @click.option("--faults", metavar="all|none|KIND,…", callback=parsed(parse_faults), default="all", show_default=True,
               help="Kinds of faults, or groups of kinds. A wrong name prints a list of all names.")  # fmt: skip
 @click.option(

@@ -34,7 +34,7 @@ import msgspec
 
 from paxos.codec.classes import plain_name
 from paxos.config import address_text
-from paxos.errors import AccessDenied, Applied, OutcomeUnknown, PartialOutcome, PaxosError, ValueTooLarge
+from paxos.errors import AccessDenied, Applied, NodeClosed, OutcomeUnknown, PartialOutcome, PaxosError, ValueTooLarge
 from paxos.group.group import Group
 from paxos.group.numbers import MOST_VALUES
 from paxos.logs import logger
@@ -323,7 +323,10 @@ class _Connection(asyncio.BufferedProtocol):
 
     def name_cluster(self) -> None:
         """Sends the reply with the number 0, if the node has a cluster now. May be called on any thread."""
-        identity = _identity(self.server.runtime.first)
+        try:
+            identity = _identity(self.server.runtime.first)
+        except NodeClosed:  # a simulated engine has no status after its end
+            return
         if identity.signature:
             self.answer(b"*2\r\n:0\r\n%b" % encode(msgspec.json.encode(identity)), 0)
             self.owes_cluster = False  # last, so that no reply of another thread comes first

@@ -7,8 +7,9 @@
 last fault, each node must get a value chosen and all nodes must catch up, both within a limited time. At the end,
 ``Workload.judge`` checks all answers to clients.
 
-There are two workloads. ``registers`` proposes bytes below the public API, and checks the protocol and its time limits.
+There are three workloads. ``registers`` proposes bytes below the public API, and checks the protocol and its time limits.
 ``service`` uses the features above the protocol together, through the public API: see :mod:`paxos.testing.service`.
+``clients`` makes every call that writes over connections that break: see :mod:`paxos.testing.client_calls`.
 
 A run in which nothing happens proves nothing, so an outcome also reports what happened.
 """
@@ -33,6 +34,7 @@ from paxos.config import Options
 from paxos.errors import OutcomeUnknown, PaxosError, Refused
 from paxos.group.master_calls import hand_over
 from paxos.log._recovery import recover
+from paxos.testing.client_calls import ClientCalls, ClientsCluster
 from paxos.testing.cluster import MS, SECOND, Callback, Cluster, Replica, Violation, quiet
 from paxos.testing.faults import KINDS, Fault, Faults, draw, draw_for_formation, fewest
 from paxos.testing.key_clients import KeyClient, judge_tables
@@ -89,10 +91,10 @@ class Plan:
     """The number of additional nodes that are not members at first. With such nodes, the members change
     often."""
     groups: int | None = 0
-    """The number of groups besides the first one. None: a part of the seeds has 2 to 20, and a service has 1
-    to 3."""
+    """The number of groups besides the first one. None: a part of the seeds has 2 to 20, a service has 1
+    to 3, and the workload "clients" has 0 to 2."""
     workload: str = "registers"
-    """What the clients do: "registers", "service", or "mixed" for one of the two, depending on the seed."""
+    """What the clients do: "registers", "service", "clients", or "mixed" for one of them, depending on the seed."""
 
 
 @dataclass(slots=True)
@@ -245,10 +247,12 @@ def _own(seed: int, nodes: int, one_never_leads: bool) -> dict[int, dict[str, An
 
 
 def workload_of(plan: Plan, seed: int) -> str:
-    """The workload of a seed: "registers" or "service"."""
+    """The workload of a seed: "registers", "service" or "clients"."""
     if plan.workload != "mixed":
         return plan.workload
-    return random.Random(f"workload {seed}").choice(["registers", "service"])
+    dice = random.Random(f"workload {seed}")
+    workload = dice.choice(["registers", "service"])
+    return "clients" if dice.random() < 0.2 else workload
 
 
 def schedule_of(plan: Plan, seed: int) -> list[Fault]:
@@ -285,7 +289,8 @@ def run(
     gc.disable()  # during a run the collector would find little, because the cluster still needs nearly all objects
     try:
         with quiet():
-            (_run_service if workload_of(plan, seed) == "service" else _run_registers)(plan, outcome, inspect)
+            runs = {"registers": _run_registers, "service": _run_service, "clients": _run_clients}
+            runs[workload_of(plan, seed)](plan, outcome, inspect)
     finally:
         if collecting:
             gc.enable()
@@ -336,6 +341,25 @@ def _run_service(plan: Plan, outcome: Outcome, inspect: Inspect | None) -> None:
             run_with_restore(sim, service, live())
         outcome.operations.update(service.hits)
         _count_changes(outcome, moves, leases)
+
+
+def _run_clients(plan: Plan, outcome: Outcome, inspect: Inspect | None) -> None:
+    seed = outcome.seed
+    first = _life(plan, random.Random(seed)).nodes
+    with ClientsCluster(seed, first + plan.spares, first, plan.seconds, outcome.schedule) as sim:
+        moves = Operator(seed, sim.cluster, sim.faults) if plan.spares else None
+        groups = sim.random.choice([0, 1, 1, 2]) if plan.groups is None else plan.groups
+        calls = ClientCalls(sim, groups=groups, rate=plan.rate, changing=moves is not None)
+
+        async def live() -> None:
+            if moves is not None:
+                moves.begin(plan.seconds)
+            await calls.run()
+
+        with _recorded(outcome, sim.cluster, sim.faults, inspect):
+            sim.run(live())
+        outcome.operations.update(calls.hits + sim.connections.hits)
+        _count_changes(outcome, moves, None)
 
 
 def _run_registers(plan: Plan, outcome: Outcome, inspect: Inspect | None) -> None:

@@ -14,9 +14,9 @@ import contextlib
 import itertools
 import math
 import selectors
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from concurrent.futures import Executor
-from typing import Any, Final, TypeVar, TypeVarTuple
+from typing import Any, Final, TypeAlias, TypeVar, TypeVarTuple
 
 from paxos.errors import PaxosError
 from paxos.tasks.completion import complete_with
@@ -26,6 +26,8 @@ __all__ = ["Blocking", "NotEnded", "NotSimulated", "SimLoop"]
 
 T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
+#: Connects a new protocol to a path. Returns the transport and the protocol, or None if the path is not a simulated one.
+Connect: TypeAlias = Callable[[Callable[[], Any], str], Awaitable[tuple[Any, Any] | None]]
 
 SECOND: Final = 1_000_000_000
 #: The shortest simulated time (ns) that one iteration of the loop takes. Because of this minimum, time also passes
@@ -143,6 +145,7 @@ class SimLoop(asyncio.SelectorEventLoop):
         self._sim = _Selector(world)
         self._numbers = itertools.count(FIRST_DESCRIPTOR)
         self.failure: BaseException | None = None
+        self._connect: Connect | None = None
         super().__init__(self._sim)
         self._sim.refuse_real_descriptors()
         self.set_exception_handler(self._unseen)
@@ -201,7 +204,20 @@ class SimLoop(asyncio.SelectorEventLoop):
         """Makes the loop handle the callbacks that were scheduled while the simulated world was running."""
         self._sim.wake()
 
+    def simulate_clients(self, connect: Connect, random_bytes: Callable[[int], bytes]) -> None:
+        """Gives the clients in this loop their connections, and the source of their ids."""
+        self._connect = connect
+        self.random_bytes = random_bytes
+
     # -- differences from asyncio's loop
+
+    async def create_unix_connection(  # type: ignore[override]
+        self, protocol_factory: Callable[[], Any], path: str, **options: Any
+    ) -> tuple[Any, Any]:
+        """Connects a client to a simulated node. Raises NotSimulated for any other path."""
+        if self._connect is None or (made := await self._connect(protocol_factory, path)) is None:
+            raise NotSimulated(f"a simulated event loop has no socket {path!r}; get a client from cluster.connect()")
+        return made
 
     def run_in_executor(self, executor: Executor | None, func: Callable[[*Ts], T], *args: *Ts) -> asyncio.Future[T]:
         """Runs the function at once, without a thread. With threads, the order of events would not depend only on the

@@ -19,6 +19,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Self, TypeVar, Unpack, cast
 
 from paxos.alarm import Alarm
+from paxos.api.client import Client
 from paxos.api.node import Node, end_killed
 from paxos.checkpoints.policy import CheckpointPolicy
 from paxos.config import SERVE_FILES, NodeOptions, Options, engine_options
@@ -42,6 +43,7 @@ from paxos.machine.replicated import serving
 from paxos.machine.statemachine import StateMachine, StateMachineFactory, make_machines
 from paxos.node.kinds import Kinds, NoMachine
 from paxos.testing.cluster import MS, SECOND, Cluster, Diverged, Factory, Machines, Replica, Violation, quiet
+from paxos.testing.connections import Connections
 from paxos.testing.faults import GROUPS, KINDS, Fault, Faults, draw
 from paxos.testing.loop import Blocking, SimLoop
 
@@ -114,7 +116,8 @@ def _options(options: NodeOptions) -> Options:
     for name in ("serve", *SERVE_FILES, "metrics", "tls", "secret", "insecure"):
         if options.get(name):
             raise ConfigError(
-                f"option {name}=: other processes cannot reach a simulated node, so omit this option in a simulation"
+                f"option {name}=: other processes cannot reach a simulated node, so omit this option in a simulation. "
+                "cluster.connect() returns a client"
             )
     checked = Options.make(**options)
     if "log_budget" in options:
@@ -277,6 +280,7 @@ class SimCluster:
         self.loop = SimLoop(self.cluster.world)
         self.loop.on_turn(self._raise_failure)
         self.faults = Faults(self.cluster, self._started)
+        self.connections = Connections(self.loop, seed, lambda: not self.faults.over and self.now < seconds)
         self.cluster.when_ended(self.faults.ended)
         for replica, drift in zip(self.cluster.replicas, drifts, strict=True):
             self.cluster.world.clock(replica.index, ppm=drift)
@@ -390,6 +394,7 @@ class SimCluster:
         process = _Process(self, replica, replica.handle)
         self._processes[replica.id] = process
         self._nodes[replica.id] = Node(process, replica.runtime, self.loop)
+        self.connections.started(replica.id, self._nodes[replica.id], replica.runtime)
         self.loop.wake()
 
     def _cut_off(self, replica: Replica) -> None:
@@ -400,7 +405,7 @@ class SimCluster:
             return
         process.gone = True
         self.loop.remove_reader(process.number)
-        end_killed(node)
+        self.connections.ended(replica.id, partial(end_killed, node), killed=process.stopping is None)
         if process.stopping is not None and not process.stopping.done():
             process.stopping.set_result(None)
         self.loop.wake()
@@ -552,6 +557,21 @@ class SimCluster:
         """A running node that believes it is master. For a short time, there may be two such nodes, or none."""
         replica = self.cluster.master()
         return None if replica is None else self._nodes.get(replica.id)
+
+    async def connect(self, *nodes: int, breaks: float = 0.0, timeout: float = 5.0) -> Client:
+        """Returns a real client with simulated connections, as :func:`paxos.connect` does. It ends with the cluster.
+
+        :param nodes: the ids of the nodes that the client knows, in the order in which it tries them. Default: all nodes.
+        :param breaks: the chance that a request or a reply meets a fault, from 0 to 1. The connection then breaks at any
+            byte, stalls, loses all further bytes, or delivers its requests up to 20 seconds after the client has left it.
+            These faults end after the first ``seconds`` simulated seconds, or at :meth:`settle`.
+        :raises ConfigError: there is no such node, or ``breaks`` is no chance.
+        :raises NotAvailable: no node could be reached within ``timeout`` seconds.
+        """
+        if not isinstance(breaks, int | float) or not 0 <= breaks <= 1:
+            raise ConfigError(f"breaks={breaks!r} must be a chance from 0 to 1, such as 0.1")
+        ids = [replica.id for replica in map(self._replica, nodes or self._factories)]
+        return await self.connections.new_client(ids, breaks, timeout)
 
     async def sleep(self, seconds: float) -> None:
         """Waits for this many simulated seconds, like ``asyncio.sleep``."""

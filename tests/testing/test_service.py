@@ -89,8 +89,8 @@ def test_a_seed_of_the_service_gives_the_same_run_twice() -> None:
     assert run(plan, 1).hash == run(plan, 1).hash != run(plan, 2).hash
 
 
-def test_a_mixed_campaign_has_both_workloads() -> None:
-    assert {workload_of(Plan(workload="mixed"), seed) for seed in range(10)} == {"registers", "service"}
+def test_a_mixed_campaign_has_all_workloads() -> None:
+    assert {workload_of(Plan(workload="mixed"), seed) for seed in range(20)} == {"registers", "service", "clients"}
 
 
 FIRST = Entry(0, "a", 7, 2, NOW)

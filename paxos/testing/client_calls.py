@@ -1,0 +1,546 @@
+"""The workload ``clients``: every call that writes, at nodes and at clients whose connections break.
+
+Each request has a number, and each group lists the numbers that it has applied. The callers note how each call has ended. After
+the last late request has arrived, ``judge`` compares these notes with the lists.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import random
+import re
+from collections import Counter, defaultdict
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from dataclasses import dataclass, field
+from typing import Any, Final, TypeVar
+
+import msgspec
+
+from paxos.alarm import Alarm
+from paxos.api.client import Client
+from paxos.config import NodeOptions
+from paxos.errors import Applied, Fenced, KeyReused, NotAvailable, OutcomeUnknown, PartialOutcome, PaxosError, Refused
+from paxos.machine.commands import command, query
+from paxos.machine.replicated import Replicated
+from paxos.machine.statemachine import SnapshotReader, SnapshotWriter, StateMachine
+from paxos.system.answers import MAX_RESULT
+from paxos.testing.cluster import Violation
+from paxos.testing.faults import Fault
+from paxos.testing.many_groups import Majorities
+from paxos.testing.member_changes import ASKED_FOR
+from paxos.testing.simcluster import SimCluster
+
+__all__ = ["ClientCalls", "ClientsCluster", "Notes", "Request", "judge"]
+
+T = TypeVar("T")
+
+#: The name by which this workload knows the first group.
+FIRST: Final = ""
+#: Each call must succeed within this many simulated seconds after the last fault.
+SERVED_WITHIN: Final = 90
+#: A call of a client must end within this many simulated seconds after its time limit.
+ENDED_WITHIN: Final = 1.5
+#: The time limits of calls, in seconds.
+TIMEOUTS: Final = 0.001, 0.02, 0.3, 1.0, 3.0, 3.0, 8.0
+#: Values of more than twice this many bytes travel in parts of this size.
+PART: Final = 300
+#: The beginning of a value: the number of the request, and a letter for the kind of its result.
+_VALUE: Final = re.compile(rb"<(\d+)>")
+_SHORT, _LONG, _DECLINED = b"s", b"l", b"d"
+
+
+class Declined(Exception):
+    """The declared exception of a command. Its argument is the result."""
+
+
+def _enter(entries: list[int], value: bytes) -> bytes:
+    """Adds a request. The result has its number and its place."""
+    number, _, rest = value[1:].partition(b">")
+    entries.append(int(number))
+    return b"%b %d " % (number, len(entries) - 1) + b" " * (MAX_RESULT if rest[:1] == _LONG else 0)
+
+
+class Journal(Replicated):
+    """Lists the requests that it has applied."""
+
+    entries: list[int]
+
+    def __init__(self) -> None:
+        self.entries = []
+
+    @command(raises=Declined)
+    def enter(self, value: bytes) -> bytes:
+        result = _enter(self.entries, value)
+        if value.partition(b">")[2][:1] == _DECLINED:
+            raise Declined(result.decode())
+        return result
+
+    @query
+    def since(self, place: int) -> list[int]:
+        return [len(self.entries), *self.entries[place:]]
+
+
+class ThreadJournal(Journal):
+    own_thread = True
+
+
+class PlainJournal(StateMachine):
+    """Like ``Journal``, for bytes."""
+
+    def __init__(self) -> None:
+        self.entries: list[int] = []
+
+    def apply(self, instance: int, value: bytes) -> bytes:
+        return _enter(self.entries, value)
+
+    def read(self, query: bytes) -> list[int]:
+        return [len(self.entries), *self.entries[int(query) :]]
+
+    def snapshot(self, writer: SnapshotWriter) -> None:
+        writer.write(msgspec.msgpack.encode(self.entries))
+
+    def restore(self, reader: SnapshotReader) -> None:
+        self.entries = msgspec.msgpack.decode(b"".join(iter(lambda: reader.read(1 << 16), b"")))
+
+
+KINDS: Final = {"typed": Journal, "own_thread": ThreadJournal, "bytes": PlainJournal}
+
+
+@dataclass(slots=True, eq=False)
+class Request:
+    """A value, and how its calls have ended. Only a request with a key has several calls."""
+
+    number: int
+    value: bytes
+    how: str
+    """The method and the caller of the first call."""
+    key: str | None = None
+    least: int = 0
+    """The length of the journal that a caller had seen before the first call."""
+    after: Request | None = None
+    """The value before this one in a call with many values."""
+    outcomes: list[object] = field(default_factory=list)
+    """For each call: a result, or an exception. A cancelled call has CancelledError."""
+
+    def __str__(self) -> str:
+        return f"request {self.number} ({self.how}; outcomes {[f'{each!r:.200}' for each in self.outcomes]})"
+
+
+@dataclass(slots=True)
+class Notes:
+    """What the callers of one group have asked, and what they were told."""
+
+    requests: list[Request] = field(default_factory=list)
+    abandoned: list[tuple[str, bool, bytes | None]] = field(default_factory=list)
+    """The answers of ``abandon``: the key, whether its value was applied, and the result."""
+    length: int = 0
+    """The largest length of the journal that any answer has shown."""
+
+
+def _place_in(outcome: object, request: Request) -> int | None:
+    """Returns the place that a result names. None: the outcome is an error."""
+    result = outcome.args[0].encode() if isinstance(outcome, Declined) else outcome
+    if isinstance(result, Refused | Applied | OutcomeUnknown | asyncio.CancelledError):
+        return None
+    if not isinstance(result, bytes):
+        raise Violation(f"the type of an outcome does not tell whether the value was applied: {request}")
+    number, place = map(int, result.split())
+    if number != request.number:
+        raise Violation(f"a call has got the result of request {number}: {request}")
+    return place
+
+
+def _judge_request(request: Request, places: dict[int, int]) -> None:
+    place = places.get(request.number)
+    for outcome in request.outcomes:
+        if _place_in(outcome, request) not in (None, place):
+            raise Violation(f"a result is not that of the execution, which has the place {place}: {request}")
+        if isinstance(outcome, Applied) and place is None:
+            raise Violation(f"an error says that the value was applied, but it was not: {request}")
+        if isinstance(outcome, Applied) and request.value.partition(b">")[2][:1] != _LONG:
+            raise Violation(f"the group has lost a short result: {request}")
+    if place is None:
+        return
+    refusals = [each for each in request.outcomes if isinstance(each, Refused)]
+    if len(refusals) == len(request.outcomes) or any(isinstance(each, Fenced | KeyReused) for each in refusals):
+        raise Violation(f"an error says that the value is never applied, but it was: {request}")
+    if place < request.least:
+        raise Violation(f"a value has the place {place}, but began after {request.least} entries: {request}")
+    # After an unknown outcome, a value may still arrive late.
+    before = request.after
+    if before is not None and _place_in(before.outcomes[0], before) is not None and places[before.number] > place:
+        raise Violation(f"the values of one call were applied in another order: {before} and {request}")
+
+
+def _judge_keys(notes: Notes, places: dict[int, int]) -> None:
+    applied: dict[str, Request] = {}
+    for request in notes.requests:
+        if request.key is None or request.number not in places:
+            continue
+        if (other := applied.setdefault(request.key, request)) is not request:
+            raise Violation(f"two values with one key were applied: {other} and {request}")
+    for key, said, result in notes.abandoned:
+        found = applied.get(key)
+        if said != (found is not None):
+            raise Violation(f"abandon({key!r}) has answered applied={said}, but the group has applied {found}")
+        if found is not None and result is not None and _place_in(result, found) != places[found.number]:
+            raise Violation(f"abandon({key!r}) has the result {result!r:.80}, which is not that of {found}")
+
+
+def judge(notes: Notes, entries: Sequence[int]) -> None:
+    """Checks that the final entries of a group explain all answers. Raises Violation."""
+    requests = {request.number: request for request in notes.requests}
+    places: dict[int, int] = {}
+    for place, number in enumerate(entries):
+        if number not in requests:
+            raise Violation(f"request {number} was applied in the wrong group")
+        if places.setdefault(number, place) != place:
+            raise Violation(f"a value was applied twice, at {places[number]} and {place}: {requests[number]}")
+    for request in notes.requests:
+        _judge_request(request, places)
+    _judge_keys(notes, places)
+
+
+class ClientsCluster(SimCluster):
+    """The cluster of this workload. The ``first`` nodes form it."""
+
+    def __init__(self, seed: int, nodes: int, first: int, seconds: float, schedule: Sequence[Fault]) -> None:
+        dice = random.Random(f"clients options {seed}")
+        self._first = first
+        self.first_kind = dice.choice(["typed", "typed", "bytes", "bytes", "own_thread"])
+        super().__init__(
+            KINDS[self.first_kind], kinds=KINDS, nodes=nodes, seed=seed, seconds=seconds, schedule=schedule,
+            on_alarm=self._reopen_if_asked, log_budget=1 << 20, segment_bytes=1 << 17, max_value=1 << 15,
+            batch_bytes=dice.choice([1 << 10, 1 << 14]), log_hold=dice.choice([0, 1000]),
+            checkpoint_instances=dice.choice([0, 0, 40]),
+        )  # fmt: skip
+
+    def _reopen_if_asked(self, alarm: Alarm) -> None:
+        """Opens a node again if its alarm asks for it, as ``paxos serve`` does."""
+        if alarm.kind == "place-taken":
+            self.faults.reopen(self.cluster.replicas[alarm.node_id - 1])
+
+    def _below(self, nodes: int, options: NodeOptions) -> tuple[list[bool], list[int], dict[str, Any]]:
+        direct, drifts, below = super()._below(nodes, options)
+        return direct, drifts, below | {"parts": (2 * PART, PART), "first": self._first}
+
+
+@dataclass(slots=True, eq=False)
+class _Caller:
+    """A process that makes calls. Without a client, it makes each call at a random node."""
+
+    name: str
+    client: Client | None = None
+    handles: dict[str, Any] = field(default_factory=dict)
+    tasks: dict[asyncio.Task[None], None] = field(default_factory=dict)
+    unsettled: dict[Request, str] = field(default_factory=dict)
+    """The requests with keys that have no outcome yet, and their groups. A process keeps them on its disk."""
+
+
+class ClientCalls:
+    """Runs the workload with ``groups`` named groups, and about ``rate`` operations per second.
+
+    ``changing`` says whether the members change during the run. ``hits`` counts what happened.
+    """
+
+    def __init__(self, sim: ClientsCluster, *, groups: int, rate: float, changing: bool) -> None:
+        self.hits: Counter[str] = Counter()
+        self._sim = sim
+        self._dice = dice = sim.random
+        self._groups = groups
+        self._rate = rate
+        self._changing = changing
+        self._majorities = Majorities(sim.cluster, sim.faults, changing=changing)
+        self._breaks = dice.choice([0.04, 0.08, 0.16])
+        # If keys have a short life, calls expire early. A second call with a key may then rightly be applied again.
+        self._lifetime = dice.choice([None, None, None, 1, 2])
+        self._kinds = {FIRST: sim.first_kind}
+        self._notes: defaultdict[str, Notes] = defaultdict(Notes)
+        self._numbers = itertools.count()
+        self._callers = [_Caller("a node"), *(_Caller(f"client {n}") for n in range(dice.choice([1, 2, 3])))]
+        self._keyless: dict[bytes, bool] = {}  # for each value of a client's batch: whether it has reached a node
+        sim.connections.watch_requests(self._count_repetitions)
+
+    async def run(self) -> None:
+        """Runs the workload until the faults end, and judges all groups. Raises Violation."""
+        sim = self._sim
+        clients = self._callers[1:]
+        await asyncio.gather(
+            self._end_faults(), self._make_groups(), *map(self._make_calls, self._callers), *map(self._live, clients)
+        )
+        while tasks := [task for caller in self._callers for task in caller.tasks]:
+            if (await asyncio.wait(tasks, timeout=SERVED_WITHIN))[1]:
+                raise Violation(f"calls still wait {SERVED_WITHIN} s after the last fault")
+        await asyncio.sleep(max(sim.connections.quiet_at - sim.loop.time(), ASKED_FOR + 1 if self._changing else 0))
+        for group in self._kinds:
+            await self._judge(clients, group)
+
+    async def _end_faults(self) -> None:
+        await asyncio.sleep(self._sim.seconds)
+        self._sim.faults.stop()
+
+    async def _repeat(self, what: str, attempt: Callable[[], Awaitable[T]]) -> T:
+        """Repeats a call until it succeeds."""
+        pause = 0.02
+        while True:
+            try:
+                return await attempt()
+            except (Refused, OutcomeUnknown) as error:
+                if self._sim.now > self._sim.seconds + SERVED_WITHIN:
+                    raise Violation(f"{what} still fails {SERVED_WITHIN} s after the last fault: {error!r}") from error
+            await asyncio.sleep(pause)
+            pause = min(2 * pause, 0.5)
+
+    def _any_node(self) -> Any:
+        if not (nodes := self._sim.nodes):
+            raise NotAvailable("all nodes are down")
+        return self._dice.choice(nodes)
+
+    async def _make_groups(self) -> None:
+        for number in range(self._groups + 1):
+            name = f"g{number}" if number else FIRST
+            try:
+                if number:
+                    kind = self._dice.choice(list(KINDS))
+                    self._majorities.note_new_group(None)
+                    await self._any_node().create_group(name, kind=kind, timeout=1)
+                    self._kinds[name] = kind
+                if self._lifetime is not None:
+                    await self._handle(self._callers[0], name).set_key_lifetime(self._lifetime, timeout=1)
+            except (Refused, OutcomeUnknown):
+                self.hits["groups not prepared"] += 1
+
+    # -- the processes of the callers
+
+    async def _live(self, caller: _Caller) -> None:
+        """Connects a client. From time to time, ends it, and goes on with a new one."""
+        sim, dice = self._sim, self._dice
+        ids = [replica.id for replica in sim.cluster.replicas]
+        while True:
+            nodes = dice.sample(ids, len(ids) if self._changing else dice.choice([1, len(ids), len(ids), len(ids)]))
+            caller.client = await self._repeat("connect()", lambda: sim.connect(*nodes, breaks=self._breaks))  # noqa: B023
+            caller.handles = {FIRST: caller.client}
+            for request, group in list(caller.unsettled.items()):
+                self._start(caller, self._settle(caller, group, request))
+            if sim.now + (life := dice.expovariate(0.5)) >= sim.seconds:
+                return
+            await asyncio.sleep(life)
+            client, caller.client = caller.client, None
+            killed = dice.random() < 0.6
+            self.hits["clients killed" if killed else "clients closed during calls"] += 1
+            for task in list(caller.tasks) if killed else ():
+                task.cancel()
+            await client.close()
+
+    async def _make_calls(self, caller: _Caller) -> None:
+        """Begins operations at random times, and waits for none of them."""
+        sim, dice = self._sim, self._dice
+        operations = {
+            self._execute: 6, self._execute_many: 2, self._propose: 1, self._propose_many: 1, self._with_key: 3,
+            self._share_key: 2, self._give_up: 2, self._read: 2,
+        }  # fmt: skip
+        while sim.now + (pause := dice.expovariate(self._rate / len(self._callers))) < sim.seconds:
+            await asyncio.sleep(pause)
+            if caller is not self._callers[0] and caller.client is None:
+                continue
+            group, timeout = dice.choice(list(self._kinds)), dice.choice(TIMEOUTS)
+            (operation,) = dice.choices(list(operations), list(operations.values()))
+            # Calls that begin together share a batch.
+            for _ in range(dice.choice([1, 1, 3, 6]) if operation in (self._execute, self._with_key) else 1):
+                task = self._start(caller, operation(caller, group, timeout))
+                if dice.random() < 0.1:
+                    sim.loop.call_later(dice.choice([0, 0.0003, 0.002, 0.1]), task.cancel)
+
+    def _start(self, caller: _Caller, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+        def ended(task: asyncio.Task[None]) -> None:
+            del caller.tasks[task]
+            if not task.cancelled() and (error := task.exception()) is not None:
+                # The simulated loop ends the run at any other error than those of the library.
+                raise Violation(f"a call has raised {error!r}") if isinstance(error, PaxosError) else error
+
+        task = asyncio.create_task(work)
+        caller.tasks[task] = None
+        task.add_done_callback(ended)
+        return task
+
+    # -- one call
+
+    def _handle(self, caller: _Caller, group: str) -> Any:
+        if caller is self._callers[0]:
+            return self._any_node() if group == FIRST else self._any_node().group(group)
+        if caller.client is None:
+            raise NotAvailable("the client is down")
+        if group not in caller.handles:
+            caller.handles[group] = caller.client.group(group)
+        return caller.handles[group]
+
+    async def _call(
+        self, caller: _Caller, group: str, method: str, argument: object, timeout: float, **more: Any
+    ) -> Any:
+        """Makes a call. Checks that a client keeps its time limit. A paused node cannot do so."""
+        call = getattr(self._handle(caller, group), method)
+        until = self._sim.now + timeout + ENDED_WITHIN
+        self.hits[
+            f"{method}{' with a key' if more.get('key') else ''} at {'clients' if caller.client else 'nodes'}"
+        ] += 1
+        try:
+            return await call(argument, timeout=timeout, **more)
+        finally:
+            if caller is not self._callers[0] and self._sim.now > until:
+                late = self._sim.now - until + ENDED_WITHIN
+                raise Violation(f"{method}() of {caller.name} has ended {late:.1f} s after its timeout={timeout}")
+
+    def _new_request(self, caller: _Caller, group: str, method: str, key: str | None = None) -> Request:
+        """The larger values travel in parts."""
+        dice, number, notes = self._dice, next(self._numbers), self._notes[group]
+        (kind,) = dice.choices([_SHORT, _LONG, _DECLINED], [18, 1, 1])
+        value = b"<%d>%b%b" % (number, kind, b"." * dice.choice([0, 0, 0, 20, 20, 700]))
+        request = Request(number, value, f"{method} at {caller.name}", key, notes.length)
+        notes.requests.append(request)
+        if method.startswith("execute") and key is None and caller.client is not None:
+            self._keyless[b"%d" % number] = False
+        return request
+
+    async def _write(self, caller: _Caller, group: str, method: str, requests: list[Request], timeout: float) -> None:
+        """Makes one call for these requests, and notes their outcomes."""
+        typed, many = self._kinds[group] != "bytes", method.endswith("_many")
+        values = [Journal.enter(request.value) if typed else request.value for request in requests]
+        key = {} if requests[0].key is None else {"key": requests[0].key}
+        outcomes: Sequence[object]
+        try:
+            result = await self._call(caller, group, method, values if many else values[0], timeout, **key)
+            outcomes = result if many else [result]
+        except PartialOutcome as error:
+            outcomes = error.outcomes
+        except (PaxosError, Declined, asyncio.CancelledError) as error:
+            outcomes = [error] * len(requests)
+        notes = self._notes[group]
+        for request, outcome in zip(requests, outcomes, strict=True):
+            request.outcomes.append(outcome)
+            place = _place_in(outcome, request)
+            self.hits["answered" if place is not None else f"ended with {type(outcome).__name__}"] += 1
+            if place is not None:
+                notes.length = max(notes.length, place + 1)
+        if isinstance(outcomes[0], asyncio.CancelledError):
+            raise outcomes[0]
+
+    def _count_repetitions(self, data: bytes) -> None:
+        numbers = [number for number in _VALUE.findall(data) if number in self._keyless]
+        self.hits["batches repeated"] += any(map(self._keyless.__getitem__, numbers))
+        self._keyless.update(dict.fromkeys(numbers, True))
+
+    # -- the operations
+
+    async def _execute(self, caller: _Caller, group: str, timeout: float) -> None:
+        await self._write(caller, group, "execute", [self._new_request(caller, group, "execute")], timeout)
+
+    async def _propose(self, caller: _Caller, group: str, timeout: float) -> None:
+        await self._write(caller, group, "propose", [self._new_request(caller, group, "propose")], timeout)
+
+    async def _execute_many(self, caller: _Caller, group: str, timeout: float) -> None:
+        requests = [self._new_request(caller, group, "execute_many") for _ in range(self._dice.choice([1, 3, 8]))]
+        for before, request in itertools.pairwise(requests):
+            request.after = before
+        await self._write(caller, group, "execute_many", requests, timeout)
+
+    async def _propose_many(self, caller: _Caller, group: str, timeout: float) -> None:
+        requests = [self._new_request(caller, group, "propose_many") for _ in range(self._dice.choice([1, 3, 8]))]
+        if sum(len(request.value) + 8 for request in requests) < PART:  # only one instance has a certain order
+            for before, request in itertools.pairwise(requests):
+                request.after = before
+        await self._write(caller, group, "propose_many", requests, timeout)
+
+    def _new_key(self, caller: _Caller, group: str) -> Request:
+        return self._new_request(caller, group, "execute with a key", f"k{next(self._numbers)}")
+
+    async def _with_key(self, caller: _Caller, group: str, timeout: float) -> None:
+        """Makes a call with a key. If the outcome is unknown, this process or its successor settles the key."""
+        request = self._new_key(caller, group)
+        if self._lifetime is None:
+            caller.unsettled[request] = group
+        await self._write(caller, group, "execute", [request], timeout)
+        if not isinstance(request.outcomes[-1], OutcomeUnknown):
+            caller.unsettled.pop(request, None)
+        elif self._lifetime is None:
+            await self._settle(caller, group, request)
+
+    async def _settle(self, caller: _Caller, group: str, request: Request) -> None:
+        self.hits["keys taken up again"] += 1
+        if self._dice.random() < 0.7:
+            await self._write(caller, group, "execute", [request], 3.0)
+        else:
+            await self._abandon(caller, group, request, 3.0)
+        caller.unsettled.pop(request, None)
+
+    async def _beside(self, caller: _Caller, group: str, timeout: float) -> tuple[_Caller, Request] | None:
+        """Begins a call with a key. Soon returns any caller and the request. None: keys must not be used twice."""
+        request = self._new_key(caller, group)
+        self._start(caller, self._write(caller, group, "execute", [request], timeout))
+        if self._lifetime is not None:
+            return None
+        await asyncio.sleep(self._dice.choice([0, 0, 0.001, 0.05, 0.5]))
+        return self._dice.choice(self._callers), request
+
+    async def _share_key(self, caller: _Caller, group: str, timeout: float) -> None:
+        """Two callers use one key, mostly for the same value."""
+        if (found := await self._beside(caller, group, timeout)) is not None:
+            other, request = found
+            if self._dice.random() < 0.25:
+                request = self._new_request(other, group, "execute with a used key", request.key)
+            await self._write(other, group, "execute", [request], self._dice.choice(TIMEOUTS))
+
+    async def _give_up(self, caller: _Caller, group: str, timeout: float) -> None:
+        """Abandons a key while its call may be under way. Then tries the call again."""
+        if (found := await self._beside(caller, group, timeout)) is not None:
+            other, request = found
+            await self._abandon(other, group, request, self._dice.choice(TIMEOUTS))
+            await self._write(caller, group, "execute", [request], 1.0)
+
+    async def _abandon(self, caller: _Caller, group: str, request: Request, timeout: float) -> None:
+        assert request.key is not None
+        try:
+            outcome = await self._call(caller, group, "abandon", request.key, timeout)
+        except (Refused, OutcomeUnknown):
+            return
+        self.hits["keys abandoned too late" if outcome.applied else "keys abandoned"] += 1
+        self._notes[group].abandoned.append(
+            (request.key, outcome.applied, outcome.result if self._kinds[group] == "bytes" else None)
+        )
+
+    async def _entries(self, caller: _Caller, group: str, place: int, timeout: float) -> list[int]:
+        """Reads the entries from a place on. Checks that the read shows all that any caller has seen."""
+        notes = self._notes[group]
+        known = notes.length
+        query = b"%d" % place if self._kinds[group] == "bytes" else Journal.since(place)
+        length, *entries = await self._call(caller, group, "read", query, timeout)
+        if length < known:
+            raise Violation(f"a read of {caller.name} shows {length} entries of group {group!r}, after {known} before")
+        notes.length = max(notes.length, length)
+        return list(entries)
+
+    async def _read(self, caller: _Caller, group: str, timeout: float) -> None:
+        try:
+            await self._entries(caller, group, 1 << 30, timeout)
+        except Refused:
+            self.hits["reads refused"] += 1
+
+    # -- after the last fault
+
+    async def _judge(self, clients: Sequence[_Caller], group: str) -> None:
+        """Checks that each client can still write, and judges the entries of the group."""
+
+        async def write(caller: _Caller) -> None:
+            request = self._new_request(caller, group, "execute")
+            await self._write(caller, group, "execute", [request], 5.0)
+            if isinstance(error := request.outcomes[0], Refused | OutcomeUnknown):
+                raise error
+
+        damaged = any(replica.damaged for replica in self._sim.cluster.replicas)  # it may be the only node of a client
+        for caller in [self._callers[0]] if damaged else clients:
+            await self._repeat(f"execute() of {caller.name} in group {group!r}", lambda: write(caller))  # noqa: B023
+        entries = await self._repeat("the last read", lambda: self._entries(self._callers[0], group, 0, 5.0))
+        try:
+            judge(self._notes[group], entries)
+        except Violation as error:
+            raise Violation(f"in group {group!r} of the kind {self._kinds[group]}, {error}") from error

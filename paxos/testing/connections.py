@@ -1,0 +1,275 @@
+"""Simulated connections between real clients and the real servers of simulated nodes.
+
+A connection is a stream, like one of TCP: the bytes of each direction arrive in order, or never. A fault begins at any byte of a
+write. Each direction has its own fate, so a request may reach its node long after its client has given up the connection.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import math
+import os
+import random
+from collections import Counter, deque
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from typing import Any, Final, cast
+
+from paxos.api.client import Client, connect
+from paxos.api.node import Node
+from paxos.config import Options
+from paxos.errors import PaxosError
+from paxos.node.runtime import NodeRuntime
+from paxos.remote.addresses import Endpoint
+from paxos.remote.rights import ServeGate
+from paxos.remote.server import Server
+from paxos.testing.cluster import Violation
+from paxos.testing.loop import SimLoop
+
+__all__ = ["Connections"]
+
+#: The shortest and the longest way of a write without faults, in seconds.
+DELAY: Final = 0.00005, 0.0005
+#: The share of the writes that arrive in two pieces. This is no fault.
+IN_PIECES: Final = 0.05
+#: The faults of a write, and their weights.
+FAULTS: Final = {"broken": 5, "half open": 4, "stalled": 2, "silent": 1}
+#: The most seconds for which a connection stalls, and by which the requests on a half open one are late. A call with a short time
+#: limit expires after about 10 seconds.
+STALLS: Final = 0.02, 0.3, 4.0
+LATE: Final = 0.01, 0.3, 3.0, 20.0
+
+
+@dataclass(slots=True)
+class _Client:
+    """The properties that all connections of one client share."""
+
+    breaks: float
+    node: int = 0  # of the last connection
+
+
+class _Port(Endpoint):
+    """Takes the place of the socket at which the process of a node listens."""
+
+    make: Callable[[], asyncio.BaseProtocol]
+
+    def __init__(self, node: Node, runtime: NodeRuntime) -> None:
+        self.gate = ServeGate(Options())
+        self.ends: dict[_End, None] = {}
+        self._node, self._runtime = node, runtime
+        self._server: Server | None = None
+
+    def listen(
+        self, make: Callable[[], asyncio.BaseProtocol], full: Callable[[int], bool], warn: Callable[[str], object]
+    ) -> None:
+        self.make = make
+
+    async def accept(self) -> asyncio.BaseProtocol:
+        """Returns the protocol for a new connection. The first connection starts the server."""
+        if self._server is None:
+            self._server = Server(self, self._node, self._runtime, here=True)
+            await self._server.start()
+        return self.make()
+
+
+class _End(asyncio.Transport):
+    """One end of a connection. It has the bytes that are on their way to it."""
+
+    peer: _End
+
+    def __init__(self, net: Connections, protocol: asyncio.BaseProtocol, client: _Client, port: _Port | None) -> None:
+        super().__init__()
+        self.client = client
+        self.port = port  # None at the client
+        self._net = net
+        self._protocol = cast("asyncio.BufferedProtocol", protocol)
+        self._coming: deque[tuple[float, bytes | None]] = deque()  # None is the end of the stream
+        self._last = 0.0  # the time at which the newest bytes arrive; infinite if no more bytes can arrive
+        self._timer: asyncio.TimerHandle | None = None
+        self._reading = True
+        self._closing = False
+
+    # -- the transport
+
+    def write(self, data: bytes | bytearray | memoryview) -> None:
+        if not self._closing:
+            self._net.carry(self, bytes(data))
+
+    def get_write_buffer_size(self) -> int:
+        return 0
+
+    def pause_reading(self) -> None:
+        self._reading = False
+
+    def resume_reading(self) -> None:
+        self._reading = True
+        self._wait()
+
+    def is_closing(self) -> bool:
+        return self._closing
+
+    def close(self) -> None:
+        """The system still sends the bytes that it has taken, also after ``abort``."""
+        self._lose(None)
+
+    abort = close
+
+    # -- the way to this end
+
+    def post(self, data: bytes | None, delay: float) -> None:
+        """Lets bytes arrive after ``delay`` seconds, and after all earlier bytes. None ends the stream."""
+        if self._closing or self._last == math.inf:
+            return
+        self._last = max(self._last, self._net.loop.time() + delay)
+        self._coming.append((self._last, data))
+        if data and self.port is not None:
+            self._net.note_request(self._last)
+        if data is None:
+            self.silence()
+        self._wait()
+
+    def silence(self) -> None:
+        """Loses all later bytes, and the end of the stream."""
+        self._last = math.inf
+
+    def _wait(self) -> None:
+        if self._coming and self._reading and self._timer is None:
+            self._timer = self._net.loop.call_at(self._coming[0][0], self._receive)
+            self._net.loop.wake()  # a node may write while the loop waits for the simulated world
+
+    def _receive(self) -> None:
+        due = max(self._net.loop.time(), self._coming[0][0]) if self._coming else 0
+        while self._coming and self._reading and self._coming[0][0] <= due:
+            at, data = self._coming.popleft()
+            if data is None:
+                self._lose(ConnectionResetError(errno.ECONNRESET, os.strerror(errno.ECONNRESET)))
+            elif data:
+                buffer = memoryview(self._protocol.get_buffer(-1))
+                size = min(len(data), len(buffer))
+                buffer[:size] = data[:size]
+                if size < len(data):
+                    self._coming.appendleft((at, data[size:]))
+                if self.port is not None:
+                    self._net.on_request(data[:size])
+                self._deliver(size)
+        self._timer = None
+        self._wait()
+
+    def _deliver(self, size: int) -> None:
+        try:
+            self._protocol.buffer_updated(size)
+        except PaxosError as error:  # the simulated loop would take it for the outcome of a call
+            raise Violation(f"a connection has raised {error!r} while it received bytes") from error
+
+    def _lose(self, error: Exception | None) -> None:
+        if not self._closing:
+            self._closing = True
+            self._coming.clear()
+            if self.port is not None:
+                self.port.ends.pop(self, None)
+            self.peer.post(None, DELAY[1])
+            self._net.loop.call_soon(self._protocol.connection_lost, error)
+            self._net.loop.wake()
+
+
+class Connections:
+    """All connections of clients in one simulated cluster. They have faults only while ``faulty()`` returns true."""
+
+    def __init__(self, loop: SimLoop, seed: int, faulty: Callable[[], bool]) -> None:
+        self.loop = loop
+        #: How often each fault has happened, and how often clients have connected.
+        self.hits: Counter[str] = Counter()
+        #: The time of the loop at which the last request that is on its way arrives.
+        self.quiet_at = 0.0
+        self._dice = random.Random(f"connections {seed}")
+        self._faulty = faulty
+        self._ports: dict[int, _Port] = {}
+        self._places: dict[str, tuple[_Client, int]] = {}
+        self._clients: list[Client] = []  # the garbage collector would close them at a time that no seed decides
+        self._watchers: list[Callable[[bytes], object]] = []
+        loop.simulate_clients(self._connect, random.Random(f"ids of clients {seed}").randbytes)
+
+    async def new_client(self, nodes: Sequence[int], breaks: float, timeout: float) -> Client:
+        """Connects a client that knows these nodes. Each write has a fault with the chance ``breaks``."""
+        client, number = _Client(breaks), len(self._places)
+        places = {f"node{node}.{number}": (client, node) for node in nodes}
+        self._places |= places
+        self._clients.append(made := await connect([f"unix:{path}" for path in places], timeout=timeout))
+        return made
+
+    def watch_requests(self, watcher: Callable[[bytes], object]) -> None:
+        """Calls ``watcher`` with all bytes that reach a node from now on."""
+        self._watchers.append(watcher)
+
+    # -- the processes of the nodes
+
+    def started(self, id_: int, node: Node, runtime: NodeRuntime) -> None:
+        """Lets a new process take connections."""
+        self._ports[id_] = _Port(node, runtime)
+
+    def ended(self, id_: int, end_calls: Callable[[], object], *, killed: bool) -> None:
+        """Ends the connections of a process, and calls ``end_calls``. Only a node that was not killed sends the last replies."""
+        ends = list(self._ports.pop(id_).ends)
+        for end in ends:
+            if not killed:
+                self.loop.call_later(DELAY[0], end.close)
+                continue
+            if end.client.breaks and self._faulty() and self._dice.random() < 0.3:
+                end.peer.silence()  # as after a loss of power
+            end.close()
+        end_calls()
+
+    # -- the connections
+
+    async def _connect(self, make: Callable[[], asyncio.BaseProtocol], path: str) -> tuple[Any, Any] | None:
+        if path not in self._places:
+            return None
+        client, node = self._places[path]
+        await asyncio.sleep(self._dice.uniform(*DELAY))
+        if (port := self._ports.get(node)) is None:
+            raise ConnectionRefusedError(errno.ECONNREFUSED, os.strerror(errno.ECONNREFUSED))
+        serving, calling = await port.accept(), make()
+        near, far = _End(self, calling, client, None), _End(self, serving, client, port)
+        near.peer, far.peer = far, near
+        port.ends[far] = None
+        self.hits["connections"] += 1
+        self.hits["fail-overs"] += client.node not in (0, node)
+        client.node = node
+        serving.connection_made(far)
+        calling.connection_made(near)
+        return near, calling
+
+    def carry(self, source: _End, data: bytes) -> None:
+        """Carries one write to the other end."""
+        dice, target = self._dice, source.peer
+        delay = dice.uniform(*DELAY)
+        fault = ""
+        if dice.random() < source.client.breaks and self._faulty():
+            (fault,) = dice.choices(list(FAULTS), list(FAULTS.values()))
+            self.hits[f"connections {fault}"] += 1
+        elif dice.random() >= IN_PIECES:
+            target.post(data, delay)
+            return
+        cut = dice.choice([0, dice.randint(0, len(data)), dice.randint(0, len(data)), len(data)])
+        target.post(data[:cut], delay)
+        if fault == "broken":
+            source.post(None, dice.uniform(*DELAY))
+            target.post(None, delay)
+        elif fault == "half open":  # only the client notices the end
+            near = source if source.port is None else target
+            near.post(None, delay)
+            near.peer.post(data[cut:] if near is source else b"", dice.uniform(0.5, 1) * dice.choice(LATE))
+        elif fault == "silent":
+            target.silence()
+        else:
+            target.post(data[cut:], dice.uniform(0.5, 1) * dice.choice(STALLS) if fault else 2 * delay)
+
+    def note_request(self, at: float) -> None:
+        """Notes the time at which bytes will reach a node."""
+        self.quiet_at = max(self.quiet_at, at)
+
+    def on_request(self, data: bytes) -> None:
+        """Notes bytes that have reached a node."""
+        for watcher in self._watchers:
+            watcher(data)
