@@ -20,9 +20,9 @@ from paxos.machine.statemachine import StateMachine
 from paxos.members.mastership import Master, no_master
 from paxos.members.membership import ChangeKind, Members, MembershipChange
 from paxos.network._engine import Engine
-from paxos.node import calling
+from paxos.node import calling, keyed
 from paxos.node.backup import CATCH_UP, BackupStream
-from paxos.node.executing import Abandoning, Executing
+from paxos.node.keyed import Abandoning
 from paxos.node.lookups import Absent, Reference
 from paxos.node.runtime import RUNTIMES, NodeRuntime
 from paxos.remote.server import Server
@@ -256,22 +256,16 @@ class AnyGroup:
     def _execute(
         self, future: Completion, value: bytes | Command[Any], key: str | bytes | None, timeout: float, machine: int
     ) -> None:
-        if key is None:
-            self._execute_without_key(future, value, timeout, machine)
-            return
-        future, value = self._encoded(future, value, machine, self._group.proposals.machines.get(machine))
-        Executing(self._runtime, self._group, future, value, required_key(key), timeout, machine).attempt()
-
-    def _execute_without_key(
-        self, future: Completion, value: bytes | Command[Any], timeout: float, machine: int
-    ) -> None:
         group = self._group
         taker = group.proposals.machines.get(machine)
         if isinstance(value, _CALLS):
             form, data = method_for(value, taker).result, value.data
         else:
             form, data = None, self._encoded(future, value, machine, taker)[1]
-        calling.execute(self._runtime, group, future, data, form, timeout, machine, self._soon)
+        if key is None:
+            calling.execute(self._runtime, group, future, data, form, timeout, machine, self._soon)
+        else:
+            keyed.execute(self._runtime, group, future, data, form, key, timeout, machine, self._soon)
 
     def _soon(self, call: Callable[[], object]) -> None:
         """Runs a function after the calls that begin together with the present one."""

@@ -130,13 +130,18 @@ class NodeGroup(AnyGroup):
         :raises ResultNotKept: the value was executed before. Its result was no plain data of at most 4 KiB, or is gone.
         :raises VersionRefused: the command needs a later version of the rules than the one in force; see :meth:`Node.upgrade`.
         """
-        if key is not None or self._reference is not None:
+        if self._reference is not None:
             return await self._start_call(
                 lambda future, left: self._execute(future, value, key, left, machine), timeout
             )
         future: asyncio.Future[Any] = self._new_future()
-        if not self._last.proposals.collector.add(future, value, timeout, machine):
-            self._execute_without_key(future, value, timeout, machine)
+        proposals = self._last.proposals
+        if not (
+            proposals.collector.add(future, value, timeout, machine)
+            if key is None
+            else proposals.keyed.add(future, value, key, timeout, machine)
+        ):
+            self._execute(future, value, key, timeout, machine)
         return await future
 
     def _soon(self, call: Callable[[], object]) -> None:

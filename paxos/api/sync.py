@@ -193,14 +193,19 @@ class SyncGroup(AnyGroup):
         self, value: bytes | Command[Any], *, key: str | bytes | None = None, timeout: float = 30.0, machine: int = 0
     ) -> Any:
         """Proposes a value until its outcome is known, and applies it only once; see :meth:`paxos.Node.execute`."""
-        if key is not None or self._reference is not None:
+        if self._reference is not None:
             return self._ask(
                 self._finding(lambda future, left: self._execute(future, value, key, left, machine), timeout), timeout
             )
         self._not_here()
         answer: _Answer[Any] = _Answer()
-        if not self._last.proposals.collector.add(answer, value, timeout, machine):
-            self._execute_without_key(answer, value, timeout, machine)
+        proposals = self._last.proposals
+        if not (
+            proposals.collector.add(answer, value, timeout, machine)
+            if key is None
+            else proposals.keyed.add(answer, value, key, timeout, machine)
+        ):
+            self._execute(answer, value, key, timeout, machine)
         return answer.wait(timeout)
 
     @overload

@@ -17,6 +17,7 @@ from paxos.engine._receiver import Callers, plain_size
 from paxos.engine.events import UNKNOWN
 from paxos.errors import DiskFull, NotAvailable, OutcomeUnknown, Overloaded, PaxosError, ValueTooLarge
 from paxos.group._batches import Collector
+from paxos.group._keyed import KeyedCollector
 from paxos.group.large_values import Budget, InOrder, LargeValues
 from paxos.group.numbers import Numbers
 from paxos.group.state import GroupState
@@ -87,6 +88,7 @@ class Proposals(Callers):
         "_state",
         "_validating",
         "collector",
+        "keyed",
         "large",
         "machines",
         "max_value",
@@ -117,6 +119,8 @@ class Proposals(Callers):
         self.large = LargeValues(self, engine, state.node_id, start, budget, background)
         #: The open batch of ``execute``, and the numbers of all batches; see :mod:`paxos.node.calling`.
         self.collector, self.numbers = Collector(), Numbers()
+        #: The open batch of calls with keys; see :mod:`paxos.node.keyed`.
+        self.keyed = KeyedCollector()
         self.machine = next(iter(machines))
         if machines[self.machine].commands_of is None:
             self.submit_one = engine.submit_one
@@ -428,3 +432,4 @@ class Proposals(Callers):
         self.end_all(lambda: OutcomeUnknown(f"{self._state.gone()} while the proposal was under way"))
         self.large.close(self._state.gone)
         self.send_batch()  # the closed group refuses it
+        self.keyed.send()

@@ -9,43 +9,41 @@ import contextlib
 from collections import OrderedDict
 from collections.abc import Sequence
 from functools import lru_cache
-from hashlib import sha256
 from typing import Final
 
 import msgspec
 
-from paxos.codec._canonical import canonical
 from paxos.codec.caching import cached
 from paxos.codec.classes import FIELDS_SET, describe, plain_name
 from paxos.codec.errors import Malformed, Unknown
 from paxos.codec.ordered_set import FrozenOrderedSet, OrderedSet
 from paxos.codec.table import Table, read_layout
+from paxos.machine._fingerprints import digests
 from paxos.machine.rules import rules_of
 
-__all__ = ["fingerprint"]
+__all__ = ["Request", "fingerprints"]
 
 _CACHED: Final = 256  # heads, and layouts
 _LONGEST_CACHED: Final = 1 << 14  # bytes of one of them
 _label: Final = msgspec.msgpack.encode
 
+#: The key of a call, and its value as it was before ``validate``.
+Request = tuple[str | bytes, bytes]
 _Labels = tuple[bytes | None, ...]
 
 
 class _Forms:
-    """Makes the canonical forms of the calls of one class. ``tables`` know the classes of all its versions."""
+    """Knows the names in the canonical forms of the calls of one class. ``tables`` know the classes of all its versions."""
 
     def __init__(self, tables: Sequence[Table]) -> None:
         self._tables = tables
         self._known_head = lru_cache(_CACHED)(self._head)
         self._known_layout = lru_cache(_CACHED)(self._layout)
 
-    def of(self, call: bytes) -> bytes:
-        """Raises Malformed."""
-        start = call.find(b")") + 1
-        name, labels = (self._known_head if start <= _LONGEST_CACHED else self._head)(call[:start])
-        return canonical(call, start, name, labels, self._layout_of)
+    def head_of(self, head: bytes) -> tuple[bytes, _Labels]:
+        return (self._known_head if len(head) <= _LONGEST_CACHED else self._head)(head)
 
-    def _layout_of(self, text: bytes) -> tuple[bytes, int | None, _Labels]:
+    def layout_of(self, text: bytes) -> tuple[bytes, int | None, _Labels]:
         return (self._known_layout if len(text) <= _LONGEST_CACHED else self._layout)(text)
 
     @staticmethod
@@ -78,14 +76,9 @@ def _forms_of(owner: type) -> _Forms:
     return _Forms([rules.commands.table for rules in rules_of(owner).chain])
 
 
-def fingerprint(machine: int, owner: type | None, value: bytes) -> bytes:
-    """Returns 16 bytes for a value of a state machine. ``owner`` is the class of its commands, or None if it takes bytes."""
-    head = b"b%d " % machine
-    if owner is not None:
-        try:
-            head, value = b"c%d " % machine, _forms_of(owner).of(value)
-        except Malformed:
-            head = b"m%d " % machine  # this node applies no such call
-    digest = sha256(head)
-    digest.update(value)
-    return digest.digest()[:16]
+def fingerprints(machine: int, owner: type | None, requests: list[Request]) -> bytes:
+    """Returns 32 bytes for each request to a state machine: the checksum of the key, and the fingerprint of the value.
+
+    ``owner`` is the class of its commands, or None if it takes bytes.
+    """
+    return digests(requests, machine, None if owner is None else _forms_of(owner))

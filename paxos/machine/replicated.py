@@ -7,6 +7,7 @@ import io
 import struct
 import sys
 import weakref
+from collections import deque
 from collections.abc import Sequence
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, Final, TypeVar
@@ -27,7 +28,7 @@ from paxos.machine.rules import CONVERT, Rules, rules_of
 from paxos.machine.state import State, state_of
 from paxos.machine.statemachine import SnapshotReader, SnapshotWriter, StateMachine, read_exactly
 
-__all__ = ["Replicated", "serving", "states_of", "why_refused"]
+__all__ = ["Replicated", "misfits", "serving", "states_of", "why_refused"]
 
 M = TypeVar("M", bound=StateMachine)
 
@@ -339,6 +340,18 @@ def why_refused(owner: type, version: int, value: bytes) -> str:
     serves = [rules for rules in rules_of(owner).chain if version in rules.versions]
     error = _misfit(serves[0], value) if serves else None
     return name_in(value) if error is None else f"{name_in(value)}: {error}"
+
+
+def misfits(owner: type, version: int, values: list[bytes]) -> set[int]:
+    """Returns the indexes of the commands that a version of a class does not take."""
+    for rules in rules_of(owner).chain:
+        if version in rules.versions:
+            try:
+                deque(map(rules.commands.decode, values), 0)  # usually all fit, and this needs no loop in Python
+            except (Malformed, Unavailable):
+                return {at for at, value in enumerate(values) if _misfit(rules, value) is not None}
+            return set()
+    return set(range(len(values)))
 
 
 def _misfit(rules: Rules, value: bytes) -> Exception | None:

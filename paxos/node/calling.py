@@ -29,7 +29,7 @@ from paxos.tasks.completion import (
     nanoseconds,
 )
 
-__all__ = ["Sending", "checked", "execute", "execute_many"]
+__all__ = ["UNCHECKED", "Sending", "Together", "checked", "copied", "execute", "execute_many", "limits"]
 
 #: The bytes that the record adds to a batch.
 HEAD: Final = Calls.LAYOUT.size
@@ -37,7 +37,7 @@ HEAD: Final = Calls.LAYOUT.size
 LONGEST: Final = 3600 * 10**9
 
 _Form = Callable[[Any], object] | None
-_UNCHECKED: Final = object()  # the owner of no command
+UNCHECKED: Final = object()  # the owner of no command
 
 _MISSING: Final[dict[Verdict, tuple[type[PaxosError], str]]] = {
     Verdict.FENCED: (Fenced, "no node could apply this value, and an operator has skipped it"),
@@ -48,19 +48,19 @@ _MISSING: Final[dict[Verdict, tuple[type[PaxosError], str]]] = {
 }
 
 
-def checked(group: Group, values: Sequence[bytes], machine: int) -> list[bytes]:
+def checked(group: Group, values: Sequence[bytes], machine: int, head: int = HEAD) -> list[bytes]:
     """Returns the values to propose, after ``validate``. Raises an error if the node refuses one of them."""
     if (refusal := group.state.refusal(machine)) is not None:
         raise refusal
     values = [value if type(value) is bytes else memoryview(value).tobytes() for value in values]
-    if (size := max(map(len, values), default=0)) > (limit := group.proposals.max_value - HEAD):
+    if (size := max(map(len, values), default=0)) > (limit := group.proposals.max_value - head):
         raise ValueTooLarge(
-            f"value of {size} bytes is above the limit of {limit} (option max_value, less {HEAD} bytes for the call)"
+            f"value of {size} bytes is above the limit of {limit} (option max_value, less {head} bytes for the call)"
         )
-    return list(group.proposals.validate(values, machine, HEAD))
+    return list(group.proposals.validate(values, machine, head))
 
 
-def _limits(group: Group) -> tuple[int, int]:
+def limits(group: Group) -> tuple[int, int]:
     """Returns the most bytes and values of a batch."""
     size, count = group.proposals.chunk_limits
     return min(size - HEAD - 4, MOST_BYTES), max(min(count - 1, MOST_VALUES), 1)
@@ -105,12 +105,16 @@ class Sending(Timing):
                 self._expiry = self._term.kept + self._lasts
                 self._ticket = proposals.numbers.open(self._new_id)
             name = (*proposals.numbers.name(self._ticket), self._expiry)
-        values, left = self._values, self._begin_proposal()
+        values = self._values
+        count, value = (0, values[0]) if len(values) == 1 else (len(values), b"")
+        self._propose(Calls(0, self._machine, count, *name, value).encode(), values)
+
+    def _propose(self, record: bytes, values: list[bytes]) -> None:
+        """Proposes the record of a batch. It contains the value if there is only one."""
         if len(values) == 1:
-            proposals.submit_record(self, Calls(0, self._machine, 0, *name, values[0]).encode(), left, self._machine)
+            self._group.proposals.submit_record(self, record, self._begin_proposal(), self._machine)
         else:
-            record = Calls(0, self._machine, len(values), *name, b"").encode()
-            proposals.submit_batch(self, [record, *values], left, self._machine)
+            self._group.proposals.submit_batch(self, [record, *values], self._begin_proposal(), self._machine)
 
     def _new_id(self) -> bytes:
         unique = f"{self._group.proposals.unique()} {self._expiry}".encode()
@@ -132,16 +136,20 @@ class Sending(Timing):
             super().set_result(answer)
             return
         self._stamps.note_answer(self._group, self._proposed_at)
-        results = answer.result
         if answer.verdict is Verdict.EXPIRED:
             self.end(NotAvailable("the call has expired before its value was chosen"))
-        elif results is None:
+        elif answer.result is None:
             self.end(OutcomeUnknown(f"the group has answered {answer.verdict.name}, so it has no outcome for the call"))
-        elif answer.verdict is Verdict.DONE:
-            self._close()
+        else:
+            self._take(answer)
+
+    def _take(self, answer: Answer) -> None:
+        """Takes an answer that has a result or a verdict for each value."""
+        self._close()
+        results = answer.result
+        if answer.verdict is Verdict.DONE:
             complete(self._completion, results)
         else:
-            self._close()
             outcomes = [_MISSING[each][0](_MISSING[each][1]) if type(each) is Verdict else each for each in results]
             complete_with(self._completion, PartialOutcome("some values have no result; see .outcomes", outcomes))
 
@@ -153,7 +161,7 @@ class Sending(Timing):
         super().end(error)
 
 
-class _Together:
+class Together:
     """The calls of ``execute`` that share a batch, and the completion of this batch."""
 
     __slots__ = ("_group", "_machine", "_node", "_timeout", "completions", "forms", "values")
@@ -180,15 +188,18 @@ class _Together:
 
     def set_result(self, results: list[object], /) -> None:
         proposals = self._group.proposals
-        proposals.collector.alone = len(results) == 1
+        self._note_alone(len(results) == 1)
         deliver(self.completions, self.forms, results, proposals.gather if len(results) > 1 else None, _raised)
+
+    def _note_alone(self, alone: bool) -> None:
+        self._group.proposals.collector.alone = alone
 
     def set_exception(self, error: BaseException, /) -> None:
         outcomes = error.outcomes if isinstance(error, PartialOutcome) else None
         for index, completion in enumerate(self.completions):
             if outcomes is None:
-                complete_with(completion, _copy(error) if index else error)
-            elif isinstance(outcome := outcomes[index], Fenced | ResultNotKept):
+                complete_with(completion, copied(error) if index else error)
+            elif isinstance(outcome := outcomes[index], PaxosError):
                 complete_with(completion, outcome)
             else:
                 deliver([completion], [self.forms[index]], [outcome], None, _raised)
@@ -200,7 +211,7 @@ def _raised(completion: Completion, error: BaseException) -> None:
     complete_raised(completion, error)
 
 
-def _copy(error: BaseException) -> BaseException:
+def copied(error: BaseException) -> BaseException:
     """Each caller gets its own exception, because raising it changes its traceback."""
     copy = type(error).__new__(type(error), *error.args)
     vars(copy).update(vars(error))
@@ -225,16 +236,16 @@ def execute(
     collector = proposals.collector
     if collector.add_checked(completion, value, form, timeout, machine):
         return
-    batch = _Together(node, group, completion, value, form, seconds, machine)
+    batch = Together(node, group, completion, value, form, seconds, machine)
     if collector.alone:
         collector.alone = False
         proposals.send_batch()
         batch.send()
         return
-    size, count = _limits(group)
+    size, count = limits(group)
     # `Collector.add` only checks that a value fits into the batch.
     needs_check = proposals.validates(machine) or size > proposals.max_value - HEAD
-    owner = _UNCHECKED if needs_check else proposals.machines[machine].commands_of
+    owner = UNCHECKED if needs_check else proposals.machines[machine].commands_of
     earlier = collector.open(
         batch, batch.values, batch.completions, batch.forms, timeout, machine, owner, count - 1, size - len(value) - 4
     )
@@ -252,7 +263,7 @@ def execute_many(
     """Begins a call of ``execute_many``."""
     until = group.engine.now() + nanoseconds(timeout)
     values = checked(group, values, machine)
-    size, count = _limits(group)
+    size, count = limits(group)
     send = partial(_send, node, group, until, machine)
     Sequel(completion, values, cuts(values, size, count, size), send).send_next()
 

@@ -1,33 +1,17 @@
-"""Calls of ``execute``: they propose a value with a key until its outcome is known. See :mod:`paxos.system.keys`."""
+"""The expiry and the repeated attempts of ``execute`` and ``abandon`` (rule 39), and the settings for keys."""
 
 from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-from paxos.errors import (
-    ConfigError,
-    DiskFull,
-    Fenced,
-    KeyReused,
-    NotAvailable,
-    OutcomeUnknown,
-    Overloaded,
-    PaxosError,
-    ResultNotKept,
-    ValueTooLarge,
-    VersionRefused,
-)
+from paxos.errors import ConfigError, DiskFull, NotAvailable, OutcomeUnknown, Overloaded
 from paxos.group.group import Group
-from paxos.machine.fingerprints import fingerprint
-from paxos.machine.inspection import NEWEST
-from paxos.machine.replicated import why_refused
 from paxos.node.runtime import NodeRuntime
-from paxos.system.answers import Answer, Verdict
-from paxos.system.keys import Outcome, key_checksum
-from paxos.system.records import EMPTY, AbandonKey, KeyedValue, KeyLimit, Lifetime, ResetTime
+from paxos.system.answers import Answer
+from paxos.system.records import EMPTY, KeyLimit, Lifetime, ResetTime
 from paxos.tasks.completion import Completion, complete, complete_with, in_doubt, nanoseconds
 
-__all__ = ["Abandoning", "Executing", "Term", "Timing", "reset_time", "set_key_lifetime", "set_key_limit"]
+__all__ = ["Term", "Timing", "reset_time", "set_key_lifetime", "set_key_limit"]
 
 #: Seconds until the second attempt, and the longest time between later ones.
 FIRST_AGAIN: Final = 0.005
@@ -36,26 +20,8 @@ AGAIN: Final = 0.25
 MARGIN: Final = 10 * 10**9
 YEAR: Final = 365 * 86400
 MOST_KEYS: Final = 10**9
-#: The bytes that a key adds to a value.
-KEYED_HEAD: Final = KeyedValue.LAYOUT.size
 
 _NO_MAJORITY: Final = "this node has not reached a majority in time; the value was not executed"
-_ERRORS: Final[dict[Verdict, tuple[type[PaxosError], str]]] = {
-    Verdict.OTHER_VALUE: (
-        KeyReused,
-        "this key was used for another value, so this call has executed nothing. The earlier value may have been applied: "
-        "repeat that request with this key to get its result, or ask abandon(key)",
-    ),
-    Verdict.ABANDONED: (Fenced, "this key was abandoned, so no value with it is executed"),
-    Verdict.EXPIRED: (NotAvailable, "the call has expired before its value was chosen"),
-    Verdict.FULL: (Overloaded, "the group keeps as many keys as its limit allows: wait, or call set_key_limit()"),
-    Verdict.FENCED: (Fenced, "no node could apply this value, and an operator has skipped it"),
-    Verdict.NOT_KEPT: (
-        ResultNotKept,
-        "the value was executed once, but its result was too long or no plain data, has made room for newer ones, "
-        "or is known only to other nodes",
-    ),
-}
 
 
 class Term(NamedTuple):
@@ -151,129 +117,6 @@ class Timing:
     def end(self, error: BaseException) -> None:
         """Ends the call with an error."""
         complete_with(self._completion, in_doubt(error) if self._doubt else error)
-
-
-class Executing(Timing):
-    """A call of ``execute`` with a key. ``term`` is that of a client that has tried other nodes."""
-
-    def __init__(
-        self,
-        node: NodeRuntime,
-        group: Group,
-        completion: Completion,
-        value: bytes,
-        key: bytes,
-        timeout: float,
-        machine: int,
-        term: Term | None = None,
-    ) -> None:
-        super().__init__(node, group, completion, timeout, timeout)
-        value = value if type(value) is bytes else memoryview(value).tobytes()
-        if (refusal := group.state.refusal(machine)) is not None:
-            raise refusal
-        if len(value) > (limit := group.proposals.max_value - KEYED_HEAD):
-            raise ValueTooLarge(
-                f"value of {len(value)} bytes is above the limit of {limit} (option max_value, less "
-                f"{KEYED_HEAD} bytes for the key)"
-            )
-        owner = group.proposals.machines[machine].commands_of
-        # `validate` may replace the value, so only the request is the same in each call.
-        self._fingerprint = fingerprint(machine, owner, value)
-        (self._value,) = group.proposals.validate((value,), machine, KEYED_HEAD)
-        self._key, self._machine, self._term = key, machine, term
-        self._version = 0
-        if owner is not None:
-            self._check_version()
-
-    def _check_version(self) -> VersionRefused | None:
-        """Checks the command for the version in force at this node. Returns the error if this version does not take it.
-
-        The record names this one version, because the node knows the schema of no later one. So a command that gets its key
-        always fits. A command that does not fit is proposed all the same: its key may have an outcome, or this node may lag.
-        """
-        version, self._version = self._group.agreed.in_force, NEWEST
-        machine = self._group.proposals.machines[self._machine]
-        try:
-            low, high = machine.refuse(self._value)
-        except VersionRefused as refusal:
-            return refusal
-        if low <= version <= high:
-            self._version = version
-            return None
-        assert machine.commands_of is not None
-        why = why_refused(machine.commands_of, version, self._value)
-        if version < low:
-            return VersionRefused(
-                f"the command needs version {low} of the rules, but version {version} is in force ({why}). Nothing was changed. "
-                "When all nodes have the new code, call upgrade() at one of them"
-            )
-        return VersionRefused(
-            f"the command needs version {high} of the rules or an earlier one, but version {version} is in force ({why}). "
-            "Nothing was changed. Give the caller the new code"
-        )
-
-    def _attempt(self) -> None:
-        group = self._group
-        if self._term is None:
-            self._term = self._find_term()
-        if self._term is None:
-            return
-        key = key_checksum(self._key)
-        record = KeyedValue(0, self._version, self._machine, *self._term, key, self._fingerprint, self._value)
-        group.proposals.submit_record(self, record.encode(), self._begin_proposal(), self._machine)
-
-    def set_result(self, answer: Answer | None, /) -> None:
-        if answer is None or self._term is None:
-            super().set_result(answer)
-            return
-        self._stamps.note_answer(self._group, self._proposed_at)
-        if answer.verdict is Verdict.DONE:
-            complete(self._completion, answer.result)
-            return
-        if answer.verdict is Verdict.OTHER_VERSION:
-            if (refusal := self._check_version()) is None:
-                self.attempt()
-            else:
-                self.end(refusal)
-            return
-        self.end(_error(answer.verdict, self._key))
-
-
-def _error(verdict: Verdict, key: bytes) -> PaxosError:
-    kind, text = _ERRORS[verdict]
-    return kind(f"key {key[1:].decode(errors='replace')!r:.80}: {text}")
-
-
-class Abandoning(Timing):
-    """A call of ``abandon``. Its result is an :class:`Outcome`. ``term`` is that of a client."""
-
-    def __init__(
-        self,
-        node: NodeRuntime,
-        group: Group,
-        completion: Completion,
-        key: bytes,
-        timeout: float,
-        term: Term | None = None,
-    ) -> None:
-        super().__init__(node, group, completion, timeout, timeout)
-        self._key, self._term = key, term
-
-    def _attempt(self) -> None:
-        if self._term is None:
-            self._term = self._find_term()
-        if self._term is not None:
-            record = AbandonKey(*self._term, key_checksum(self._key))
-            self._group.proposals.submit_record(self, record.encode(), self._begin_proposal())
-
-    def set_result(self, answer: Answer | None, /) -> None:
-        if answer is None or self._term is None:
-            super().set_result(answer)
-        elif answer.verdict in (Verdict.EXPIRED, Verdict.FULL):
-            self.end(_error(answer.verdict, self._key))
-        else:
-            applied = answer.verdict in (Verdict.DONE, Verdict.NOT_KEPT)
-            complete(self._completion, Outcome(applied, answer.result if type(answer.result) is bytes else None))
 
 
 def set_key_lifetime(node: NodeRuntime, group: Group, completion: Completion, seconds: float, timeout: float) -> None:

@@ -39,8 +39,9 @@ from paxos.group.group import Group
 from paxos.group.numbers import MOST_VALUES
 from paxos.logs import logger
 from paxos.machine.rules import classes_of
-from paxos.node.calling import Sending, checked
-from paxos.node.executing import Abandoning, Executing, Term, Timing, reset_time
+from paxos.node.calling import Sending, Together, checked
+from paxos.node.executing import Term, Timing, reset_time
+from paxos.node.keyed import Abandoning, execute_keyed
 from paxos.node.lookups import Reference
 from paxos.node.runtime import NodeRuntime
 from paxos.remote._requests import ProtocolError, RequestReader
@@ -684,7 +685,8 @@ def _execute(
 ) -> None:  # fmt: skip
     term = _checked_term(kept, expiry)
     _check(group, int(machine), classes)
-    Executing(reply.runtime, group, reply, value, key, timeout, int(machine), term).attempt()
+    one = Together(reply.runtime, group, reply, value, None, timeout, int(machine))
+    execute_keyed(reply.runtime, group, one, [key], [value], timeout, int(machine), term)
 
 
 def _batch(

@@ -18,10 +18,17 @@ class KeyStore:
         """Returns the fingerprint, the time, the state and the result of a key."""
     def add(self, key: bytes, fingerprint: bytes, until: int, state: int) -> None:
         """Adds a key with an empty result, or replaces it."""
+    def add_new(self, digests: bytes, start: int, until: int, limit: int) -> int:
+        """Adds keys with the state 0, from index ``start`` on. ``digests`` has each key, followed by its fingerprint.
+
+        Stops at a key that the store has, or when it has ``limit`` keys. Returns the index of the first key that was not added.
+        """
     def extend(self, key: bytes, until: int) -> None:
         """Raises the time of a key to ``until``, unless it is later already. Raises KeyError."""
     def keep(self, key: bytes, state: int, result: bytes) -> None:
         """Sets the state of a key, and its result of at most 4,096 bytes. Raises KeyError."""
+    def keep_bytes(self, digests: bytes, state: int, results: list[object]) -> list[int]:
+        """Is :meth:`keep` for each result of the type bytes that is not too long. Returns the indexes of other types."""
     def forget(self, time: int, most: int) -> None:
         """Removes at most ``most`` keys whose time is before ``time``, in the order of time and key."""
     def save(self, write: Callable[[bytes], object]) -> None:

@@ -17,6 +17,7 @@ cdef enum:
     SINGLE = 320            # pages that are allocated one by one
     SLAB = 32               # later pages that are allocated together. Small blocks would leave gaps of a fifth between them
     DIGEST = 16             # bytes of a key, and of a fingerprint
+    PAIR = 32               # bytes of both
     INLINE = 14             # bytes of the longest result that lies in its entry
     APART = 255             # the `size` of an entry whose result has memory of its own
     LONGEST = 4096          # bytes of a result
@@ -314,6 +315,19 @@ cdef class KeyStore:
             self.remove(index)
         self.append(&new)
 
+    def add_new(self, bytes digests not None, size_t start, uint64_t until, size_t limit):
+        cdef const uint8_t *pairs = <const uint8_t *><const char *>digests
+        cdef size_t at = start, count = <size_t>len(digests) // PAIR
+        cdef Entry new
+        memset(&new, 0, sizeof(new))
+        new.until = until
+        while at < count and self.count < limit and self.index_of(pairs + PAIR * at) == NOBODY:
+            memcpy(new.key, pairs + PAIR * at, DIGEST)
+            memcpy(new.fingerprint, pairs + PAIR * at + DIGEST, DIGEST)
+            self.append(&new)
+            at += 1
+        return at
+
     def extend(self, bytes key, uint64_t until):
         cdef uint32_t index = self.existing(key)
         cdef Entry *entry = self.entry(index)
@@ -325,6 +339,25 @@ cdef class KeyStore:
         cdef uint32_t index = self.existing(key)
         self.entry(index).state = state
         self.set_result(index, result)
+
+    def keep_bytes(self, bytes digests not None, uint8_t state, list results not None):
+        cdef const uint8_t *pairs = <const uint8_t *><const char *>digests
+        cdef list others = []
+        cdef Py_ssize_t at
+        cdef uint32_t index
+        if len(digests) != PAIR * len(results):
+            raise ValueError(f"{len(results)} results need {PAIR * len(results)} bytes of keys and fingerprints")
+        for at in range(len(results)):
+            result = results[at]
+            if type(result) is not bytes:
+                others.append(at)
+            elif len(<bytes>result) <= LONGEST:
+                index = self.index_of(pairs + PAIR * at)
+                if index == NOBODY:
+                    raise KeyError(digests[PAIR * at:PAIR * at + DIGEST])
+                self.entry(index).state = state
+                self.set_result(index, <bytes>result)
+        return others
 
     def forget(self, uint64_t time, size_t most):
         while most and self.count and self.entry(self.heap(0)[0]).until < time:

@@ -22,14 +22,14 @@ from paxos.machine.inspection import UNVERSIONED, Span, known_versions, span_tex
 from paxos.machine.replicated import serving
 from paxos.machine.rules import classes_of
 from paxos.machine.statemachine import StateMachine
-from paxos.system.answers import Answer, Given, Runs, Step
+from paxos.system.answers import Answer, GivenMany, Runs, Step
 from paxos.system.keys import KeyTable
 from paxos.system.records import (
     SYSTEM,
     Bind,
     GroupSchema,
     Incarnation,
-    KeyedValue,
+    KeyedCalls,
     KeyLimit,
     Knows,
     Lifetime,
@@ -197,9 +197,9 @@ class Agreed:
     def _applies(self, machine: int) -> bool:
         return self._instance > self._last.get(machine, -1)
 
-    def take_keyed(self, record: KeyedValue, step: Step) -> Answer | Given:
-        """Gives the value to its state machine, unless the key has an outcome already."""
-        return self.keys.take(record, self.times.steady, self.in_force, step, self._applies)
+    def take_keyed(self, record: KeyedCalls, step: Step, values: list[bytes] | None = None) -> Answer | GivenMany:
+        """Gives the values of a batch to their state machine, except for those whose keys have an outcome already."""
+        return self.keys.take(record, self.times.steady, self.in_force, step, self._applies, values)
 
     def change(self, change: Knows | Raise | Lifetime | KeyLimit | ResetTime) -> None:
         """Applies a record. Raises UnknownVersion if the record names a format that this build does not know."""

@@ -27,6 +27,7 @@ __all__ = [
     "Runs",
     "Step",
     "Verdict",
+    "answer_of",
     "packed",
 ]
 
@@ -77,7 +78,7 @@ class Verdict(enum.IntEnum):
     """The key was abandoned. No value with this key was applied, and none will be."""
 
 
-# Each value with a key makes an Answer and a Given. A struct is made ten times faster than a frozen dataclass.
+# Each batch makes an Answer. A struct is made ten times faster than a frozen dataclass.
 class Answer(msgspec.Struct, frozen=True):
     """What the caller that proposed a record gets as the result."""
 
@@ -94,6 +95,11 @@ MALFORMED: Final = Answer(Verdict.MALFORMED)
 TAKEN: Final = Answer(Verdict.TAKEN)
 LOST: Final = Answer(Verdict.LOST)
 NOT_KEPT: Final = Answer(Verdict.NOT_KEPT)
+
+
+def answer_of(results: list[object]) -> Answer:
+    """Returns the answer to a batch. There may be verdicts among its results."""
+    return Answer(Verdict.NOT_KEPT if Verdict in map(type, results) else Verdict.DONE, results)
 
 
 class Given(msgspec.Struct):
@@ -189,7 +195,7 @@ class Step:
                 place += at.size
                 continue
             for answer in at:
-                if isinstance(answer, Given) and (answer.run, answer.place) == (run, index):
+                if isinstance(answer, _GIVEN) and (answer.run, answer.place) == (run, index):
                     return place
                 place += 1
         raise LookupError(f"state machine {machine} has no value {index} in this instance")
@@ -211,7 +217,10 @@ class Step:
     def give_many(
         self, machine: int, values: list[bytes], offsets: Sequence[int], keep: Callable[[list[object]], Answer]
     ) -> GivenMany:
-        """Adds the values of a batch. For the other parameters, see :class:`GivenMany`."""
+        """Adds the values of a batch. There may be none. For the other parameters, see :class:`GivenMany`."""
+        if not values:
+            self._many.append(given := GivenMany(-1, 0, (), keep))
+            return given
         if not self._own or self.runs[-1][0] != machine:
             self.runs.append((machine, []))
             self._own = True
@@ -237,7 +246,8 @@ class Step:
             result = results[given.run][given.place]
             given.answer = result if given.keep is None else given.keep(result, machines[given.machine])
         for many in self._many:
-            many.answer = many.keep(list(results[many.run][many.place : many.place + len(many.offsets)]))
+            count = len(many.offsets)
+            many.answer = many.keep(list(results[many.run][many.place : many.place + count]) if count else [])
         return [
             results[place]
             if isinstance(place, int)

@@ -30,9 +30,10 @@ from paxos.system.answers import (
     GivenMany,
     Step,
     Verdict,
+    answer_of,
     packed,
 )
-from paxos.system.records import Calls, decode
+from paxos.system.records import Calls
 
 __all__ = ["LEFT_OUT", "WINDOW", "CallerTable"]
 
@@ -92,11 +93,6 @@ def _size(kept: list[_Kept]) -> int:
     return _EACH * len(kept) + sum([len(each) for each in contents if isinstance(each, bytes)])
 
 
-def _answer(results: list[object]) -> Answer:
-    """Returns the answer for results among which there may be verdicts."""
-    return Answer(Verdict.NOT_KEPT if Verdict in map(type, results) else Verdict.DONE, results)
-
-
 def _result(kept: _Kept) -> object:
     if isinstance(kept, list):
         return msgspec.msgpack.decode(kept[0])
@@ -142,19 +138,6 @@ class CallerTable:
         """Returns the id, the expiry, the watermark and the batches of each caller. This is for tests."""
         return [(id_, each.until, each.watermark, sorted(each.batches)) for id_, each in self._callers.items()]
 
-    def take_run(self, run: list[bytes], time: int, step: Step, applies: Callable[[int], bool]) -> None:
-        """Takes the values for the id ``CALLS``: each record is followed by the values of its batch."""
-        answers: dict[int, Answer | Given | GivenMany] = {}
-        at = 0
-        while at < len(run):
-            record = decode(run[at])
-            if type(record) is not Calls or not 0 < record.count < len(run) - at:
-                answers[at] = MALFORMED
-                break
-            answers[at] = self.take(record, time, step, applies, run[at + 1 : at + 1 + record.count])
-            at += 1 + record.count
-        step.add_batches(len(run), answers)
-
     def take(
         self, record: Calls, time: int, step: Step, applies: Callable[[int], bool], values: list[bytes] | None = None
     ) -> Answer | Given | GivenMany:
@@ -175,7 +158,7 @@ class CallerTable:
             if (batch := caller.batches.get(number)) is not None:
                 if batch.given is not None:
                     return batch.given
-                return _answer([Verdict.NOT_KEPT] * count if batch.kept is None else list(map(_result, batch.kept)))
+                return answer_of([Verdict.NOT_KEPT] * count if batch.kept is None else list(map(_result, batch.kept)))
         if time > record.expiry:
             return EXPIRED
         if caller is None:
@@ -200,7 +183,7 @@ class CallerTable:
         answer = Answer(Verdict.DONE, results)
         if not known or len(offsets) < count:
             found = dict(zip(offsets, results if known else [Verdict.NOT_KEPT] * len(results), strict=True))
-            answer = _answer([found.get(offset, Verdict.FENCED) for offset in range(count)])
+            answer = answer_of([found.get(offset, Verdict.FENCED) for offset in range(count)])
         if (batch := caller.batches.get(number)) is not None:  # else a later record has acknowledged the batch
             batch.given = None
             batch.kept, batch.size = _all_kept(answer.result)

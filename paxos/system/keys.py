@@ -9,24 +9,26 @@ No decision depends on a result, because a node whose state machine stores its o
 from __future__ import annotations
 
 import struct
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
-from hashlib import sha256
 from typing import Final
 
 import msgspec
 
 from paxos.errors import ConfigError
-from paxos.machine.statemachine import RESERVED, StateMachine
+from paxos.machine._fingerprints import key_bytes
+from paxos.machine.statemachine import RESERVED
 from paxos.system._keystore import KeyStore
-from paxos.system.answers import EXPIRED, FENCED, FULL, MALFORMED, MAX_RESULT, Answer, Given, Step, Verdict, packed
-from paxos.system.records import AbandonKey, KeyedValue
+from paxos.system.answers import EXPIRED, FULL, MALFORMED, Answer, GivenMany, Step, Verdict, answer_of, packed
+from paxos.system.callers import LEFT_OUT
+from paxos.system.records import AbandonKey, KeyedCalls
 
-__all__ = ["NO_FINGERPRINT", "KeyTable", "Outcome", "checked_key", "key_checksum", "required_key"]
+__all__ = ["NO_FINGERPRINT", "KeyTable", "Outcome", "checked_key", "required_key"]
 
 _SETTINGS: Final = struct.Struct("<QQQ")  # lifetime, limit, the latest expiry under an earlier lifetime
 _NEVER: Final = (1 << 64) - 1
+_EACH: Final = KeyedCalls.EACH
 
 # These numbers are part of the format, because all nodes must use the same ones.
 LIMIT: Final = 2_500_000
@@ -41,6 +43,9 @@ NO_FINGERPRINT: Final = bytes(16)
 # The states of a key. In the first three, its value was applied. The store sets the state 0 when it drops a result.
 _STATES: Final = range(5)
 _NO_RESULT, _BYTES, _MSGPACK, _SKIPPED, _ABANDONED = _STATES
+
+#: The results for the keys that an instance asks for while they have no result. The same instance may apply their values.
+_Asked = dict[bytes, object]
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,25 +76,27 @@ def required_key(key: object) -> bytes:
     """Returns the key of a caller as bytes. Raises ConfigError if it is not valid."""
     if not isinstance(key, (str, bytes)) or not 0 < len(key) <= 1024:
         raise ConfigError(f"key={key!r:.80} must be a str or bytes with a length of 1 to 1024")
-    return b"k" + (key if isinstance(key, bytes) else key.encode("utf-8", "surrogatepass"))
+    return key_bytes(key)
 
 
-def key_checksum(key: bytes) -> bytes:
-    """Returns the 16 bytes that stand for a key in records."""
-    return sha256(key).digest()[:16]
+def _key_at(digests: bytes, index: int) -> bytes:
+    return digests[_EACH * index : _EACH * index + 16]
 
 
 class KeyTable:
-    """The keys of a group. The table is equal on all nodes at the same instance, except for the results."""
+    """The keys of a group. The table is equal on all nodes at the same instance, except for the results.
 
-    __slots__ = ("_given", "_old_expiry", "_store", "lifetime", "limit")
+    The answer to a batch is DONE with a list of results. Or it is NOT_KEPT, and the list has verdicts in place of some results.
+    """
+
+    __slots__ = ("_asked", "_old_expiry", "_store", "lifetime", "limit")
 
     def __init__(self) -> None:
         self.lifetime = LIFETIME
         self.limit = LIMIT
         self._old_expiry = 0  # no call that has begun under an earlier lifetime expires later
         self._store = KeyStore(RESULT_BUDGET)
-        self._given: dict[bytes, Given] = {}  # the values of this instance, until they have their results
+        self._asked: _Asked = {}
 
     def __len__(self) -> int:
         return len(self._store)
@@ -108,67 +115,111 @@ class KeyTable:
         self._store.forget(time, AT_ONCE)
 
     def take(
-        self, record: KeyedValue, time: int, version: int, step: Step, applies: Callable[[int], bool]
-    ) -> Answer | Given:
-        """Takes a record. ``applies(machine)`` is False if a state machine has stored this instance already."""
-        if record.machine >= RESERVED:
-            return MALFORMED
-        key, kept, expiry, store = record.key, record.kept, record.expiry, self._store
-        entry = store.get(key)
-        if entry is not None and time <= entry[1]:
-            checksum, _, state, result = entry
-            store.extend(key, expiry)
-            if checksum != record.checksum and state != _ABANDONED:
-                return Answer(Verdict.OTHER_VALUE)
-            return self._outcome(key, state, result)
-        if time > expiry:
-            return EXPIRED
-        if record.version not in (0, version):
-            return Answer(Verdict.OTHER_VERSION)
-        if entry is None and len(store) >= self.limit:
-            return FULL
-        until = max(expiry, self._end(time, kept))
-        store.add(key, record.checksum, until, _SKIPPED if record.skipped else _NO_RESULT)
-        if record.skipped:
-            return FENCED
-        if not applies(record.machine):
-            return step.give(record.machine, record.value)  # this node does not learn the result
-        given = self._given[key] = step.give(record.machine, record.value, partial(self._keep, key))
-        return given
+        self,
+        record: KeyedCalls,
+        time: int,
+        version: int,
+        step: Step,
+        applies: Callable[[int], bool],
+        values: list[bytes] | None = None,
+    ) -> Answer | GivenMany:
+        """Takes a batch. Without ``values``, the record contains the only value.
 
-    def abandon(self, record: AbandonKey, time: int) -> Answer | Given:
-        """Returns the outcome of a key. If it has none, no value with this key is applied from now on."""
+        ``applies(machine)`` is False if a state machine has stored this instance already.
+        """
+        digests = record.rest
+        if values is None and not record.count:
+            digests, values = digests[:_EACH], [LEFT_OUT if record.skipped else digests[_EACH:]]
+        count = record.count or 1
+        if values is None or len(digests) != _EACH * count or record.machine >= RESERVED:
+            return MALFORMED
+        until = max(record.expiry, self._end(time, record.kept))
+        refusal = None
+        if time > record.expiry:
+            refusal = Verdict.EXPIRED
+        elif record.version not in (0, version):
+            refusal = Verdict.OTHER_VERSION
+        # In such a batch, each key that the table lacks and has room for gets its value applied.
+        usual = refusal is None and not record.skipped and (not record.version or all(values))
+        others: dict[int, object] = {}  # the outcomes of the values that are not applied now, by their indexes
+        at = 0
+        while (at := self._store.add_new(digests, at, until, self.limit) if usual else at) < count:
+            key, fingerprint = _key_at(digests, at), digests[_EACH * at + 16 : _EACH * (at + 1)]
+            entry = self._store.get(key)
+            if entry is not None and time <= entry[1]:
+                self._store.extend(key, record.expiry)
+                reused = entry[0] != fingerprint and entry[2] != _ABANDONED
+                others[at] = Verdict.OTHER_VALUE if reused else self._outcome(key, *entry[2:])
+            elif refusal is not None:
+                others[at] = refusal
+            elif record.version and not values[at] and values[at] is not LEFT_OUT:
+                others[at] = Verdict.OTHER_VERSION
+            elif entry is None and len(self._store) >= self.limit:
+                others[at] = Verdict.FULL
+            elif values[at] is LEFT_OUT:
+                self._store.add(key, fingerprint, until, _SKIPPED)
+                others[at] = Verdict.FENCED
+            else:
+                self._store.add(key, fingerprint, until, _NO_RESULT)
+            at += 1
+        offsets: Sequence[int] = range(count)
+        if others:
+            offsets = [at for at in offsets if at not in others]
+            values = [values[at] for at in offsets]
+        keep = partial(self._keep, digests, offsets, others, self._asked, applies(record.machine))
+        return step.give_many(record.machine, values, offsets, keep)
+
+    def abandon(self, record: AbandonKey, time: int, step: Step) -> Answer | GivenMany:
+        """Answers as for a batch of one call. If the key has no outcome, no value with it is applied from now on."""
         # No call expires later than a lifetime after a time that its node has seen. So the key outlives all earlier calls.
         key, until = record.key, max(self._end(time, record.kept), self._old_expiry)
         entry = self._store.get(key)
         if entry is not None and time <= entry[1]:
             self._store.extend(key, until)
-            return self._outcome(key, *entry[2:])
+            others = {0: self._outcome(key, *entry[2:])}
+            return step.give_many(0, [], (), partial(self._keep, key, (), others, self._asked, True))
         if time > record.expiry:
             return EXPIRED
         if entry is None and len(self._store) >= self.limit:
             return FULL
         self._store.add(key, NO_FINGERPRINT, until, _ABANDONED)
-        return Answer(Verdict.ABANDONED)
+        return answer_of([Verdict.ABANDONED])
 
     def _end(self, time: int, kept: int) -> int:
         return min(max(time, kept) + self.lifetime, _NEVER)
 
-    def _outcome(self, key: bytes, state: int, result: bytes) -> Answer | Given:
+    def _outcome(self, key: bytes, state: int, result: bytes) -> object:
+        """Returns the result of a key, or a verdict."""
         if state == _NO_RESULT:
-            return self._given.get(key) or Answer(Verdict.NOT_KEPT)
+            return self._asked.setdefault(key, Verdict.NOT_KEPT)
         if state in (_BYTES, _MSGPACK):
-            return Answer(Verdict.DONE, result if state == _BYTES else msgspec.msgpack.decode(result))
-        return FENCED if state == _SKIPPED else Answer(Verdict.ABANDONED)
+            return result if state == _BYTES else msgspec.msgpack.decode(result)
+        return Verdict.FENCED if state == _SKIPPED else Verdict.ABANDONED
 
-    def _keep(self, key: bytes, result: object, machine: StateMachine) -> Answer:
-        del self._given[key]
-        if type(result) is bytes:
-            if len(result) <= MAX_RESULT:
-                self._store.keep(key, _BYTES, result)
-        elif (data := packed(result)) is not None:
-            self._store.keep(key, _MSGPACK, data)
-        return Answer(Verdict.DONE, result)
+    def _keep(
+        self,
+        digests: bytes,
+        offsets: Sequence[int],
+        others: dict[int, object],
+        asked: _Asked,
+        known: bool,
+        results: list[object],
+    ) -> Answer:
+        """Stores the results of the values at ``offsets``, and returns the answer. All records of the instance were taken."""
+        if known:
+            applied = b"".join([digests[_EACH * at : _EACH * (at + 1)] for at in offsets]) if others else digests
+            for at in self._store.keep_bytes(applied, _BYTES, results):
+                if (data := packed(results[at])) is not None:
+                    self._store.keep(_key_at(applied, at), _MSGPACK, data)
+            if not others and not asked:
+                return Answer(Verdict.DONE, results)
+        outcomes = dict(zip(offsets, results if known else [Verdict.NOT_KEPT] * len(results), strict=True))
+        if asked:  # a later call with the same key in this instance gets even a result that cannot be kept
+            self._asked = {}
+            asked |= {key: result for at, result in outcomes.items() if (key := _key_at(digests, at)) in asked}
+        for at, outcome in others.items():
+            outcomes[at] = asked[_key_at(digests, at)] if outcome is Verdict.NOT_KEPT else outcome
+        return answer_of([outcomes[at] for at in range(len(outcomes))])
 
     def snapshot(self, write: Callable[[bytes], object]) -> None:
         """Writes the table to a checkpoint."""

@@ -24,6 +24,7 @@ from paxos.errors import ConfigError, UnknownVersion
 from paxos.machine.inspection import Span
 
 __all__ = [
+    "BATCHES",
     "CALLS",
     "EMPTY",
     "SKIPS",
@@ -40,7 +41,7 @@ __all__ = [
     "Incarnation",
     "JoinParts",
     "KeyLimit",
-    "KeyedValue",
+    "KeyedCalls",
     "KnownKinds",
     "Knows",
     "Lifetime",
@@ -66,7 +67,7 @@ __all__ = [
 SYSTEM: Final = 0xFFFF_FFFC
 #: The id for :class:`Skip` and :class:`Seal` records.
 SKIPS: Final = 0xFFFF_FFFE
-#: The id for a batch with several values: a :class:`Calls` record, and then the values as they are.
+#: The id for a batch with several values: a :class:`Calls` or :class:`KeyedCalls` record, and then the values as they are.
 #: engine/_receiver.pyx repeats this number.
 CALLS: Final = 0xFFFF_FFFB
 
@@ -148,27 +149,29 @@ class Stamp(_Fixed):
 EMPTY: Final = Stamp().encode()
 
 
-class KeyedValue(_Fixed):
-    """A value with a key; see :mod:`paxos.system.keys`. Times are steady times in ns."""
+class KeyedCalls(_Fixed):
+    """A batch of calls with keys; see :mod:`paxos.system.keys`. Times are steady times in ns.
+
+    The first three fields are those of :class:`Calls`.
+    """
 
     PREFIX = _prefix(18)
-    LAYOUT = struct.Struct("<4sIIIQQ16s16s")
+    LAYOUT = struct.Struct("<4sIIIIQQ")
+    #: The bytes in ``rest`` for each call.
+    EACH: ClassVar[int] = 32
 
     skipped: int
-    """1 if the cluster has skipped the value, else 0."""
-    version: int
-    """The version of the rules for which the proposer has checked the value. Under another version the value is not applied,
-    and the key is not used up. 0: each version takes the value."""
     machine: int
+    count: int
+    version: int
+    """The version of the rules for which the proposer has checked the commands. An empty value stands for a command that does
+    not fit. Under another version no value is applied, and no key is used up. 0: each version takes the values."""
     kept: int
-    """The time at which the lifetime of the key begins."""
+    """The time at which the lifetime of the keys begins."""
     expiry: int
     """After this time the record has no effect."""
-    key: bytes
-    """The checksum of the key."""
-    checksum: bytes
-    """The fingerprint of ``machine``, and of the value as it was before ``validate``."""
-    value: bytes
+    rest: bytes
+    """For each call: the checksum of the key, and the fingerprint of the request. If ``count`` is 0, the value follows."""
 
 
 class Calls(_Fixed):
@@ -191,8 +194,12 @@ class Calls(_Fixed):
     value: bytes
 
 
+#: The records that begin a batch.
+BATCHES: Final = Calls, KeyedCalls
+
+
 class AbandonKey(_Fixed):
-    """Asks for the outcome of a key. If it has none, no value with this key is applied. See :class:`KeyedValue`."""
+    """Asks for the outcome of a key. If it has none, no value with this key is applied. See :class:`KeyedCalls`."""
 
     PREFIX = _prefix(24)
     LAYOUT = struct.Struct("<4sQQ16s")
@@ -426,13 +433,13 @@ _Rare = (
     | CreateGroup | DropGroup | KnownKinds | NodeLeaving | SetHosts | SetVoters | NodeJoining | ReportVoters | Check
     | Bind | KeyLimit
 )  # fmt: skip
-Record = Stamp | KeyedValue | Calls | ValuePart | JoinParts | AbandonKey | _Rare
+Record = Stamp | KeyedCalls | Calls | ValuePart | JoinParts | AbandonKey | _Rare
 
 _decode_json: Final = msgspec.json.Decoder(_Rare).decode
 #: By prefix: the class, the function that reads the fields after the prefix, and the size of the layout.
 _FIXED: Final[dict[bytes, tuple[Callable[..., Record], Callable[[bytes], tuple[Any, ...]], int]]] = {
     kind.PREFIX: (kind, struct.Struct(kind.LAYOUT.format.replace("4s", "4x", 1)).unpack_from, kind.LAYOUT.size)
-    for kind in (Stamp, KeyedValue, Calls, ValuePart, JoinParts, AbandonKey)
+    for kind in (Stamp, KeyedCalls, Calls, ValuePart, JoinParts, AbandonKey)
 }
 
 

@@ -22,12 +22,13 @@ from paxos.logs import logger
 from paxos.system.answers import Runs
 from paxos.system.callers import LEFT_OUT
 from paxos.system.records import (
+    BATCHES,
     CALLS,
     SKIPS,
     SYSTEM,
     Calls,
     JoinParts,
-    KeyedValue,
+    KeyedCalls,
     Seal,
     Skip,
     decode,
@@ -89,8 +90,8 @@ def _without_value(data: bytes) -> bytes:
         record = decode(bytes(record.beginning))  # the key or caller of a large value is at its beginning
     if isinstance(record, Calls):
         return replace(record, skipped=1, value=b"").encode()
-    if isinstance(record, KeyedValue):
-        return replace(record, skipped=1, value=b"").encode()
+    if isinstance(record, KeyedCalls):
+        return replace(record, skipped=1, rest=record.rest[: record.EACH]).encode()
     return b""
 
 
@@ -98,7 +99,7 @@ def _without_calls(run: list[bytes], places: set[int]) -> list[bytes]:
     """Returns a run for the id ``CALLS`` with ``LEFT_OUT`` at these places. The other values of a batch are applied."""
     left = [LEFT_OUT if place in places else value for place, value in enumerate(run)]
     at = 0
-    while at < len(run) and isinstance(record := decode(run[at]), Calls):
+    while at < len(run) and isinstance(record := decode(run[at]), BATCHES):
         left[at] = replace(record, skipped=1).encode()
         at += 1 + record.count
     return left

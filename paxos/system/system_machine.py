@@ -15,7 +15,7 @@ from paxos.errors import UnknownVersion
 from paxos.machine.statemachine import RESERVED, SnapshotReader, SnapshotWriter, StateMachine, read_exactly
 from paxos.system import records as r
 from paxos.system.agreed import Agreed, is_stamp
-from paxos.system.answers import DONE, LOST, MALFORMED, TAKEN, Runs, Step
+from paxos.system.answers import DONE, LOST, MALFORMED, TAKEN, Answer, Given, GivenMany, Runs, Step
 from paxos.system.callers import CallerTable
 from paxos.system.group_table import GroupTable
 from paxos.system.parts import PartTable
@@ -65,7 +65,7 @@ class SystemMachine(StateMachine):
         self.parts.expire(instance)
         for id_, values in runs:
             if id_ == r.CALLS:
-                self.callers.take_run(values, self.agreed.times.steady, step, self.agreed.applies)
+                self._take_batches(values, step)
                 continue
             if id_ != r.SYSTEM:
                 step.add_values(id_, values)
@@ -73,6 +73,23 @@ class SystemMachine(StateMachine):
             step.add_answers([self._dispatch(instance, r.decode(data), step) for data in values])
         self.torn = False
         return step
+
+    def _take_batches(self, run: list[bytes], step: Step) -> None:
+        """Takes the values for the id ``CALLS``: each record is followed by the values of its batch."""
+        answers: dict[int, Answer | Given | GivenMany] = {}
+        at, agreed = 0, self.agreed
+        while at < len(run):
+            record = r.decode(run[at])
+            if not isinstance(record, r.BATCHES) or not 0 < record.count < len(run) - at:
+                answers[at] = MALFORMED
+                break
+            values = run[at + 1 : at + 1 + record.count]
+            if isinstance(record, r.KeyedCalls):
+                answers[at] = agreed.take_keyed(record, step, values)
+            else:
+                answers[at] = self.callers.take(record, agreed.times.steady, step, agreed.applies, values)
+            at += 1 + record.count
+        step.add_batches(len(run), answers)
 
     def apply_cluster_records(self, instance: int, runs: Runs) -> list[Sequence[object]]:
         """Applies only the records about the groups and the code of the nodes. Returns the answers for each entry of ``runs``.
@@ -98,7 +115,7 @@ class SystemMachine(StateMachine):
 
     def _dispatch(self, instance: int, record: r.Record | None, step: Step) -> object:
         """Applies one record, and returns its answer. The most frequent records come first."""
-        if type(record) is r.KeyedValue:
+        if type(record) is r.KeyedCalls:
             return self.agreed.take_keyed(record, step)
         if type(record) is r.Calls:
             return self.callers.take(record, self.agreed.times.steady, step, self.agreed.applies)
@@ -106,7 +123,7 @@ class SystemMachine(StateMachine):
             return DONE  # Agreed.begin has applied the stamp, because it holds for the whole instance
         match record:
             case r.AbandonKey():
-                return self.agreed.keys.abandon(record, self.agreed.times.steady)
+                return self.agreed.keys.abandon(record, self.agreed.times.steady, step)
             case r.ValuePart():
                 return TAKEN if self.parts.add(instance, record) else LOST
             case r.JoinParts():

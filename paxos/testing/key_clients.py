@@ -14,7 +14,7 @@ from typing import Any
 
 from paxos.errors import Fenced, KeyReused, PaxosError, ResultNotKept
 from paxos.group.group import Group
-from paxos.node.executing import Abandoning, Executing
+from paxos.node.keyed import Abandoning, execute
 from paxos.system.keys import Outcome, required_key
 from paxos.system.records import SYSTEM
 from paxos.system.system_machine import SystemMachine
@@ -74,7 +74,8 @@ class KeyClient(Client):
         return side
 
     def _execute(self, key: bytes, value: bytes, at: Replica, call: Callback) -> None:
-        Executing(at.runtime, self._side(at), call, value, key, self.timeout, self.machine).attempt()
+        node = at.runtime
+        execute(node, self._side(at), call, value, None, key, self.timeout, self.machine, node.tasks.background.soon)
 
     def _abandon(self, key: bytes, at: Replica, call: Callback) -> None:
         Abandoning(at.runtime, self._side(at), call, key, self.timeout).attempt()

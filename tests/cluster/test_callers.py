@@ -305,7 +305,7 @@ def test_a_call_in_an_open_batch_ends_when_the_node_closes(tmp_path: Path) -> No
         node._group.proposals.collector.alone = False
         call = asyncio.get_running_loop().create_future()
         node._soon = lambda _: None  # type: ignore[method-assign, assignment]  # as with threads, whose callbacks are dropped
-        node._execute_without_key(call, b"x", 60, 0)
+        node._execute(call, b"x", None, 60, 0)
         await c.stop(1)
         assert isinstance(call.exception(), paxos.NodeClosed)
 

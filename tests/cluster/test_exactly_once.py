@@ -13,7 +13,7 @@ import mirror_machines
 import paxos
 from nodes import DEADLINE, book, cluster, master_of, until
 from paxos.machine.statemachine import RESERVED
-from paxos.node.executing import KEYED_HEAD
+from paxos.node.keyed import HEAD
 from paxos.system.answers import Verdict
 from paxos.system.records import SYSTEM, KeyLimit
 from paxos.testing import SimCluster
@@ -247,7 +247,7 @@ def test_invalid_calls_raise_an_error(tmp_path: Path) -> None:
                     node.propose(b"x", machine=id_)
                 with pytest.raises(paxos.ConfigError, match=f"no state machine {id_} in this group"):
                     await node.execute(b"x", key="k", machine=id_)
-            most = 1000 - KEYED_HEAD
+            most = 1000 - HEAD
             with pytest.raises(
                 paxos.ValueTooLarge, match=rf"{most + 1} bytes is above the limit of {most} \(option max_value"
             ):

@@ -14,10 +14,9 @@ import paxos
 from banks import Bank
 from nodes import DEADLINE, Cluster, Journal, book, run, until
 from paxos.node.executing import Term, Timing
-from paxos.system.answers import Answer, Verdict
-from paxos.system.keys import NO_FINGERPRINT, key_checksum
+from paxos.system.answers import Verdict
 from paxos.system.machines import Machines
-from paxos.system.records import SYSTEM, KeyedValue, Stamp
+from paxos.system.records import SYSTEM, KeyedCalls, Stamp
 from paxos.system.skip_list import SkipList
 from paxos.testing import SimCluster, simulate
 
@@ -170,36 +169,32 @@ class Table:
         # The steady time leaves out a thousandth of each interval, rounded up.
         passed = time - self.applier.agreed.times.steady
         self.reading += passed + (passed > 0)
-        record = KeyedValue(0, 0, 0, 1, expiry, key_checksum(key), NO_FINGERPRINT, b"x")
+        record = KeyedCalls(0, 0, 0, 0, 1, expiry, key * 32 + b"x")
         records = [record.encode(), Stamp(clock=1, reading=self.reading).encode()]
-        return self.applier.apply(self.instance, [(SYSTEM, records)])[0][0]
+        return self.applier.apply(self.instance, [(SYSTEM, records)])[0][0].result[0]  # type: ignore[attr-defined]
 
 
 def test_a_late_copy_does_not_look_like_a_new_key() -> None:
     table = Table()
-    assert table.take(10, b"a", 50) == Answer(Verdict.DONE, 0)
-    assert table.take(110, b"a", 200) == Answer(Verdict.DONE, 0), "a second call, just in time"
-    assert table.take(200, b"a", 200) == Answer(Verdict.DONE, 0), "its next attempt"
-    assert table.take(201, b"a", 200).verdict is Verdict.EXPIRED
+    assert table.take(10, b"a", 50) == 0
+    assert table.take(110, b"a", 200) == 0, "a second call, just in time"
+    assert table.take(200, b"a", 200) == 0, "its next attempt"
+    assert table.take(201, b"a", 200) is Verdict.EXPIRED
     assert (len(table.journal.values), len(table.applier.agreed.keys)) == (1, 0)
 
 
 def test_a_full_table_refuses_new_keys_and_forgets_none() -> None:
     table = Table()
     table.applier.agreed.keys.set_limit(2)
-    assert [table.take(10, key, 50).verdict.name for key in (b"a", b"b", b"c", b"a")] == [
-        "DONE",
-        "DONE",
-        "FULL",
-        "DONE",
-    ]
-    assert table.take(111, b"c", 150) == Answer(Verdict.DONE, 2)
+    assert [table.take(10, key, 50) for key in (b"a", b"b", b"c", b"a")] == [0, 1, Verdict.FULL, 0]
+    assert table.take(10, b"c", 50) is Verdict.FULL
+    assert table.take(111, b"c", 150) == 2
 
 
 def test_a_state_machine_that_has_stored_the_effect_invents_no_result() -> None:
     table = Table(stored=0)
     table.take(10, b"a", 50)
-    assert table.take(11, b"a", 50).verdict is Verdict.NOT_KEPT
+    assert table.take(11, b"a", 50) is Verdict.NOT_KEPT
 
 
 class Sizes(paxos.StateMachine):

@@ -22,7 +22,7 @@ from paxos.group.group import Group
 from paxos.group.large_values import Budget, LargeValues
 from paxos.system.answers import Answer, Verdict
 from paxos.system.parts import LIFETIME, PartTable
-from paxos.system.records import SYSTEM, JoinParts, KeyedValue, ValuePart
+from paxos.system.records import SYSTEM, JoinParts, KeyedCalls, ValuePart
 from paxos.system.skip_list import SkipList, ValueId
 from paxos.system.system_machine import SystemMachine
 from paxos.testing.campaign import Plan, run
@@ -256,10 +256,10 @@ def fence_instead(record: bytes) -> bytes:
 
 
 def test_a_skipped_large_value_fences_its_key() -> None:
-    record = KeyedValue(0, 1, 2, 3, 4, b"k" * 16, b"c" * 16, LONG).encode()
+    record = KeyedCalls(0, 1, 0, 2, 3, 4, b"k" * 32 + LONG).encode()
     assert (
         fence_instead(JoinParts(1, 5, 1, SYSTEM, memoryview(record)[:80]).encode())
-        == KeyedValue(1, 1, 2, 3, 4, b"k" * 16, b"c" * 16, b"").encode()
+        == KeyedCalls(1, 1, 0, 2, 3, 4, b"k" * 32).encode()
     )
     assert one(SystemMachine({}, {}), fence_instead(JoinParts(1, 5, 1, 0, memoryview(LONG)).encode())) == Answer(
         Verdict.MALFORMED

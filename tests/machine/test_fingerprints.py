@@ -14,8 +14,17 @@ from typing import Any, NamedTuple
 import pydantic
 
 import paxos
-from paxos.machine.fingerprints import fingerprint
+from paxos.machine.fingerprints import fingerprints
 from paxos.testing import SimCluster, simulate
+
+
+def fingerprint(machine: int, owner: type | None, value: bytes) -> bytes:
+    """Also checks that the other calls of a batch change nothing."""
+    alone = fingerprints(machine, owner, [("k", value)])
+    assert alone[:16] == sha256(b"k").digest()[:16]
+    others = [(b"a", value[:3]), (b"b", b"other(x)\x01"), (b"k", value), (b"k", value)]
+    assert fingerprints(machine, owner, list(others))[64:] == 2 * alone
+    return alone[16:]
 
 
 class Colour(enum.Enum):

@@ -6,16 +6,17 @@ import io
 import random
 import struct
 import tracemalloc
-from collections import Counter
-from typing import Any
+from typing import Any, NamedTuple
 
 import pytest
 
+from paxos.machine._fingerprints import key_checksum
 from paxos.system import keys
 from paxos.system._keystore import KeyStore
-from paxos.system.answers import Answer, Step, Verdict
-from paxos.system.keys import KeyTable, key_checksum
-from paxos.system.records import AbandonKey, KeyedValue
+from paxos.system.answers import Step, Verdict
+from paxos.system.callers import LEFT_OUT
+from paxos.system.keys import KeyTable
+from paxos.system.records import AbandonKey, KeyedCalls
 
 SAME = bytes(16)
 
@@ -111,73 +112,124 @@ def test_damaged_bytes_are_refused() -> None:
             loaded(bad)
 
 
-def applied(table: KeyTable, time: int, records: list[KeyedValue | AbandonKey]) -> tuple[list[Any], list[bytes]]:
-    """Applies an instance. Returns its answers, and the values that the state machine gets. Each value is its own result."""
+class Batch(NamedTuple):
+    """``calls`` has the key, the request and the value of each call."""
+
+    calls: list[tuple[bytes, bytes, bytes]]
+    expiry: int
+    version: int = 0
+    kept: int = 1
+
+
+def taken(table: KeyTable, time: int, batch: Batch, step: Step) -> object:
+    rest = b"".join(key + key_checksum(request) for key, request, _ in batch.calls)
+    values = [value for _, _, value in batch.calls]
+    alone = len(values) == 1
+    skipped = any(value is LEFT_OUT for value in values)
+    count, rest = (0, rest + values[0]) if alone else (len(values), rest)
+    record = KeyedCalls(skipped, 0, count, batch.version, batch.kept, batch.expiry, rest)
+    return table.take(record, time, 1, step, lambda _: True, None if alone else values)
+
+
+def result_of(value: bytes) -> object:
+    """A tuple cannot be kept."""
+    return {b"list": [1], b"tuple": (1,)}.get(value, value)
+
+
+def applied(table: KeyTable, time: int, records: list[Batch | AbandonKey]) -> tuple[list[object], list[bytes]]:
+    """Applies an instance. Returns the outcome of each call, and the values that the state machine gets."""
     step = Step()
     table.forget(time)
     step.add_answers([
-        table.abandon(each, time) if isinstance(each, AbandonKey) else table.take(each, time, 1, step, lambda _: True)
+        table.abandon(each, time, step) if isinstance(each, AbandonKey) else taken(table, time, each, step)
         for each in records
     ])  # fmt: skip
-    machines: Any = {0: None}
-    (answers,) = step.wrap([values for _, values in step.runs], machines)
-    return list(answers), [value for _, values in step.runs for value in values]
+    answers: Any = step.wrap([list(map(result_of, values)) for _, values in step.runs], {})[0]
+    for answer in answers:
+        assert (answer.verdict is Verdict.DONE) == (Verdict not in map(type, answer.result or [answer.verdict]))
+    outcomes = [each for answer in answers for each in answer.result or [answer.verdict]]
+    return outcomes, [value for _, values in step.runs for value in values]
+
+
+class Model:
+    """The rules for one call after the other. The lifetime is 30, the limit is 12, and version 1 is in force."""
+
+    def __init__(self) -> None:
+        self.keys: dict[bytes, tuple[int, bytes | None, object]] = {}  # until when, the request, and the outcome
+        self.values: list[bytes] = []
+
+    def begin(self, time: int) -> None:
+        self.values = []
+        self.keys = {
+            key: (until, request, Verdict.NOT_KEPT if type(outcome) is tuple else outcome)
+            for key, (until, request, outcome) in self.keys.items()
+            if until >= time
+        }
+
+    def call(self, time: int, batch: Batch, key: bytes, request: bytes | None, value: bytes) -> object:
+        """Without a request, the call abandons the key."""
+        end, outcome = max(time, 1) + 30, None
+        if key in self.keys:
+            until, first, outcome = self.keys[key]
+            self.keys[key] = max(until, batch.expiry if request else end), first, outcome
+            return Verdict.OTHER_VALUE if first and request not in (None, first) else outcome
+        if time > batch.expiry:
+            return Verdict.EXPIRED
+        if batch.version == 2 or (batch.version and value is not LEFT_OUT and not value):
+            return Verdict.OTHER_VERSION
+        if len(self.keys) >= 12:
+            return Verdict.FULL
+        outcome = Verdict.FENCED if value is LEFT_OUT else result_of(value) if request else Verdict.ABANDONED
+        self.keys[key] = max(end, batch.expiry) if request else end, request, outcome
+        self.values += [] if type(outcome) is Verdict else [value]
+        return outcome
 
 
 @pytest.mark.parametrize("budget", [0, 1 << 20])
 def test_the_table_follows_its_model(monkeypatch: pytest.MonkeyPatch, budget: int) -> None:
-    """The budget for results changes no decision."""
+    """A batch has the effect of its calls, one after the other. The budget for results changes no decision."""
     monkeypatch.setattr(keys, "RESULT_BUDGET", budget)
-    dice, table, time = random.Random(1), KeyTable(), 0
+    dice, table, model, time = random.Random(1), KeyTable(), Model(), 0
     table.lifetime, table.limit = 30, 12
-    model: dict[bytes, tuple[int, bytes | None]] = {}  # until when, and the value. None: abandoned
-    seen: Counter[Verdict] = Counter()
-    for _ in range(3000):
-        time += dice.randrange(4)
-        model = {key: entry for key, entry in model.items() if entry[0] >= time}
-        records: list[KeyedValue | AbandonKey] = []
-        wanted, values = [], []
+    names = [key_checksum(b"%d" % number) for number in range(20)]
+    values = [*[b"a", b"long" * 9, b"list", b"tuple"] * 3, b"", LEFT_OUT]
+    seen = set()
+    for _ in range(2000):
+        time += dice.choice([0, 1, 2, 3, 20])
+        model.begin(time)
+        records: list[Batch | AbandonKey] = []
+        wanted = []
         for _ in range(dice.randrange(4)):
-            key, expiry = key_checksum(b"%d" % dice.randrange(20)), max(time + dice.randrange(-5, 30), 0)
-            value = dice.choice([None, b"a", b"a", b"long" * 9])
-            records.append(
-                KeyedValue(0, 0, 0, 1, expiry, key, key_checksum(value), value) if value else AbandonKey(1, expiry, key)
+            calls = [(dice.choice(names), dice.choice([b"a", b"a", b"b"]), dice.choice(values)) for _ in range(6)]
+            batch = Batch(
+                calls[: dice.randrange(7)], max(time + dice.randrange(-5, 40), 0), dice.choice([0, 0, 1, 1, 2])
             )
-            if key in model:
-                until, first = model[key]
-                model[key] = max(until, expiry if value else max(time, 1) + 30), first
-                other = first and value not in (None, first)
-                wanted.append(
-                    Answer(Verdict.OTHER_VALUE)
-                    if other
-                    else Answer(Verdict.DONE if first else Verdict.ABANDONED, first)
-                )
-            elif time > expiry or len(model) >= 12:
-                wanted.append(Answer(Verdict.EXPIRED if time > expiry else Verdict.FULL))
+            if batch.calls:
+                records.append(batch)
+                wanted += [model.call(time, batch, *call) for call in batch.calls]
             else:
-                model[key] = max(time, 1) + 30, value
-                wanted.append(Answer(Verdict.DONE if value else Verdict.ABANDONED, value))
-                values += [value] if value else []
-        answers, got = applied(table, time, records)
-        assert (got, len(table)) == (values, len(model))
-        for answer, right in zip(answers, wanted, strict=True):
-            assert answer == right or (answer.verdict, budget, right.result) == (Verdict.NOT_KEPT, 0, b"long" * 9)
-            seen[answer.verdict] += 1
+                records.append(AbandonKey(1, batch.expiry, calls[0][0]))
+                wanted.append(model.call(time, batch._replace(version=0), calls[0][0], None, b""))
+        outcomes, got = applied(table, time, records)
+        assert (got, len(table)) == (model.values, len(model.keys))
+        for outcome, right in zip(outcomes, wanted, strict=True):
+            assert outcome == right or (outcome, budget, right) == (Verdict.NOT_KEPT, 0, b"long" * 9)
+            seen.add(outcome if type(outcome) is Verdict else type(outcome))
         if dice.random() < 0.1:
             table.snapshot((out := io.BytesIO()).write)
             table = KeyTable.restored(io.BytesIO(out.getvalue()).read)
-    assert len(seen) == (5 if budget else 6)
+    assert len(seen) == 10, "seven verdicts, and three types of results"
 
 
 def test_an_abandoned_key_outlasts_calls_under_an_earlier_lifetime() -> None:
     table, key = KeyTable(), key_checksum(b"a")
-    late = KeyedValue(0, 0, 0, 1, 5 + table.lifetime, key, SAME, b"x")
+    late = Batch([(key, b"x", b"x")], 5 + table.lifetime)
     table.set_lifetime(10, 5)
     table.snapshot((out := io.BytesIO()).write)
     table = KeyTable.restored(io.BytesIO(out.getvalue()).read)
     applied(table, 6, [AbandonKey(6, 16, key)])
-    assert applied(table, late.expiry, [late]) == ([Answer(Verdict.ABANDONED)], [])
-    assert applied(table, late.expiry + 1, [late]) == ([Answer(Verdict.EXPIRED)], [])
+    assert applied(table, late.expiry, [late]) == ([Verdict.ABANDONED], [])
+    assert applied(table, late.expiry + 1, [late]) == ([Verdict.EXPIRED], [])
 
 
 def test_an_instance_forgets_few_keys_and_an_old_key_counts_as_new(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -185,6 +237,6 @@ def test_an_instance_forgets_few_keys_and_an_old_key_counts_as_new(monkeypatch: 
     table = KeyTable()
     table.lifetime = 8
     names = sorted(key_checksum(b"%d" % number) for number in range(5))
-    applied(table, 1, [KeyedValue(0, 0, 0, 1, 9, name, SAME, b"old") for name in names])
-    assert applied(table, 10, [KeyedValue(0, 0, 0, 10, 19, names[-1], SAME, b"new")])[1] == [b"new"]
+    applied(table, 1, [Batch([(name, b"x", b"old") for name in names], 9)])
+    assert applied(table, 10, [Batch([(names[-1], b"x", b"new")], 19, kept=10)])[1] == [b"new"]
     assert len(table) == 3

@@ -10,7 +10,7 @@ import pytest
 import paxos
 from paxos.protocol._codec import checksum
 from paxos.system.machines import Machines
-from paxos.system.records import SYSTEM, KeyedValue
+from paxos.system.records import SYSTEM, KeyedCalls
 from paxos.system.skip_list import SkipList, ValueId
 
 POISON = b"poison"
@@ -54,9 +54,7 @@ def test_the_failing_value_is_found_among_others_in_its_instance() -> None:
 
 
 def test_the_failing_value_is_found_among_values_with_keys() -> None:
-    taken, bad = (
-        KeyedValue(0, 0, 0, 1, 9, key * 16, bytes(16), v).encode() for key, v in ((b"a", b"a"), (b"b", POISON))
-    )
+    taken, bad = (KeyedCalls(0, 0, 0, 0, 1, 9, key * 32 + v).encode() for key, v in ((b"a", b"a"), (b"b", POISON)))
     runs = [(0, [b"a"]), (SYSTEM, [taken, b"?", taken, bad]), (0, [b"b"])]
     assert failure(One(), runs) == ValueId(7, 4, f"{checksum(bad):08x}")
 

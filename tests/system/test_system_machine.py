@@ -17,7 +17,7 @@ from paxos.checkpoints.snapshot import Cut, Writing, restore_machines
 from paxos.log._data_dir import DataDir
 from paxos.machine.statemachine import RESERVED, make_machines
 from paxos.system.answers import Answer, Verdict
-from paxos.system.records import SYSTEM, AbandonKey, Calls, KeyedValue, KeyLimit
+from paxos.system.records import SYSTEM, AbandonKey, Calls, KeyedCalls, KeyLimit
 from paxos.system.system_machine import SystemMachine
 
 FOREVER = 1 << 40
@@ -86,7 +86,7 @@ def copy(table: SystemMachine) -> SystemMachine:
 
 
 def keyed(key: int, value: bytes, machine: int = 0) -> bytes:
-    return KeyedValue(0, 0, machine, 1, FOREVER, b"%16d" % key, bytes(16), value).encode()
+    return KeyedCalls(0, machine, 0, 0, 1, FOREVER, b"%16d" % key + bytes(16) + value).encode()
 
 
 def abandon(key: int) -> bytes:
@@ -101,12 +101,12 @@ def test_a_repeated_key_is_applied_once_and_answered_equally() -> None:
     group = Group()
     record = keyed(0, b"a")
     first = group.one(record)
-    assert (first.verdict, first.result) == (Verdict.DONE, b"0 a")
+    assert (first.verdict, first.result) == (Verdict.DONE, [b"0 a"])
     # The same within one instance: the second copy waits for the result of the first.
     other = keyed(1, b"b")
     answers = group.apply([(SYSTEM, [other, record, other])])[0]
-    assert [answer.result for answer in answers] == [b"1 b", b"0 a", b"1 b"]  # type: ignore[attr-defined]
-    assert group.one(other).result == b"1 b"
+    assert [answer.result for answer in answers] == [[b"1 b"], [b"0 a"], [b"1 b"]]  # type: ignore[attr-defined]
+    assert group.one(other).result == [b"1 b"]
     assert group.values == [b"a", b"b"]
 
 
@@ -126,8 +126,8 @@ def test_values_with_and_without_keys_keep_their_order() -> None:
     assert group.machines[5].values == [b"x", b"y"]
     assert len(group.machines[0].batches) == 1, "one call for each instance, as without keys"
     assert [results[0], results[2], results[3]] == [[b"0 a", b"1 b"], [b"1 y"], [b"4 e"]]
-    assert [answer.result for answer in results[1]] == [b"2 c", b"0 x", None, b"3 d"]  # type: ignore[attr-defined]
-    assert [answer.result for answer in results[4]] == [b"5 f", b"6 g"]  # type: ignore[attr-defined]
+    assert [answer.result for answer in results[1]] == [[b"2 c"], [b"0 x"], None, [b"3 d"]]  # type: ignore[attr-defined]
+    assert [answer.result for answer in results[4]] == [[b"5 f"], [b"6 g"]]  # type: ignore[attr-defined]
 
 
 # ---- arbitrary records ----
@@ -167,7 +167,7 @@ def test_any_record_gets_the_same_answer_on_every_node(records: list[bytes]) -> 
         except KeyError:
             # A valid record for a state machine that this node does not have. The group stops there, as for a value
             # without a key.
-            assert len(record) >= min(KeyedValue.LAYOUT.size, Calls.LAYOUT.size)
+            assert len(record) >= min(KeyedCalls.LAYOUT.size, Calls.LAYOUT.size)
             return
         assert answers[0] == answers[1]
         assert state(groups[0].table) == state(groups[1].table)
@@ -210,10 +210,10 @@ def test_each_key_is_settled_once_across_checkpoints(steps: list[tuple[str, int]
             assert state(group.table) == before
             continue
         if key not in outcomes and kind == "value":
-            outcomes[key] = Answer(Verdict.DONE, b"%d %d" % (len(applied), key))
+            outcomes[key] = Answer(Verdict.DONE, [b"%d %d" % (len(applied), key)])
             applied.append(b"%d" % key)
         answer = group.one(keyed(key, b"%d" % key) if kind == "value" else abandon(key))
-        assert answer == outcomes.setdefault(key, Answer(Verdict.ABANDONED))
+        assert answer == outcomes.setdefault(key, Answer(Verdict.NOT_KEPT, [Verdict.ABANDONED]))
         assert group.values == applied
 
 

@@ -1,0 +1,296 @@
+"""Calls of ``execute`` with a key, and of ``abandon``. See :mod:`paxos.system.keys`.
+
+Calls that begin together share a batch, like those without a key. Each call of a batch has its own outcome.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Any, Final
+
+from paxos.errors import (
+    Fenced,
+    InvalidValue,
+    KeyReused,
+    NotAvailable,
+    Overloaded,
+    PartialOutcome,
+    PaxosError,
+    ResultNotKept,
+    VersionRefused,
+)
+from paxos.group.group import Group
+from paxos.machine._fingerprints import key_bytes, key_checksum
+from paxos.machine.fingerprints import Request, fingerprints
+from paxos.machine.replicated import misfits, why_refused
+from paxos.machine.statemachine import StateMachine
+from paxos.node.calling import UNCHECKED, Sending, Together, checked, copied, limits
+from paxos.node.executing import Term, Timing
+from paxos.node.runtime import NodeRuntime
+from paxos.system.answers import Answer, Verdict
+from paxos.system.keys import Outcome, required_key
+from paxos.system.records import AbandonKey, KeyedCalls
+from paxos.tasks.completion import Completion, complete, complete_with, in_doubt, nanoseconds
+
+__all__ = ["Abandoning", "execute", "execute_keyed"]
+
+#: The bytes that the record adds to a value that travels alone.
+HEAD: Final = KeyedCalls.LAYOUT.size + KeyedCalls.EACH
+
+_ERRORS: Final[dict[Verdict, tuple[type[PaxosError], str]]] = {
+    Verdict.OTHER_VALUE: (
+        KeyReused,
+        "this key was used for another value, so this call has executed nothing. The earlier value may have been applied: "
+        "repeat that request with this key to get its result, or ask abandon(key)",
+    ),
+    Verdict.ABANDONED: (Fenced, "this key was abandoned, so no value with it is executed"),
+    Verdict.EXPIRED: (NotAvailable, "the call has expired before its value was chosen"),
+    Verdict.FULL: (Overloaded, "the group keeps as many keys as its limit allows: wait, or call set_key_limit()"),
+    Verdict.FENCED: (Fenced, "no node could apply this value, and an operator has skipped it"),
+    Verdict.NOT_KEPT: (
+        ResultNotKept,
+        "the value was executed once, but its result was too long or no plain data, has made room for newer ones, "
+        "or is known only to other nodes",
+    ),
+}
+
+
+def _error(verdict: Verdict, key: str | bytes) -> PaxosError:
+    kind, text = _ERRORS[verdict]
+    return kind(f"key {key_bytes(key).decode(errors='replace')!r:.80}: {text}")
+
+
+def _refusal(machine: StateMachine, version: int, value: bytes) -> PaxosError | None:
+    """Returns the error for a command that a version does not take, or None."""
+    assert machine.commands_of is not None
+    if not misfits(machine.commands_of, version, [value]):
+        return None
+    try:
+        low, high = machine.refuse(value)
+    except (VersionRefused, InvalidValue) as refusal:
+        return refusal
+    why = why_refused(machine.commands_of, version, value)
+    if version < low:
+        return VersionRefused(
+            f"the command needs version {low} of the rules, but version {version} is in force ({why}). Nothing was changed. "
+            "When all nodes have the new code, call upgrade() at one of them"
+        )
+    return VersionRefused(
+        f"the command needs version {high} of the rules or an earlier one, but version {version} is in force ({why}). "
+        "Nothing was changed. Give the caller the new code"
+    )
+
+
+class _SendingKeyed(Sending):
+    """Proposes calls with keys until each has an outcome. The keys take the place of the name of the batch.
+
+    ``outcomes`` has the errors of the calls that are not proposed, by their indexes. ``callers`` has the completion of each
+    call, if the calls are those of this node. ``term`` is that of a client.
+    """
+
+    def __init__(
+        self,
+        node: NodeRuntime,
+        group: Group,
+        completion: Completion,
+        requests: list[Request],
+        values: list[bytes],
+        timeout: float,
+        machine: int,
+        outcomes: dict[int, object],
+        callers: Sequence[Completion] = (),
+        term: Term | None = None,
+    ) -> None:
+        super().__init__(node, group, completion, values, timeout, machine)
+        self._requests, self._outcomes, self._callers, self._term = requests, outcomes, callers, term
+        self._sent: Sequence[int] = ()  # the indexes of the calls in the last attempt
+        self._first = True
+
+    def _attempt(self) -> None:
+        if self._completion.done():
+            return
+        first, self._first = self._first, False
+        if self._term is None:
+            self._term = self._find_term()
+            if self._term is None:
+                return
+        if not first:  # a cancelled call makes no new attempt, because its caller may have abandoned the key long ago
+            self._outcomes |= {at: None for at, caller in enumerate(self._callers) if caller.done()}
+        requests, values = self._requests, self._values
+        self._sent = range(len(values))
+        if self._outcomes:
+            self._sent = [at for at in self._sent if at not in self._outcomes]
+            requests, values = [requests[at] for at in self._sent], [values[at] for at in self._sent]
+            if not values:
+                self._finish()
+                return
+        # The record names one version, because the node knows the schema of no later one. So a command that gets its key
+        # always fits. The key of a command that does not fit is sent all the same: it may have an outcome, or this node may lag.
+        owner = self._group.proposals.machines[self._machine].commands_of
+        version = 0 if owner is None else self._group.agreed.in_force
+        if owner is not None and (wrong := misfits(owner, version, values)):
+            values = [b"" if at in wrong else value for at, value in enumerate(values)]
+        digests = fingerprints(self._machine, owner, requests)
+        count, rest = (0, digests + values[0]) if len(values) == 1 else (len(values), digests)
+        self._propose(KeyedCalls(0, self._machine, count, version, *self._term, rest).encode(), values)
+
+    def _is_proposed(self) -> bool:
+        return self._term is not None
+
+    def _take(self, answer: Answer) -> None:
+        if answer.verdict is Verdict.DONE and not self._outcomes:
+            complete(self._completion, answer.result)
+            return
+        machine = self._group.proposals.machines[self._machine]
+        for at, outcome in zip(self._sent, answer.result, strict=True):
+            if type(outcome) is not Verdict:
+                self._outcomes[at] = outcome
+            elif outcome is not Verdict.OTHER_VERSION:
+                self._fail(at, _error(outcome, self._requests[at][0]))
+            elif (refusal := _refusal(machine, self._group.agreed.in_force, self._values[at])) is not None:
+                self._fail(at, refusal)
+        if len(self._outcomes) < len(self._values):
+            self.attempt()  # another version has come into force, and takes the other commands
+        else:
+            self._finish()
+
+    def _fail(self, at: int, error: BaseException) -> None:
+        self._outcomes[at] = in_doubt(error) if self._doubt else error
+
+    def _finish(self) -> None:
+        outcomes = [self._outcomes[at] for at in range(len(self._values))]
+        if any([isinstance(each, BaseException) for each in outcomes]):
+            complete_with(self._completion, PartialOutcome("some values have no result; see .outcomes", outcomes))
+        else:
+            complete(self._completion, outcomes)
+
+    def end(self, error: BaseException) -> None:
+        if not self._outcomes:
+            super().end(error)
+            return
+        for at in range(len(self._values)):
+            if at not in self._outcomes:
+                self._fail(at, copied(error))
+        self._finish()
+
+
+class _Together(Together):
+    """The calls with keys that share a batch."""
+
+    __slots__ = ("requests",)
+    requests: list[Request]
+
+    def send(self) -> None:
+        _SendingKeyed(
+            self._node,
+            self._group,
+            self,
+            self.requests,
+            self.values,
+            self._timeout,
+            self._machine,
+            {},
+            self.completions,
+        ).attempt()
+
+    def _note_alone(self, alone: bool) -> None:
+        self._group.proposals.keyed.alone = alone
+
+
+def execute(
+    node: NodeRuntime,
+    group: Group,
+    completion: Completion,
+    value: bytes,
+    form: Callable[[Any], object] | None,
+    key: object,
+    timeout: float,
+    machine: int,
+    soon: Callable[[Callable[[], object]], object],
+) -> None:
+    """Begins a call that ``KeyedCollector.add`` has not taken. ``soon`` runs a function after the calls that begin together."""
+    seconds = nanoseconds(timeout) / 1e9  # a wrong timeout must fail here, and not when the batch is sent
+    # `validate` may replace the value, so only the request is the same in each call.
+    request = required_key(key), value if type(value) is bytes else memoryview(value).tobytes()
+    (value,) = checked(group, (request[1],), machine, HEAD)
+    proposals = group.proposals
+    collector = proposals.keyed
+    if collector.add_checked(request, value, completion, form, timeout, machine):
+        return
+    batch = _Together(node, group, completion, value, form, seconds, machine)
+    batch.requests = [request]
+    if collector.alone:
+        collector.alone = False
+        collector.send()
+        batch.send()
+        return
+    size, count = limits(group)
+    count = min(count, (proposals.max_value - KeyedCalls.LAYOUT.size) // KeyedCalls.EACH)  # the record is a value, too
+    owner = UNCHECKED if proposals.validates(machine) else proposals.machines[machine].commands_of
+    free = size - len(value) - 4 - KeyedCalls.EACH
+    earlier = collector.open(batch, timeout, machine, owner, count - 1, free, proposals.max_value - HEAD)
+    if earlier is None:
+        soon(collector.send)
+    else:
+        earlier.send()  # its call of `soon` sends the new batch
+    if group.closed:  # another thread has just closed the group, so `soon` may have no effect
+        collector.send()
+
+
+def execute_keyed(
+    node: NodeRuntime,
+    group: Group,
+    completion: Completion,
+    keys: Sequence[bytes],
+    values: Sequence[bytes],
+    timeout: float,
+    machine: int,
+    term: Term,
+) -> None:
+    """Begins a batch of a client. ``completion`` is served as by :class:`Sending`. A value that is refused fails alone."""
+    requests: list[Request] = list(zip(keys, values, strict=True))
+    refused: dict[int, object] = {}
+    proposals = group.proposals
+    if (refusal := group.state.refusal(machine)) is not None:
+        raise refusal
+    values = list(values)
+    if proposals.validates(machine) or max(map(len, values)) > proposals.max_value - HEAD:
+        for at, value in enumerate(values):
+            try:
+                (values[at],) = checked(group, (value,), machine, HEAD)
+            except PaxosError as error:
+                refused[at] = error
+    _SendingKeyed(node, group, completion, requests, values, timeout, machine, refused, term=term).attempt()
+
+
+class Abandoning(Timing):
+    """A call of ``abandon``. Its result is an :class:`Outcome`. ``term`` is that of a client."""
+
+    def __init__(
+        self,
+        node: NodeRuntime,
+        group: Group,
+        completion: Completion,
+        key: bytes,
+        timeout: float,
+        term: Term | None = None,
+    ) -> None:
+        super().__init__(node, group, completion, timeout, timeout)
+        self._key, self._term = key, term
+
+    def _attempt(self) -> None:
+        if self._term is None:
+            self._term = self._find_term()
+        if self._term is not None:
+            record = AbandonKey(*self._term, key_checksum(self._key))
+            self._group.proposals.submit_record(self, record.encode(), self._begin_proposal())
+
+    def set_result(self, answer: Answer | None, /) -> None:
+        if answer is None or self._term is None:
+            super().set_result(answer)
+        elif answer.verdict in (Verdict.EXPIRED, Verdict.FULL):
+            self.end(_error(answer.verdict, self._key))
+        else:
+            (outcome,) = answer.result
+            applied = outcome is not Verdict.FENCED and outcome is not Verdict.ABANDONED
+            complete(self._completion, Outcome(applied, outcome if type(outcome) is bytes else None))
