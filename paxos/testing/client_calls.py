@@ -45,20 +45,25 @@ ENDED_WITHIN: Final = 1.5
 TIMEOUTS: Final = 0.001, 0.02, 0.3, 1.0, 3.0, 3.0, 8.0
 #: Values of more than twice this many bytes travel in parts of this size.
 PART: Final = 300
+MAX_VALUE: Final = 1 << 15
 #: The beginning of a value: the number of the request, and a letter for the kind of its result.
 _VALUE: Final = re.compile(rb"<(\d+)>")
-_SHORT, _LONG, _DECLINED = b"s", b"l", b"d"
+_SHORT, _LONG, _DECLINED, _DOUBTFUL = b"s", b"l", b"d", b"v"
 
 
 class Declined(Exception):
     """The declared exception of a command. Its argument is the result."""
 
 
+def _kind_of(value: bytes) -> bytes:
+    return value.partition(b">")[2][:1]
+
+
 def _enter(entries: list[int], value: bytes) -> bytes:
     """Adds a request. The result has its number and its place."""
-    number, _, rest = value[1:].partition(b">")
+    number = value[1:].partition(b">")[0]
     entries.append(int(number))
-    return b"%b %d " % (number, len(entries) - 1) + b" " * (MAX_RESULT if rest[:1] == _LONG else 0)
+    return b"%b %d " % (number, len(entries) - 1) + b" " * (MAX_RESULT if _kind_of(value) == _LONG else 0)
 
 
 class Journal(Replicated):
@@ -72,7 +77,7 @@ class Journal(Replicated):
     @command(raises=Declined)
     def enter(self, value: bytes) -> bytes:
         result = _enter(self.entries, value)
-        if value.partition(b">")[2][:1] == _DECLINED:
+        if _kind_of(value) == _DECLINED:
             raise Declined(result.decode())
         return result
 
@@ -104,7 +109,15 @@ class PlainJournal(StateMachine):
         self.entries = msgspec.msgpack.decode(b"".join(iter(lambda: reader.read(1 << 16), b"")))
 
 
-KINDS: Final = {"typed": Journal, "own_thread": ThreadJournal, "bytes": PlainJournal}
+class PickyJournal(PlainJournal):
+    """Refuses some values at random. So a node may refuse a part of a batch that another node has proposed."""
+
+    def validate(self, value: bytes) -> None:
+        if _kind_of(value) == _DOUBTFUL and random.random() < 0.5:
+            raise ValueError("this node does not like the value")
+
+
+KINDS: Final = {"typed": Journal, "own_thread": ThreadJournal, "bytes": PlainJournal, "validate": PickyJournal}
 
 
 @dataclass(slots=True, eq=False)
@@ -158,7 +171,7 @@ def _judge_request(request: Request, places: dict[int, int]) -> None:
             raise Violation(f"a result is not that of the execution, which has the place {place}: {request}")
         if isinstance(outcome, Applied) and place is None:
             raise Violation(f"an error says that the value was applied, but it was not: {request}")
-        if isinstance(outcome, Applied) and request.value.partition(b">")[2][:1] != _LONG:
+        if isinstance(outcome, Applied) and _kind_of(request.value) != _LONG:
             raise Violation(f"the group has lost a short result: {request}")
     if place is None:
         return
@@ -208,10 +221,10 @@ class ClientsCluster(SimCluster):
     def __init__(self, seed: int, nodes: int, first: int, seconds: float, schedule: Sequence[Fault]) -> None:
         dice = random.Random(f"clients options {seed}")
         self._first = first
-        self.first_kind = dice.choice(["typed", "typed", "bytes", "bytes", "own_thread"])
+        self.first_kind = dice.choice(["typed", "typed", "bytes", "validate", "own_thread"])
         super().__init__(
             KINDS[self.first_kind], kinds=KINDS, nodes=nodes, seed=seed, seconds=seconds, schedule=schedule,
-            on_alarm=self._reopen_if_asked, log_budget=1 << 20, segment_bytes=1 << 17, max_value=1 << 15,
+            on_alarm=self._reopen_if_asked, log_budget=1 << 20, segment_bytes=1 << 17, max_value=MAX_VALUE,
             batch_bytes=dice.choice([1 << 10, 1 << 14]), log_hold=dice.choice([0, 1000]),
             checkpoint_instances=dice.choice([0, 0, 40]),
         )  # fmt: skip
@@ -252,13 +265,13 @@ class ClientCalls:
         self._rate = rate
         self._changing = changing
         self._majorities = Majorities(sim.cluster, sim.faults, changing=changing)
-        self._breaks = dice.choice([0.04, 0.08, 0.16])
+        self._breaks = dice.choice([0.06, 0.1, 0.16])
         # If keys have a short life, calls expire early. A second call with a key may then rightly be applied again.
         self._lifetime = dice.choice([None, None, None, 1, 2])
         self._kinds = {FIRST: sim.first_kind}
         self._notes: defaultdict[str, Notes] = defaultdict(Notes)
         self._numbers = itertools.count()
-        self._callers = [_Caller("a node"), *(_Caller(f"client {n}") for n in range(dice.choice([1, 2, 3])))]
+        self._callers = [_Caller("a node"), *(_Caller(f"client {n}") for n in range(dice.choice([2, 3, 4])))]
         self._keyless: dict[bytes, bool] = {}  # for each value of a client's batch: whether it has reached a node
         sim.connections.watch_requests(self._count_repetitions)
 
@@ -366,6 +379,9 @@ class ClientCalls:
 
     # -- one call
 
+    def _is_typed(self, group: str) -> bool:
+        return issubclass(KINDS[self._kinds[group]], Replicated)
+
     def _handle(self, caller: _Caller, group: str) -> Any:
         if caller is self._callers[0]:
             return self._any_node() if group == FIRST else self._any_node().group(group)
@@ -392,10 +408,11 @@ class ClientCalls:
                 raise Violation(f"{method}() of {caller.name} has ended {late:.1f} s after its timeout={timeout}")
 
     def _new_request(self, caller: _Caller, group: str, method: str, key: str | None = None) -> Request:
-        """The larger values travel in parts."""
+        """The larger values travel in parts, and the largest ones are refused."""
         dice, number, notes = self._dice, next(self._numbers), self._notes[group]
-        (kind,) = dice.choices([_SHORT, _LONG, _DECLINED], [18, 1, 1])
-        value = b"<%d>%b%b" % (number, kind, b"." * dice.choice([0, 0, 0, 20, 20, 700]))
+        (kind,) = dice.choices([_SHORT, _LONG, _DECLINED, _DOUBTFUL], [15, 1, 1, 3])
+        (size,) = dice.choices([0, 20, 700, MAX_VALUE], [150, 100, 49, 1])
+        value = b"<%d>%b%b" % (number, kind, b"." * size)
         request = Request(number, value, f"{method} at {caller.name}", key, notes.length)
         notes.requests.append(request)
         if method.startswith("execute") and key is None and caller.client is not None:
@@ -404,7 +421,7 @@ class ClientCalls:
 
     async def _write(self, caller: _Caller, group: str, method: str, requests: list[Request], timeout: float) -> None:
         """Makes one call for these requests, and notes their outcomes."""
-        typed, many = self._kinds[group] != "bytes", method.endswith("_many")
+        typed, many = self._is_typed(group), method.endswith("_many")
         values = [Journal.enter(request.value) if typed else request.value for request in requests]
         key = {} if requests[0].key is None else {"key": requests[0].key}
         outcomes: Sequence[object]
@@ -505,14 +522,14 @@ class ClientCalls:
             return
         self.hits["keys abandoned too late" if outcome.applied else "keys abandoned"] += 1
         self._notes[group].abandoned.append(
-            (request.key, outcome.applied, outcome.result if self._kinds[group] == "bytes" else None)
+            (request.key, outcome.applied, None if self._is_typed(group) else outcome.result)
         )
 
     async def _entries(self, caller: _Caller, group: str, place: int, timeout: float) -> list[int]:
         """Reads the entries from a place on. Checks that the read shows all that any caller has seen."""
         notes = self._notes[group]
         known = notes.length
-        query = b"%d" % place if self._kinds[group] == "bytes" else Journal.since(place)
+        query = Journal.since(place) if self._is_typed(group) else b"%d" % place
         length, *entries = await self._call(caller, group, "read", query, timeout)
         if length < known:
             raise Violation(f"a read of {caller.name} shows {length} entries of group {group!r}, after {known} before")
