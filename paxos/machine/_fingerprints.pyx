@@ -11,17 +11,15 @@ from paxos.codec.errors import Malformed
 cdef enum:
     DIGEST = 16
 
-# A copy of an empty hash is made faster than a new hash.
-cdef object new_hash = hashlib.sha256().copy
+cdef object sha256 = hashlib.sha256
+cdef object digest_of = type(sha256()).digest
 cdef object canonical = _canonical.canonical
 
 
-cdef bytes _hashed(bytes head, bytes data):
-    state = new_hash()
-    if head is not None:
-        state.update(head)
-    state.update(data)
-    return state.digest()
+cdef inline int _put(char *place, bytes data) except -1:
+    cdef bytes digest = digest_of(sha256(data))
+    memcpy(place, <const char *>digest, DIGEST)
+    return 0
 
 
 cpdef bytes key_bytes(key):
@@ -29,31 +27,29 @@ cpdef bytes key_bytes(key):
 
 
 def key_checksum(key):
-    return _hashed(None, key_bytes(key))[:DIGEST]
+    return digest_of(sha256(key_bytes(key)))[:DIGEST]
 
 
 def digests(list calls not None, Py_ssize_t machine, forms):
     cdef Py_ssize_t at, count = len(calls)
     cdef bytes found = PyBytes_FromStringAndSize(NULL, 2 * DIGEST * count)
-    cdef bytes request, digest, form, head = None
-    cdef bytes usual = (b"b%d " if forms is None else b"c%d ") % machine
+    cdef bytes request, form, head = None
+    cdef bytes beginning = (b"b%d " if forms is None else b"c%d ") % machine
     layout_of = None if forms is None else forms.layout_of
     name = labels = None
     for at in range(count):
         key, request = calls[at]
-        digest = _hashed(None, key_bytes(key))
-        memcpy(<char *>found + 2 * DIGEST * at, <const char *>digest, DIGEST)
         if forms is None:
-            digest = _hashed(usual, request)
+            form = beginning + request
         else:
             if not head or len(request) < len(head) or memcmp(<const char *>request, <const char *>head, len(head)) != 0:
                 head = request[:request.find(b")") + 1]
                 name, labels = forms.head_of(head)
+                name = beginning + name
             try:
                 form = canonical(request, len(head), name, labels, layout_of)
             except Malformed:
-                digest = _hashed(b"m%d " % machine, request)        # this node applies no such call
-            else:
-                digest = _hashed(usual, form)
-        memcpy(<char *>found + 2 * DIGEST * at + DIGEST, <const char *>digest, DIGEST)
+                form = b"m%d " % machine + request        # this node applies no such call
+        _put(<char *>found + 2 * DIGEST * at, key_bytes(key))
+        _put(<char *>found + 2 * DIGEST * at + DIGEST, form)
     return found

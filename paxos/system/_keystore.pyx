@@ -9,6 +9,7 @@ from cpython.bytes cimport PyBytes_FromStringAndSize
 from cpython.mem cimport PyMem_RawFree, PyMem_RawMalloc, PyMem_RawRealloc
 from libc.stdint cimport uint8_t, uint32_t, uint64_t
 from libc.string cimport memcmp, memcpy, memset
+from paxos.engine._prefetch cimport prefetch
 
 import os
 
@@ -24,6 +25,7 @@ cdef enum:
     OVERHEAD = 48           # bytes that such memory takes beside the result
     SAVED = 56              # bytes at the beginning of an entry that a checkpoint has
     PIECE = 4096            # entries that are written or read at once
+    AHEAD = 4               # keys between two steps of loading memory in advance
     MOST = 0x7FFF0000       # keys
 
 cdef uint32_t NOBODY = 0xFFFFFFFFU
@@ -127,16 +129,42 @@ cdef class KeyStore:
 
     # -- the hash table
 
+    cdef inline uint32_t *bucket_of(self, const uint8_t *key) noexcept:
+        cdef uint32_t index = _hash(key) & self.mask
+        return self.bucket(index if index < self.count else index & (self.mask >> 1))
+
     cdef uint32_t *link(self, const uint8_t *key) noexcept:
         """Returns the link to the entry of a key, or the empty link at the end of its bucket. The table must have a bucket."""
-        cdef uint32_t index = _hash(key) & self.mask
-        cdef uint32_t *link = self.bucket(index if index < self.count else index & (self.mask >> 1))
+        cdef uint32_t *link = self.bucket_of(key)
         while link[0] != NOBODY and memcmp(self.entry(link[0]).key, key, DIGEST) != 0:
             link = &self.entry(link[0]).next
         return link
 
     cdef inline uint32_t index_of(self, const uint8_t *key) noexcept:
         return self.link(key)[0] if self.count else NOBODY
+
+    cdef inline void load_entry(self, uint32_t index, int steps) noexcept:
+        """Begins to load the entry that lies `steps` places after `index` in its bucket."""
+        while steps and index != NOBODY:
+            index = self.entry(index).next
+            steps -= 1
+        if index != NOBODY:
+            prefetch(self.entry(index), 2 * sizeof(Entry))      # an entry may lie in two cache lines
+
+    cdef void look_ahead(self, const uint8_t *pairs, size_t left) noexcept:
+        """Begins to load what the next new keys need: their buckets, and those that they split. `left` keys are at `pairs`.
+
+        A large table does not fit into the caches of a processor, and each key reads about five places in it.
+        """
+        cdef int steps
+        cdef uint32_t ahead
+        if self.count < PAGE or left <= 4 * AHEAD:
+            return
+        prefetch(self.bucket_of(pairs + PAIR * 4 * AHEAD), 1)
+        for steps in range(3):
+            ahead = <uint32_t>(AHEAD * (3 - steps))
+            self.load_entry(self.bucket_of(pairs + PAIR * ahead)[0], steps)
+            self.load_entry(self.bucket((self.count + ahead) & (self.mask >> 1))[0], steps)
 
     cdef uint32_t existing(self, bytes key) except? 0xFFFFFFFFU:
         cdef uint32_t index = self.index_of(_digest(key))
@@ -322,6 +350,7 @@ cdef class KeyStore:
         memset(&new, 0, sizeof(new))
         new.until = until
         while at < count and self.count < limit and self.index_of(pairs + PAIR * at) == NOBODY:
+            self.look_ahead(pairs + PAIR * at, count - at)
             memcpy(new.key, pairs + PAIR * at, DIGEST)
             memcpy(new.fingerprint, pairs + PAIR * at + DIGEST, DIGEST)
             self.append(&new)
@@ -344,7 +373,7 @@ cdef class KeyStore:
         cdef const uint8_t *pairs = <const uint8_t *><const char *>digests
         cdef list others = []
         cdef Py_ssize_t at
-        cdef uint32_t index
+        cdef uint32_t index = self.count
         if len(digests) != PAIR * len(results):
             raise ValueError(f"{len(results)} results need {PAIR * len(results)} bytes of keys and fingerprints")
         for at in range(len(results)):
@@ -352,11 +381,14 @@ cdef class KeyStore:
             if type(result) is not bytes:
                 others.append(at)
             elif len(<bytes>result) <= LONGEST:
-                index = self.index_of(pairs + PAIR * at)
+                # New keys usually lie one after the other.
+                if index >= self.count or memcmp(self.entry(index).key, pairs + PAIR * at, DIGEST) != 0:
+                    index = self.index_of(pairs + PAIR * at)
                 if index == NOBODY:
                     raise KeyError(digests[PAIR * at:PAIR * at + DIGEST])
                 self.entry(index).state = state
                 self.set_result(index, <bytes>result)
+                index += 1
         return others
 
     def forget(self, uint64_t time, size_t most):

@@ -68,6 +68,35 @@ def test_the_store_follows_its_model(seed: int, names: int) -> None:
             assert [store.get(each) for each in known] == [model.get(each) for each in known]
 
 
+def test_a_batch_of_keys_is_stored_like_one_key_after_the_other() -> None:
+    dice, together, single = random.Random(0), KeyStore(5000), KeyStore(5000)
+    pairs = [dice.randbytes(32) for _ in range(3000)]
+    for time in range(40):
+        batch, limit = dice.sample(pairs, 200), dice.choice([900, 10**6])
+        batch[dice.randrange(200)] = batch[0]
+        new: list[bytes] = []
+        for pair in batch:
+            if single.get(pair[:16]) is None and len(single) < limit:
+                single.add(pair[:16], pair[16:], time, 0)
+                new.append(pair)
+        at = 0
+        while at < len(batch):
+            at = together.add_new(b"".join(batch), at, time, limit) + 1
+        results: list[object] = [dice.choice([None, b"", pair, pair[:14], bytes(4097)]) for pair in new]
+        for pair, result in zip(new, results, strict=True):
+            if isinstance(result, bytes) and len(result) <= 4096:
+                single.keep(pair[:16], 1, result)
+        others = together.keep_bytes(b"".join(new), 1, results)
+        assert others == [at for at, result in enumerate(results) if result is None]
+        assert saved(together) == saved(single)
+        for store in (together, single):
+            store.forget(time - 8, 1000)
+    with pytest.raises(KeyError):
+        together.keep_bytes(bytes(32), 1, [b""])
+    with pytest.raises(ValueError, match="2 results need 64 bytes"):
+        together.keep_bytes(bytes(32), 1, [b"", b""])
+
+
 def test_a_key_takes_at_most_80_bytes_and_only_while_it_is_kept() -> None:
     names = [key_checksum(b"%d" % number) for number in range(25_000)]
     tracemalloc.start()
