@@ -71,7 +71,7 @@ def test_the_store_follows_its_model(seed: int, names: int) -> None:
 def test_a_batch_of_keys_is_stored_like_one_key_after_the_other() -> None:
     dice, together, single = random.Random(0), KeyStore(5000), KeyStore(5000)
     pairs = [dice.randbytes(32) for _ in range(3000)]
-    for time in range(40):
+    for time in range(8, 48):
         batch, limit = dice.sample(pairs, 200), dice.choice([900, 10**6])
         batch[dice.randrange(200)] = batch[0]
         new: list[bytes] = []
