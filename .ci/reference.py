@@ -30,8 +30,9 @@ FOLDER = Path("docs/reference")
 NOTE = "<!-- Written by `make docs` from the docstrings in the code. Change them there. -->\n"
 GROUPS = {
     "Nodes": ["Node", "SyncNode", "Options", "NodeStatus", "Alarm", "BackupInfo", "parse_address"],
-    "Groups": ["NodeGroup", "SyncGroup", "GroupInfo"],
-    "Other processes": ["connect", "connect_sync", "Client", "SyncClient", "ClientGroup", "SyncClientGroup"],
+    "Groups": ["Group", "SyncGroup", "GroupInfo"],
+    "Operators": ["Admin", "SyncAdmin"],
+    "Other processes": ["connect", "connect_sync", "Client", "SyncClient"],
     "State machines": [
         "Replicated",
         "command",

@@ -65,10 +65,10 @@ class Cluster:
 
     def statuses(self) -> list[paxos.NodeStatus]:
         """The statuses of the nodes in this process."""
-        return [node.status() for node in self.nodes.values()]
+        return [node.status().result() for node in self.nodes.values()]
 
     def master(self) -> int:
-        return next((id_ for id_, node in self.nodes.items() if node.is_master()), 0)
+        return next((id_ for id_, node in self.nodes.items() if (m := node.master().result()) and m.node_id == id_), 0)
 
     async def fill(self, values: int, size: int = 100) -> None:
         """Proposes ``values`` values of ``size`` bytes, in large batches."""
@@ -198,7 +198,7 @@ def test_transfer(report: Report, tmp_path: Path, tiny: bool, monkeypatch: pytes
         made: list[float] = []
         for node in c.nodes.values():
             begun = time.perf_counter()
-            await node.checkpoint()
+            await node.admin.checkpoint()
             made.append(time.perf_counter() - begun)
         figures: dict[str, Any] = {"checkpoint_MB_per_s": size * 1.048 / statistics.median(made)}
         for rate in (0, 50_000_000):
@@ -230,7 +230,7 @@ def test_paced_checkpoint(report: Report, tmp_path: Path, tiny: bool, monkeypatc
         await asyncio.sleep(0.1 if tiny else 5)
         before = c.p99()
         begun = time.perf_counter()
-        await c.nodes[follower(c)].checkpoint()
+        await c.nodes[follower(c)].admin.checkpoint()
         took = time.perf_counter() - begun
         clients.cancel()
         return took, {"seconds": took, "p99_ms_before": before, "p99_ms_during": c.p99()}
@@ -245,7 +245,7 @@ def test_restart(report: Report, tmp_path: Path, tiny: bool) -> None:
     async def story(c: Cluster) -> Found:
         await c.fill(int(gigabytes * 1e9 / 1000), 980)
         node = follower(c)
-        await c.nodes[node].checkpoint()
+        await c.nodes[node].admin.checkpoint()
         await c.fill(1000)
         log = sum(file.stat().st_size for file in (tmp_path / str(node) / "log").glob("*.seg"))
         await c.stop(node)
@@ -266,7 +266,7 @@ def test_soak(report: Report, tmp_path: Path, tiny: bool) -> None:
         for _ in range(2 if tiny else 20):
             await c.fill(budget // 1000, 1000)
             for node in c.nodes.values():
-                most = max(most, node.status().log_segments * segment / budget)
+                most = max(most, (await node.status()).log_segments * segment / budget)
             with open("/proc/self/statm", encoding="ascii") as file:
                 memory.append(int(file.read().split()[1]) * resource.getpagesize() / MIB)
         each = (time.perf_counter() - begun) / (len(memory) * (budget // 1000))
@@ -281,7 +281,7 @@ def test_swap(report: Report, tmp_path: Path, tiny: bool) -> None:
     async def story(c: Cluster) -> Found:
         await c.fill(20_000 if tiny else 500_000)
         for node in c.nodes.values():
-            await node.checkpoint()
+            await node.admin.checkpoint()
         lost = await wiped(c, tmp_path)
         clients = asyncio.create_task(c.clients(5000))
         await asyncio.sleep(0.1 if tiny else 2)

@@ -74,7 +74,7 @@ class Live:
     async def settled(self, not_node: int = 0) -> int:
         """Waits until all nodes know the same master, which is not ``not_node``. Returns its id."""
         while True:
-            known = {node.master() for node in self.nodes.values()}
+            known = {await node.master() for node in self.nodes.values()}
             if len(known) == 1 and (master := known.pop()) is not None and master.node_id != not_node:
                 return master.node_id
             await asyncio.sleep(0.002)
@@ -104,9 +104,9 @@ def test_hand_over(report: Report, tmp_path: Path, tiny: bool, how: str) -> None
                 master = await live.settled()
                 begun = time.perf_counter()
                 if how == "transfer":
-                    await live.nodes[master].transfer(next(i for i in live.nodes if i != master), timeout=10)
+                    await live.nodes[master].admin.transfer(next(i for i in live.nodes if i != master), timeout=10)
                 elif how == "resign":
-                    await live.nodes[master].resign(timeout=10)
+                    await live.nodes[master].admin.resign(timeout=10)
                 else:
                     await live.stop(master)
                 await live.settled(master)

@@ -84,7 +84,10 @@ class Fleet:
         await asyncio.gather(*self.loads.pop(i, []))
 
     async def voters(self, *voters: int) -> None:
-        while any(self.nodes[i].members().voters != voters or self.nodes[i].members().pending for i in voters):
+        while any(
+            self.nodes[i].members().result().voters != voters or self.nodes[i].members().result().pending
+            for i in voters
+        ):
             await asyncio.sleep(0.002)
 
     async def change(self, kind: str, asked: Awaitable[object], *voters: int) -> None:
@@ -103,9 +106,9 @@ class Fleet:
     async def grow_and_shrink(self) -> None:
         for i in (4, 5):
             await self.open(i)
-            await self.change("add", self.asker(i).add(i, self.addresses[i], timeout=30), *range(1, i + 1))
+            await self.change("add", self.asker(i).admin.add(i, self.addresses[i], timeout=30), *range(1, i + 1))
         for i in (5, 4):
-            await self.change("remove", self.asker(i).remove(i, timeout=30), *range(1, i))
+            await self.change("remove", self.asker(i).admin.remove(i, timeout=30), *range(1, i))
             await self.nodes.pop(i).close()
 
     async def replace_all(self) -> None:
@@ -113,7 +116,9 @@ class Fleet:
             await self.open(new)
             await self.idle(old)
             left = sorted({*self.nodes} - {old})
-            await self.change("replace", self.asker(old, new).replace(old, new, self.addresses[new], timeout=30), *left)
+            await self.change(
+                "replace", self.asker(old, new).admin.replace(old, new, self.addresses[new], timeout=30), *left
+            )
             await self.nodes.pop(old).close()
             self.load(new)
 

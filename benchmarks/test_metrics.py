@@ -35,10 +35,10 @@ class Nothing(paxos.StateMachine):
 
 
 @contextlib.asynccontextmanager
-async def node_with_groups(path: Path, count: int) -> AsyncIterator[tuple[paxos.Node, list[paxos.NodeGroup]]]:
+async def node_with_groups(path: Path, count: int) -> AsyncIterator[tuple[paxos.Node, list[paxos.Group]]]:
     """Yields a node with ``count`` groups, and the group for each proposal of a round."""
     async with paxos.Node.open(path, node_id=1, cluster=book(1), state_machine=Nothing, kinds={"k": Nothing}) as node:
-        groups: list[paxos.NodeGroup] = [node]
+        groups: list[paxos.Group] = [node]
         while len(groups) < count:
             names = range(len(groups), min(len(groups) + 100, count))
             groups += await asyncio.gather(*[node.create_group(str(n), kind="k", timeout=PATIENCE) for n in names])

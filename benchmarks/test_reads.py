@@ -170,7 +170,7 @@ class Table(paxos.StateMachine):
 async def _leased_reads(master: paxos.Node, nodes: list[paxos.Node], batch: int, seconds: float) -> dict[str, float]:
     """One client that reads again and again. Returns reads a second, and the growth of the counters of all nodes."""
     queries = [b"k"] * batch
-    before = [node.status() for node in nodes]
+    before = [await node.status() for node in nodes]
     calls = 0
     began = now = time.perf_counter()
     while now - began < seconds:
@@ -182,7 +182,7 @@ async def _leased_reads(master: paxos.Node, nodes: list[paxos.Node], batch: int,
             calls += 1
         await asyncio.sleep(0)  # such a read never waits, so other tasks need a turn
         now = time.perf_counter()
-    after = [node.status() for node in nodes]
+    after = [await node.status() for node in nodes]
 
     def grown(name: str) -> int:
         return sum(getattr(late, name) - getattr(early, name) for early, late in zip(before, after, strict=True))
@@ -206,15 +206,15 @@ def test_leased(report: Report, tmp_path: Path, tiny: bool, batch: int) -> None:
         async with cluster(tmp_path, machine=Table, check_results=False) as nodes:  # their record would be a log write
             master = await master_of(nodes)
             await master.propose(b"k" * SIZE)
-            await master.set_lease(LEASE)
+            await master.admin.set_lease(LEASE)
 
             async def held() -> bool:
-                before = master.status().read_rounds
+                before = (await master.status()).read_rounds
                 assert await master.read(b"k", consistency="lease") == b"k" * SIZE
-                return master.status().read_rounds == before
+                return (await master.status()).read_rounds == before
 
             def written() -> int:
-                return sum(node.status().log_writes for node in nodes.values())
+                return sum(node.status().result().log_writes for node in nodes.values())
 
             async with asyncio.timeout(STEP):
                 while not await held():

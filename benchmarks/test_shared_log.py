@@ -31,7 +31,7 @@ async def one_node(folder: Path, **options: Any) -> AsyncIterator[paxos.Node]:
         yield node
 
 
-async def longest_write(group: paxos.NodeGroup, during: Awaitable[object]) -> float:
+async def longest_write(group: paxos.Group, during: Awaitable[object]) -> float:
     """Writes every 10 ms until ``during`` has ended. Returns the longest delay of a write, in seconds."""
     work, longest = asyncio.ensure_future(during), 0.0
     while not work.done():
@@ -55,12 +55,12 @@ def test_small_group_beside_checkpoints(report: Report, tmp_path: Path, tiny: bo
             small, failed, *large = [await node.create_group(name, kind="venue", timeout=LIMIT) for name in "sfab"]
             with contextlib.suppress(paxos.StateMachineFailed):
                 await failed.propose(Venue.crash())
-            assert failed.status().state_machine_error
+            assert (await failed.status()).state_machine_error
             for group in large:
                 for start in range(0, entries, 10_000):
                     await group.execute(Venue.fill(start, 10_000), timeout=LIMIT)
             begun = time.monotonic()
-            beside = await longest_write(small, asyncio.gather(*(group.checkpoint() for group in large)))
+            beside = await longest_write(small, asyncio.gather(*(group.admin.checkpoint() for group in large)))
             took = time.monotonic() - begun
             return beside, await longest_write(small, asyncio.sleep(0 if tiny else took)), took
 
@@ -78,7 +78,7 @@ def test_log_of_many_groups(report: Report, tmp_path: Path, tiny: bool, seconds:
     count, budget, value = 5 if tiny else 1000, 64 * MIB, bytes(4000)
     sizes = {"log_budget": budget, "segment_bytes": 4 * MIB, "max_value": MIB, "batch_bytes": MIB, "max_wait": 0}
 
-    async def write(group: paxos.NodeGroup, delay: float, end: float) -> int:
+    async def write(group: paxos.Group, delay: float, end: float) -> int:
         values, due = 0, time.monotonic() + delay
         while not values or time.monotonic() < end:
             await asyncio.sleep(0 if tiny else due - time.monotonic())

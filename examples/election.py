@@ -112,8 +112,9 @@ async def demo(data: Path) -> None:
         for node in nodes.values():
             await node.wait_ready(30)
         await pages(5)
-        first = next(node for node in nodes.values() if node.is_master())
-        second = await first.resign(timeout=30)
+        first = await nodes[1].master()
+        assert first is not None
+        second = await nodes[first.node_id].admin.resign(timeout=30)
         await pages(len((data / "paper").read_text().splitlines()) + 5)
         await stacks[second.node_id].aclose()
         lines = await pages(len((data / "paper").read_text().splitlines()) + 5)

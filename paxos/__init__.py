@@ -17,10 +17,11 @@ from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from paxos.alarm import Alarm
-    from paxos.api.client import Client, ClientGroup, SyncClient, SyncClientGroup, connect, connect_sync
+    from paxos.api.admin import Admin, SyncAdmin
+    from paxos.api.client import Client, SyncClient, connect, connect_sync
+    from paxos.api.group import Group, SyncGroup
     from paxos.api.node import Node
-    from paxos.api.node_group import NodeGroup
-    from paxos.api.sync import SyncGroup, SyncNode
+    from paxos.api.sync import SyncNode
     from paxos.codec.classes import Transient
     from paxos.codec.ordered_set import FrozenOrderedSet, OrderedSet
     from paxos.config import Options, parse_address
@@ -45,13 +46,13 @@ __version__ = "0.1.0"
 
 __all__ = [
     "AccessDenied",
+    "Admin",
     "Alarm",
     "Applied",
     "BackupFailed",
     "BackupInfo",
     "CheckpointFailed",
     "Client",
-    "ClientGroup",
     "Command",
     "ConfigError",
     "Consistency",
@@ -64,6 +65,7 @@ __all__ = [
     "Diverged",
     "Fenced",
     "FrozenOrderedSet",
+    "Group",
     "GroupInfo",
     "GroupRefused",
     "InvalidValue",
@@ -74,7 +76,6 @@ __all__ = [
     "MembershipRefused",
     "Node",
     "NodeClosed",
-    "NodeGroup",
     "NodeStatus",
     "NotAvailable",
     "Options",
@@ -95,8 +96,8 @@ __all__ = [
     "StateMachine",
     "StateMachineFailed",
     "StorageError",
+    "SyncAdmin",
     "SyncClient",
-    "SyncClientGroup",
     "SyncGroup",
     "SyncNode",
     "Transient",
@@ -127,8 +128,9 @@ _MODULES = (
     "members.mastership",
     "members.membership",
     "system.keys",
+    "api.admin",
+    "api.group",
     "api.client",
-    "api.node_group",
     "api.node",
     "api.sync",
 )

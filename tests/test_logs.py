@@ -33,7 +33,7 @@ def test_each_record_names_its_node_if_a_process_has_several(tmp_path: Path, cap
     async def main() -> None:
         async with cluster(tmp_path, machine=recipes.Counter) as nodes:
             await nodes[2].propose(recipes.Counter.add("a", 1), timeout=DEADLINE)
-            await nodes[2].checkpoint()  # its files are written by other threads
+            await nodes[2].admin.checkpoint()  # its files are written by other threads
             await until(lambda: named(caplog, "master is node") == {1, 2, 3}, "all know the master")
 
     asyncio.run(main())

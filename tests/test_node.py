@@ -14,6 +14,7 @@ from typing import Any
 import pytest
 
 import paxos
+from handles import leads
 from nodes import DEADLINE, Journal, book, cluster, master_of, until
 from ports import free_port
 
@@ -44,8 +45,10 @@ def test_any_node_takes_proposals_and_all_apply_the_same(tmp_path: Path) -> None
             for turn in range(30):
                 result = await nodes[turn % 3 + 1].propose(b"%d" % turn, timeout=DEADLINE)
                 assert result == turn, "a node returns the results of its own state machine, in order"
-            await until(lambda: len({n.status().applied for n in nodes.values()}) == 1, "all nodes have caught up")
-            assert len({n.status().checksum for n in nodes.values()}) == 1
+            await until(
+                lambda: len({n.status().result().applied for n in nodes.values()}) == 1, "all nodes have caught up"
+            )
+            assert len({(await n.status()).checksum for n in nodes.values()}) == 1
 
     asyncio.run(main())
     assert [j.values for j in manager.made] == [[b"%d" % i for i in range(30)]] * 3
@@ -61,7 +64,7 @@ def test_propose_many_keeps_the_order_of_values(tmp_path: Path) -> None:
             assert await nodes[1].propose_many([]) == []
             results = await nodes[1].propose_many([b"%d" % i for i in range(100)], timeout=DEADLINE)
             assert results == list(range(100))
-            assert nodes[1].status().chosen >= 100 // 7, "the values were split over several instances"
+            assert (await nodes[1].status()).chosen >= 100 // 7, "the values were split over several instances"
 
     asyncio.run(main())
 
@@ -73,17 +76,21 @@ def test_a_value_costs_one_round_and_one_log_write_per_node(tmp_path: Path) -> N
         async with cluster(tmp_path) as nodes:
             node = await master_of(nodes)
             await node.propose(b"first", timeout=DEADLINE)
-            await until(lambda: len({n.status().applied for n in nodes.values()}) == 1, "all nodes have caught up")
-            before = {i: n.status() for i, n in nodes.items()}
+            await until(
+                lambda: len({n.status().result().applied for n in nodes.values()}) == 1, "all nodes have caught up"
+            )
+            before = {i: await n.status() for i, n in nodes.items()}
             for _ in range(100):
                 await node.propose(b"x" * 100, timeout=DEADLINE)
-            await until(lambda: len({n.status().applied for n in nodes.values()}) == 1, "all nodes have caught up")
+            await until(
+                lambda: len({n.status().result().applied for n in nodes.values()}) == 1, "all nodes have caught up"
+            )
             await until(  # a late follower may apply chosen values before it has written them
-                lambda: all(n.status().log_records - before[i].log_records >= 100 for i, n in nodes.items()),
+                lambda: all(n.status().result().log_records - before[i].log_records >= 100 for i, n in nodes.items()),
                 "all nodes have written all values",
             )
-            after = {i: n.status() for i, n in nodes.items()}
-            me = node.status().node_id
+            after = {i: await n.status() for i, n in nodes.items()}
+            me = (await node.status()).node_id
             assert after[me].rounds - before[me].rounds == after[me].proposed_values - before[me].proposed_values == 100
             for i in nodes:
                 # There may be a few more, because an idle log is sealed. A late follower may write two values at once.
@@ -98,7 +105,7 @@ def test_a_restart_replays_only_instances_that_the_state_machine_lacks(tmp_path:
         async with cluster(tmp_path, 1, machine=machine) as nodes:
             for value in values:
                 await nodes[1].propose(value, timeout=DEADLINE)
-            return nodes[1].status().applied - 1
+            return (await nodes[1].status()).applied - 1
 
     last = asyncio.run(run(Journal, [b"a", b"b", b"c"]))
 
@@ -128,7 +135,7 @@ def test_a_state_machine_ahead_of_the_cluster_is_refused(tmp_path: Path, caplog:
 
     async def main() -> None:
         async with cluster(tmp_path, 1, machine=Ahead) as nodes:
-            await until(lambda: nodes[1].status().state_machine_error, "the node notices")
+            await until(lambda: nodes[1].status().result().state_machine_error, "the node notices")
             with pytest.raises(paxos.NotAvailable, match="1000"):
                 await nodes[1].propose(b"x")
 
@@ -179,13 +186,13 @@ def test_a_node_still_votes_after_its_state_machine_raises(tmp_path: Path, caplo
             with pytest.raises(paxos.StateMachineFailed, match="cannot digest") as failure:
                 await nodes[1].propose(b"poison", timeout=DEADLINE)
             assert isinstance(failure.value.__cause__, ValueError)
-            assert "cannot digest" in (nodes[1].status().state_machine_error or "")
+            assert "cannot digest" in ((await nodes[1].status()).state_machine_error or "")
             with pytest.raises(paxos.NotAvailable, match="has failed"):
                 await nodes[1].propose(b"more")
-            await until(lambda: any(nodes[i].is_master() for i in (2, 3)), "another node is master")
-            chosen = nodes[1].status().chosen
+            await until(lambda: any(leads(nodes[i]) for i in (2, 3)), "another node is master")
+            chosen = (await nodes[1].status()).chosen
             await nodes[2].propose(b"goes on", timeout=DEADLINE)
-            await until(lambda: nodes[1].status().chosen > chosen, "the node still votes and learns")
+            await until(lambda: nodes[1].status().result().chosen > chosen, "the node still votes and learns")
 
     caplog.set_level(logging.CRITICAL + 1, "paxos")
     asyncio.run(main())
@@ -219,7 +226,7 @@ def test_a_proposal_without_a_quorum_fails_at_its_timeout(tmp_path: Path) -> Non
             assert await nodes[3].propose(b"before", timeout=DEADLINE) == 0
             await nodes.pop(1).close()
             await nodes.pop(2).close()
-            await until(lambda: nodes[3].status().master_id == 0, "node 3 knows that it is alone")
+            await until(lambda: nodes[3].status().result().master_id == 0, "node 3 knows that it is alone")
             with pytest.raises(paxos.NotAvailable):
                 await nodes[3].propose(b"alone", timeout=0.05)
             with pytest.raises(paxos.PartialOutcome) as many:
@@ -421,7 +428,7 @@ def test_every_node_reads_all_acknowledged_values(tmp_path: Path) -> None:
                 assert await node.read_many([], timeout=DEADLINE) == []
                 with pytest.raises(IndexError):
                     await node.read(30, timeout=DEADLINE)
-            assert [node.status().reads for node in nodes.values()] == [33] * 3
+            assert [(await node.status()).reads for node in nodes.values()] == [33] * 3
 
     asyncio.run(main())
 
@@ -430,12 +437,14 @@ def test_reads_write_no_log_and_share_rounds(tmp_path: Path) -> None:
     async def main() -> None:
         async with cluster(tmp_path, machine=Register) as nodes:
             await (await master_of(nodes)).propose(b"x", timeout=DEADLINE)
-            await until(lambda: len({n.status().applied for n in nodes.values()}) == 1, "all nodes have caught up")
-            before = {i: n.status() for i, n in nodes.items()}
+            await until(
+                lambda: len({n.status().result().applied for n in nodes.values()}) == 1, "all nodes have caught up"
+            )
+            before = {i: await n.status() for i, n in nodes.items()}
             for _ in range(10):
                 reads = [node.read(0, timeout=DEADLINE) for node in nodes.values() for _ in range(100)]
                 assert await asyncio.gather(*reads) == [b"x"] * 300
-            after = {i: n.status() for i, n in nodes.items()}
+            after = {i: await n.status() for i, n in nodes.items()}
             for i in nodes:
                 assert after[i].reads - before[i].reads == 1000
                 assert after[i].log_writes - before[i].log_writes <= 2, "except for the seal of the last value"
@@ -451,7 +460,7 @@ def test_a_single_node_reads_without_a_round(tmp_path: Path) -> None:
         async with cluster(tmp_path, 1, machine=Register) as nodes:
             await nodes[1].propose(b"x", timeout=DEADLINE)
             assert await nodes[1].read(0, timeout=DEADLINE) == b"x"
-            assert nodes[1].status().read_rounds == 0, "there is no other node to ask"
+            assert (await nodes[1].status()).read_rounds == 0, "there is no other node to ask"
 
     asyncio.run(main())
 
@@ -461,7 +470,7 @@ def test_reads_wait_for_a_new_master_and_need_a_quorum(tmp_path: Path) -> None:
         async with cluster(tmp_path, machine=Register) as nodes:
             master = await master_of(nodes)
             await master.propose(b"x", timeout=DEADLINE)
-            gone = master.status().node_id
+            gone = (await master.status()).node_id
             left = [node for i, node in nodes.items() if i != gone]
             await master.close()
             # There is no master now, so these reads wait for the next one.
@@ -588,7 +597,7 @@ def test_a_read_finds_a_state_machine_ahead_of_the_cluster(tmp_path: Path, caplo
         addresses = book()
         async with cluster(tmp_path, addresses=addresses, machine=Ahead) as nodes:
             await nodes[1].propose(b"x", timeout=DEADLINE)
-            follower = next(i for i, node in nodes.items() if not node.is_master())
+            follower = next(i for i, node in nodes.items() if not leads(node))
             await nodes[follower].close()
             ahead = 1000
             nodes[follower] = node = await paxos.Node.open(
@@ -596,8 +605,8 @@ def test_a_read_finds_a_state_machine_ahead_of_the_cluster(tmp_path: Path, caplo
             )
             with pytest.raises(paxos.NotAvailable, match="applied instance 1000"):
                 await node.read(None, timeout=DEADLINE)
-            assert "belongs to another cluster" in (node.status().state_machine_error or "")
-            assert node._group.state.differs, "no fetched checkpoint may replace this state"
+            assert "belongs to another cluster" in ((await node.status()).state_machine_error or "")
+            assert node._calls.group.state.differs, "no fetched checkpoint may replace this state"
 
     caplog.set_level(logging.CRITICAL + 1, "paxos")
     asyncio.run(main())

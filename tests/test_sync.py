@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 import paxos
+from handles import leads, submit
 from nodes import DEADLINE, Journal, book
 
 
@@ -30,7 +31,7 @@ def test_concurrent_proposals_of_threads_are_applied_once(tmp_path: Path) -> Non
             results = list(pool.map(lambda i: nodes[i % 3].propose(b"%d" % i, timeout=DEADLINE), range(300)))
         assert sorted(results) == list(range(300)), "each value was applied once"
         assert nodes[0].propose_many([b"a", b"b"], timeout=DEADLINE) == [300, 301]
-        assert sum(node.is_master() for node in nodes) == 1
+        assert sum(leads(node) for node in nodes) == 1
     finally:
         for node in nodes:
             node.close()
@@ -96,7 +97,7 @@ def test_close_ends_all_waiting_calls(tmp_path: Path) -> None:
     with paxos.SyncNode.open(tmp_path / "1", node_id=1, cluster=book(3), state_machine=Journal) as node:
         with pytest.raises(paxos.NotAvailable):
             node.wait_ready(0.05)
-        waiting = node.submit(b"x", timeout=DEADLINE)
+        waiting = submit(node, b"x", timeout=DEADLINE)
         started = threading.Event()
 
         def wait() -> None:

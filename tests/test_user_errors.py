@@ -224,6 +224,6 @@ def test_an_exception_that_stops_a_group_ends_its_calls(tmp_path: Path) -> None:
                     await group.execute(b"!%d" % number, timeout=DEADLINE)
                 with pytest.raises(paxos.NotAvailable, match=kind.__name__):
                     await group.propose(b"=0")
-                assert kind.__name__ in str(group.status().state_machine_error)
+                assert kind.__name__ in str((await group.status()).state_machine_error)
 
     asyncio.run(story())

@@ -17,7 +17,7 @@ def names(count: int) -> list[str]:
 
 
 def present(node: paxos.Node) -> list[str]:
-    return [row.name for row in node.groups()]
+    return [row.name for row in node.groups().result()]
 
 
 async def each(groups: Sequence[str], call: Callable[[str], Awaitable[object]], at_once: int = 500) -> list[float]:
@@ -42,13 +42,13 @@ async def each(groups: Sequence[str], call: Callable[[str], Awaitable[object]], 
 
 async def make(node: paxos.Node, count: int) -> list[float]:
     """Makes groups until there are ``count`` besides the first one."""
-    return await each(names(count)[len(node.groups()) :], lambda name: node.create_group(name, kind=KIND))
+    return await each(names(count)[len(await node.groups()) :], lambda name: node.create_group(name, kind=KIND))
 
 
 async def wait_ready(node: paxos.Node, count: int, timeout: float) -> None:
     """Waits until this node knows ``count`` groups, and all of them are ready."""
     async with asyncio.timeout(timeout):
-        while len(node.groups()) < count:
+        while len(await node.groups()) < count:
             await asyncio.sleep(0.01)
         for name in present(node):
             await node.group(name).wait_ready(timeout)
@@ -63,13 +63,13 @@ async def write(node: paxos.Node, size: int = 100, timeout: float = 1.0) -> list
 
 
 async def checkpoint(node: paxos.Node) -> list[float]:
-    await node.checkpoint()
-    return await each(present(node), lambda name: node.group(name).checkpoint(), at_once=10)
+    await node.admin.checkpoint()
+    return await each(present(node), lambda name: node.group(name).admin.checkpoint(), at_once=10)
 
 
 def votes(node: paxos.Node) -> int:
     """Returns the number of groups in which this node votes."""
-    return sum(node.group(name).status().votes for name in present(node))
+    return sum(node.group(name).status().result().votes for name in present(node))
 
 
 async def write_in_turn(node: paxos.Node, seconds: float) -> int:

@@ -130,7 +130,9 @@ async def run(
     warm-up and the calls that ended after the window. So it matches the growth of the counters of the nodes.
     """
     # A single client calls at the master, as it does without groups.
-    used = sorted((node.group(name) for name in groups), key=lambda group: not group.is_master()) or [node]
+    own = (await node.status()).node_id
+    led = {row.name for row in await node.groups() if row.master is not None and row.master.node_id == own}
+    used = [node.group(name) for name in sorted(groups, key=lambda name: name not in led)] or [node]
     calls = [caller(group, call, size, batch, options) for group in used]
     load = Clients([calls[number % len(calls)] for number in range(clients)])
     if isinstance(node, paxos.SyncNode):

@@ -68,5 +68,5 @@ async def offer(node: paxos.Node, call: str, size: int, batch: int, rate: float,
     return {
         "offered": offered, "seconds": spent, "done": done, "refused": len(expected) + full, "ended": ended,
         "most": most, "least_expected": min(expected, default=None), "waits": [round(wait, 6) for wait in waits],
-        "pending": node.status().pending,
+        "pending": (await node.status()).pending,
     }  # fmt: skip

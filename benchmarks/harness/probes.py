@@ -22,13 +22,13 @@ async def wait_ready(node: paxos.Node, timeout: float) -> None:
 
 def status(node: paxos.Node, names: list[str]) -> dict[str, Any]:
     """Returns some fields of the status."""
-    found = node.status()
+    found = node.status().result()
     return {name: getattr(found, name) for name in names}
 
 
 def counters(node: paxos.Node, groups: list[str]) -> dict[str, float]:
     """Returns the counters of the node. The counts of the first group and of ``groups`` are added up."""
-    statuses = [node.status(), *(node.group(name).status() for name in groups)]
+    statuses = [node.status().result(), *(node.group(name).status().result() for name in groups)]
     of_the_node = {name: getattr(statuses[0], name) for name in OF_THE_NODE}
     return of_the_node | {name: sum(getattr(each, name) for each in statuses) for name in OF_A_GROUP}
 

@@ -69,9 +69,10 @@ async def run_load(
     value = b"v" * options.value_size
     argument = value if options.batch == 1 else [value] * options.batch
     method = ("read" if options.read else "propose") + ("" if options.batch == 1 else "_many")
-    groups = [node.group(row.name) for row in node.groups()]
+    own = (await node.status()).node_id
     # A single client calls at the master, as it does without groups.
-    groups = sorted(groups, key=lambda group: not group.is_master()) or [node]
+    rows = sorted(await node.groups(), key=lambda row: row.master is None or row.master.node_id != own)
+    groups = [node.group(row.name) for row in rows] or [node]
     calls = [getattr(group, method) for group in groups]
     clock = time.perf_counter
     samples = array("d")

@@ -89,15 +89,15 @@ async def _make_groups(node: paxos.Node, count: int) -> None:
     for first in range(0, count, 100):
         names = [f"group {i}" for i in range(first, min(first + 100, count))]
         await asyncio.gather(*(node.create_group(name, kind="echo", timeout=30) for name in names))
-    for group in node.groups():
+    for group in await node.groups():
         await node.group(group.name).wait_ready(30)
 
 
 def _status(node: paxos.Node) -> dict[str, object]:
     """The status of the node. The counts of its groups are added up."""
-    status = dataclasses.asdict(node.status())
-    for row in node.groups():
-        group = node.group(row.name).status()
+    status = dataclasses.asdict(node.status().result())
+    for row in node.groups().result():
+        group = node.group(row.name).status().result()
         for name in ("commits", "proposed_values", "rounds", "elections"):
             status[name] += getattr(group, name)
     return status
@@ -119,7 +119,7 @@ async def _load(node: paxos.Node, options: LoadOptions, measure: asyncio.Event) 
         say("failed", error=f"{type(error).__name__}: {error}")
     else:
         loop = type(asyncio.get_running_loop()).__module__.partition(".")[0]
-        say("result", result=dataclasses.asdict(result) | {"loop": loop, "groups": len(node.groups())})
+        say("result", result=dataclasses.asdict(result) | {"loop": loop, "groups": len(await node.groups())})
 
 
 def main() -> int:

@@ -222,7 +222,7 @@ async def _until(ends: Sequence[asyncio.Event], work: Coroutine[Any, Any, T]) ->
     return None
 
 
-async def _groups(node: paxos.Node, wanted: int) -> Sequence[paxos.NodeGroup]:
+async def _groups(node: paxos.Node, wanted: int) -> Sequence[paxos.Group]:
     """Returns the groups that have the keys, as soon as they serve. If the node itself has them, returns at once."""
     if wanted == 1 and await number_of_groups(node) == 1:
         return [node]
@@ -242,7 +242,7 @@ def _warn_of_groups(wanted: int, count: int) -> None:
 
 async def _serve(
     node: paxos.Node,
-    groups: Sequence[paxos.NodeGroup],
+    groups: Sequence[paxos.Group],
     options: ServeOptions,
     say: Callable[[str], None],
     sock: socket.socket,
@@ -285,7 +285,7 @@ async def _serve(
         shown += "--tls --cacert FILE " if options.access.certificates else ""
         say(
             f"paxos: node {options.node_id} is ready for Redis clients on {host}:{port} (redis-cli {shown}-p {port}), "
-            f"log writes: {node.status().log_mode}, data: {options.data}"
+            f"log writes: {(await node.status()).log_mode}, data: {options.data}"
         )
         waits = [asyncio.create_task(event.wait()) for event in ends]
         await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED)
@@ -300,16 +300,19 @@ async def _serve(
         await server.close()
 
 
-async def _set_lease(node: paxos.NodeGroup, seconds: float) -> None:
+async def _set_lease(node: paxos.Group, seconds: float) -> None:
     """Whenever this node becomes the master, sets the length of leases to ``seconds``, unless it already has this
     value.
 
     So the options of the master decide, and no lease of earlier options remains.
     """
-    async for _ in node.masters():
-        while node.is_master() and (old := node.status().lease) != seconds:
+    own = (await node.status()).node_id
+    async for master in node.masters():
+        if master is None or master.node_id != own:
+            continue
+        while await node.master() == master and (old := (await node.status()).lease) != seconds:
             try:
-                await node.set_lease(seconds)
+                await node.admin.set_lease(seconds)
             except paxos.PaxosError as error:
                 logger.warning("the length of leases was not set: %s", error)
                 await asyncio.sleep(_WATCH_PERIOD)
@@ -339,7 +342,7 @@ async def _watch(node: paxos.Node, options: ServeOptions) -> None:
     since = loop.time()
     patience = _LONELY
     while True:
-        status = node.status()
+        status = await node.status()
         if status.master_id:
             since = loop.time()
             patience = _LONELY

@@ -1,6 +1,5 @@
 """The fast path: from the caller of a proposal to the engine, and from the engine to the state machine."""
 
-import asyncio
 from collections.abc import Callable, Sequence
 from typing import Any, TypeVar
 
@@ -17,9 +16,6 @@ _T = TypeVar("_T")
 
 def plain_size(values: list[Any]) -> int:
     """Returns the number of bytes that the values take in a chunk, or -1 unless they all have the type ``bytes``."""
-
-def future_maker(loop: asyncio.AbstractEventLoop) -> Callable[[], asyncio.Future[Any]]:
-    """Returns a function that does the same as ``loop.create_future``. For asyncio's own loops, it is faster."""
 
 class Batch(list[bytes]):
     """The values of an instance for one state machine. The list remembers which value the state machine took last."""

@@ -6,11 +6,10 @@ Most instances have only values for the only state machine of their group, and n
 Receiver applies such an instance at once: without an event object, and without a call of Python code of this library.
 All other events take the general path, through Group.handle.
 """
-import asyncio
 
 cimport cython
 from cpython.dict cimport PyDict_GetItem
-from cpython.object cimport PyObject, PyObject_Call
+from cpython.object cimport PyObject
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 from libc.stdlib cimport free
 from libc.string cimport memcpy
@@ -45,13 +44,6 @@ def plain_size(list values not None):
             return -1
         size += 4 + len(<bytes>value)
     return size
-
-
-def future_maker(loop):
-    if type(loop).create_future is not asyncio.BaseEventLoop.create_future:
-        return loop.create_future
-    kind, keywords = asyncio.Future, {"loop": loop}
-    return lambda: PyObject_Call(kind, (), keywords)
 
 
 class Batch(list):

@@ -21,6 +21,7 @@ from paxos.group._keyed import KeyedCollector
 from paxos.group.large_values import Budget, InOrder, LargeValues
 from paxos.group.numbers import Numbers
 from paxos.group.state import GroupState
+from paxos.machine.choice import Choice
 from paxos.machine.statemachine import RESERVED, StateMachine, validates
 from paxos.machine.validation import validated
 from paxos.system.records import CALLS, SKIPS, SYSTEM
@@ -87,6 +88,7 @@ class Proposals(Callers):
         "_start",
         "_state",
         "_validating",
+        "choice",
         "collector",
         "keyed",
         "large",
@@ -108,7 +110,7 @@ class Proposals(Callers):
         self._engine = engine
         self._state = state
         self._background = background
-        self.machines = machines
+        self.machines, self.choice = machines, Choice(machines)
         self._options = options
         self._held: _Held | None = None
         self._no_room: str | None = None  # why this node takes no values for the user's state machines

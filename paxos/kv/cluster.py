@@ -31,7 +31,7 @@ ALL_SLOTS: Final = (0, 16383)
 async def offer_address(node: Node, host: str, port: int, retry: float = 1.0) -> None:
     """Tells all nodes the address at which this node serves clients. Tries again every ``retry`` seconds until that
     succeeds."""
-    own, address = node.status().node_id, address_text(host, port).encode()
+    own, address = (await node.status()).node_id, address_text(host, port).encode()
     while True:
         try:
             await node.wait_ready()
@@ -49,7 +49,7 @@ async def offer_address(node: Node, host: str, port: int, retry: float = 1.0) ->
 async def _serving(server: Service) -> list[tuple[int, str, int]]:
     """Returns id, host and port of each node that serves clients. This node comes first. Nodes without a connection to
     this one are missing."""
-    status = server.node.status()
+    status = await server.node.status()
     found = await server.node.read_many([v.encode_bare(v.OP_ADDRESS)], consistency="stale")
     known = {node: parse_address(address.decode()) for node, address in found[0].pairs}
     others = [(node, *known[node]) for node, connected in sorted(status.peers.items()) if connected and node in known]
@@ -63,7 +63,7 @@ def _id(node: int) -> bytes:
 
 async def my_id(server: Service) -> Reply:
     """Answers ``CLUSTER MYID``."""
-    return _id(server.node.status().node_id)
+    return _id((await server.node.status()).node_id)
 
 
 async def slots(server: Service) -> Reply:
@@ -97,7 +97,7 @@ async def nodes(server: Service) -> Reply:
 
 async def info(server: Service) -> Reply:
     """Answers ``CLUSTER INFO``."""
-    works = all(lane.group.status().master_id for lane in server.lanes)
+    works = all(lane.group.status().result().master_id for lane in server.lanes)
     fields = {
         "cluster_state": "ok" if works else "fail", "cluster_slots_assigned": 16384, "cluster_slots_ok": 16384,
         "cluster_slots_pfail": 0, "cluster_slots_fail": 0, "cluster_known_nodes": len(await _serving(server)),

@@ -375,7 +375,7 @@ def _protect_keys(session: Session, words: Words) -> Local | None:
         )
     else:
         return None
-    if not any(group.kind == KIND and group.name.encode() == name for group in session.operator.node.groups()):
+    if not any(group.kind == KIND and group.name.encode() == name for group in session.operator.node.groups().result()):
         return None
     return Local(ErrorReply(f"ERR group {name.decode()!r} has keys, and each node serves all keys. {way_out}"))
 

@@ -20,7 +20,7 @@ from paxos.kv import values as v
 from paxos.kv.replies import ErrorReply
 
 if TYPE_CHECKING:
-    from paxos import Node, NodeGroup
+    from paxos import Group, Node
 
 logger = logging.getLogger("paxos")
 
@@ -68,7 +68,7 @@ async def number_of_groups(node: Node) -> int:
         return 1
 
 
-async def key_groups(node: Node, count: int) -> Sequence[NodeGroup]:
+async def key_groups(node: Node, count: int) -> Sequence[Group]:
     """Returns the groups that have the keys, in the order of their slots. Makes them if the cluster is new.
 
     ``count``: the number of groups for a new cluster. An existing cluster keeps its number. With the number 1, the
@@ -88,7 +88,7 @@ async def key_groups(node: Node, count: int) -> Sequence[NodeGroup]:
                 found = cast("int", await node.propose(v.encode_groups(count), timeout=1))
             if found == 1:
                 return [node]
-            known = {row.name for row in node.groups()}
+            known = {row.name for row in await node.groups()}
             groups = []
             for number in range(1, found + 1):  # one after the other, so that their ids have the same order
                 name = f"keys-{number}"
@@ -103,7 +103,7 @@ async def key_groups(node: Node, count: int) -> Sequence[NodeGroup]:
         await asyncio.sleep(_AGAIN)
 
 
-async def wait_for_masters(groups: Sequence[NodeGroup], timeout: float) -> None:
+async def wait_for_masters(groups: Sequence[Group], timeout: float) -> None:
     """Waits until all groups have a master, but at most ``timeout`` seconds."""
     found = await asyncio.gather(*(group.wait_ready(timeout) for group in groups), return_exceptions=True)
     if missing := sum(1 for error in found if error is not None):

@@ -24,7 +24,7 @@ from paxos.kv.replies import ErrorReply
 from paxos.kv.transactions import Transaction
 
 if TYPE_CHECKING:  # a process that only makes snapshots of the state machine needs no nodes
-    from paxos import NodeGroup
+    from paxos import Group
 
 logger = logging.getLogger("paxos")
 
@@ -56,7 +56,7 @@ def error_reply(error: BaseException) -> ErrorReply:
 class Lane:
     """Passes the commands of all connections to one group."""
 
-    def __init__(self, group: NodeGroup, timeout: float, reads: Consistency) -> None:
+    def __init__(self, group: Group, timeout: float, reads: Consistency) -> None:
         self.group = group
         self.proposer = _Calls(
             lambda value: group.propose(value, timeout=timeout),

@@ -17,7 +17,7 @@ from paxos import NodeClosed, PaxosError
 from paxos.kv.values import OP_MEMORY, encode_bare, encode_maxmemory
 
 if TYPE_CHECKING:
-    from paxos import Node, NodeGroup
+    from paxos import Group, Node
 
 logger = logging.getLogger("paxos")
 
@@ -47,7 +47,7 @@ def _group_limits(root: Path) -> Iterator[int]:
                 yield int(text)
 
 
-async def offer_memory(node: Node, retry: float = 1.0, groups: Sequence[NodeGroup] = ()) -> None:
+async def offer_memory(node: Node, retry: float = 1.0, groups: Sequence[Group] = ()) -> None:
     """Lowers the memory limit of the cluster if this node has too little memory for this limit.
 
     Tries again every ``retry`` seconds until the proposal succeeds. If the keys are in several ``groups``, each of them gets an
@@ -59,7 +59,7 @@ async def offer_memory(node: Node, retry: float = 1.0, groups: Sequence[NodeGrou
         logger.info("the memory limit for the data is at most %d bytes (CONFIG SET maxmemory changes it)", limit)
 
 
-async def _offer(group: NodeGroup, limit: int, retry: float) -> bool:
+async def _offer(group: Group, limit: int, retry: float) -> bool:
     """Lowers the memory limit of one group, if necessary. Returns whether the limit was lowered."""
     while True:
         try:

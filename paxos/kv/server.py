@@ -28,7 +28,7 @@ from paxos.kv.values import OP_MEMORY, encode_bare
 from paxos.remote.listener import Listener
 
 if TYPE_CHECKING:  # a process that only makes snapshots of the state machine needs no nodes
-    from paxos import Node, NodeGroup
+    from paxos import Group, Node
 
 logger = logging.getLogger("paxos")
 
@@ -62,7 +62,7 @@ class KvServer:
         max_clients: int = MAX_CLIENTS,
         client_memory: int | None = None,
         reads: Consistency = "linearizable",
-        groups: Sequence[NodeGroup] = (),
+        groups: Sequence[Group] = (),
         access: Access | None = None,
     ) -> None:
         self.access = access or Access()
@@ -141,9 +141,9 @@ class KvServer:
     def info(self, sections: Collection[str], memory: Sequence[int] | None = None) -> str:
         """The text of ``INFO``. ``memory``: the result of :meth:`memory`, for the section of this name."""
         uptime = time.monotonic() - self._started
-        groups = [lane.group.status() for lane in self.lanes] if self.spread and "groups" in sections else []
+        groups = [lane.group.status().result() for lane in self.lanes] if self.spread and "groups" in sections else []
         clients, commands = len(self.clients.connections), self.clients.count_commands()
-        return info_text(self.node.status(), sections, clients, uptime, commands, memory, groups, self.spread)
+        return info_text(self.node.status().result(), sections, clients, uptime, commands, memory, groups, self.spread)
 
     async def memory(self) -> Sequence[int] | None:
         """Returns the bytes that the data needs, their limit or 0, and 1 if an operator has chosen the limit. Returns

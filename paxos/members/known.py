@@ -53,9 +53,9 @@ class KnownMembers:
         table, chosen = self.read()
         return table.members(chosen)
 
-    def watch(self, call: Callable[[Members], object]) -> Callable[[], None]:
-        """Calls ``call`` with the new members after every change. Returns a function that removes the callback."""
-        return self._subscriptions.add(call)
+    def watch(self, call: Callable[[Members], object], ended: Callable[[], object] = bool) -> Callable[[], None]:
+        """Calls ``call`` with the new members after every change; see :meth:`Subscriptions.add`."""
+        return self._subscriptions.add(call, ended)
 
     def after_each_read(self, check: Callable[[], object]) -> None:
         """Calls ``check`` before the subscribers, and also if the members are the same as before.

@@ -77,9 +77,9 @@ class Mastership:
         if changed:
             self._subscriptions.tell(now)
 
-    def watch(self, call: Callable[[Master | None], object]) -> Callable[[], None]:
-        """Calls ``call`` with the new master after every change. Returns a function that removes the callback."""
-        return self._subscriptions.add(call)
+    def watch(self, call: Callable[[Master | None], object], ended: Callable[[], object] = bool) -> Callable[[], None]:
+        """Calls ``call`` with the new master after every change; see :meth:`Subscriptions.add`."""
+        return self._subscriptions.add(call, ended)
 
     def _answer(self, wait: _Wait) -> bool:
         """Returns whether the caller has its answer, or does not wait any more."""

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from paxos import Replicated, command, query
-from paxos.recipes.handle import AnyNode, Handle
+from paxos import Group, Replicated, command, query
+from paxos.recipes.handle import Handle
 
 __all__ = ["AsyncCounter", "Counter"]
 
@@ -41,15 +41,15 @@ class Counter(Replicated):
         return self._totals.get(name, 0)
 
     @classmethod
-    def on(cls, node: AnyNode, name: str, *, machine: int = 0, timeout: float = 5.0) -> AsyncCounter:
-        """Returns the counter ``name`` on a node whose state machine ``machine`` is a :class:`Counter`."""
+    def on(cls, node: Group, name: str, *, machine: int | None = None, timeout: float = 5.0) -> AsyncCounter:
+        """Returns the counter ``name`` on a group that has a :class:`Counter`. For ``machine``, see :meth:`paxos.Group.execute`."""
         return AsyncCounter(node, name, machine, timeout)
 
 
 class AsyncCounter(Handle):
     """A counter on a node, for asyncio. The errors are those of :meth:`paxos.Node.execute` and :meth:`paxos.Node.read`."""
 
-    def __init__(self, node: AnyNode, name: str, machine: int, timeout: float) -> None:
+    def __init__(self, node: Group, name: str, machine: int | None, timeout: float) -> None:
         super().__init__(node, machine, timeout)
         self._name = name
 

@@ -9,8 +9,8 @@ from typing import Annotated, Any, Final, TypeAlias
 
 import msgspec
 
-from paxos import PaxosError, Replicated, command, query
-from paxos.recipes.handle import POLL_PERIOD, AnyNode, Handle
+from paxos import Group, PaxosError, Replicated, command, query
+from paxos.recipes.handle import POLL_PERIOD, Handle
 
 __all__ = ["AsyncDict", "Change", "Dict", "HistoryLost"]
 
@@ -135,8 +135,8 @@ class Dict(Replicated):
         return Changes(self._newest, sorted(found, key=lambda change: change.number))
 
     @classmethod
-    def on(cls, node: AnyNode, *, machine: int = 0, timeout: float = 5.0) -> AsyncDict:
-        """Returns the dict of a node whose state machine ``machine`` is a :class:`Dict`."""
+    def on(cls, node: Group, *, machine: int | None = None, timeout: float = 5.0) -> AsyncDict:
+        """Returns the dict of a group that has a :class:`Dict`. For ``machine``, see :meth:`paxos.Group.execute`."""
         return AsyncDict(node, machine, timeout)
 
 

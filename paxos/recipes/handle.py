@@ -6,14 +6,12 @@ from typing import Annotated, Final, TypeAlias, TypeVar
 
 import msgspec
 
-from paxos import ClientGroup, Command, Consistency, NodeGroup, NotAvailable, OutcomeUnknown, Overloaded, Query
+from paxos import Command, Consistency, Group, NotAvailable, OutcomeUnknown, Overloaded, Query
 
-__all__ = ["POLL_PERIOD", "TEMPORARY_ERRORS", "AnyNode", "Handle", "Seconds"]
+__all__ = ["POLL_PERIOD", "TEMPORARY_ERRORS", "Handle", "Seconds"]
 
 R = TypeVar("R")
 
-#: A :class:`paxos.Node`, a client of :func:`paxos.connect`, or a group of one of these.
-AnyNode: TypeAlias = NodeGroup | ClientGroup
 Seconds: TypeAlias = Annotated[float, msgspec.Meta(ge=0.1, le=365 * 86400)]
 #: Seconds between two reads of the state, while a recipe waits for a change.
 POLL_PERIOD: Final = 0.05
@@ -24,8 +22,8 @@ TEMPORARY_ERRORS: Final = NotAvailable, OutcomeUnknown, Overloaded
 class Handle:
     """Makes calls of the state machine ``machine`` at ``node``. Each call may take ``timeout`` seconds."""
 
-    def __init__(self, node: AnyNode, machine: int, timeout: float) -> None:
-        if not isinstance(node, NodeGroup | ClientGroup):
+    def __init__(self, node: Group, machine: int | None, timeout: float) -> None:
+        if not isinstance(node, Group):
             raise TypeError(
                 f"on() takes a paxos.Node, a client of paxos.connect() or a group of these, not {node!r:.80}. With threads, "
                 "give the commands and queries of the class to execute() and read()"

@@ -7,16 +7,14 @@ import inspect
 from collections.abc import Callable, Coroutine
 from typing import Any, TypeVar
 
-from paxos import ConfigError, Context, Master, NodeClosed, NodeGroup, Refused
+from paxos import ConfigError, Context, Group, Master, NodeClosed, Refused
 
 __all__ = ["run_on_master"]
 
 T = TypeVar("T")
 
 
-async def run_on_master(
-    node: NodeGroup, job: Callable[[int], Coroutine[Any, Any, T]], *, lease: float = 2.0
-) -> T | None:
+async def run_on_master(node: Group, job: Callable[[int], Coroutine[Any, Any, T]], *, lease: float = 2.0) -> T | None:
     """Runs a coroutine while this node is the master. Call this function on every node.
 
     The node confirms with a majority that it is still the master, several times in each ``lease``. If it learns of another
@@ -34,7 +32,7 @@ async def run_on_master(
         after a restore, and in a new group with the same name.
     :param lease: a time in seconds, which must be the same on all nodes.
     """
-    if not isinstance(node, NodeGroup):
+    if not isinstance(node, Group) or not node.in_process:
         raise TypeError(f"run_on_master() takes a paxos.Node or one of its groups, not {node!r:.80}")
     if not callable(job):
         if inspect.iscoroutine(job):
@@ -58,15 +56,16 @@ async def run_on_master(
     return None
 
 
-async def _wait_until_master(node: NodeGroup) -> Master | None:
+async def _wait_until_master(node: Group) -> Master | None:
     """Waits until this node is the master. Returns None if the node was closed."""
+    own = (await node.status()).node_id
     async for master in node.masters():
-        if master is not None and node.is_master():
+        if master is not None and master.node_id == own:
             return master
     return None
 
 
-async def _confirm(node: NodeGroup, master: Master, timeout: float) -> float | None:
+async def _confirm(node: Group, master: Master, timeout: float) -> float | None:
     """Returns a time of the event loop at which there was no later master than ``master``. None: a majority did not answer,
     or there is a later master."""
     asked = asyncio.get_running_loop().time()
@@ -77,18 +76,18 @@ async def _confirm(node: NodeGroup, master: Master, timeout: float) -> float | N
     except Refused:
         await asyncio.sleep(timeout)
         return None
-    return asked if node.master() == master else None
+    return asked if await node.master() == master else None
 
 
 async def _lead(
-    node: NodeGroup, master: Master, job: Callable[[int], Coroutine[Any, Any, T]], lease: float
+    node: Group, master: Master, job: Callable[[int], Coroutine[Any, Any, T]], lease: float
 ) -> tuple[T] | None:
     """Runs the job, and returns its result. Returns None if the job had to be cancelled, or did not begin."""
     confirmed_at = await _confirm(node, master, lease / 8)
     if confirmed_at is None:
         return None
     # After the confirmation, this node knows the epoch. Versions of the mastership begin again in a new group.
-    token = Context(epoch=node.status().epoch).next_number(0) + master.version - 1
+    token = Context(epoch=(await node.status()).epoch).next_number(0) + master.version - 1
     loop = asyncio.get_running_loop()
     task = loop.create_task(job(token))
     cancelled = False

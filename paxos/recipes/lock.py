@@ -10,8 +10,8 @@ from collections.abc import AsyncIterator, Iterator
 from types import TracebackType
 from typing import Final
 
-from paxos import PaxosError, Replicated, SyncClientGroup, SyncGroup, command, query
-from paxos.recipes.handle import POLL_PERIOD, TEMPORARY_ERRORS, AnyNode, Handle, Seconds
+from paxos import Group, PaxosError, Replicated, SyncGroup, command, query
+from paxos.recipes.handle import POLL_PERIOD, TEMPORARY_ERRORS, Handle, Seconds
 
 __all__ = ["AsyncLock", "Lock", "LockLost"]
 
@@ -89,8 +89,8 @@ class Lock(Replicated):
         )
 
     @classmethod
-    def on(cls, node: AnyNode, name: str, *, lease: float = 10.0, machine: int = 0) -> AsyncLock:
-        """Returns the lock ``name`` on a node whose state machine ``machine`` is a :class:`Lock`.
+    def on(cls, node: Group, name: str, *, lease: float = 10.0, machine: int | None = None) -> AsyncLock:
+        """Returns the lock ``name`` on a group that has a :class:`Lock`. For ``machine``, see :meth:`paxos.Group.execute`.
 
         :param lease: seconds after the death of a holder until the lock is free.
         """
@@ -98,16 +98,14 @@ class Lock(Replicated):
 
     @classmethod
     @contextlib.contextmanager
-    def held(
-        cls, node: SyncGroup | SyncClientGroup, name: str, *, lease: float = 10.0, machine: int = 0
-    ) -> Iterator[int]:
+    def held(cls, node: SyncGroup, name: str, *, lease: float = 10.0, machine: int | None = None) -> Iterator[int]:
         """Waits for a lock, and holds it: ``with Lock.held(node, "db") as token:``. This is :meth:`on` for threads.
 
         A thread renews the lease. Nothing can cancel the block, so send the token with each request.
 
         :raises LockLost: at the end of the block, if the lease may have ended earlier.
         """
-        if not isinstance(node, SyncGroup | SyncClientGroup):
+        if not isinstance(node, SyncGroup):
             raise TypeError(
                 f"held() takes a paxos.SyncNode, a client of connect_sync() or a group of these, not {node!r:.80}"
             )
@@ -165,7 +163,7 @@ class AsyncLock(Handle):
     tokens that are lower than one that it has seen.
     """
 
-    def __init__(self, node: AnyNode, name: str, lease: float, machine: int) -> None:
+    def __init__(self, node: Group, name: str, lease: float, machine: int | None) -> None:
         self._acquire = Lock.acquire(name, lease)  # also checks the arguments
         super().__init__(node, machine, lease / 4)
         self._name = name

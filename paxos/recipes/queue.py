@@ -11,8 +11,8 @@ from typing import Any
 
 import msgspec
 
-from paxos import Replicated, command, query
-from paxos.recipes.handle import POLL_PERIOD, TEMPORARY_ERRORS, AnyNode, Handle, Seconds
+from paxos import Group, Replicated, command, query
+from paxos.recipes.handle import POLL_PERIOD, TEMPORARY_ERRORS, Handle, Seconds
 
 __all__ = ["AsyncQueue", "Job", "Queue"]
 
@@ -102,9 +102,9 @@ class Queue(Replicated):
 
     @classmethod
     def on(
-        cls, node: AnyNode, name: str, *, visibility: float = 30.0, machine: int = 0, timeout: float = 30.0
+        cls, node: Group, name: str, *, visibility: float = 30.0, machine: int | None = None, timeout: float = 30.0
     ) -> AsyncQueue:
-        """Returns the queue ``name`` on a node whose state machine ``machine`` is a :class:`Queue`.
+        """Returns the queue ``name`` on a group that has a :class:`Queue`. For ``machine``, see :meth:`paxos.Group.execute`.
 
         :param visibility: seconds that a worker has for an item, before another worker can take it.
         """
@@ -117,7 +117,7 @@ class AsyncQueue(Handle):
     The errors are those of :meth:`paxos.Node.execute` and :meth:`paxos.Node.read`.
     """
 
-    def __init__(self, node: AnyNode, name: str, visibility: float, machine: int, timeout: float) -> None:
+    def __init__(self, node: Group, name: str, visibility: float, machine: int | None, timeout: float) -> None:
         super().__init__(node, machine, timeout)
         self._name = name
         self._take = Queue.take(name, visibility)

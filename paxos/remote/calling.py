@@ -42,7 +42,7 @@ async def execute_one(link: Link, group: Target, timeout: float, words: tuple[An
 
 
 async def execute_many(
-    link: Link, group: Target, timeout: float, words: tuple[int, str], values: list[bytes]
+    link: Link, group: Target, timeout: float, words: tuple[int | str, str], values: list[bytes]
 ) -> list[object]:
     """Sends one batch after the other. Returns the result or the error of each value."""
     until = link.loop.time() + nanoseconds(timeout) / 1e9

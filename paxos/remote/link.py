@@ -10,7 +10,7 @@ import asyncio
 import os
 import ssl
 from asyncio import _get_running_loop  # asyncio exports it; it returns None outside a loop
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Coroutine, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final
 
@@ -33,6 +33,7 @@ from paxos.remote.home import Home, Identity
 from paxos.remote.login import Login
 from paxos.remote.replies import VERSION, Raised, decode_error
 from paxos.remote.tls import NEEDS_TLS, reason_of
+from paxos.tasks._pending import is_foreign
 from paxos.tasks.completion import Completion, complete, complete_raised, complete_with
 
 __all__ = ["GRACE", "Call", "Link", "Target"]
@@ -124,6 +125,7 @@ class Link:
         self._refusals: dict[str, str] = {}  # the last foreign cluster that was logged, by address
         self._denied: set[str] = set()  # the addresses whose nodes have refused the login at the last attempt
         self._dialling: asyncio.Task[None] | None = None
+        self._tasks: set[asyncio.Task[None]] = set()  # those of `start`
         self._checking = False  # whether `_end_late_calls` will be called
         self.closed = False
 
@@ -149,10 +151,24 @@ class Link:
         else:
             self._wait(call)
 
+    def start(self, done: Completion, call: Callable[[Link], Coroutine[Any, Any, object]]) -> None:
+        """Runs a coroutine that makes calls. ``done`` gets its result. If that is a future, cancelling it ends the calls."""
+
+        async def run() -> None:
+            try:
+                complete(done, await call(self))
+            except Exception as error:
+                complete_with(done, error)
+
+        task = self.loop.create_task(run())
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+        if isinstance(waited := getattr(done, "passes_to", done), asyncio.Future):
+            waited.add_done_callback(lambda _: task.cancel())
+
     def _check_loop(self) -> None:
         """Raises RuntimeError unless the caller runs in the loop of this link, or between two runs of that loop."""
-        running = _get_running_loop()
-        if running is not self.loop and (running is not None or self.loop.is_running() or self.loop.is_closed()):
+        if is_foreign(self.loop):
             raise RuntimeError(
                 "this client belongs to another event loop, so nothing was sent. Call paxos.connect() in each loop, or "
                 "share a client of paxos.connect_sync()"
@@ -334,6 +350,8 @@ class Link:
             await asyncio.wait([self._dialling])
         while self._wires:
             await asyncio.sleep(0)
+        if self._tasks:
+            await asyncio.wait(self._tasks)
 
     def end(self) -> None:
         """Ends all connections. Proposals under way end with OutcomeUnknown."""

@@ -2,20 +2,18 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections import deque
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
-from typing import Any, TypeVar
+from functools import partial
+from typing import Any
 
 from paxos.errors import NodeClosed
 from paxos.remote.link import Call, Link
 from paxos.remote.loop_thread import LoopThread
-from paxos.tasks.completion import Completion, ThreadFuture, complete_with
+from paxos.tasks.completion import Completion, complete_with
 
 __all__ = ["LinkThread"]
-
-T = TypeVar("T")
 
 
 class LinkThread:
@@ -31,30 +29,15 @@ class LinkThread:
             raise
         # A closed loop drops its callbacks. So the calls wait here, where the loop or `_refuse` takes each of them once.
         self._posted: deque[tuple[Callable[[Any], None], Any, Completion]] = deque()
-        self._tasks: set[asyncio.Task[None]] = set()
         self._closed = False
 
     def begin(self, call: Call) -> None:
         """Sends a call. Its completion receives the result or an error."""
         self._post(self.link.begin, call, call.completion)
 
-    def run(self, call: Callable[[Link], Coroutine[Any, Any, T]]) -> T:
-        """Runs a coroutine on the thread of the link, and returns its result."""
-        future: ThreadFuture[T] = ThreadFuture()
-
-        async def run() -> None:
-            try:
-                future.set_result(await call(self.link))
-            except Exception as error:
-                future.set_exception(error)
-
-        self._post(self._start, run, future)
-        return future.result()
-
-    def _start(self, run: Callable[[], Coroutine[Any, Any, None]]) -> None:
-        task = self.link.loop.create_task(run())
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
+    def start(self, done: Completion, call: Callable[[Link], Coroutine[Any, Any, object]]) -> None:
+        """Runs a coroutine on the thread of the link; see :meth:`Link.start`."""
+        self._post(partial(self.link.start, done), call, done)
 
     def _post(self, begin: Callable[[Any], None], argument: Any, completion: Completion) -> None:
         self._posted.append((begin, argument, completion))
@@ -79,15 +62,10 @@ class LinkThread:
             while True:
                 complete_with(self._posted.popleft()[2], NodeClosed("this client was closed"))
 
-    async def _end_calls(self) -> None:
-        await self.link.close()
-        if self._tasks:
-            await asyncio.wait(self._tasks)
-
     def close(self) -> None:
         """Ends all calls, the connections and the thread. Call this once, on another thread than that of the link."""
         self._closed = True
-        self._runner.run(self._end_calls())
+        self._runner.run(self.link.close())
         self._runner.close()
         self._refuse()
 
@@ -96,7 +74,7 @@ class LinkThread:
         loop = self.link.loop
 
         def end() -> None:
-            self._ending = loop.create_task(self._end_calls())
+            self._ending = loop.create_task(self.link.close())
             self._ending.add_done_callback(lambda _: loop.stop())
 
         loop.call_soon_threadsafe(self.link.when_idle, end)

@@ -24,12 +24,8 @@ have returned.
 from __future__ import annotations
 
 import asyncio
-import concurrent.futures
 import contextlib
-import inspect
-import io
 import itertools
-import threading
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from typing import Any, Final, NamedTuple, Protocol, TypeAlias
@@ -53,6 +49,7 @@ from paxos.members.waiting import waits_for
 from paxos.remote.backups import BackupSender
 from paxos.remote.users import User
 from paxos.status import GroupInfo, NodeStatus
+from paxos.tasks._pending import Pending
 
 __all__ = ["COMMANDS", "LIMIT", "Operator", "PublicNode", "log_command", "status_fields"]
 
@@ -71,25 +68,21 @@ Words: TypeAlias = Sequence[bytes]
 
 
 class PublicGroup(Protocol):
-    """The methods of a ``NodeGroup`` or ``SyncGroup`` that the commands use. :func:`_call` runs the methods that wait."""
+    """What the commands use of a :class:`paxos.Group` in this process."""
 
-    def status(self) -> NodeStatus: ...
-    def checkpoint(self) -> object: ...
-    def skip(self, instance: int, place: int, checksum: str, *, timeout: float) -> object: ...
-    def reset_time(self, *, timeout: float) -> object: ...
+    @property
+    def admin(self) -> Any: ...
+    def status(self) -> Pending[NodeStatus]: ...
 
 
 class PublicNode(PublicGroup, Protocol):
-    """The methods of a ``Node`` or ``SyncNode`` that the commands use, besides those in ``_CHANGES``."""
+    """What the commands use of a :class:`paxos.Node`."""
 
     def group(self, name: str) -> PublicGroup: ...
-    def groups(self) -> list[GroupInfo]: ...
-    def members(self) -> Members: ...
-    def set_voters(self, name: str, voters: Sequence[int] | None, *, timeout: float) -> object: ...
-    def drop_group(self, name: str, *, force: bool, timeout: float) -> object: ...
-    def read_many(self, queries: Sequence[Any], *, timeout: float) -> object: ...
-    def upgrade(self, *, kind: str | None, timeout: float) -> object: ...
-    def open_backup(self, *, partial: bool) -> io.RawIOBase: ...
+    def groups(self) -> Pending[list[GroupInfo]]: ...
+    def members(self) -> Pending[Members]: ...
+    async def drop_group(self, name: str, *, force: bool, timeout: float) -> None: ...
+    def read_many(self, queries: Sequence[Any], *, timeout: float) -> Awaitable[object]: ...
 
 
 class Operator:
@@ -100,7 +93,7 @@ class Operator:
 
     def __init__(self, node: PublicNode, make_map: Callable[[list[tuple[Any, Any]]], object]) -> None:
         self.node = node
-        self.backup = BackupSender(lambda partial: node.open_backup(partial=partial))
+        self.backup = BackupSender(lambda partial: node.admin.open_backup(partial=partial))
         self._make_map = make_map
 
     async def run(self, words: Words, user: User, address: str) -> Any:
@@ -126,29 +119,6 @@ def log_command(words: Words, user: User, address: str) -> None:
     """Logs who has asked for the command of an operator. ``repr`` keeps a client from forging further lines."""
     text = " ".join(map(_text, words[:16])) + (" ..." if len(words) > 16 else "")
     logger.info("the user %s at %s asks for %r", user.name.decode(), address, text)
-
-
-async def _call(method: Any, *arguments: object, **options: object) -> Any:
-    """Calls a method of a node or group that waits, and returns its result.
-
-    A method of a ``SyncNode`` blocks, so it gets a thread. Calls that hang could use up the threads of a pool, and then the
-    command that repairs the node would never start.
-    """
-    if inspect.iscoroutinefunction(
-        method.__self__.checkpoint
-    ):  # a Node or NodeGroup. Some of their methods return futures
-        return await method(*arguments, **options)
-    outcome: concurrent.futures.Future[object] = concurrent.futures.Future()
-    outcome.set_running_or_notify_cancel()
-
-    def run() -> None:
-        try:
-            outcome.set_result(method(*arguments, **options))
-        except BaseException as error:
-            outcome.set_exception(error)
-
-    threading.Thread(target=run, name="paxos-operator", daemon=True).start()
-    return await asyncio.wrap_future(outcome)
 
 
 # ---- arguments ----
@@ -236,7 +206,7 @@ def status_fields(status: NodeStatus) -> dict[str, object]:
 
 
 async def _info(operator: Operator, sections: Words) -> str:
-    lines = [f"{name}:{value}" for name, value in status_fields(operator.node.status()).items()]
+    lines = [f"{name}:{value}" for name, value in status_fields(operator.node.status().result()).items()]
     return "\r\n".join(["# Paxos", *lines, ""])
 
 
@@ -249,7 +219,7 @@ async def _checkpoint(operator: Operator, words: Words) -> dict[str, object]:
     The reply has the groups with their old and new checkpoints, and the names of the groups that run on other nodes only.
     """
     node, name = operator.node, _group_option("paxos.checkpoint", words)
-    if name is None and (groups := node.groups()):
+    if name is None and (groups := node.groups().result()):
         return await _checkpoint_all(node, groups)
     group = _group(node, name or "")
     try:
@@ -261,18 +231,18 @@ async def _checkpoint(operator: Operator, words: Words) -> dict[str, object]:
 
 
 async def _checkpoint_of(group: PublicGroup, name: str) -> dict[str, object]:
-    before = group.status()
+    before = group.status().result()
     # A new group has no state until its first master has taken over. This is no failure.
     empty = name and not before.applied and before.state_machine_error is None
-    return {"name": name, "before": before.checkpoint, "checkpoint": 0 if empty else await _call(group.checkpoint)}
+    return {"name": name, "before": before.checkpoint, "checkpoint": 0 if empty else await group.admin.checkpoint()}
 
 
 async def _checkpoint_unless_hanging(group: PublicGroup, name: str) -> dict[str, object]:
     """Like :func:`_checkpoint_of`, but raises CheckpointFailed as soon as a method of the state machine hangs."""
-    if not group.status().hangs:
+    if not group.status().result().hangs:
         making = asyncio.ensure_future(_checkpoint_of(group, name))
         try:
-            while not (making.done() or group.status().hangs):
+            while not (making.done() or group.status().result().hangs):
                 await asyncio.wait([making], timeout=_HANG_CHECK)
             if making.done():
                 return making.result()
@@ -285,7 +255,7 @@ async def _checkpoint_unless_hanging(group: PublicGroup, name: str) -> dict[str,
 
 async def _checkpoint_all(node: PublicNode, groups: Sequence[GroupInfo]) -> dict[str, object]:
     """Tries all groups, also after a failure. Afterwards raises CheckpointFailed if a group has failed."""
-    own = node.status().node_id
+    own = node.status().result().node_id
     names = ["", *(info.name for info in groups)]
     held = {"", *(info.name for info in groups if own in info.voters and own not in info.leaving)}
     made: dict[str, object] = {}
@@ -328,11 +298,11 @@ async def _skip(operator: Operator, words: Words) -> dict[str, object]:
     name = _group_option("paxos.skip", rest)
     node, numbers = operator.node, (int(instance), int(place), _text(checksum))
     try:
-        await _call(_group(node, name or "").skip, *numbers, timeout=LIMIT)
+        await _group(node, name or "").admin.skip(*numbers, timeout=LIMIT)
     except ConfigError:  # the group has neither failed at this value nor skipped it
         if name is not None or not (name := _failed_group(node)):
             raise
-        await _call(_group(node, name).skip, *numbers, timeout=LIMIT)
+        await _group(node, name).admin.skip(*numbers, timeout=LIMIT)
     return {"group": name or ""}
 
 
@@ -343,9 +313,9 @@ def _failed_group(node: PublicNode) -> str:
     command is repeated. Two other groups may fail at values with the same numbers. A skipped value is lost, so this function
     does not choose between them.
     """
-    if node.status().state_machine_error is not None:
+    if node.status().result().state_machine_error is not None:
         return ""
-    failed = [info.name for info in node.groups() if _has_failed(node, info.name)]
+    failed = [info.name for info in node.groups().result() if _has_failed(node, info.name)]
     if len(failed) > 1:
         raise ConfigError(
             f"several groups have failed on this node: {listed([*map(repr, failed)])}. Nothing was skipped. Name "
@@ -356,7 +326,7 @@ def _failed_group(node: PublicNode) -> str:
 
 def _has_failed(node: PublicNode, name: str) -> bool:
     try:
-        return node.group(name).status().state_machine_error is not None
+        return node.group(name).status().result().state_machine_error is not None
     except (NotAvailable, UnknownGroup):  # the group does not run here, so it has failed at no value
         return False
 
@@ -372,24 +342,24 @@ async def _upgrade(operator: Operator, words: Words) -> dict[str, object]:
     node, name = operator.node, _group_option("paxos.upgrade", words)
     # After this read, the node knows the present groups and versions, even if it has just started.
     with contextlib.suppress(ConfigError):  # the first group has no state machine with the id 0
-        await _call(node.read_many, (), timeout=LIMIT)
-    kinds = {"": ""} | {info.name: info.kind for info in node.groups()}
+        await node.read_many((), timeout=LIMIT)
+    kinds = {"": ""} | {info.name: info.kind for info in node.groups().result()}
     if name is not None and name not in kinds:
-        node.group(name).status()  # raises UnknownGroup, with the possible reasons
+        node.group(name).status().result()  # raises UnknownGroup, with the possible reasons
     kind = None if name is None else kinds[name]
-    before = node.status()
+    before = node.status().result()
     try:
-        await _call(node.upgrade, kind=kind, timeout=LIMIT)
+        await node.admin.upgrade(kind=kind, timeout=LIMIT)
     except VersionRefused as error:
         raised = [
             f"{kind_title(each)} from version {_version(before, each)} to {version}"
-            for each, version in _versions(node.status()).items()
+            for each, version in _versions(node.status().result()).items()
             if version != _version(before, each)
         ]
         if raised:
             raise VersionRefused(f"{error}. Raised nevertheless: {', '.join(raised)}") from error
         raise
-    after, counts = node.status(), Counter(kinds.values())
+    after, counts = node.status().result(), Counter(kinds.values())
     rows = [
         {"kind": each, "groups": counts[each], "before": _version(before, each), "version": _version(after, each)}
         for each in (sorted({*counts, *_versions(after)}) if kind is None else [kind])
@@ -411,7 +381,7 @@ def _version(status: NodeStatus, kind: str) -> int:
 async def _reset_time(operator: Operator, words: Words) -> dict[str, object]:
     """Sets the agreed time of one group back. The reply names this group."""
     name = _group_option("paxos.resettime", words) or ""
-    await _call(_group(operator.node, name).reset_time, timeout=LIMIT)
+    await _group(operator.node, name).admin.reset_time(timeout=LIMIT)
     return {"group": name}
 
 
@@ -420,7 +390,7 @@ async def _drop(operator: Operator, words: Words) -> dict[str, object]:
     name, rest = _text(words[0]), words[1:]
     force = bool(rest) and rest[0].upper() == b"FORCE"
     timeout = _timeout_option("paxos.drop", rest[1:] if force else rest)
-    await _call(operator.node.drop_group, name, force=force, timeout=timeout)
+    await operator.node.drop_group(name, force=force, timeout=timeout)
     return {"group": name}
 
 
@@ -438,7 +408,7 @@ _CHANGES: Final[dict[str, tuple[list[Callable[[bytes], object]], str]]] = {
 
 
 async def _members(operator: Operator, words: Words) -> dict[str, object]:
-    return _members_reply(operator.node, operator.node.members())
+    return _members_reply(operator.node, operator.node.members().result())
 
 
 async def _change_members(operator: Operator, words: Words) -> dict[str, object]:
@@ -461,13 +431,13 @@ async def _change_members(operator: Operator, words: Words) -> dict[str, object]
     arguments = [parse(word) for parse, word in zip(parsers, given, strict=True)]
     node = operator.node
     if method == "voters":
-        await _call(node.set_voters, *arguments, **options)
-        return _members_reply(node, node.members())
-    return _members_reply(node, await _call(getattr(node, method), *arguments, **options))
+        await node.admin.set_voters(*arguments, **options)
+        return _members_reply(node, node.members().result())
+    return _members_reply(node, await getattr(node.admin, method)(*arguments, **options))
 
 
 def _members_reply(node: PublicNode, members: Members) -> dict[str, object]:
-    groups, status = node.groups(), node.status()
+    groups, status = node.groups().result(), node.status().result()
     rows = [
         {name: getattr(member, name) for name in ("node_id", "role", "address", "incarnation", "replaces")}
         for member in members.members

@@ -23,7 +23,6 @@ People and the command line send the commands of :mod:`paxos.remote.operators`, 
 from __future__ import annotations
 
 import asyncio
-import functools
 import resource
 import threading
 from collections import deque
@@ -32,13 +31,11 @@ from typing import Any, Final, NamedTuple, cast
 
 import msgspec
 
-from paxos.codec.classes import plain_name
 from paxos.config import address_text
 from paxos.errors import AccessDenied, Applied, NodeClosed, OutcomeUnknown, PartialOutcome, PaxosError, ValueTooLarge
 from paxos.group.group import Group
 from paxos.group.numbers import MOST_VALUES
 from paxos.logs import logger
-from paxos.machine.rules import classes_of
 from paxos.node.calling import Sending, Together, checked
 from paxos.node.executing import Term, Timing, reset_time
 from paxos.node.keyed import Abandoning, execute_keyed
@@ -632,34 +629,21 @@ def _unsent(error: Applied | RecursionError) -> Applied:
 # ---- the calls ----
 
 
-@functools.cache
-def _names(owner: type | None) -> frozenset[str]:
-    """The names of the classes whose commands a state machine takes. ``owner`` is its class, or None if it takes bytes."""
-    return frozenset(plain_name(base) for kind in (classes_of(owner) if owner else ()) for base in kind.__mro__)
-
-
-def _check(group: Group, machine: int, classes: bytes) -> None:
-    """Raises TypeError if the state machine does not take the commands or queries of these classes."""
-    if not classes or (there := group.proposals.machines.get(machine)) is None:
-        return
-    owner = there.commands_of
-    for name in classes.decode().split():
-        if name not in _names(owner):
-            what = "takes bytes" if owner is None else f"is a {owner.__name__}"
-            raise TypeError(f"this is a call of {name}, but the state machine {what}. Nothing was proposed")
+def _machine(group: Group, machine: bytes, classes: bytes, values: Sequence[bytes]) -> int:
+    """Returns the id of the state machine for a call. Raises TypeError if it does not take the calls of these classes."""
+    return group.proposals.choice.of_client(classes.decode().split(), bool(values), int(machine) if machine else None)
 
 
 def _propose(group: Group, reply: _Reply, timeout: float, machine: bytes, classes: bytes, value: bytes) -> None:
-    into = int(machine)
-    _check(group, into, classes)
+    into = _machine(group, machine, classes, (value,))
     group.proposals.check_commands((value,), into)  # the client may run other code
     group.proposals.submit(reply, value, timeout, into)
 
 
 def _propose_many(group: Group, reply: _Reply, timeout: float, machine: bytes, classes: bytes, *values: bytes) -> None:
-    _check(group, int(machine), classes)
-    group.proposals.check_commands(values, int(machine))
-    group.proposals.submit_many(reply, values, timeout, int(machine))
+    into = _machine(group, machine, classes, values)
+    group.proposals.check_commands(values, into)
+    group.proposals.submit_many(reply, values, timeout, into)
 
 
 def _term(group: Group, reply: _Reply, timeout: float, length: bytes) -> None:
@@ -684,9 +668,9 @@ def _execute(
     value: bytes,
 ) -> None:  # fmt: skip
     term = _checked_term(kept, expiry)
-    _check(group, int(machine), classes)
-    one = Together(reply.runtime, group, reply, value, None, timeout, int(machine))
-    execute_keyed(reply.runtime, group, one, [key], [value], timeout, int(machine), term)
+    into = _machine(group, machine, classes, (value,))
+    one = Together(reply.runtime, group, reply, value, None, timeout, into)
+    execute_keyed(reply.runtime, group, one, [key], [value], timeout, into, term)
 
 
 def _batch(
@@ -695,8 +679,7 @@ def _batch(
 ) -> None:  # fmt: skip
     if len(name) != NAME.size or not 0 <= int(expiry) < 1 << 63 or not 0 < len(values) <= MOST_VALUES:
         raise PaxosError(f"a batch needs a name of {NAME.size} bytes, an answer of TERM, and 1 to {MOST_VALUES} values")
-    into, (caller, number, watermark) = int(machine), NAME.unpack(name)
-    _check(group, into, classes)
+    into, (caller, number, watermark) = _machine(group, machine, classes, values), NAME.unpack(name)
     group.proposals.check_commands(values, into)  # the client may run other code
     named = caller, number, watermark, int(expiry)
     Sending(reply.runtime, group, reply, checked(group, values, into), timeout, into, named).attempt()
@@ -713,9 +696,9 @@ def _read(
     single: bytes,
     *queries: bytes,
 ) -> None:
-    _check(group, int(machine), classes)
+    into = _machine(group, machine, classes, queries)
     group.reads.submit(
-        reply, queries, single == b"1", int(machine), consistency.decode(), float(staleness) if staleness else None,
+        reply, queries, single == b"1", into, consistency.decode(), float(staleness) if staleness else None,
         timeout, reply.here and not group.applier.applying, _answer_limit() if len(queries) > 1 else None,
     )  # fmt: skip
 

@@ -18,3 +18,14 @@ class Pending(asyncio.Future[_T], Coroutine[Any, Any, _T]):
 
 def pending(future: asyncio.Future[_T]) -> Pending[_T]:
     """Returns what a public method that is no ``async def`` gives to its caller in place of ``future``."""
+
+@final
+class FutureMaker:
+    """Makes the futures for the calls in one event loop. It is the method ``expect`` of :class:`paxos.api.waiting.Waiter`."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None: ...
+    def __call__(self, timeout: float, late: object = None, /) -> asyncio.Future[Any]:
+        """Raises RuntimeError if the loop is foreign to the caller."""
+
+def is_foreign(loop: asyncio.AbstractEventLoop) -> bool:
+    """Returns False if the caller runs in this loop, or between two runs of it."""

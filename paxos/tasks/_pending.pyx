@@ -6,13 +6,17 @@ would slow down every ``await``, because tasks have a fast path for the exact cl
 a plain future. ``await`` goes straight to that future, and the rest of the library never sees the proxy.
 """
 cimport cython
-from cpython.object cimport PyObject, PyTypeObject
+from cpython.object cimport PyObject, PyObject_Call, PyTypeObject
 
 import asyncio
+import os
 from types import GenericAlias
 
 cdef extern from "Python.h":
     void Py_SET_TYPE(PyObject *, PyTypeObject *)
+    unsigned long PyThread_get_thread_ident()
+
+cdef object Future = asyncio.Future
 
 
 @cython.freelist(8)
@@ -101,3 +105,34 @@ cpdef Pending pending(future):
     cdef Pending made = Pending.__new__(Pending)
     made.future = future
     return made
+
+
+@cython.final
+cdef class FutureMaker:
+    """See the stub _pending.pyi."""
+
+    cdef object loop, process
+    cdef dict keywords          # None: the loop makes its futures itself
+    cdef bint names_thread
+
+    def __init__(self, loop):
+        self.loop, self.process = loop, os.getpid()
+        self.names_thread = hasattr(loop, "_thread_id")
+        if type(loop).create_future is asyncio.BaseEventLoop.create_future:
+            self.keywords = {"loop": loop}
+
+    def __call__(self, timeout, late=None, /):
+        # To ask for the running loop costs a system call in Python 3.11. The loops of asyncio note the thread that runs them.
+        thread = self.loop._thread_id if self.names_thread else None
+        if thread is None or <unsigned long>thread != PyThread_get_thread_ident():
+            if is_foreign(self.loop) and os.getpid() == self.process:       # in a forked child, the call has a better error
+                raise RuntimeError(
+                    "this node or client belongs to another event loop, so the call has done nothing. Use "
+                    "asyncio.run_coroutine_threadsafe(), or call paxos.connect() in each loop, or share a SyncNode or SyncClient"
+                )
+        return self.loop.create_future() if self.keywords is None else PyObject_Call(Future, (), self.keywords)
+
+
+cpdef bint is_foreign(loop) except -1:
+    running = asyncio._get_running_loop()
+    return running is not loop and (running is not None or loop.is_running() or loop.is_closed())

@@ -3,13 +3,20 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Generic, TypeVar
+from typing import Final, Generic, TypeAlias, TypeVar
 
 from paxos.alarm import Alarms
+from paxos.tasks.completion import Completion
 
-__all__ = ["Subscriptions"]
+__all__ = ["ENDED", "NextChange", "Subscriptions"]
 
 T = TypeVar("T")
+
+#: What a caller gets in place of the next change, if there will be none.
+ENDED: Final = object()
+#: ``next_change(done, known)`` gives ``done`` the value of a thing as soon as it differs from ``known``, or ``ENDED``. It
+#: returns a function, which the caller calls when it waits no longer.
+NextChange: TypeAlias = Callable[[Completion, object], Callable[[], None]]
 
 
 class Subscriptions(Generic[T]):
@@ -22,12 +29,12 @@ class Subscriptions(Generic[T]):
         self._what = what
         self._alarms = alarms
         # There is no lock, because a forked child process could inherit it locked. Each step below is atomic.
-        self._calls: dict[object, Callable[[T], object]] = {}
+        self._calls: dict[object, tuple[Callable[[T], object], Callable[[], object]]] = {}
 
-    def add(self, call: Callable[[T], object]) -> Callable[[], None]:
-        """Adds a callback. Returns a function that removes the callback."""
+    def add(self, call: Callable[[T], object], ended: Callable[[], object] = bool) -> Callable[[], None]:
+        """Adds a callback, and one for ``clear``. Returns a function that removes them."""
         key = object()
-        self._calls[key] = call
+        self._calls[key] = call, ended
 
         def stop() -> None:
             self._calls.pop(key, None)
@@ -37,9 +44,11 @@ class Subscriptions(Generic[T]):
     def tell(self, now: T) -> None:
         """Calls all callbacks with ``now``. If a callback raises an exception, raises an alarm and calls the
         next callback."""
-        for call in list(self._calls.values()):
+        for call, _ in list(self._calls.values()):
             self._alarms.run_callback(f"a callback for changes of the {self._what}", call, now)
 
     def clear(self) -> None:
-        """Removes all callbacks."""
-        self._calls.clear()
+        """Removes all callbacks, and tells their owners."""
+        for key in list(self._calls):
+            if (calls := self._calls.pop(key, None)) is not None:
+                calls[1]()

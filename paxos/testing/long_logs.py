@@ -198,7 +198,7 @@ class TroubledTenant:
         while True:
             for node in sim.nodes:
                 with suppress(PaxosError):
-                    await node.group(TALLY).checkpoint()
+                    await node.group(TALLY).admin.checkpoint()
             try:
                 counts = {id_: await sim.node(id_).group(TALLY).read(None, timeout=1) for id_ in _voters(sim, TALLY)}
             except Refused as error:
@@ -219,7 +219,9 @@ def _voters(sim: SimCluster, name: str = "") -> list[int]:
         return []
     node = sim.node(newest.id)
     voters = (
-        [id_ for each in node.groups() if each.name == name for id_ in each.voters] if name else node.members().voters
+        [id_ for each in node.groups().result() if each.name == name for id_ in each.voters]
+        if name
+        else node.members().result().voters
     )
     return [id_ for id_ in voters if sim.cluster.replicas[id_ - 1].damaged is None]
 

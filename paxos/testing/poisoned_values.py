@@ -12,7 +12,7 @@ from collections import Counter
 from collections.abc import Callable
 
 from paxos.alarm import Alarm
-from paxos.api.node_group import NodeGroup
+from paxos.api.group import Group
 from paxos.errors import ConfigError, PaxosError, UnknownGroup
 from paxos.testing.simcluster import SimCluster
 
@@ -38,7 +38,7 @@ class SkippingOperator:
         elif alarm.kind == "value-skipped" and alarm.node_id not in self._to_restart:
             self._to_restart.append(alarm.node_id)
 
-    async def run(self, handle: Callable[[int, str], NodeGroup], hits: Counter[str]) -> None:
+    async def run(self, handle: Callable[[int, str], Group], hits: Counter[str]) -> None:
         """Works until it is cancelled. ``handle(node, name)`` returns a group at a node."""
         while True:
             await asyncio.sleep(self._dice.uniform(0.1, 1))
@@ -55,13 +55,13 @@ class SkippingOperator:
     def _restart(self, node: int) -> None:
         self._sim.faults.reopen(self._sim.cluster.replicas[node - 1])
 
-    async def _skip(self, handle: Callable[[int, str], NodeGroup], alarm: Alarm, hits: Counter[str]) -> None:
+    async def _skip(self, handle: Callable[[int, str], Group], alarm: Alarm, hits: Counter[str]) -> None:
         assert alarm.instance is not None
         assert alarm.place is not None
         assert alarm.checksum is not None
         try:
             group = handle(alarm.node_id, alarm.group or "")
-            await group.skip(alarm.instance, alarm.place, alarm.checksum, timeout=self._dice.choice([0.2, 3]))
+            await group.admin.skip(alarm.instance, alarm.place, alarm.checksum, timeout=self._dice.choice([0.2, 3]))
         except (ConfigError, UnknownGroup):
             hits["old alarms"] += 1  # the node has restarted or recovered, or the group is gone
         except PaxosError:

@@ -43,13 +43,13 @@ class SlowOperator:
 
     async def add(self, node: int) -> None:
         """Adds a node that is down and has an empty disk."""
-        await self._step(f"add({node})", lambda at: at.add(node, f"node{node}:7101", timeout=2))
+        await self._step(f"add({node})", lambda at: at.admin.add(node, f"node{node}:7101", timeout=2))
         await self._start_late(node, [*self._voters, node])
         self._hits["late additions"] += 1
 
     async def replace(self, old: int, new: int) -> None:
         """Replaces a voter by a node that is down and has an empty disk. Then destroys the old node."""
-        await self._step(f"replace({old}, {new})", lambda at: at.replace(old, new, f"node{new}:7101", timeout=2))
+        await self._step(f"replace({old}, {new})", lambda at: at.admin.replace(old, new, f"node{new}:7101", timeout=2))
         await self._start_late(new, [new, *(node for node in self._voters if node != old)])
         await self.destroy(old)
         self._hits["late replacements"] += 1
@@ -58,7 +58,7 @@ class SlowOperator:
         """Removes a voter, and destroys it."""
         force = self._dice.random() < 0.5
         self._voters.remove(node)
-        await self._step(f"remove({node})", lambda at: at.remove(node, force=force))
+        await self._step(f"remove({node})", lambda at: at.admin.remove(node, force=force))
         await self.destroy(node)
         await self.settle()
 
@@ -68,12 +68,12 @@ class SlowOperator:
         self._voters.remove(node)
         await self.destroy(node)
         try:
-            await self._any_voter().remove(node, force=True, timeout=self._dice.choice([2, 8]))
+            await self._any_voter().admin.remove(node, force=True, timeout=self._dice.choice([2, 8]))
         except PaxosError:
             self._hits["forced removals held up"] += 1
         else:
             raise Violation(f"the forced removal of node {node} has taken the only copy of group {LOST!r}")
-        await self._step(f"remove({node})", lambda at: at.remove(node, force=True, give_up=[LOST]))
+        await self._step(f"remove({node})", lambda at: at.admin.remove(node, force=True, give_up=[LOST]))
         await self._step("drop_group()", _drop_lost_group)
         await self.settle()
 
@@ -129,12 +129,12 @@ class SlowOperator:
         sim = self._sim
         for id_ in self._voters:
             node = sim.node(id_)
-            members = node.members()
+            members = await node.members()
             if not sorted(members.ids) == sorted(members.voters) == self._voters:
                 raise NotAvailable(f"the members must be the voters {self._voters}, but node {id_} knows {members}")
             if not sim.cluster.votes(sim.cluster.replicas[id_ - 1]):
                 raise NotAvailable(f"node {id_} lacks its vote in a group")
-            for group in node.groups():
+            for group in await node.groups():
                 complete = len(set(group.voters).intersection(self._voters)) == min(group.wanted, len(self._voters))
                 if not complete or group.joining or group.leaving or group.dropping:
                     raise NotAvailable(f"the cluster has the voters {self._voters}, but node {id_} knows {group}")

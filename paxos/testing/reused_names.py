@@ -14,8 +14,8 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final
 
+from paxos.api.group import Group
 from paxos.api.node import Node
-from paxos.api.node_group import NodeGroup
 from paxos.errors import PaxosError, UnknownGroup
 from paxos.machine.commands import command, query
 from paxos.machine.replicated import Replicated
@@ -61,7 +61,7 @@ class _Handle:
 
     name: _Name
     node: int
-    group: NodeGroup
+    group: Group
     epoch: int = 0
 
 

@@ -1,4 +1,4 @@
-"""The workload ``service``: a service with tenants that uses only :class:`paxos.Node` and :class:`paxos.NodeGroup`.
+"""The workload ``service``: a service with tenants that uses only :class:`paxos.Node` and :class:`paxos.Group`.
 
 All features run together. Clients call ``execute`` with and without keys, with small values and with values that travel
 in parts. Each group has a typed state machine that uses the agreed time and timers. Tenants come and go. New code
@@ -22,8 +22,8 @@ from typing import Any, Final, NamedTuple, TypeVar, cast
 from zlib import crc32
 
 from paxos.alarm import Alarm
+from paxos.api.group import Group
 from paxos.api.node import Node
-from paxos.api.node_group import NodeGroup
 from paxos.codec.classes import Transient
 from paxos.config import NodeOptions
 from paxos.errors import (
@@ -404,7 +404,7 @@ class Service:
             raise NotAvailable("all nodes are down")
         return self._dice.choice(running)
 
-    def _handle(self, node: int, group: str) -> NodeGroup:
+    def _handle(self, node: int, group: str) -> Group:
         return self._sim.node(node) if group == FIRST else self._sim.node(node).group(group)
 
     async def _repeat(self, group: str, what: str, attempt: Callable[[], Awaitable[T]]) -> T | None:
@@ -623,7 +623,7 @@ class Service:
             elif which == 2:
                 await handle.read(Ledger.length(), timeout=60)
             elif which == 3:
-                await handle.checkpoint()
+                await handle.admin.checkpoint()
             elif which == 4:
                 await handle.wait_ready()
             else:
@@ -695,13 +695,13 @@ class Service:
                 count, earlier = None if voters is None else len(voters), unanswered[name].copy()
                 for counts in (self.wanted, self.ever_wanted, unanswered):
                     counts[name].add(count)
-                await node.set_voters(name, voters, timeout=self._dice.choice([0.1, 5]))
+                await node.admin.set_voters(name, voters, timeout=self._dice.choice([0.1, 5]))
                 unanswered[name], self.wanted[name] = earlier, {count, *earlier}
                 self.hits["groups moved"] += 1
 
     def _voters_for_tenant(self, node: Node) -> tuple[int, ...] | None:
         """Returns the voters for a group. None: all voters of the cluster."""
-        sound = sorted(set(node.members().voters).difference(self._sim.faults.rotten))
+        sound = sorted(set(node.members().result().voters).difference(self._sim.faults.rotten))
         voters = None
         if len(sound) >= 3 and self._dice.random() < 0.6:
             voters = tuple(self._dice.sample(sound, self._dice.choice([3, 3, len(sound)])))
@@ -743,14 +743,14 @@ class Service:
 
     async def _upgrade(self) -> None:
         sim = self._sim
-        version = await self._repeat(FIRST, "upgrade()", lambda: sim.node(self._any_node()).upgrade(timeout=2))
+        version = await self._repeat(FIRST, "upgrade()", lambda: sim.node(self._any_node()).admin.upgrade(timeout=2))
         if version != 2:
             raise Violation(f"all nodes have the new code, but upgrade() has returned version {version}")
         self.hits["upgrades"] += 1
 
     async def _upgrade_too_early(self, old_node: int) -> None:
         try:
-            version = await self._sim.node(self._any_node()).upgrade(timeout=0.5)
+            version = await self._sim.node(self._any_node()).admin.upgrade(timeout=0.5)
         except (Refused, OutcomeUnknown) as error:
             self.hits["upgrades refused"] += isinstance(error, VersionRefused)
             return
@@ -785,10 +785,12 @@ class Service:
     async def _checkpoint_ledgers(self, id_: int) -> None:
         node = self._sim.node(id_)
         await node.read(NewLedger.length())  # a node that has just started does not know all groups yet
-        names = [group.name for group in node.groups() if group.kind in (KIND, THREAD_KIND) and id_ in group.voters]
+        names = [
+            group.name for group in await node.groups() if group.kind in (KIND, THREAD_KIND) and id_ in group.voters
+        ]
         for handle in (node, *map(node.group, names)):
             await handle.read(NewLedger.length())
-            await handle.checkpoint()
+            await handle.admin.checkpoint()
 
     async def _judge_all(self) -> None:
         await asyncio.gather(*map(self._judge, self.groups))
@@ -800,7 +802,11 @@ class Service:
         if newest is None:
             raise NotAvailable("all nodes are down")
         node = self._sim.node(newest.id)
-        found = [node.members().voters] if group == FIRST else [g.voters for g in node.groups() if g.name == group]
+        found = (
+            [node.members().result().voters]
+            if group == FIRST
+            else [g.voters for g in node.groups().result() if g.name == group]
+        )
         if not found or not found[0]:
             raise NotAvailable(f"node {newest.id} does not know the voters of the group")
         return [id_ for id_ in found[0] if self._sim.cluster.replicas[id_ - 1].damaged is None]
@@ -811,7 +817,7 @@ class Service:
         if any(replica.damaged is not None for replica in self._sim.cluster.replicas):
             return  # a node that cannot start may hold up a change, until its operator acts
         counts = {min(count or len(members), len(members)) for count in self.wanted[group]}
-        info = [each for each in self._sim.node(self._any_node()).groups() if each.name == group]
+        info = [each for each in await self._sim.node(self._any_node()).groups() if each.name == group]
         if len(voters) not in counts or not voters <= members or not info or info[0].joining or info[0].leaving:
             raise NotAvailable(f"the group must have {counts} of the voters {members}, but it is {info}")
 

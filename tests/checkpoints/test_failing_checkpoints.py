@@ -34,10 +34,10 @@ def test_a_snapshot_that_raises_causes_one_alarm(tmp_path: Path, monkeypatch: py
         while not heard:
             await c.write(500)
         with pytest.raises(TypeError):
-            await node.checkpoint()
+            await node.admin.checkpoint()
         assert [alarm.kind for alarm in heard] == ["checkpoint-failed"], "the same cause is told once"
         assert "cannot pickle this" in heard[0].text
-        assert "cannot pickle this" in (node.status().checkpoint_error or "")
+        assert "cannot pickle this" in ((await node.status()).checkpoint_error or "")
 
     run(tmp_path, story, machine=Unwilling, count=1, on_alarm=heard.append, mirror=False)
 
@@ -56,7 +56,7 @@ def test_a_snapshot_that_blocks_the_node_causes_an_alarm(tmp_path: Path, monkeyp
     ) as node:
         node.wait_ready(DEADLINE)
         node.propose(b"x")
-        node.checkpoint()
+        node.admin.checkpoint()
         assert node.status().alarms == {"checkpoint-failed": 1}
         assert node.status().checkpoint_error is None, "it succeeded in the end"
 
@@ -111,9 +111,9 @@ def test_the_mastership_moves_while_the_masters_checkpoint_hangs(
         await c.start(1, priority=2)
         await until(lambda: c.master() == 1, "node 1 leads")
         for node in c.nodes.values():
-            node._group.checkpoints._free = lambda: 0
+            node._calls.group.checkpoints._free = lambda: 0
         await c.write(1)
-        begun = asyncio.create_task(c.nodes[1].checkpoint())
+        begun = asyncio.create_task(c.nodes[1].admin.checkpoint())
         await until((tmp_path / "stuck").exists, "the child is at work")
         monkeypatch.setattr(
             manager, "HANGS", 6.0
@@ -144,9 +144,9 @@ def test_the_log_exceeds_its_budget_rather_than_stop_the_only_node(
     monkeypatch.setattr(manager, "STALLS", stalls)
 
     async def story(c: Cluster) -> None:
-        c.nodes[1]._group.checkpoints._free = lambda: room
+        c.nodes[1]._calls.group.checkpoints._free = lambda: room
         await c.write(1)
-        begun = asyncio.create_task(c.nodes[1].checkpoint())
+        begun = asyncio.create_task(c.nodes[1].admin.checkpoint())
         await until((tmp_path / "stuck").exists, "the child is at work")
         await asyncio.wait_for(c.write(20_000), DEADLINE)
         await c.stop()

@@ -47,7 +47,7 @@ DEADLINE = 60.0
 def job_of(node: paxos.Node, path: Path, factory: Any, **options: Any) -> MirrorJob:
     """A job for everything that the node has applied so far."""
     status = node._engine.group(0).status()  # type: ignore[attr-defined]
-    applied, chain = node._group.applied + 1, node._group.applier.checksum
+    applied, chain = node._calls.group.applied + 1, node._calls.group.applier.checksum
     cut = Cut(applied, chain, bytes.fromhex(status.signature), b"members")
     return MirrorJob(str(path), status.node_id, status.incarnation, cut, factory, **options)
 
@@ -63,7 +63,7 @@ def make_inline(machines: Any, store: CheckpointStore, cut: Cut, work: Path) -> 
 
 
 def machine_of(node: paxos.Node, id_: int = 0) -> Any:
-    return node._group.proposals.machines[id_]
+    return node._calls.group.proposals.machines[id_]
 
 
 class Checkpoints:
@@ -133,7 +133,8 @@ async def written(nodes: dict[int, paxos.Node], count: int, size: int = 100, mac
 
 async def level(nodes: dict[int, paxos.Node]) -> None:
     await until(
-        lambda: len({(n.status().applied, n.status().chosen) for n in nodes.values()}) == 1, "all nodes have caught up"
+        lambda: len({(n.status().result().applied, n.status().result().chosen) for n in nodes.values()}) == 1,
+        "all nodes have caught up",
     )
 
 
@@ -207,7 +208,7 @@ def test_a_large_group_has_one_mirror_at_a_time(tmp_path: Path, monkeypatch: pyt
             groups = [await nodes[1].create_group(name, kind="journal") for name in ("a", "b")]
             for number in range(20):
                 await asyncio.gather(*(group.propose(b"%d" % number) for group in groups), nodes[1].propose(b"other"))
-            made = await asyncio.gather(*(group.checkpoint() for group in (*groups, nodes[1])))
+            made = await asyncio.gather(*(group.admin.checkpoint() for group in (*groups, nodes[1])))
             assert jobs == [1, 2, 0], "each group has waited for the mirror"
             own = nodes[1]._runtime.groups.get("a").checkpoints.store.list()
             assert [each.instance for each in own] == made[:1], "the node can delete the checkpoint later"
@@ -223,10 +224,10 @@ def test_a_large_group_has_one_mirror_at_a_time(tmp_path: Path, monkeypatch: pyt
             await groups[1].propose(b"more")
             monkeypatch.setattr("paxos.checkpoints.maker.SMALL_IN_MEMORY", 1 << 20)
             await groups[1].propose_many([b""] * 2000)
-            await groups[1].checkpoint()
+            await groups[1].admin.checkpoint()
             assert jobs == [1, 2, 0], "its state is small, although it had many values"
             await groups[1].propose_many([bytes([n]) * 60_000 for n in range(20)])
-            await groups[1].checkpoint()
+            await groups[1].admin.checkpoint()
             assert jobs == [1, 2, 0, 2], "its last checkpoint was small, but a few values have made it large"
 
     run(story())
@@ -250,7 +251,7 @@ def test_a_mirror_that_has_stalled_continues_although_its_log_is_deleted(
             for value in values[:-1]:
                 await slow.propose(value, timeout=DEADLINE)
             old = [path for path in (tmp_path / "1" / "log").iterdir() if segment_number(path.name) is not None]
-            made = asyncio.ensure_future(slow.checkpoint())
+            made = asyncio.ensure_future(slow.admin.checkpoint())
             writer = await asyncio.to_thread(pipe.open, "wb")
             with writer:
                 pipe.unlink()
@@ -258,14 +259,16 @@ def test_a_mirror_that_has_stalled_continues_although_its_log_is_deleted(
                 for _ in range(20):
                     await other.propose(values[0], timeout=DEADLINE)
                 await until(
-                    lambda: slow.status().first_kept and not any(map(Path.exists, old)), "deleted", 3 * DEADLINE
+                    lambda: slow.status().result().first_kept and not any(map(Path.exists, old)),
+                    "deleted",
+                    3 * DEADLINE,
                 )
-                assert other.status().checkpoint
+                assert (await other.status()).checkpoint
                 assert not made.done()
-            assert 0 < await made < slow.status().first_kept
+            assert 0 < await made < (await slow.status()).first_kept
         async with Cluster(tmp_path, count=1, kinds=kinds) as c:
             await c.nodes[1].group("paused").execute(b"last", timeout=DEADLINE)
-            assert cast("Any", c.nodes[1].group("paused")._group.applier.by_id[0]).values == [*values, b"last"]
+            assert cast("Any", c.nodes[1].group("paused")._calls.group.applier.by_id[0]).values == [*values, b"last"]
 
     run(story())
 
@@ -284,13 +287,13 @@ def test_a_mirror_reads_the_values_that_were_copied_out_of_the_log(
             checkpoints = nodes[1]._runtime.groups.get("a").checkpoints
             checkpoints._schedule.pause(3600)
             checkpoints.unapplied.begin(0)
-            await until(lambda: group.status().first_kept, "the log has given up the value")
+            await until(lambda: group.status().result().first_kept, "the log has given up the value")
             await group.propose(b"logged")
             monkeypatch.delattr("paxos.checkpoints.maker.Maker._make_here")
             monkeypatch.setattr(Mirror, "run", lambda self: mirror._make_checkpoint(self._job))
             monkeypatch.setattr(mirror, "LogReader", reader := Mock(wraps=LogReader))
-            first_kept = group.status().first_kept
-            await group.checkpoint()
+            first_kept = (await group.status()).first_kept
+            await group.admin.checkpoint()
             assert reader.call_args.kwargs["first"] == first_kept, "the segment with earlier values may go at any time"
             copy: Any = Machines({0: machines.Journal()}, {}, SkipList()).machines
             restore_machines(checkpoints.store, checkpoints.store.list()[0], copy, tmp_path)
@@ -320,7 +323,7 @@ def test_a_mirror_continues_after_a_segment_of_other_groups_was_deleted(
             await written(nodes, 5)
             job = job_of(nodes[1], tmp_path / "1", machines.Journal)
             state: Any = mirror._new_machines(job, SkipList())
-            mirror._replay(job, nodes[1]._group.checkpoints.store.files, state, 0, 0)
+            mirror._replay(job, nodes[1]._calls.group.checkpoints.store.files, state, 0, 0)
             assert state.machines[0].values == machine_of(nodes[1]).values
 
     run(story())
@@ -356,7 +359,7 @@ def test_a_checkpoint_needs_no_free_descriptors(tmp_path: Path) -> None:
                 manifest = await asyncio.to_thread(make_checkpoint, job)
                 use_up(taken)
                 await written(nodes, 1)
-                assert await nodes[1].checkpoint() > manifest.instance
+                assert await nodes[1].admin.checkpoint() > manifest.instance
 
     run(story())
 

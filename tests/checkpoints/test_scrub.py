@@ -303,17 +303,17 @@ def test_a_damaged_checkpoint_is_replaced_by_a_new_one(tmp_path: Path, caplog: p
     async def story(c: RealCluster) -> None:
         await c.write(250)
         node = c.nodes[1]
-        made = await node.checkpoint()
-        assert node._group.checkpoints.newest == made
+        made = await node.admin.checkpoint()
+        assert node._calls.group.checkpoints.newest == made
         (file,) = (tmp_path / "1" / "checkpoints").glob("*-0.data")
         with caplog.at_level(logging.CRITICAL, "paxos"):
             flip(file, file.stat().st_size // 2)
-            await until(lambda: node.status().scrub_damage == 1, "the damage is found")
+            await until(lambda: node.status().result().scrub_damage == 1, "the damage is found")
             assert f"checkpoint of instance {made} does not verify" in caplog.text
-            await until(lambda: node.status().checkpoint >= made, "there is a new checkpoint")
+            await until(lambda: node.status().result().checkpoint >= made, "there is a new checkpoint")
         await until(lambda: bool(heard), "the callback has been called")
         assert [(alarm.kind, alarm.node_id, alarm.instance) for alarm in heard] == [("checkpoint-damaged", 1, made)]
-        store = node._group.checkpoints.store
+        store = node._calls.group.checkpoints.store
         for manifest in store.list():
             store.verify(manifest)
         await c.write(10)
@@ -329,15 +329,15 @@ def test_a_damaged_log_on_a_real_disk_is_repaired_in_place(tmp_path: Path, caplo
         await c.level()
         hurt = await c.other_than_master()
         node = c.nodes[hurt]
-        await until(lambda: node.status().scrubbed_bytes > 1 << 18, "a pass is complete")
-        assert node.status().scrub_damage == 0
+        await until(lambda: node.status().result().scrubbed_bytes > 1 << 18, "a pass is complete")
+        assert (await node.status()).scrub_damage == 0
         first = min((tmp_path / str(hurt) / "log").glob("*.seg"))
         with caplog.at_level(logging.WARNING, "paxos"):
             flip(first, 9000)
-            await until(lambda: node.status().scrub_damage > 0, "the damage is found")
+            await until(lambda: node.status().result().scrub_damage > 0, "the damage is found")
             await until(lambda: "whole again" in caplog.text, "the segment is gone")
         assert f"{first.name}, offset 8192" in caplog.text
-        assert node.status().first_kept > 0
+        assert (await node.status()).first_kept > 0
         await c.write(10)
         await c.level()
         await c.stop(hurt)
@@ -354,15 +354,15 @@ def test_the_scrub_keeps_its_rate(tmp_path: Path) -> None:
     async def main() -> None:
         async with RealCluster(tmp_path, scrub_rate=0) as c:
             await c.write(700)
-            assert all(node.status().scrubbed_bytes == 0 for node in c.nodes.values())
+            assert all(node.status().result().scrubbed_bytes == 0 for node in c.nodes.values())
             await c.stop(1)
             await c.start(1, scrub_rate=4096)
             node = c.nodes[1]
-            await until(lambda: node.status().scrubbed_bytes > 0, "the scrub has begun")
-            read_ = node.status().scrubbed_bytes
+            await until(lambda: node.status().result().scrubbed_bytes > 0, "the scrub has begun")
+            read_ = (await node.status()).scrubbed_bytes
             await asyncio.sleep(0)
             await node.propose(b"v", timeout=DEADLINE)
-            assert node.status().scrubbed_bytes == read_ <= (1 << 18) + 4096
+            assert (await node.status()).scrubbed_bytes == read_ <= (1 << 18) + 4096
 
     asyncio.run(main())
 

@@ -128,7 +128,7 @@ def test_a_backup_ends_with_its_connection(tmp_path: Path) -> None:
         async with service(tmp_path, 1, serve=at) as (server, client):
             for key, value in DATA.items():
                 await client.call("SET", key, value)
-            pins = server.node._group.checkpoints.store._pins
+            pins = server.node._calls.group.checkpoints.store._pins
             for each in (client, await RespClient.connect(paxos.parse_address(at)[1])):
                 with closing(each):
                     with pytest.raises(ReplyError, match="send BACKUP BEGIN"):
@@ -156,7 +156,7 @@ def test_an_interrupted_backup_leaves_no_file(tmp_path: Path, number: signal.Sig
         ) as node,
         subprocess.Popen([*PAXOS, "backup", "--at", at, tmp_path / "backup"], stderr=subprocess.PIPE) as process,
     ):
-        asyncio.run(until(lambda: node._group.reads._waiting, "the backup waits for a master"))
+        asyncio.run(until(lambda: node._calls.group.reads._waiting, "the backup waits for a master"))
         process.send_signal(number)
         assert b"Traceback" not in process.communicate(timeout=DEADLINE)[1]
     assert (process.returncode, os.listdir(tmp_path)) == (128 + number, ["1"])
@@ -173,7 +173,7 @@ def test_a_stalled_client_loses_its_backup(tmp_path: Path, monkeypatch: pytest.M
                 # The time that the node needs for a reply does not count.
                 assert (await client.call("BACKUP", "BEGIN", timeout=DEADLINE)).startswith(b"PXBACKUP")
                 await until(
-                    lambda: not server.node._group.checkpoints.store._pins, "the node may remove the checkpoint"
+                    lambda: not server.node._calls.group.checkpoints.store._pins, "the node may remove the checkpoint"
                 )
                 with pytest.raises(ReplyError, match="asked for no data for 0 s"):
                     await client.call("BACKUP", "NEXT")

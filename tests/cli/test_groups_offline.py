@@ -24,7 +24,7 @@ async def _live(path: Path) -> None:
         for name in ("one", "gone", "three"):
             group = await nodes[1].create_group(name, kind="journal", timeout=DEADLINE)
             await group.propose(name.encode())
-            await group.checkpoint()
+            await group.admin.checkpoint()
         await nodes[1].drop_group("gone")
         await until(lambda: not list(path.glob("1/checkpoints/g2-*")), "the files of the dropped group are gone")
         server = KvServer(nodes[1])

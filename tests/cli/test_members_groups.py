@@ -39,7 +39,7 @@ def test_groups_with_something_under_way_come_first(
                 {"name": "calm", "kind": "journal", "id": 1, "here": True, "master": 1, "voters": [1],
                  "wanted": 1, "joining": [], "leaving": [], "dropping": False, "failed": False, "hangs": False}
             ]  # fmt: skip
-            (calm,) = nodes[1].groups()
+            (calm,) = await nodes[1].groups()
             stuck = dataclasses.replace(calm, name="stuck", master=None, joining=(2,), leaving=(1,))
             away = dataclasses.replace(calm, name="away", master=None, instance=None)
             monkeypatch.setattr(Groups, "infos", lambda self: [*[calm] * 998, away, stuck])

@@ -19,6 +19,7 @@ import pytest
 
 import paxos
 from frames import CHANGE, FOLLOWER, LEARNER, LEAVING, membership, row, table
+from handles import leads
 from leftovers import ALPHA, Leftovers
 from nodes import cluster
 from paxos.cli import main
@@ -34,7 +35,7 @@ async def _live(path: Path) -> None:
     async with cluster(path, 1, machine=KvStateMachine, mirror=False, log_hold=0) as nodes:
         for number in range(10):
             await nodes[1].propose(v.encode_set(b"key", b"value\x01%d" % number, 0))
-        await nodes[1].checkpoint()
+        await nodes[1].admin.checkpoint()
         await nodes[1].propose(v.encode_set(b"key", b"last", 0))
 
 
@@ -174,7 +175,7 @@ def test_directories_in_use_or_without_a_log_are_refused(
 ) -> None:
     async def body() -> None:
         async with cluster(tmp_path, 1) as nodes:
-            assert nodes[1].is_master()
+            assert leads(nodes[1])
             assert main([command, str(tmp_path / "1")]) == 2
 
     asyncio.run(body())
@@ -451,7 +452,7 @@ def test_checkpoint_asks_a_running_node_for_a_checkpoint(tmp_path: Path, capsys:
             await nodes[1].propose(v.encode_set(b"k", b"v", 0))
             assert await _called(port, "--json") == 0
             (first,) = json.loads(capsys.readouterr().out)["groups"]
-            assert first["checkpoint"] == nodes[1].status().checkpoint == 2
+            assert first["checkpoint"] == (await nodes[1].status()).checkpoint == 2
             assert await _called(port) == 0
             assert "already holds all 2 instances" in capsys.readouterr().out
             await server.close()

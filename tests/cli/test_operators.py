@@ -87,7 +87,7 @@ class Site:
                 stack.push_async_callback(server.close)
             yield self.node
 
-    async def group(self, name: str, kind: str = "words") -> paxos.NodeGroup:
+    async def group(self, name: str, kind: str = "words") -> paxos.Group:
         group = await self.node.create_group(name, kind=kind, timeout=DEADLINE)
         await group.wait_ready(DEADLINE)
         return group
@@ -101,7 +101,7 @@ class Site:
         assert found == status, out + err
         return err if status else out
 
-    async def poison(self, group: paxos.NodeGroup) -> paxos.Alarm:
+    async def poison(self, group: paxos.Group) -> paxos.Alarm:
         """Makes a group fail, and returns its alarm."""
         self.alarms.clear()
         with pytest.raises(paxos.PaxosError):
@@ -138,7 +138,11 @@ async def test_checkpoint_reaches_one_group_or_all_groups(site: Site) -> None:
             await group.execute(b"one")
 
         def saved() -> dict[str, int]:
-            return {name: group.status().checkpoint for name, group in groups.items() if group.status().checkpoint}
+            return {
+                name: group.status().result().checkpoint
+                for name, group in groups.items()
+                if group.status().result().checkpoint
+            }
 
         said = await site.paxos("checkpoint", "--group", "a")
         assert list(saved()) == ["a"]
@@ -162,7 +166,7 @@ async def test_failed_groups_keep_no_other_group_from_its_checkpoint(site: Site)
             await group.execute(b"unsaved")
         await good.execute(b"one")
         said = await site.paxos("checkpoint", status=1)
-        assert good.status().checkpoint
+        assert (await good.status()).checkpoint
         assert "2 of the 7 groups on this node have a checkpoint" in said
         assert "group 'bad-0': the state machine of this node has failed" in said
         assert "group 'bad-4': ZeroDivisionError('of the snapshot')" in said
@@ -197,9 +201,9 @@ async def test_groups_that_hang_are_named_and_keep_no_other_group_from_its_check
                 await group.execute(b"one", timeout=DEADLINE)
             call = asyncio.ensure_future(slow[0].execute(b"hang", timeout=DEADLINE))
             # The other groups hang later, in snapshot().
-            await until(lambda: slow[0].status().hangs, "the state machine hangs")
+            await until(lambda: slow[0].status().result().hangs, "the state machine hangs")
             said = await site.paxos("checkpoint", "--timeout", DEADLINE, status=1)
-            assert good.status().checkpoint
+            assert (await good.status()).checkpoint
             assert re.findall(r"group '(\S+)': a method of its state machine has not returned", said) == names
             assert re.findall(r"(?m)^(\S+) .*HANGS on this node", await site.paxos("members")) == names
         finally:
@@ -242,8 +246,8 @@ async def test_commands_refuse_an_unknown_group_and_wrong_words(site: Site) -> N
             with pytest.raises(ReplyError, match="ERR value is not an integer"):
                 await client.call("PAXOS.SKIP", "9" * 5000, "0", "00000000")
         with pytest.raises(paxos.ConfigError, match="kind='shop': this node knows only the kinds"):
-            await node.upgrade(kind="shop")
-        assert not node.status().checkpoint
+            await node.admin.upgrade(kind="shop")
+        assert not (await node.status()).checkpoint
 
 
 @pytest.mark.parametrize("name", ["", "-Bob's 100% café"], ids=["first", "named"])
@@ -260,9 +264,11 @@ def test_the_advice_of_the_alarm_skips_the_value_in_its_group_only(site: Site, n
             assert "restart each node that has raised the alarm value-skipped" in said
             assert await until(site.skipped, "the alarm") == [name or None]
         async with site.running() as node:
-            await until(lambda: len(node.groups()) == 1 + bool(name), "the node has applied its log")
+            await until(lambda: len(node.groups().result()) == 1 + bool(name), "the node has applied its log")
             assert await (node.group(name) if name else node).execute(b"two") == 2
-            await until(lambda: node.group("other").status().state_machine_error, "the other group fails again")
+            await until(
+                lambda: node.group("other").status().result().state_machine_error, "the other group fails again"
+            )
 
     asyncio.run(body())
 
@@ -286,14 +292,17 @@ async def test_skip_finds_the_only_failed_group_and_never_guesses(site: Site) ->
 async def test_a_repeated_skip_for_the_first_group_leaves_other_groups_alone(site: Site) -> None:
     async with site.running() as node:
         shop = await site.group("shop")
-        while shop.status().applied < node.status().applied:
+        while (await shop.status()).applied < (await node.status()).applied:
             await shop.propose(b"one", timeout=DEADLINE)
         theirs = await site.poison(shop)
         own = await site.poison(node)
         assert numbers(own) == numbers(theirs), "the scene needs equal numbers"
         await site.paxos("skip", *numbers(own))
     async with site.running() as node:
-        await until(lambda: node.groups() and node.group("shop").status().state_machine_error, "the shop fails again")
+        await until(
+            lambda: node.groups().result() and node.group("shop").status().result().state_machine_error,
+            "the shop fails again",
+        )
         assert (await site.paxos("skip", *numbers(own))).startswith("the first group: ")
         assert "shop" not in site.skipped()
 
@@ -348,7 +357,7 @@ def test_the_advice_of_the_alarm_and_clients_reset_the_time_of_one_group(
     year, real, wrong = 365 * 86400, time.time_ns, [0]
     monkeypatch.setattr(time, "time_ns", lambda: real() + wrong[0] * 10**9)
 
-    async def ahead(groups: dict[str, paxos.NodeGroup]) -> list[str]:
+    async def ahead(groups: dict[str, paxos.Group]) -> list[str]:
         """Writes to all groups. Returns the names of those whose time is far ahead."""
         times = {name: await group.execute(b"", timeout=DEADLINE) for name, group in groups.items()}
         site.node._runtime.do_regular_work()  # otherwise the alarms take a second
@@ -370,10 +379,10 @@ def test_the_advice_of_the_alarm_and_clients_reset_the_time_of_one_group(
                 assert await ahead(groups) == left
             if site.serves_clients:
                 async with paxos.connect(site.at) as client:
-                    await client.group("a").reset_time(timeout=DEADLINE)
+                    await client.group("a").admin.reset_time(timeout=DEADLINE)
                 assert await ahead(groups) == ["b"]
                 with await asyncio.to_thread(paxos.connect_sync, site.at) as threads:
-                    await asyncio.to_thread(threads.group("b").reset_time, timeout=DEADLINE)
+                    await asyncio.to_thread(threads.group("b").admin.reset_time, timeout=DEADLINE)
                 assert await ahead(groups) == []
 
     asyncio.run(body())
@@ -385,12 +394,12 @@ async def test_drop_needs_the_nodes_of_the_group_unless_it_is_forced(site: Site)
         await site.group("near")
         await node.create_group("far", kind="words", voters=[await site.cluster.other_than_master(1)], timeout=DEADLINE)
         assert await site.paxos("drop", "near") == "group 'near' is dropped\n"
-        (far,) = node.groups()
+        (far,) = await node.groups()
         await site.cluster.stop(*far.voters)
         await site.paxos("drop", "far", "--timeout", 0.05, status=1)
-        assert [group.name for group in node.groups()] == ["far"]
+        assert [group.name for group in await node.groups()] == ["far"]
         assert "by force. The risk: nodes of the group" in await site.paxos("drop", "far", "--force")
-        assert not node.groups()
+        assert not await node.groups()
         assert "there is no group 'far'" in await site.paxos("drop", "far", status=1)
         assert "group '': use a text" in await site.paxos("drop", "", status=1)
 
@@ -403,7 +412,7 @@ def test_the_output_stays_short_for_many_groups(site: Site, count: int) -> None:
             for first in range(0, count, 25):
                 groups += await asyncio.gather(*(site.group(f"g{number}") for number in range(first, first + 25)))
             lines = (await site.paxos("checkpoint")).splitlines()
-            assert all(group.status().checkpoint for group in groups)
+            assert all(group.status().result().checkpoint for group in groups)
             assert lines[20:] == [
                 f"… and {count - 19} more groups: {count - 19} have a new checkpoint, and 0 needed none"
             ]

@@ -259,10 +259,10 @@ def test_bench_counts_the_costs_of_a_value(extra: list[str]) -> None:
 def test_a_master_without_leases_ends_a_lease_of_earlier_options(tmp_path: Path) -> None:
     async def main() -> None:
         async with cluster(tmp_path, 1) as nodes:
-            await nodes[1].set_lease(20)
-            assert nodes[1].status().lease == 20
+            await nodes[1].admin.set_lease(20)
+            assert (await nodes[1].status()).lease == 20
             task = asyncio.create_task(_set_lease(nodes[1], 0.0))
-            await until(lambda: nodes[1].status().lease == 0, "the options of the master apply")
+            await until(lambda: nodes[1].status().result().lease == 0, "the options of the master apply")
             task.cancel()
 
     asyncio.run(main())

@@ -153,7 +153,7 @@ async def test_calls_that_share_batches_count_once_under_faults(world: SimCluste
 async def test_calls_of_one_iteration_share_a_batch_and_leave_nothing_behind(world: SimCluster) -> None:
     node = world.node(1)
     await asyncio.gather(*[node.execute(Bank.deposit(0)) for _ in range(3)])
-    table = node._group.applier.machines.system.callers
+    table = node._calls.group.applier.machines.system.callers
     before = table.decided()[0][3][-1]
     calls = [asyncio.create_task(node.execute(Bank.deposit(1))) for _ in range(100)]
     await asyncio.sleep(0)
@@ -171,7 +171,7 @@ async def test_calls_of_one_iteration_share_a_batch_and_leave_nothing_behind(wor
     world.heal()
     assert await node.execute(Bank.deposit(0)) == 100
     ((_, _, watermark, batches),) = table.decided()
-    assert (batches, node.status().keys) == ([watermark], 0)
+    assert (batches, (await node.status()).keys) == ([watermark], 0)
 
 
 @simulate(Bank, seeds=1, faults="none", batch_bytes=1 << 16)
@@ -180,8 +180,8 @@ async def test_a_batch_in_doubt_is_repeated_under_its_name(world: SimCluster) ->
     assert await node.execute(Bank.deposit(0)) == 0
     calls = asyncio.gather(node.execute(Bank.deposit(1)), node.execute_many([Bank.deposit(1)] * 2))
     await asyncio.sleep(0)
-    assert len(node._group.proposals.waiting) >= 2
-    node._group.proposals.end_all(lambda: paxos.OutcomeUnknown("as after a change of the master"))
+    assert len(node._calls.group.proposals.waiting) >= 2
+    node._calls.group.proposals.end_all(lambda: paxos.OutcomeUnknown("as after a change of the master"))
     assert await calls == [1, [2, 3]]
     assert await node.execute(Bank.deposit(0)) == 3
 
@@ -245,7 +245,7 @@ def test_a_node_starts_without_a_skipped_value(tmp_path: Path, values: list[byte
     with paxos.SyncNode.open(tmp_path, on_alarm=alarms.append, **options) as node:
         with pytest.raises(paxos.StateMachineFailed):
             node.execute_many(values)
-        node.skip(alarms[0].instance, alarms[0].place, alarms[0].checksum)  # type: ignore[arg-type]
+        node.admin.skip(alarms[0].instance, alarms[0].place, alarms[0].checksum)  # type: ignore[arg-type]
     with paxos.SyncNode.open(tmp_path, **options) as node:
         assert node.execute(b"state") == [*values[:-1:2], *values[2:], b"state"]
 
@@ -284,7 +284,7 @@ def test_each_call_of_a_batch_is_checked_and_gets_its_own_outcome(tmp_path: Path
     async def story(c: Cluster) -> None:
         node, meter = c.nodes[1], Meter()
         assert await node.execute_many([Till.add(0)] * 2) == [0, 0]
-        node._group.proposals.measure(meter)
+        node._calls.group.proposals.measure(meter)
         values: list[Any] = [Till.add(1), Till.add(-1), b"no command", Bank.deposit(1), "text", Till.add(2)]
         calls = [*map(node.execute, values), node.execute(Till.add(4), machine=9)]
         outcomes = await asyncio.gather(*calls, return_exceptions=True)
@@ -302,7 +302,7 @@ def test_each_call_of_a_batch_is_checked_and_gets_its_own_outcome(tmp_path: Path
 def test_a_call_in_an_open_batch_ends_when_the_node_closes(tmp_path: Path) -> None:
     async def story(c: Cluster) -> None:
         node = c.nodes[1]
-        node._group.proposals.collector.alone = False
+        node._calls.group.proposals.collector.alone = False
         call = asyncio.get_running_loop().create_future()
         node._soon = lambda _: None  # type: ignore[method-assign, assignment]  # as with threads, whose callbacks are dropped
         node._execute(call, b"x", None, 60, 0)
@@ -324,7 +324,7 @@ def test_a_client_repeats_its_batch_at_another_node(tmp_path: Path) -> None:
             answer = connection.answer
             connection.answer = lambda data, cost: answer(b"" if b"$" in data else data, cost)  # results are lost
             call = asyncio.create_task(client.execute_many([Bank.deposit(1)] * 3))
-            table = c.nodes[2]._group.applier.machines.system.callers
+            table = c.nodes[2]._calls.group.applier.machines.system.callers
             await until(lambda: [row[3] for row in table.decided()] == [[1]], "the batch is applied")
             await c.stop(1)
             assert await call == [2, 3, 4]
@@ -364,7 +364,7 @@ async def test_any_error_of_an_attempt_ends_the_calls_and_frees_the_watermark(wo
         calls = asyncio.gather(*[node.execute(b"a") for _ in range(3)], return_exceptions=True)
         assert list(map(type, await asyncio.wait_for(calls, 20))) == [MemoryError] * 3
     await node.execute(b"a")
-    ((_, _, watermark, batches),) = node._group.applier.machines.system.callers.decided()
+    ((_, _, watermark, batches),) = node._calls.group.applier.machines.system.callers.decided()
     assert batches == [watermark]
 
 

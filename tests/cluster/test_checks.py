@@ -15,6 +15,7 @@ import pytest
 
 import paxos
 from failing import Failing, Sum
+from handles import leads
 from leftovers import Leftovers, value
 from mirror_machines import Rounding
 from nodes import DEADLINE, Cluster, book
@@ -99,7 +100,7 @@ class Checked(Failing):
         while True:
             for node in self.nodes:
                 with contextlib.suppress(paxos.PaxosError):
-                    if self.at(id_ := node.status().node_id).is_master():
+                    if leads(self.at(id_ := (await node.status()).node_id)):
                         return id_
             await self.sleep(0.1)
 
@@ -122,7 +123,7 @@ def test_a_node_that_differs_stops_alone(group: str, busy: bool, leads: bool, wh
         await c.code(wrong, 3)
         await c.sleep(2)
         if (master := await c.leader()) != (wanted := 3 if leads else 1):
-            await c.at(master).transfer(wanted)
+            await c.at(master).admin.transfer(wanted)
         for _ in range(100 if busy else 1):
             with contextlib.suppress(paxos.OutcomeUnknown):
                 await c.write(1, 0.1, at=1)
@@ -209,7 +210,7 @@ def test_a_replay_with_other_rules_serves_nothing(group: str, nodes: int, end: s
     async def story() -> None:
         await c.write()
         await c.at(1).read(None)
-        await c.at(1).checkpoint()
+        await c.at(1).admin.checkpoint()
         await c.write()
         await c.sleep(5 if end.startswith("crash") else 0.3)
         if end.startswith("close"):
@@ -218,7 +219,7 @@ def test_a_replay_with_other_rules_serves_nothing(group: str, nodes: int, end: s
             await c.code(new, *ids)
             while group and len(c.cluster.replicas[0].groups.running) < 2:
                 await asyncio.sleep(0.0001)
-            read, checkpoint = await asyncio.gather(stale_read(), c.at(1).checkpoint(), return_exceptions=True)
+            read, checkpoint = await asyncio.gather(stale_read(), c.at(1).admin.checkpoint(), return_exceptions=True)
             assert isinstance(read, paxos.NotAvailable)
             assert isinstance(checkpoint, paxos.PaxosError)
             await c.sleep(3)
@@ -246,10 +247,10 @@ def test_a_node_without_a_tail_is_compared_with_those_of_a_stopped_majority(
 
     async def story() -> None:
         if (master := await c.leader()) != 1:
-            await c.at(master).transfer(1)
+            await c.at(master).admin.transfer(1)
         await c.write()
         await c.at(3).read(None)
-        await c.at(3).checkpoint()
+        await c.at(3).admin.checkpoint()
         if end == "behind":
             await c.node(3).close()
         if end == "two behind":
@@ -312,7 +313,7 @@ def test_a_harmless_change_is_rolled_out_with_a_new_revision(group: str) -> None
             await c.sleep(5)
             await c.write(at=node)
             if node == 2:
-                await c.at(node).checkpoint()
+                await c.at(node).admin.checkpoint()
             await c.node(node).close()
             await c.code(Worded, node, results_revision=1)
             await c.sleep(1)
@@ -332,7 +333,7 @@ def test_nodes_without_the_option_are_not_compared_and_hold_up_no_record() -> No
     async def story() -> None:
         await c.code(Fee, 2, 3, check_results=False)
         if (master := await c.leader()) != 1:
-            await c.at(master).transfer(1)
+            await c.at(master).admin.transfer(1)
         await c.write()
         await c.sleep(6)
         assert not c.stopped()
@@ -348,12 +349,12 @@ def test_records_ride_with_values_and_an_idle_group_writes_one(group: str) -> No
     async def story() -> None:
         await c.sleep(5)
         master = c.at(await c.leader())
-        before = master.status()
+        before = await master.status()
         await c.write(20, 0.5)
-        assert master.status().chosen == before.chosen + 20
-        assert master.status().commits > before.commits + 22, "the log has records"
+        assert (await master.status()).chosen == before.chosen + 20
+        assert (await master.status()).commits > before.commits + 22, "the log has records"
         await c.sleep(30)
-        assert master.status().chosen == before.chosen + 21
+        assert (await master.status()).chosen == before.chosen + 21
         sides = [side for replica in c.cluster.replicas for side in replica.runtime.groups.running.values()]
         assert all(side.checks._round is None for side in sides)
 
@@ -367,7 +368,7 @@ def test_values_of_other_nodes_are_checked_although_no_record_can_ride() -> None
         await c.code(Fee, 3)
         await c.sleep(2)
         if (master := await c.leader()) != 1:
-            await c.at(master).transfer(1)
+            await c.at(master).admin.transfer(1)
         await c.write(30, 0.5, at=2)
         assert list(c.stopped()) == [3]
 
@@ -385,7 +386,7 @@ def test_the_checkpoint_of_a_mirror_that_differs_is_discarded(
     async def main() -> None:
         async with Cluster(tmp_path, partial(Rounding, hidden), 1, on_alarm=alarms.append) as c:
             await c.nodes[1].propose_many([b""] * 5)
-            await c.nodes[1].checkpoint()
+            await c.nodes[1].admin.checkpoint()
             await c.stop()
             await c.start(1)
             assert await c.nodes[1].read(None, timeout=30) == 10

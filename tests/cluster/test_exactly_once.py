@@ -38,13 +38,15 @@ def machine() -> type[Counted]:
 
 
 async def level(nodes: dict[int, paxos.Node]) -> None:
-    await until(lambda: len({node.status().applied for node in nodes.values()}) == 1, "all nodes have caught up")
+    await until(
+        lambda: len({node.status().result().applied for node in nodes.values()}) == 1, "all nodes have caught up"
+    )
 
 
 async def record(node: paxos.Node, data: bytes) -> Any:
     """Proposes these bytes as a system record, as another version might."""
     future = asyncio.get_running_loop().create_future()
-    node._group.proposals.submit_record(future, data, DEADLINE)
+    node._calls.group.proposals.submit_record(future, data, DEADLINE)
     return await future
 
 
@@ -69,7 +71,7 @@ def test_a_key_stays_valid_after_a_change_of_master(tmp_path: Path, machine: typ
         async with cluster(tmp_path, machine=machine) as nodes:
             master = await master_of(nodes)
             assert await master.execute(b"a", key="k", timeout=DEADLINE) == b"0 a"
-            nodes.pop(master.status().node_id)
+            nodes.pop((await master.status()).node_id)
             await master.close()
             for node in nodes.values():
                 assert await node.execute(b"a", key="k", timeout=DEADLINE) == b"0 a"
@@ -95,7 +97,7 @@ def test_a_key_stays_valid_after_a_restart_of_all_nodes(tmp_path: Path, how: str
             await level(nodes)
             if how != "log":
                 for node in nodes.values():
-                    assert await node.checkpoint() == node.status().checkpoint > 0
+                    assert await node.admin.checkpoint() == (await node.status()).checkpoint > 0
 
     async def after() -> None:
         async with cluster(tmp_path, machine=kind, addresses=addresses, **options) as nodes:
@@ -107,7 +109,7 @@ def test_a_key_stays_valid_after_a_restart_of_all_nodes(tmp_path: Path, how: str
             assert await nodes[1].propose(b"b", timeout=DEADLINE) == b"1 b"
             await level(nodes)
             for node in nodes.values():
-                state = node._group.applier.by_id[0]
+                state = node._calls.group.applier.by_id[0]
                 assert isinstance(state, mirror_machines.Counted)
                 assert state.values == [b"a", b"b"]
                 assert (state.applied_before > 0) == (how != "log"), "the state came from the checkpoint"
@@ -127,13 +129,13 @@ def test_a_mirror_continues_from_a_checkpoint_with_keys(tmp_path: Path) -> None:
             assert await nodes[1].execute(b"a", key="first") == b"0 a"
             for _ in range(9):  # the node itself writes no state above 1 MiB
                 await nodes[1].propose(bytes(125_000))
-            await nodes[1].checkpoint()
+            await nodes[1].admin.checkpoint()
             assert await nodes[1].execute(b"b", key="second") == b"10 b"
-            await nodes[1].checkpoint()
+            await nodes[1].admin.checkpoint()
 
     async def after() -> None:
         async with cluster(tmp_path, 1, machine=kind, addresses=addresses) as nodes:
-            state = nodes[1]._group.applier.by_id[0]
+            state = nodes[1]._calls.group.applier.by_id[0]
             assert isinstance(state, mirror_machines.Counted)
             assert state.applied_before == 1, "the mirror got the rest from the checkpoint before"
             assert await nodes[1].execute(b"a", key="first") == b"0 a"
@@ -171,7 +173,7 @@ def test_malformed_system_records_are_refused_on_all_nodes(tmp_path: Path, machi
                 assert (await record(nodes[1], data)).verdict is Verdict.MALFORMED
             assert await nodes[3].execute(b"a", key="k", timeout=DEADLINE) == b"0 a"
             await level(nodes)
-            assert [node.status().state_machine_error for node in nodes.values()] == [None] * 3
+            assert [(await node.status()).state_machine_error for node in nodes.values()] == [None] * 3
 
     asyncio.run(main())
 
@@ -223,7 +225,7 @@ def test_a_state_machine_ahead_of_the_cluster_fails_with_keys_too(tmp_path: Path
     async def main() -> None:
         addresses = book(3)
         async with cluster(tmp_path, machine=Numbers, addresses=addresses) as nodes:
-            master = (await master_of(nodes)).status().node_id
+            master = (await (await master_of(nodes)).status()).node_id
             other = next(i for i in addresses if i != master)
             await nodes[other].close()
             nodes[other] = await paxos.Node.open(

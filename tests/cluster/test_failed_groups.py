@@ -30,11 +30,11 @@ def test_a_group_that_has_failed_everywhere_follows_a_change_of_the_members(name
         else:
             await sim.poison(name, 1, 2, 3)
         await sim.crash(3)
-        await sim.until(lambda: sim.node(1).master() and sim.node(1).master().node_id != 3)  # type: ignore[union-attr]
-        await sim.node(1).replace(3, 4, "node4:1", timeout=30)
+        await sim.until(lambda: sim.node(1).master().result() and sim.node(1).master().result().node_id != 3)  # type: ignore[union-attr]
+        await sim.node(1).admin.replace(3, 4, "node4:1", timeout=30)
         await sim.start(4)
-        await sim.until(lambda: sim.node(1).members().voters == (1, 2, 4))
-        assert [group.voters for group in sim.node(1).groups()] == [(1, 2, 4)] * bool(name)
+        await sim.until(lambda: sim.node(1).members().result().voters == (1, 2, 4))
+        assert [group.voters for group in await sim.node(1).groups()] == [(1, 2, 4)] * bool(name)
 
     with Failing(Fussy if code is no_machine else code, nodes=4) as sim:
         sim.run(story())
@@ -49,7 +49,7 @@ def test_the_master_of_a_group_that_has_failed_everywhere_can_be_removed(name: s
         await sim.poison(name, 1, 2, 3)
         await sim.sleep(10)
         (master,) = leaders(sim, int(bool(name)))
-        assert master not in (await sim.node(master % 3 + 1).remove(master, timeout=30)).ids
+        assert master not in (await sim.node(master % 3 + 1).admin.remove(master, timeout=30)).ids
 
     with Failing() as sim:
         sim.run(story())
@@ -60,7 +60,7 @@ def test_a_first_group_that_has_failed_everywhere_holds_up_no_other_group(code: 
     """Rule 17. The table of groups is state of the first group, but it depends on no state machine of the user."""
 
     def groups(node: int) -> list[tuple[str, tuple[int, ...]]]:
-        return [(group.name, group.voters) for group in sim.node(node).groups()]
+        return [(group.name, group.voters) for group in sim.node(node).groups().result()]
 
     async def story() -> None:
         await sim.crash(4)
@@ -77,14 +77,14 @@ def test_a_first_group_that_has_failed_everywhere_holds_up_no_other_group(code: 
         await sim.cut_log("", value[0], 1, 2, 3)
         await sim.restart(1, 2)
         await sim.crash(3)
-        await sim.node(1).replace(3, 4, "node4:1", timeout=30)
+        await sim.node(1).admin.replace(3, 4, "node4:1", timeout=30)
         await sim.start(4)
-        await sim.until(lambda: sim.node(1).members().ids == (1, 2, 4))
-        await sim.node(4).set_voters("new", [2, 4])
+        await sim.until(lambda: sim.node(1).members().result().ids == (1, 2, 4))
+        await sim.node(4).admin.set_voters("new", [2, 4])
         await sim.node(1).create_group("old", kind="sum", timeout=30)
         wanted = [("busy", (1, 2, 4)), ("new", (2, 4)), ("old", (1, 2, 4))]
         await sim.until(lambda: groups(1) == groups(2) == groups(4) == wanted)
-        await sim.node(1).skip(*value, timeout=20)
+        await sim.node(1).admin.skip(*value, timeout=20)
         await sim.sleep(1)
         await sim.restart(1, 2, 4)
         assert [await sim.total(node, "") for node in (1, 2, 4)] == [100] * 3
@@ -105,11 +105,11 @@ def test_a_node_whose_first_group_has_failed_serves_new_groups_before_and_after_
         await sim.poison("", 1)
         await sim.crash(1)
         await sim.node(2).execute(b"1")
-        await sim.node(2).checkpoint()
+        await sim.node(2).admin.checkpoint()
         await sim.node(2).drop_group("a")
         await sim.node(2).create_group("a", kind="sum", voters=[1, 2])
         await sim.start(1)
-        await sim.until(lambda: [group.voters for group in sim.node(1).groups()] == [(1, 2)])
+        await sim.until(lambda: [group.voters for group in sim.node(1).groups().result()] == [(1, 2)])
         assert sim.failed(1, "")
         group = sim.at(1, "a")
         assert await group.execute(b"5") == 5
@@ -134,18 +134,18 @@ def test_a_failed_node_leads_only_while_no_other_node_can(name: str) -> None:
             await sim.until(lambda: leaders(sim, group) in ({1}, {2}))
             await sim.install(3, Sum)
             await sim.until(lambda: leaders(sim, group) == {3})
-            version = sim.at(3, name).master().version
+            version = (await sim.at(3, name).master()).version
             await sim.sleep(5)
-            assert sim.at(3, name).master().version == version
+            assert (await sim.at(3, name).master()).version == version
             assert await sim.total(3, name) == 113
         await sim.restart(1, 2, 3)
         await sim.until(lambda: sim.failed(1, name) and sim.failed(2, name) and leaders(sim, group) == {3})
-        version = sim.at(3, name).master().version
+        version = (await sim.at(3, name).master()).version
         await sim.crash(3)
         await sim.sleep(2)
         await sim.start(3)
-        await sim.until(lambda: leaders(sim, group) == {3} and sim.at(1, name).master().version > version)
-        assert sim.at(1, name).master().version == version + 1, "no failed node has led in between"
+        await sim.until(lambda: leaders(sim, group) == {3} and sim.at(1, name).master().result().version > version)
+        assert (await sim.at(1, name).master()).version == version + 1, "no failed node has led in between"
 
     with Failing(election_timeout=1) as sim:
         sim.run(story())
@@ -172,18 +172,21 @@ def test_a_new_node_joins_a_group_that_has_failed_everywhere_after_its_log_was_c
         await sim.make(name, busy=True)
         for node in (1, 2) if checkpoint else ():
             await sim.total(node, name)
-            await sim.at(node, name).checkpoint()
+            await sim.at(node, name).admin.checkpoint()
         await sim.at(1, name).propose(b"1000")
         instance, _, _ = await sim.poison(name, 1, 2, 3)
         await sim.cut_log(name, instance, 1, 2, 3)
         await (sim.wipe if wiped else sim.crash)(3)
-        await sim.until(lambda: sim.node(1).master() and sim.node(1).master().node_id != 3)  # type: ignore[union-attr]
+        await sim.until(lambda: sim.node(1).master().result() and sim.node(1).master().result().node_id != 3)  # type: ignore[union-attr]
         if not wiped:
-            await sim.node(1).replace(3, 4, "node4:1", timeout=30)
+            await sim.node(1).admin.replace(3, 4, "node4:1", timeout=30)
         await sim.start(new)
-        await sim.until(lambda: sim.at(new, name).status().votes and sim.failed(new, name))
+        await sim.until(lambda: sim.at(new, name).status().result().votes and sim.failed(new, name))
         await sim.until(
-            lambda: {sim.node(1).members().voters, *(g.voters for g in sim.node(1).groups())} == {(1, 2, new)}
+            lambda: (
+                {sim.node(1).members().result().voters, *(g.voters for g in sim.node(1).groups().result())}
+                == {(1, 2, new)}
+            )
         )
         await sim.crash(2)
         await sim.install(new, Sum)

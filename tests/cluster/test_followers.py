@@ -17,25 +17,25 @@ def test_a_follower_gets_no_vote_until_it_is_promoted(tmp_path: Path) -> None:
     async def main() -> None:
         async with Fleet(tmp_path) as f:
             master = await master_of(f.nodes)
-            members = await f.nodes[1].add(4, f.address(4), follower=True, timeout=DEADLINE)
+            members = await f.nodes[1].admin.add(4, f.address(4), follower=True, timeout=DEADLINE)
             assert members.followers == (4,)
             node = await f.open(4)
             await node.wait_ready(DEADLINE)
             for turn in range(100):  # many instances: a learner would have become a voter by now
                 assert await node.propose(b"x", timeout=DEADLINE) == turn
             assert await node.read(None, timeout=DEADLINE) == 100
-            assert (node.members().followers, node.status().member_role) == ((4,), "follower")
-            assert not node.status().votes
+            assert ((await node.members()).followers, (await node.status()).member_role) == ((4,), "follower")
+            assert not (await node.status()).votes
             with pytest.raises(paxos.ConfigError, match=r"can be handed over to the nodes \["):
-                await master.transfer(4)
+                await master.admin.transfer(4)
             # The cluster neither waits for the follower nor needs it.
             await f.nodes.pop(4).close()
             await f.nodes[1].propose(b"x", timeout=DEADLINE)
             await f.open(4)
-            await f.nodes[2].promote(4, timeout=DEADLINE)
+            await f.nodes[2].admin.promote(4, timeout=DEADLINE)
             await f.votes(1, 2, 3, 4)
-            assert (await f.nodes[4].promote(4, timeout=DEADLINE)).voters == (1, 2, 3, 4), "it already has a vote"
-            await until(lambda: f.nodes[4].status().votes, "node 4 votes")
+            assert (await f.nodes[4].admin.promote(4, timeout=DEADLINE)).voters == (1, 2, 3, 4), "it already has a vote"
+            await until(lambda: f.nodes[4].status().result().votes, "node 4 votes")
 
     run(main)
 
@@ -44,7 +44,7 @@ def test_a_follower_changes_its_source_when_that_node_is_gone(tmp_path: Path) ->
     async def main() -> None:
         async with Fleet(tmp_path) as f:
             master = await master_of(f.nodes)
-            await f.nodes[1].add(4, f.address(4), follower=True, timeout=DEADLINE)
+            await f.nodes[1].admin.add(4, f.address(4), follower=True, timeout=DEADLINE)
             source = await f.other_than_master()
             node = await f.open(4, follow=[source, 9])
             await node.wait_ready(DEADLINE)
@@ -57,7 +57,8 @@ def test_a_follower_changes_its_source_when_that_node_is_gone(tmp_path: Path) ->
                 assert await node.read(None, timeout=DEADLINE) == turn + 1
             await master.propose(b"x", timeout=DEADLINE)
             await until(
-                lambda: node.status().applied == master.status().applied, "the follower learns of the value by itself"
+                lambda: node.status().result().applied == master.status().result().applied,
+                "the follower learns of the value by itself",
             )
             assert await node.read(None, consistency="stale") == 41
 

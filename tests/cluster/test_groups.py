@@ -34,7 +34,7 @@ def test_a_group_is_made_and_dropped_without_a_time_limit(tmp_path: Path) -> Non
         group = await c.nodes[1].create_group("patient", kind="sum", timeout=math.inf)
         assert await group.propose(b"1", timeout=math.inf) == 1
         await c.nodes[1].drop_group("patient", timeout=math.inf)
-        assert c.nodes[1].groups() == []
+        assert await c.nodes[1].groups() == []
 
     run(tmp_path, story, kinds=KINDS)
 
@@ -92,7 +92,7 @@ def test_each_group_has_its_own_values_on_all_nodes(tmp_path: Path) -> None:
             assert await group.propose(b"%d" % (i + 1), timeout=DEADLINE) == i + 1
         for i in range(5):
             assert [await total(c, f"g{i}", node) for node in c.nodes] == [i + 1] * 3
-        assert [row.name for row in c.nodes[1].groups()] == [f"g{i}" for i in range(5)]
+        assert [row.name for row in await c.nodes[1].groups()] == [f"g{i}" for i in range(5)]
 
     run(tmp_path, story, kinds=KINDS)
 
@@ -105,16 +105,16 @@ def test_a_node_can_make_a_group_that_only_others_hold(tmp_path: Path) -> None:
                 paxos.NotAvailable, match=r"'a' is not on this node, but on the nodes \[1, 2\]: call them"
             ):
                 call()
-        await until(lambda: bool(c.nodes[1].groups()), "node 1 knows the group")
+        await until(lambda: bool(c.nodes[1].groups().result()), "node 1 knows the group")
         assert await c.nodes[1].group("a").propose(b"1", timeout=DEADLINE) == 1
         # A node gets the group before it gets a vote there. Its status must not say that it votes already.
         (row,), engine = c.nodes[3]._runtime.groups.table.rows.values(), c.nodes[3]._engine
         engine.make_group(row.id, row.first_members())
         await until(lambda: engine.group(row.id).status().outsider, "the group is made")
         assert not engine.group(row.id).status().votes
-        assert c.nodes[3].status().votes
+        assert (await c.nodes[3].status()).votes
         await c.nodes[1].drop_group("a", timeout=DEADLINE)
-        await until(lambda: not c.nodes[3].groups(), "node 3 knows that the group was dropped")
+        await until(lambda: not c.nodes[3].groups().result(), "node 3 knows that the group was dropped")
         await c.nodes[3].create_group("a", kind="sum", timeout=DEADLINE)
         with pytest.raises(paxos.UnknownGroup, match="'a' has been dropped"):
             away.propose(b"1")
@@ -129,7 +129,9 @@ def test_groups_and_their_values_survive_a_restart_of_all_nodes(tmp_path: Path) 
             await group.propose_many([b"1"] * 100, timeout=DEADLINE)
         await c.stop()
         await c.start()
-        await until(lambda: all(len(node.groups()) == 2 for node in c.nodes.values()), "the nodes know the groups")
+        await until(
+            lambda: all(len(node.groups().result()) == 2 for node in c.nodes.values()), "the nodes know the groups"
+        )
         assert [await total(c, "b", node) for node in c.nodes] == [100] * 3
         assert await c.nodes[2].group("a").propose(b"5", timeout=DEADLINE) == 105
 
@@ -140,12 +142,12 @@ def test_groups_that_are_newer_than_the_checkpoint_survive_a_restart(tmp_path: P
     async def story(c: Cluster) -> None:
         for node in c.nodes.values():
             await node.propose(b"old", timeout=DEADLINE)
-            await node.checkpoint()
+            await node.admin.checkpoint()
         group = await c.nodes[1].create_group("a", kind="sum", timeout=DEADLINE)
         assert await group.propose(b"7", timeout=DEADLINE) == 7
         await c.stop()
         await c.start()
-        await until(lambda: all(node.groups() for node in c.nodes.values()), "the nodes know the group")
+        await until(lambda: all(node.groups().result() for node in c.nodes.values()), "the nodes know the group")
         assert [await total(c, "a", node) for node in c.nodes] == [7] * 3
 
     run(tmp_path, story, kinds=KINDS)
@@ -156,7 +158,9 @@ def test_a_dropped_group_is_gone_and_its_name_is_free(tmp_path: Path) -> None:
         group = await c.nodes[1].create_group("a", kind="sum", timeout=DEADLINE)
         await group.propose(b"7", timeout=DEADLINE)
         await c.nodes[2].drop_group("a", timeout=DEADLINE)
-        await until(lambda: not any(node.groups() for node in c.nodes.values()), "all nodes have dropped the group")
+        await until(
+            lambda: not any(node.groups().result() for node in c.nodes.values()), "all nodes have dropped the group"
+        )
         with pytest.raises(paxos.UnknownGroup, match="'a' has been dropped"):
             await group.propose(b"7")
         with pytest.raises(paxos.UnknownGroup, match="'a'"):
@@ -176,8 +180,8 @@ def test_all_nodes_delete_the_files_of_a_dropped_group(tmp_path: Path) -> None:
     async def story(c: Cluster) -> None:
         await (await c.nodes[1].create_group("a", kind="sum", timeout=DEADLINE)).propose(b"7", timeout=DEADLINE)
         for node in c.nodes.values():
-            await until(lambda node=node: bool(node.groups()), "the node knows the group")
-            await node.group("a").checkpoint()
+            await until(lambda node=node: bool(node.groups().result()), "the node knows the group")
+            await node.group("a").admin.checkpoint()
         await c.stop(3)
         await c.nodes[1].drop_group("a", timeout=DEADLINE)
         await until(lambda: not files(1, 2), "the running nodes delete the files")
@@ -185,7 +189,7 @@ def test_all_nodes_delete_the_files_of_a_dropped_group(tmp_path: Path) -> None:
         await c.start(3)
         await until(lambda: not files(3), "the node that was stopped deletes the files")
         # A crash may leave files of a group that the newest checkpoint of the first group does not know any more.
-        await c.nodes[3].checkpoint()
+        await c.nodes[3].admin.checkpoint()
         await c.stop(3)
         (tmp_path / "3" / "checkpoints" / f"g1-{5:016x}-0.data").touch()
         (tmp_path / "3" / "group-1" / "snapshot").mkdir(parents=True)
@@ -201,13 +205,13 @@ def test_a_log_with_wrong_values_of_one_group_is_set_aside(tmp_path: Path) -> No
 
     async def story(c: Cluster) -> None:
         await (await c.nodes[1].create_group("a", kind="sum", timeout=DEADLINE)).propose(b"7", timeout=DEADLINE)
-        await until(lambda: bool(c.nodes[3].groups()), "node 3 knows the group")
-        c.nodes[3].group("a")._group.engine.distrust(0, "a wrong value")
+        await until(lambda: bool(c.nodes[3].groups().result()), "node 3 knows the group")
+        c.nodes[3].group("a")._calls.group.engine.distrust(0, "a wrong value")
         await c.stop(3)
         await c.start(3)
-        assert "log-set-aside" in c.nodes[3].status().alarms
-        await until(lambda: bool(c.nodes[3].groups()), "node 3 knows the group again")
-        await until(lambda: c.nodes[3].group("a").status().votes, "node 3 votes in the group")
+        assert "log-set-aside" in (await c.nodes[3].status()).alarms
+        await until(lambda: bool(c.nodes[3].groups().result()), "node 3 knows the group again")
+        await until(lambda: c.nodes[3].group("a").status().result().votes, "node 3 votes in the group")
         assert await total(c, "a", 3) == 7
 
     run(tmp_path, story, kinds=KINDS)
@@ -226,7 +230,7 @@ def test_groups_go_on_after_the_death_of_their_masters_node(tmp_path: Path) -> N
                     assert await c.nodes[min(c.nodes)].group(name).propose(b"1", timeout=DEADLINE) == 2
                     break
         await c.start(gone)
-        await until(lambda: len(c.nodes[gone].groups()) == 6, "the node knows the groups")
+        await until(lambda: len(c.nodes[gone].groups().result()) == 6, "the node knows the groups")
         assert [await total(c, name, gone) for name in names] == [2] * 6
 
     run(tmp_path, story, kinds=KINDS)
@@ -239,10 +243,10 @@ def test_a_wiped_node_gets_all_groups_back(tmp_path: Path) -> None:
         await c.stop(3)
         (tmp_path / "3").rename(tmp_path / "gone")
         await c.start(3)
-        await until(lambda: len(c.nodes[3].groups()) == 3, "the node knows the groups")
+        await until(lambda: len(c.nodes[3].groups().result()) == 3, "the node knows the groups")
         for name in ("a", "b", "c"):
             group = c.nodes[3].group(name)
-            await until(lambda group=group: group.status().votes, f"node 3 votes in group {name}")
+            await until(lambda group=group: group.status().result().votes, f"node 3 votes in group {name}")
             assert await total(c, name, 3) == 3
 
     run(tmp_path, story, kinds=KINDS)
@@ -258,12 +262,14 @@ def test_the_log_is_deleted_when_all_groups_have_checkpoints(tmp_path: Path) -> 
             with contextlib.suppress(paxos.PaxosError):
                 await group.propose_many([b"x" * 500] * 500, timeout=2)
 
-        while not all(node.group("a").status().first_kept for node in c.nodes.values()):
+        while not all(node.group("a").status().result().first_kept for node in c.nodes.values()):
             await write()
             await c.checkpoints_made()
         await c.stop()
         await c.start()
-        await until(lambda: all(len(node.groups()) == 2 for node in c.nodes.values()), "the nodes know the groups")
+        await until(
+            lambda: all(len(node.groups().result()) == 2 for node in c.nodes.values()), "the nodes know the groups"
+        )
         assert [await total(c, "idle", node) for node in c.nodes] == [1] * 3
         assert await c.nodes[1].group("idle").propose(b"1", timeout=DEADLINE) == 2
 
@@ -284,7 +290,7 @@ def test_a_kind_that_raises_on_one_node_leaves_the_others_alone(tmp_path: Path) 
         await c.stop(3)
         broken = True
         await c.start(3)
-        await until(lambda: "group-failed" in c.nodes[3].status().alarms, "node 3 reports the kind")
+        await until(lambda: "group-failed" in c.nodes[3].status().result().alarms, "node 3 reports the kind")
         with pytest.raises(paxos.NotAvailable, match=r"group 'a'.*no room"):
             c.nodes[3].group("a")
         assert await c.nodes[1].group("a").propose(b"1", timeout=DEADLINE) == 4
@@ -299,10 +305,10 @@ def test_a_group_without_majority_is_named_while_others_go_on(tmp_path: Path) ->
         group = await c.nodes[1].create_group("a", kind="sum", voters=[1, 2], timeout=DEADLINE)
         assert await group.propose(b"1", timeout=DEADLINE) == 1
         await c.stop(2)
-        await until(lambda: group.master() is None, "the group has no master any more")
+        await until(lambda: group.master().result() is None, "the group has no master any more")
         calls: list[Callable[[], Awaitable[object]]] = [
             lambda: group.propose(b"1", timeout=0.1), lambda: group.read(None, timeout=0.1),
-            lambda: group.wait_ready(0.1), lambda: group.set_lease(1), lambda: group.transfer(2),
+            lambda: group.wait_ready(0.1), lambda: group.admin.set_lease(1), lambda: group.admin.transfer(2),
         ]  # fmt: skip
         for call in calls:
             with pytest.raises(
@@ -325,10 +331,10 @@ def test_every_call_to_a_dropped_group_names_it(tmp_path: Path) -> None:
         await c.nodes[1].drop_group("a", timeout=DEADLINE)
 
         async def status() -> object:
-            return group.status()
+            return await group.status()
 
         calls: list[Callable[[], Awaitable[object]]] = [
-            status, group.checkpoint, group.wait_ready, group.resign, lambda: group.set_lease(1),
+            status, group.admin.checkpoint, group.wait_ready, group.admin.resign, lambda: group.admin.set_lease(1),
             lambda: group.read(None), lambda: group.propose(b"1"), lambda: group.propose_many([b"1"]),
             lambda: group.execute(b"1"), lambda: group.execute(b"1", key="k"), lambda: group.abandon("k"),
         ]  # fmt: skip
@@ -354,7 +360,7 @@ def test_values_that_no_node_can_apply_outlive_the_log(tmp_path: Path, capsys: p
         await group.propose(b"3", timeout=DEADLINE)
         with pytest.raises(paxos.StateMachineFailed):
             await group.propose(b"100", timeout=DEADLINE)
-        (row,) = c.nodes[1].groups()
+        (row,) = await c.nodes[1].groups()
         file = tmp_path / "1" / "checkpoints" / f"g{row.id}-unapplied-{0:016x}"
         segment = max((tmp_path / "1" / "log").glob("*.seg"))  # no later one has the value
         while not file.exists() or segment.exists():
@@ -372,7 +378,7 @@ def test_values_that_no_node_can_apply_outlive_the_log(tmp_path: Path, capsys: p
             pass
         ill = False
         await c.start()
-        await until(lambda: bool(c.nodes[1].groups()), "the node knows the group")
+        await until(lambda: bool(c.nodes[1].groups().result()), "the node knows the group")
         assert await total(c, "a", 1) == 103
 
     run(tmp_path, story, kinds={"picky": Picky}, count=1)
@@ -388,7 +394,7 @@ def test_an_old_handle_of_a_client_says_that_the_cluster_may_be_restored(tmp_pat
                 client = await stack.enter_async_context(await paxos.connect(at))
                 old = client.group("a")
                 assert await old.propose(b"1", timeout=DEADLINE) == 1
-                await node.backup(tmp_path / "backup", timeout=DEADLINE)
+                await node.admin.backup(tmp_path / "backup", timeout=DEADLINE)
             await asyncio.to_thread(restore, tmp_path / "backup", to=tmp_path / "new", nodes=[1])
             async with await paxos.Node.open(tmp_path / "new" / "1", **options):
                 assert await client.group("a").execute(b"1", timeout=DEADLINE) == 2
@@ -423,7 +429,7 @@ def test_a_backup_says_that_a_state_machine_hangs(tmp_path: Path, monkeypatch: p
         try:
             await until(entered.is_set, "the state machine hangs")
             with pytest.raises(paxos.BackupFailed, match="group 'a': a method of its state machine has not returned"):
-                await c.nodes[1].backup(tmp_path / "backup")
+                await c.nodes[1].admin.backup(tmp_path / "backup")
         finally:
             release.set()
         assert await call == 1
@@ -467,7 +473,9 @@ def test_bad_requests_name_the_group(tmp_path: Path) -> None:
         with pytest.raises(
             paxos.NotAvailable, match=r"group 'a' does not run .* no 'sum' on this node.* start this node"
         ):
-            await until(lambda: bool(c.nodes[3].groups()) and c.nodes[3].group("a") is None, "node 3 knows the group")
+            await until(
+                lambda: bool(c.nodes[3].groups().result()) and c.nodes[3].group("a") is None, "node 3 knows the group"
+            )
         await until(lambda: c.nodes[1]._runtime.groups.table.kinds[3] == ("journal",), "node 3 has reported its kinds")
         with pytest.raises(paxos.GroupRefused, match=r"group 'b': the nodes \[3\] do not know .* kinds=, and restart"):
             await node.create_group("b", kind="sum", timeout=1.5)
@@ -478,13 +486,13 @@ def test_bad_requests_name_the_group(tmp_path: Path) -> None:
 def test_a_follower_reads_and_proposes_in_all_groups(tmp_path: Path) -> None:
     async def story(c: Cluster) -> None:
         await (await c.nodes[1].create_group("a", kind="sum", timeout=DEADLINE)).propose(b"1", timeout=DEADLINE)
-        await c.nodes[1].add(4, c.address(4), follower=True, timeout=DEADLINE)
+        await c.nodes[1].admin.add(4, c.address(4), follower=True, timeout=DEADLINE)
         await c.start(4)
-        await until(lambda: bool(c.nodes[4].groups()), "the follower knows the group")
+        await until(lambda: bool(c.nodes[4].groups().result()), "the follower knows the group")
         await c.nodes[4].group("a").wait_ready(DEADLINE)
         assert await total(c, "a", 4) == 1
         assert await c.nodes[4].group("a").propose(b"1", timeout=DEADLINE) == 2
-        assert c.nodes[1].groups()[0].voters == (1, 2, 3)
+        assert (await c.nodes[1].groups())[0].voters == (1, 2, 3)
 
     run(tmp_path, story, kinds=KINDS)
 
@@ -495,17 +503,19 @@ def test_the_members_of_groups_follow_those_of_the_cluster(tmp_path: Path) -> No
         for name in names:
             await (await c.nodes[1].create_group(name, kind="sum", timeout=DEADLINE)).propose(b"1", timeout=DEADLINE)
         new = c.address(4)
-        await c.nodes[1].replace(3, 4, new, timeout=DEADLINE)
+        await c.nodes[1].admin.replace(3, 4, new, timeout=DEADLINE)
         await c.start(4)
 
         def moved() -> bool:
-            return c.nodes[1].members().ids == (1, 2, 4) and all(row.voters == (1, 2, 4) for row in c.nodes[1].groups())
+            return c.nodes[1].members().result().ids == (1, 2, 4) and all(
+                row.voters == (1, 2, 4) for row in c.nodes[1].groups().result()
+            )
 
         await until(moved, "node 4 has taken the place of node 3 in all groups")
         await c.stop(3)
         assert [await total(c, name, 4) for name in names] == [1] * 3
-        await c.nodes[1].remove(4, timeout=DEADLINE)
-        assert all(row.voters == (1, 2) for row in c.nodes[1].groups())
+        await c.nodes[1].admin.remove(4, timeout=DEADLINE)
+        assert all(row.voters == (1, 2) for row in c.nodes[1].groups().result())
         assert await c.nodes[2].group("a").propose(b"1", timeout=DEADLINE) == 2
 
     run(tmp_path, story, kinds=KINDS)
@@ -516,10 +526,10 @@ def test_the_list_of_groups_shows_what_this_node_knows(tmp_path: Path) -> None:
         here = await c.nodes[1].create_group("here", kind="sum", timeout=DEADLINE)
         await c.nodes[1].create_group("away", kind="sum", voters=[2], timeout=DEADLINE)
         await here.execute(b"1", timeout=DEADLINE)
-        covered = await here.checkpoint()
-        await c.nodes[1].transfer_all(2)
-        first, second = c.nodes[1].groups()
-        assert (first.name, first.voters, first.master) == ("here", (1, 2, 3), here.master())
+        covered = await here.admin.checkpoint()
+        await c.nodes[1].admin.transfer_all(2)
+        first, second = await c.nodes[1].groups()
+        assert (first.name, first.voters, first.master) == ("here", (1, 2, 3), await here.master())
         assert (first.instance or 0) >= covered
         assert first.size
         assert second == paxos.GroupInfo("away", "sum", 2, (2,), wanted=1)

@@ -68,7 +68,7 @@ async def hang(sim: Failing, name: str, method: str, code: type = Hanging, nodes
     await sim.total(nodes[-1], name)
     if method == "restore":
         for node in nodes:
-            await sim.at(node, name).checkpoint()
+            await sim.at(node, name).admin.checkpoint()
     HANGING.add((code, method))
     with contextlib.suppress(paxos.OutcomeUnknown):
         await sim.at(1, name).propose(b"7", timeout=1)
@@ -166,13 +166,13 @@ def test_a_group_that_hangs_follows_a_replacement_and_can_be_dropped(method: str
         await hang(sim, "shop", method)
         await sim.cut_log("shop", sides(sim, "shop")[0].engine.chosen() - 1, 1, 2, 3)
         await sim.crash(3)
-        await sim.until(lambda: sim.node(1).master() and sim.node(1).master().node_id != 3)  # type: ignore[union-attr]
-        await sim.node(1).replace(3, 4, "node4:1", timeout=30)
+        await sim.until(lambda: sim.node(1).master().result() and sim.node(1).master().result().node_id != 3)  # type: ignore[union-attr]
+        await sim.node(1).admin.replace(3, 4, "node4:1", timeout=30)
         await sim.start(4)
-        await sim.until(lambda: [group.voters for group in sim.node(1).groups()] == [(1, 2, 4)] * 2)
-        await sim.until(lambda: sim.node(1).members().voters == (1, 2, 4))
+        await sim.until(lambda: [group.voters for group in sim.node(1).groups().result()] == [(1, 2, 4)] * 2)
+        await sim.until(lambda: sim.node(1).members().result().voters == (1, 2, 4))
         await sim.crash(2)
-        await sim.until(lambda: sim.node(1).master() and sim.node(1).master().node_id != 2)  # type: ignore[union-attr]
+        await sim.until(lambda: sim.node(1).master().result() and sim.node(1).master().result().node_id != 2)  # type: ignore[union-attr]
         await sim.node(1).drop_group("shop", timeout=30)
         HANGING.clear()
         assert await sim.total(4, "busy") == 0
@@ -195,7 +195,7 @@ def test_a_method_that_raises_after_a_hang_fails_as_usual() -> None:
         await sim.cut_log("shop", sides(sim, "shop")[0].applied + 1, 1, 2, 3)
         HANGING.clear()
         await sim.until(lambda: all(sim.failed(node, "shop") for node in (1, 2, 3)))
-        await sim.at(1, "shop").skip(*sides(sim, "shop")[0].applier.machines.failed, timeout=30)
+        await sim.at(1, "shop").admin.skip(*sides(sim, "shop")[0].applier.machines.failed, timeout=30)
         await sim.until(lambda: [alarm.kind for alarm in sim.alarms].count("value-skipped") == 3)
         await sim.restart(1, 2, 3)
         assert await sim.total(1, "shop") == 100
@@ -258,7 +258,7 @@ def test_callers_at_a_slow_node_get_no_result_from_an_instance_with_a_skipped_va
         await sim.until(lambda: sim.failed(1, "shop") and sim.failed(2, "shop"))
         alarm = [alarm for alarm in sim.alarms if alarm.kind == "apply-failed"][-1]
         assert alarm.place == values.index(POISON), "all values are in one instance"
-        await sim.at(1, "shop").skip(alarm.instance, alarm.place, alarm.checksum, timeout=30)
+        await sim.at(1, "shop").admin.skip(alarm.instance, alarm.place, alarm.checksum, timeout=30)
         await sim.restart(1, 2)
         await sim.total(1, "shop")
         HANGING.clear()

@@ -59,8 +59,8 @@ def test_apply_read_and_restore_see_the_instance(
                 for _ in range(3):  # on the fast path
                     last = await node.propose(b"a", timeout=DEADLINE)
                 assert await node.execute(b"b", timeout=DEADLINE) > last  # on the general path
-                assert await node.read(None, timeout=DEADLINE) == node.status().applied - 1
-                await node.checkpoint()
+                assert await node.read(None, timeout=DEADLINE) == (await node.status()).applied - 1
+                await node.admin.checkpoint()
 
     asyncio.run(story())
 

@@ -48,7 +48,7 @@ async def test_a_call_outlasts_changes_of_the_master(world: SimCluster) -> None:
 @simulate(Bank, seeds=1, faults="none")
 async def test_keys_are_kept_for_their_lifetime(world: SimCluster) -> None:
     one, two, _ = world.nodes
-    await one.set_key_lifetime(60)
+    await one.admin.set_key_lifetime(60)
     assert await one.execute(Bank.deposit(1), key="a", timeout=1) == 1
     await world.sleep(55)
     with pytest.raises(paxos.KeyReused, match="key 'a'") as reused:
@@ -57,7 +57,7 @@ async def test_keys_are_kept_for_their_lifetime(world: SimCluster) -> None:
     assert await two.execute(Bank.deposit(1), key=b"a", timeout=1) == 1
     await world.sleep(20)
     assert await two.execute(Bank.deposit(1), key="b") == 2
-    assert (two.status().keys, two.status().key_lifetime) == (1, 60)
+    assert ((await two.status()).keys, (await two.status()).key_lifetime) == (1, 60)
     for bad in ("", 5):
         with pytest.raises(paxos.ConfigError, match="must be a str or bytes"):
             await one.execute(Bank.deposit(1), key=bad)  # type: ignore[call-overload]
@@ -68,11 +68,11 @@ async def test_a_call_that_may_have_been_executed_is_never_called_refused(world:
     master = world.master()
     assert master is not None
     await master.execute(Bank.deposit(1))
-    me = master.status().node_id
+    me = (await master.status()).node_id
     world.partition([me], [node for node in (1, 2, 3) if node != me])
     call = asyncio.create_task(master.execute(Bank.deposit(1), timeout=5))
     await world.sleep(2)
-    master._group.proposals.end_all(lambda: paxos.OutcomeUnknown("as after a change of the master"))
+    master._calls.group.proposals.end_all(lambda: paxos.OutcomeUnknown("as after a change of the master"))
     with pytest.raises(paxos.OutcomeUnknown, match="NotAvailable"):
         await call
 
@@ -80,14 +80,16 @@ async def test_a_call_that_may_have_been_executed_is_never_called_refused(world:
 @simulate(Bank, seeds=1, faults="none")
 async def test_the_limit_is_replicated_and_an_alarm_comes_before_it(world: SimCluster) -> None:
     one, two, _ = world.nodes
-    assert one.status().key_limit * 0.75 >= 500 * one.status().key_lifetime, "500 keys a second raise no alarm"
-    await one.set_key_lifetime(60)
-    await one.set_key_limit(8)
+    assert (await one.status()).key_limit * 0.75 >= 500 * (await one.status()).key_lifetime, (
+        "500 keys a second raise no alarm"
+    )
+    await one.admin.set_key_lifetime(60)
+    await one.admin.set_key_limit(8)
     for turn in (1, 2):
         for count in range(1, 9):
             await two.execute(Bank.deposit(1), key=f"{turn} {count}")
             await world.sleep(2.5)
-            assert one.status().alarms.get("many-keys", 0) == turn - (count < 6)
+            assert (await one.status()).alarms.get("many-keys", 0) == turn - (count < 6)
         for call in (two.execute(Bank.deposit(1), key="new"), two.abandon("new")):
             with pytest.raises(paxos.Overloaded, match="set_key_limit"):
                 await call
@@ -95,7 +97,7 @@ async def test_the_limit_is_replicated_and_an_alarm_comes_before_it(world: SimCl
         await world.sleep(100)
     for bad in (0, 1.5, True, 10**10):
         with pytest.raises(paxos.ConfigError, match="limit of keys"):
-            await one.set_key_limit(bad)  # type: ignore[arg-type]
+            await one.admin.set_key_limit(bad)  # type: ignore[arg-type]
 
 
 @simulate(Bank, seeds=1, faults="none")
@@ -119,14 +121,14 @@ async def test_abandon_settles_a_call_that_is_under_way(world: SimCluster) -> No
 async def test_no_call_expires_later_than_a_lifetime_after_the_present_time(world: SimCluster) -> None:
     """Otherwise a late attempt could outlast the key that ``abandon`` leaves."""
     node = world.node(1)
-    await node.set_key_lifetime(60)
+    await node.admin.set_key_lifetime(60)
     await node.execute(Bank.deposit(1))
     for quiet in (20, 100):
         await world.sleep(quiet)
         future: asyncio.Future[Term] = asyncio.get_running_loop().create_future()
-        Timing(node._runtime, node._group, future, 5, 600).attempt()
+        Timing(node._runtime, node._calls.group, future, 5, 600).attempt()
         term = await future
-        assert term.kept + 30 * 10**9 <= term.expiry <= node._group.agreed.times.steady + 60 * 10**9
+        assert term.kept + 30 * 10**9 <= term.expiry <= node._calls.group.agreed.times.steady + 60 * 10**9
 
 
 class Echo(paxos.StateMachine):
@@ -212,11 +214,11 @@ def test_threads_results_and_skipped_values(tmp_path: Path, size: int) -> None:
         assert type(node.execute(b"tuple", key="b")) is tuple
         with pytest.raises(paxos.ResultNotKept):
             node.execute(b"tuple", key="b")
-        node.set_key_limit(1000)
+        node.admin.set_key_limit(1000)
         assert (node.abandon("b"), node.abandon("d")) == (paxos.Outcome(True, None), paxos.Outcome(False, None))
         with pytest.raises(paxos.StateMachineFailed):
             node.execute(b"poison" + bytes(size), key="c")
-        node.skip(alarms[0].instance, alarms[0].place, alarms[0].checksum)  # type: ignore[arg-type]
+        node.admin.skip(alarms[0].instance, alarms[0].place, alarms[0].checksum)  # type: ignore[arg-type]
     with paxos.SyncNode.open(tmp_path, **options) as node:
         with pytest.raises(paxos.Fenced, match="skipped"):
             node.execute(b"poison" + bytes(size), key="c")
@@ -239,7 +241,7 @@ def test_a_client_goes_on_at_another_node(tmp_path: Path) -> None:
             answer = connection.answer
             connection.answer = lambda data, cost: answer(b"" if b"$" in data else data, cost)  # results are lost
             calls = asyncio.gather(*[client.execute(Bank.deposit(1), key=f"k{n}") for n in range(20)])
-            await until(lambda: c.nodes[2].status().keys == 21, "the values are applied")
+            await until(lambda: c.nodes[2].status().result().keys == 21, "the values are applied")
             await c.stop(1)
             assert sorted(await calls) == list(range(2, 22))
             many = [client.execute(Bank.deposit(1), key=f"m{n}", timeout=DEADLINE) for n in range(1000)]

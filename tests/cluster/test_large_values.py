@@ -306,7 +306,7 @@ def test_small_values_are_chosen_while_large_ones_are_sent(tmp_path: Path) -> No
         async with cluster(tmp_path, addresses=addresses, **options) as nodes:
             master = await master_of(nodes)
             other, away = (node for node in nodes.values() if node is not master)
-            number, mastership = away.status().node_id, master.status().mastership
+            number, mastership = (await away.status()).node_id, (await master.status()).mastership
             await away.close()
             ended = False
             done = 0
@@ -326,12 +326,12 @@ def test_small_values_are_chosen_while_large_ones_are_sent(tmp_path: Path) -> No
             nodes[number] = await paxos.Node.open(
                 tmp_path / str(number), node_id=number, cluster=addresses, state_machine=Journal, **options
             )
-            last = master.status().chosen
+            last = (await master.status()).chosen
             await until(
-                lambda: all(node.status().applied >= last for node in nodes.values()),
+                lambda: all(node.status().result().applied >= last for node in nodes.values()),
                 "all nodes have applied everything",
             )
-            status = [node.status() for node in nodes.values()]
+            status = [await node.status() for node in nodes.values()]
             # Sent are two Accepts, one Forward and two values for the node that was down. On a very slow disk some are
             # sent twice.
             assert sum(s.bytes_sent for s in status) < 2 * 5 * 40 * MIB

@@ -63,7 +63,7 @@ def test_a_start_knows_the_checkpoint_of_an_idle_group(name: str, code: Any) -> 
         await start_busy(sim)
         await sim.make(name)
         await asyncio.sleep(5)  # simulated seconds, after which the group has written its checksums and is idle
-        await sim.at(1, name).checkpoint()
+        await sim.at(1, name).admin.checkpoint()
         await sim.crash(1)
         await sim.deploy(1, kinds={"shop": code, "sum": Sum})
         await sim.total(1, "busy")
@@ -79,7 +79,7 @@ def test_a_group_that_has_moved_away_holds_no_log(restart: bool) -> None:
         for _ in range(3):
             await sim.at(1, "moves").propose(b"1")
         (id_,) = sim.cluster.rows()
-        await sim.node(2).set_voters("moves", [2, 3])
+        await sim.node(2).admin.set_voters("moves", [2, 3])
         await sim.until(lambda: sim.cluster.replicas[0].side(id_) is None)
         if restart:
             await sim.restart(1)
@@ -114,7 +114,7 @@ def test_a_failing_snapshot_costs_only_its_group(name: str, code: Any) -> None:
                 await refused(b"2")
         await sim.node(1).drop_group("busy")
         with pytest.raises(Bug):
-            await group.checkpoint()
+            await group.admin.checkpoint()
         await asyncio.sleep(3)
         assert await group.propose(b"1") == 104
         await sim.until(lambda: not any(copied(sim, node) for node in (1, 2, 3)), 70)
@@ -144,9 +144,9 @@ def test_a_group_that_a_value_has_corrected_makes_checkpoints_again_at_once() ->
         group = sim.at(1, "shop")
         await group.propose(b"1")
         with pytest.raises(Bug):
-            await group.checkpoint()
+            await group.admin.checkpoint()
         await group.propose(b"1")
-        await group.checkpoint()
+        await group.admin.checkpoint()
         await group.propose(b"2")
         await fill(sim, "busy", 2.5)
 
@@ -268,13 +268,13 @@ def test_large_groups_get_the_mirror_in_the_order_of_their_calls(count: int, cod
     """Each group calls again at once. A group with its own thread is always applying a value when its turn comes."""
     order: list[str] = []
 
-    async def save(group: paxos.NodeGroup, name: str) -> None:
+    async def save(group: paxos.Group, name: str) -> None:
         while len(order) < 2 * count:
             await group.propose(b"1", timeout=60)
-            await group.checkpoint()
+            await group.admin.checkpoint()
             order.append(name)
 
-    async def keep_busy(group: paxos.NodeGroup) -> None:
+    async def keep_busy(group: paxos.Group) -> None:
         while len(order) < 2 * count:
             await group.propose(b"1", timeout=60)
 
@@ -297,7 +297,7 @@ def test_a_group_that_hangs_in_apply_loses_its_turn_for_the_mirror() -> None:
 
     async def story(sim: Failing) -> None:
         first, hanging, last = [sim.at(1, name) for name in await large_groups(sim, 3, 1)]
-        calls = [asyncio.ensure_future(group.checkpoint()) for group in (first, hanging, last)]
+        calls = [asyncio.ensure_future(group.admin.checkpoint()) for group in (first, hanging, last)]
         await asyncio.sleep(0.5)
         with pytest.raises(paxos.OutcomeUnknown):
             await hanging.propose(b"2", timeout=0.1)
@@ -331,7 +331,7 @@ def test_a_mirror_that_hangs_costs_only_its_group(hanging: int) -> None:
         calls = []
         for name in list(makers)[:hanging]:
             makers[name].hang()
-            calls.append(asyncio.ensure_future(sim.at(1, name).checkpoint()))
+            calls.append(asyncio.ensure_future(sim.at(1, name).admin.checkpoint()))
         await asyncio.sleep(hanging * (STALLS + 1))
         await fill(sim, healthy, 4)
         assert not any(call.done() for call in calls)
@@ -349,7 +349,7 @@ def test_mirrors_that_hang_are_few() -> None:
         makers = await large_groups(sim, MIRRORS + 2, 0.2)
         for maker in makers.values():
             maker.hang()
-        calls = asyncio.gather(*(sim.at(1, name).checkpoint() for name in makers), return_exceptions=True)
+        calls = asyncio.gather(*(sim.at(1, name).admin.checkpoint() for name in makers), return_exceptions=True)
         await asyncio.sleep(HANGS - 2)
         assert sum(maker.hanging for maker in makers.values()) == MIRRORS
         assert all(isinstance(error, paxos.CheckpointFailed) for error in await calls)

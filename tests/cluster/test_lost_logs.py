@@ -68,15 +68,15 @@ class Changed:
         return self.nodes[node]
 
     async def votes(self, *nodes: int) -> None:
-        await until(lambda: all(self.nodes[node].status().votes for node in nodes), "all have a vote")
+        await until(lambda: all(self.nodes[node].status().result().votes for node in nodes), "all have a vote")
 
     async def grown(self) -> None:
         """Node 1 begins alone, and is the only node in its ``cluster=``. Then nodes 2 and 3 join."""
         one = await self.open(1, [1])
         await one.wait_ready(DEADLINE)
-        await one.move(1, self.addresses[1], timeout=DEADLINE)
+        await one.admin.move(1, self.addresses[1], timeout=DEADLINE)
         for new in (2, 3):
-            await one.add(new, self.addresses[new], timeout=DEADLINE)
+            await one.admin.add(new, self.addresses[new], timeout=DEADLINE)
             await self.open(new, [1, new])
             await self.votes(new)
         await one.propose(b"v", timeout=DEADLINE)
@@ -143,7 +143,7 @@ def test_an_old_copy_from_before_the_cluster_grew_takes_no_writes(tmp_path: Path
         with pytest.raises(paxos.DamagedLog, match=r"node [23] has newer members.*`paxos member replace`"):
             await c.open(1, [1, 2, 3])
         alone = await c.open(1, [1])  # it cannot ask anybody, but the others will connect
-        await until(lambda: alone.status().alarms.get("newer-members") == 1, "the node hears of the cluster")
+        await until(lambda: alone.status().result().alarms.get("newer-members") == 1, "the node hears of the cluster")
 
     run(tmp_path, story)
 
@@ -155,8 +155,8 @@ def test_the_last_voter_of_a_shrunk_cluster_changes_nothing(tmp_path: Path, loss
             await c.open(node, [1, 2, 3])
         await c.nodes[1].wait_ready(DEADLINE)
         for node in (2, 3):
-            await c.nodes[1].remove(node, timeout=DEADLINE)
-        await until(lambda: c.nodes[1].members().ids == (1,), "node 1 is the only member")
+            await c.nodes[1].admin.remove(node, timeout=DEADLINE)
+        await until(lambda: c.nodes[1].members().result().ids == (1,), "node 1 is the only member")
         folder = DataDir(c.path / "1")
         await until(
             lambda: (voters_in(_copy(folder.files()) or b"") or (0, []))[1] == [1],
@@ -296,8 +296,10 @@ def test_a_data_directory_whose_place_was_taken_joins_again(tmp_path: Path) -> N
         shutil.rmtree(tmp_path / "3")
         (tmp_path / "volume").rename(tmp_path / "3")
         back = await c.open(3, [1, 2, 3])
-        await until(lambda: back.status().alarms.get("place-taken") == 1, "the node knows that its place was taken")
-        assert not back.status().votes
+        await until(
+            lambda: back.status().result().alarms.get("place-taken") == 1, "the node knows that its place was taken"
+        )
+        assert not (await back.status()).votes
         await c.nodes.pop(3).close()
         await c.open(3, [1, 2, 3])
         await c.votes(3)
@@ -398,12 +400,14 @@ def test_a_node_wiped_before_the_first_formation_does_not_prevent_it(tmp_path: P
     async def story(c: Changed) -> None:
         last = 5 - gone
         one, old = await c.open(1, [1, 2, 3]), await c.open(gone, [1, 2, 3])
-        await until(lambda: one.status().peers[gone] and old.status().peers[1], "the nodes have met")
+        await until(lambda: one.status().result().peers[gone] and old.status().result().peers[1], "the nodes have met")
         await old.close()
         shutil.rmtree(c.path / str(gone))
-        await until(lambda: not one.status().peers[gone], "node 1 knows that the node is gone")
+        await until(lambda: not one.status().result().peers[gone], "node 1 knows that the node is gone")
         newest = await c.open(last, [1, 2, 3])
-        await until(lambda: one.status().peers[last] and newest.status().peers[1], "the other two have met")
+        await until(
+            lambda: one.status().result().peers[last] and newest.status().result().peers[1], "the other two have met"
+        )
         again = await c.open(gone, [1, 2, 3])
         await again.wait_ready(DEADLINE)
 
@@ -421,7 +425,10 @@ def test_a_copy_from_before_the_cluster_was_formed_joins_anew(tmp_path: Path, cr
             await c.open(node, [1, 2, 3])
         await c.nodes[1].wait_ready(DEADLINE)
         await c.nodes[1].propose(b"v", timeout=DEADLINE)
-        await until(lambda: c.nodes[3].status().votes and c.nodes[3].status().applied >= 0, "node 3 takes part")
+        await until(
+            lambda: c.nodes[3].status().result().votes and c.nodes[3].status().result().applied >= 0,
+            "node 3 takes part",
+        )
         await c.nodes[3].close()
         shutil.rmtree(c.path / "3")
         shutil.copytree(tmp_path / "old", c.path / "3")

@@ -11,6 +11,7 @@ import pytest
 
 import paxos
 from fleets import Kept
+from handles import leads
 from nodes import DEADLINE, Journal, book, cluster, master_of, until
 from process_cluster import wait_until
 
@@ -19,11 +20,11 @@ async def known(nodes: dict[int, paxos.Node], version: int) -> paxos.Master:
     """Waits until all nodes know the same master, under this version or a later one, and returns it."""
 
     def agreed() -> paxos.Master | None:
-        master, *others = {node.master() for node in nodes.values()}
+        master, *others = {node.master().result() for node in nodes.values()}
         return master if master is not None and not others and master.version >= version else None
 
     return await until(
-        agreed, f"all nodes know the master of version {version}: {[n.master() for n in nodes.values()]}"
+        agreed, f"all nodes know the master of version {version}: {[await n.master() for n in nodes.values()]}"
     )
 
 
@@ -38,15 +39,15 @@ def test_each_change_of_master_raises_the_version_by_one(tmp_path: Path) -> None
     async def main() -> None:
         async with cluster(tmp_path) as nodes:
             first = await known(nodes, 1)
-            assert nodes[first.node_id].is_master()
+            assert leads(nodes[first.node_id])
             seen = [first]
             for _ in range(4):
                 target = other(nodes, seen[-1].node_id)
-                done = await nodes[seen[-1].node_id].transfer(target, timeout=DEADLINE)
+                done = await nodes[seen[-1].node_id].admin.transfer(target, timeout=DEADLINE)
                 assert done.node_id == target
                 now = await known(nodes, done.version)
                 assert now == done
-                assert [node.is_master() for node in nodes.values()].count(True) == 1
+                assert [leads(node) for node in nodes.values()].count(True) == 1
                 seen.append(now)
             # If a hand-over was disturbed, there may have been one more master in between.
             assert [m.version for m in seen] == sorted({m.version for m in seen})
@@ -60,11 +61,13 @@ def test_mastership_version_and_lease_survive_a_restart_of_all_nodes(tmp_path: P
         addresses = book()
         async with cluster(tmp_path, addresses=addresses) as nodes:
             master = await known(nodes, 1)
-            await nodes[master.node_id].set_lease(0.2, timeout=DEADLINE)
-            await nodes[master.node_id].transfer(other(nodes, master.node_id), timeout=DEADLINE)
+            await nodes[master.node_id].admin.set_lease(0.2, timeout=DEADLINE)
+            await nodes[master.node_id].admin.transfer(other(nodes, master.node_id), timeout=DEADLINE)
             before = await known(nodes, master.version + 1)
             # The version must be on all disks: a node need not know what it has not written.
-            await until(lambda: len({n.status().applied for n in nodes.values()}) == 1, "all nodes have caught up")
+            await until(
+                lambda: len({n.status().result().applied for n in nodes.values()}) == 1, "all nodes have caught up"
+            )
         async with cluster(tmp_path, addresses=addresses) as nodes:
             after = await known(nodes, before.version + 1)
             assert after.version > before.version
@@ -79,9 +82,11 @@ def test_a_restarted_node_learns_the_present_master(tmp_path: Path) -> None:
         async with cluster(tmp_path, addresses=addresses) as nodes:
             master = await known(nodes, 1)
             node = nodes[master.node_id]
-            await node.set_lease(0.2, timeout=DEADLINE)
+            await node.admin.set_lease(0.2, timeout=DEADLINE)
             follower = other(nodes, master.node_id)
-            await until(lambda: len({n.status().applied for n in nodes.values()}) == 1, "all nodes have caught up")
+            await until(
+                lambda: len({n.status().result().applied for n in nodes.values()}) == 1, "all nodes have caught up"
+            )
             await nodes.pop(follower).close()
             nodes[follower] = await paxos.Node.open(
                 tmp_path / str(follower),
@@ -109,16 +114,19 @@ def test_a_node_learns_the_master_from_a_fetched_checkpoint(tmp_path: Path) -> N
             behind = other(nodes, master.node_id)
             await nodes.pop(behind).close()
             third = other(nodes, master.node_id)
-            await nodes[master.node_id].transfer(third, timeout=DEADLINE)
-            await until(nodes[third].is_master, "the third node knows that it is master")
-            master = await nodes[third].transfer(master.node_id, timeout=DEADLINE)
+            await nodes[master.node_id].admin.transfer(third, timeout=DEADLINE)
+            await until(lambda: leads(nodes[third]), "the third node knows that it is master")
+            master = await nodes[third].admin.transfer(master.node_id, timeout=DEADLINE)
             for turn in range(5):
                 await nodes[third].propose(b"%d" % turn, timeout=DEADLINE)
-            await until(lambda: len({n.status().applied for n in nodes.values()}) == 1, "both nodes have caught up")
-            for node in nodes.values():
-                await node.checkpoint()
             await until(
-                lambda: all(n.status().first_kept > 5 for n in nodes.values()), "the beginning of the log is deleted"
+                lambda: len({n.status().result().applied for n in nodes.values()}) == 1, "both nodes have caught up"
+            )
+            for node in nodes.values():
+                await node.admin.checkpoint()
+            await until(
+                lambda: all(n.status().result().first_kept > 5 for n in nodes.values()),
+                "the beginning of the log is deleted",
             )
             nodes[behind] = await paxos.Node.open(
                 tmp_path / str(behind),
@@ -128,7 +136,7 @@ def test_a_node_learns_the_master_from_a_fetched_checkpoint(tmp_path: Path) -> N
                 mirror=False,
                 **small,  # type: ignore[arg-type]
             )
-            await until(lambda: nodes[behind].status().installed, "a checkpoint was installed")
+            await until(lambda: nodes[behind].status().result().installed, "a checkpoint was installed")
             assert await known(nodes, master.version) == master
 
     asyncio.run(main())
@@ -149,14 +157,14 @@ def test_on_master_change_reports_changes_in_order_until_it_is_stopped(tmp_path:
 
             watcher.on_master_change(broken)
             stop = watcher.on_master_change(heard.append)
-            second = await nodes[first.node_id].transfer(other(nodes, first.node_id), timeout=DEADLINE)
+            second = await nodes[first.node_id].admin.transfer(other(nodes, first.node_id), timeout=DEADLINE)
             await known(nodes, second.version)
             assert heard[-1] == second
             assert [m.version for m in heard if m is not None] == sorted(m.version for m in heard if m is not None)
             stop()
             stop()
             count = len(heard)
-            third = await nodes[second.node_id].transfer(first.node_id, timeout=DEADLINE)
+            third = await nodes[second.node_id].admin.transfer(first.node_id, timeout=DEADLINE)
             await known(nodes, third.version)
             assert len(heard) == count
 
@@ -177,7 +185,7 @@ def test_masters_yields_present_and_later_masters_until_the_node_closes(tmp_path
             task = asyncio.create_task(listen())
             await until(lambda: heard, "the present master is reported")
             assert heard == [first]
-            second = await watcher.transfer(other(nodes, first.node_id), timeout=DEADLINE)
+            second = await watcher.admin.transfer(other(nodes, first.node_id), timeout=DEADLINE)
             await until(lambda: heard[-1] == second, "the next master is reported")
             assert not task.done()
             await watcher.close()
@@ -211,9 +219,9 @@ def test_no_proposal_fails_during_hand_overs(tmp_path: Path) -> None:
                 await until(lambda: len(results) > count + 20, "values are chosen")  # noqa: B023
                 node = nodes[master.node_id]
                 if turn % 2:
-                    master = await node.resign(timeout=DEADLINE)
+                    master = await node.admin.resign(timeout=DEADLINE)
                 else:
-                    master = await node.transfer(other(nodes, master.node_id), timeout=DEADLINE)
+                    master = await node.admin.transfer(other(nodes, master.node_id), timeout=DEADLINE)
                 await known(nodes, master.version)
             going = False
             await asyncio.gather(*clients)  # raises the error of any client
@@ -249,11 +257,11 @@ def test_a_master_hands_over_to_a_node_of_higher_priority(tmp_path: Path) -> Non
                 priority=5,
                 election_timeout=0.2,
             )
-            await until(lambda: all((m := n.master()) is not None and m.node_id == 2 for n in nodes.values()),
+            await until(lambda: all((m := n.master().result()) is not None and m.node_id == 2 for n in nodes.values()),
                         "node 2 leads")  # fmt: skip
             # The mastership stays there.
             with pytest.raises(paxos.NotAvailable, match="not the master"):
-                await nodes[1].transfer(2)
+                await nodes[1].admin.transfer(2)
 
     asyncio.run(main())
 
@@ -274,9 +282,9 @@ def test_a_node_of_priority_0_never_leads(tmp_path: Path) -> None:
             assert (await known(nodes, 1)).node_id == 2
             nodes[1]._engine.group(0).report_checkpoint(False, True)  # type: ignore[attr-defined]  # a node without checkpoints leads last
             with pytest.raises(paxos.NotAvailable, match="node 1 has not taken over within"):
-                await nodes[2].transfer(1, timeout=0.5)
+                await nodes[2].admin.transfer(1, timeout=0.5)
             with pytest.raises(paxos.NotAvailable, match="no other node has taken over"):
-                await nodes[2].resign(timeout=0.5)
+                await nodes[2].admin.resign(timeout=0.5)
             assert await nodes[2].propose(b"goes on", timeout=DEADLINE) == 0
         finally:
             for node in nodes.values():
@@ -290,25 +298,25 @@ def test_impossible_hand_overs_and_leases_are_refused(tmp_path: Path) -> None:
         async with cluster(tmp_path) as nodes:
             master = await known(nodes, 1)
             node, follower = nodes[master.node_id], nodes[other(nodes, master.node_id)]
-            for call in (follower.transfer(master.node_id), follower.resign(), follower.set_lease(1)):
+            for call in (follower.admin.transfer(master.node_id), follower.admin.resign(), follower.admin.set_lease(1)):
                 with pytest.raises(paxos.NotAvailable, match=f"not the master; call this on node {master.node_id}"):
                     await call
             for target in (master.node_id, 9):
                 with pytest.raises(paxos.ConfigError, match=f"node_id={target}: the mastership can be handed over to"):
-                    await node.transfer(target)
+                    await node.admin.transfer(target)
             for seconds in (-1, 61, float("nan"), "1", True):
                 with pytest.raises(paxos.ConfigError, match="a lease of"):
-                    await node.set_lease(seconds)  # type: ignore[arg-type]
+                    await node.admin.set_lease(seconds)  # type: ignore[arg-type]
             down = other(nodes, master.node_id)
             await nodes[down].close()
-            await until(lambda: not node.status().peers[down], "the master knows that the node is down")
+            await until(lambda: not node.status().result().peers[down], "the master knows that the node is down")
             with pytest.raises(paxos.NotAvailable, match=f"node {down} does not answer"):
-                await node.transfer(down, timeout=math.inf)
+                await node.admin.transfer(down, timeout=math.inf)
             assert await node.propose(b"nothing has changed", timeout=DEADLINE) == 0
-            assert node.master() == master
+            assert await node.master() == master
             await node.close()
             with pytest.raises(paxos.NodeClosed):
-                await node.transfer(down)
+                await node.admin.transfer(down)
 
     asyncio.run(main())
 
@@ -325,8 +333,8 @@ def test_reads_under_a_lease_send_no_messages(tmp_path: Path) -> None:
             assert await node.read(None, consistency="lease", timeout=DEADLINE) == 1, (
                 "without a lease the read was confirmed by a round of messages"
             )
-            assert node.status().read_rounds == 1
-            await node.set_lease(10, timeout=DEADLINE)
+            assert (await node.status()).read_rounds == 1
+            await node.admin.set_lease(10, timeout=DEADLINE)
             await until(lambda: node._engine.group(0).lease() >= 0, "the lease is held")  # type: ignore[attr-defined]
             for count in range(2, 50):
                 await node.propose(b"a", timeout=DEADLINE)
@@ -334,15 +342,15 @@ def test_reads_under_a_lease_send_no_messages(tmp_path: Path) -> None:
                 assert read.done(), "answered at once"
                 assert await read == count
             assert await node.read_many([None, None], consistency="lease") == [count, count]
-            assert node.status().read_rounds == 1
+            assert (await node.status()).read_rounds == 1
             # Other reads are confirmed by a round as before.
             follower = nodes[other(nodes, master.node_id)]
             assert await follower.read(None, consistency="lease", timeout=DEADLINE) == count
             assert await node.read(None, timeout=DEADLINE) == count
-            await until(lambda: node.status().read_rounds == 3, "two more rounds")
-            await node.set_lease(0, timeout=DEADLINE)
+            await until(lambda: node.status().result().read_rounds == 3, "two more rounds")
+            await node.admin.set_lease(0, timeout=DEADLINE)
             assert await node.read(None, consistency="lease", timeout=DEADLINE) == count
-            await until(lambda: node.status().read_rounds == 4, "one more round")
+            await until(lambda: node.status().result().read_rounds == 4, "one more round")
 
     asyncio.run(main())
 
@@ -351,14 +359,14 @@ def test_a_hand_over_ends_the_lease_at_once(tmp_path: Path) -> None:
     async def main() -> None:
         async with cluster(tmp_path, machine=Kept) as nodes:
             master = await known(nodes, 1)
-            await nodes[master.node_id].set_lease(60, timeout=DEADLINE)  # longer than this test may take
+            await nodes[master.node_id].admin.set_lease(60, timeout=DEADLINE)  # longer than this test may take
             for _ in range(6):
                 node = nodes[master.node_id]
                 await until(lambda: node._engine.group(0).lease() >= 0, "the lease is held")  # type: ignore[attr-defined]  # noqa: B023
-                master = await node.transfer(other(nodes, master.node_id), timeout=DEADLINE)
+                master = await node.admin.transfer(other(nodes, master.node_id), timeout=DEADLINE)
                 assert node._engine.group(0).lease() == -1  # type: ignore[attr-defined]
                 await known(nodes, master.version)
-            await nodes[master.node_id].set_lease(0, timeout=DEADLINE)
+            await nodes[master.node_id].admin.set_lease(0, timeout=DEADLINE)
 
     asyncio.run(main())
 
@@ -386,32 +394,32 @@ def test_a_sync_node_has_the_same_mastership_calls(tmp_path: Path) -> None:
                 changed.set()
 
         stop = nodes[target].on_master_change(call)
-        node.set_lease(0.2, timeout=DEADLINE)
+        node.admin.set_lease(0.2, timeout=DEADLINE)
         assert node.propose(b"a", timeout=DEADLINE) == 0
         assert node.read(None, consistency="lease", timeout=DEADLINE) == 1
         with pytest.raises(paxos.NotAvailable, match="not the master"):
-            nodes[target].transfer(first.node_id)
+            nodes[target].admin.transfer(first.node_id)
         with pytest.raises(paxos.ConfigError):
-            node.transfer(9)
-        second = node.transfer(target, timeout=DEADLINE)
+            node.admin.transfer(9)
+        second = node.admin.transfer(target, timeout=DEADLINE)
         assert second == paxos.Master(target, second.version)
         assert second.version > first.version
         assert changed.wait(DEADLINE)
         assert heard[-1] == second
         stop()
-        third = nodes[target].resign(timeout=DEADLINE)
+        third = nodes[target].admin.resign(timeout=DEADLINE)
         assert third.node_id != target
         assert third.version > second.version
-        wait_until(nodes[third.node_id].is_master, "the new master knows that it leads")
+        wait_until(lambda: leads(nodes[third.node_id]), "the new master knows that it leads")
         nodes[target].close()
         wait_until(lambda: not nodes[third.node_id].status().peers[target], "the master knows that the node is down")
         with pytest.raises(paxos.NotAvailable, match=f"node {target} does not answer"):
-            nodes[third.node_id].transfer(target, timeout=threading.TIMEOUT_MAX)
+            nodes[third.node_id].admin.transfer(target, timeout=threading.TIMEOUT_MAX)
     finally:
         for node in nodes.values():
             node.close()
     with pytest.raises(paxos.NodeClosed):
-        nodes[target].resign()
+        nodes[target].admin.resign()
 
 
 def test_a_single_node_is_master_and_cannot_resign(tmp_path: Path) -> None:
@@ -420,6 +428,6 @@ def test_a_single_node_is_master_and_cannot_resign(tmp_path: Path) -> None:
             assert await master_of(nodes) is nodes[1]
             assert await known(nodes, 1) == paxos.Master(1, 1)
             with pytest.raises(paxos.NotAvailable, match="no other voter answers"):
-                await nodes[1].resign(timeout=math.inf)
+                await nodes[1].admin.resign(timeout=math.inf)
 
     asyncio.run(main())

@@ -23,7 +23,7 @@ def test_a_cluster_grows_to_five_and_shrinks_while_clients_write(tmp_path: Path)
         async with Fleet(tmp_path) as f, f.written():
             for new in (4, 5):
                 await f.more()
-                members = await f.nodes[1].add(new, f.address(new), timeout=DEADLINE)
+                members = await f.nodes[1].admin.add(new, f.address(new), timeout=DEADLINE)
                 assert new in members.ids
                 await f.open(new)
                 await f.votes(*range(1, new + 1))
@@ -35,7 +35,7 @@ def test_a_cluster_grows_to_five_and_shrinks_while_clients_write(tmp_path: Path)
                 await f.nodes.pop(old).close()
                 await f.more()
             await f.votes(3, 4, 5)
-            assert f.nodes[5].members().version == 8, (
+            assert (await f.nodes[5].members()).version == 8, (
                 "two nodes were added, came and were promoted, and two were removed"
             )
 
@@ -48,7 +48,7 @@ def test_all_nodes_are_replaced_while_clients_write(tmp_path: Path) -> None:
             for old, new in ((1, 4), (2, 5), (3, 6)):
                 await f.more()
                 await f.leave(old)
-                members = await f.nodes[old].replace(old, new, f.address(new), timeout=DEADLINE)
+                members = await f.nodes[old].admin.replace(old, new, f.address(new), timeout=DEADLINE)
                 learner = members.get(new)
                 assert learner is not None
                 assert (learner.role, learner.replaces, learner.address) == ("learner", old, f.address(new))
@@ -56,7 +56,7 @@ def test_all_nodes_are_replaced_while_clients_write(tmp_path: Path) -> None:
                 await f.votes(*sorted({*members.voters, new} - {old}))
                 f.usable.add(new)
                 await f.nodes.pop(old).close()
-            assert f.nodes[6].members().ids == (4, 5, 6)
+            assert (await f.nodes[6].members()).ids == (4, 5, 6)
 
     run(main)
 
@@ -67,7 +67,7 @@ def test_a_dead_node_is_replaced(tmp_path: Path) -> None:
             master = await master_of(f.nodes)
             dead = await f.other_than_master()
             await f.nodes.pop(dead).close()
-            await master.replace(dead, 7, f.address(7), timeout=DEADLINE)
+            await master.admin.replace(dead, 7, f.address(7), timeout=DEADLINE)
             await f.open(7)
             await f.votes(*sorted(f.nodes))
             await f.nodes[7].propose(b"x", timeout=DEADLINE)
@@ -80,14 +80,15 @@ def test_a_node_may_start_before_it_is_added(tmp_path: Path) -> None:
         async with Fleet(tmp_path) as f:
             early = await f.open(4)
             await until(
-                lambda: sum(n.status().frames_refused["not_member"] for n in f.nodes.values()), "the node asks to join"
+                lambda: sum(n.status().result().frames_refused["not_member"] for n in f.nodes.values()),
+                "the node asks to join",
             )
-            assert early.members().members == ()
-            assert early.status().member_role == "none"
-            await f.nodes[1].add(4, f.address(4), timeout=DEADLINE)
+            assert (await early.members()).members == ()
+            assert (await early.status()).member_role == "none"
+            await f.nodes[1].admin.add(4, f.address(4), timeout=DEADLINE)
             await f.votes(1, 2, 3, 4)
             assert await early.propose(b"x", timeout=DEADLINE) == 0
-            assert early.status().member_role == "voter"
+            assert (await early.status()).member_role == "voter"
 
     run(main)
 
@@ -98,15 +99,15 @@ def test_a_cluster_of_one_moves_to_another_node(tmp_path: Path) -> None:
     async def main() -> None:
         async with Fleet(tmp_path, 1) as f:
             await f.nodes[1].propose(b"x", timeout=DEADLINE)
-            await f.nodes[1].add(2, f.address(2), timeout=DEADLINE)
+            await f.nodes[1].admin.add(2, f.address(2), timeout=DEADLINE)
             await f.open(2)
             await f.votes(1, 2)
-            members = await f.nodes[1].remove(1, timeout=DEADLINE)
+            members = await f.nodes[1].admin.remove(1, timeout=DEADLINE)
             assert members.voters == (2,)
             await f.nodes.pop(1).close()
             await f.votes(2)
             assert await f.nodes[2].propose(b"y", timeout=DEADLINE) == 1
-            await f.nodes[2].add(3, f.address(3), timeout=DEADLINE)
+            await f.nodes[2].admin.add(3, f.address(3), timeout=DEADLINE)
             await f.open(3, known=(2,))  # it has never heard of node 1
             await f.votes(2, 3)
             assert await f.nodes[3].read(None, timeout=DEADLINE) == 2
@@ -124,14 +125,14 @@ def test_a_master_hands_over_before_it_is_removed(tmp_path: Path) -> None:
             for own in (True, False):
                 master = await f.wait_master()
                 await f.leave(master)
-                version = f.nodes[master].status().mastership
+                version = (await f.nodes[master].status()).mastership
                 at = master if own else await f.other_than_master()
-                members = await f.nodes[at].remove(master, timeout=DEADLINE)
+                members = await f.nodes[at].admin.remove(master, timeout=DEADLINE)
                 assert master not in members.ids
                 await f.nodes.pop(master).close()
                 await f.more()
                 successor = await master_of(f.nodes)
-                assert successor.status().mastership == version + 1, "the mastership was handed over once"
+                assert (await successor.status()).mastership == version + 1, "the mastership was handed over once"
 
     run(main)
 
@@ -145,14 +146,14 @@ def test_a_removed_node_raises_an_alarm_and_refuses_all_calls(tmp_path: Path) ->
             await f.nodes[old].propose(b"x", timeout=DEADLINE)
             node = f.nodes[old]
             waiting = node.read(None, timeout=0.001)
-            await node.remove(old, timeout=DEADLINE)
+            await node.admin.remove(old, timeout=DEADLINE)
             await until(lambda: [a.kind for a in alarms] == ["removed"], "the node raises the alarm")
             with contextlib.suppress(paxos.NotAvailable):
                 await waiting
             assert alarms[0].node_id == old
             assert "removed from the cluster" in alarms[0].text
-            assert node.status().alarms == {"removed": 1}
-            assert node.status().member_role == "none"
+            assert (await node.status()).alarms == {"removed": 1}
+            assert (await node.status()).member_role == "none"
             for call in (
                 lambda: node.propose(b"y"),
                 lambda: node.propose_many([b"y"]),
@@ -162,11 +163,11 @@ def test_a_removed_node_raises_an_alarm_and_refuses_all_calls(tmp_path: Path) ->
                 with pytest.raises(paxos.NotAvailable, match=f"node {old} has been removed from the cluster"):
                     call()
             with pytest.raises(paxos.NotAvailable, match="ask at another node"):
-                await node.add(9, "127.0.0.1:9")
+                await node.admin.add(9, "127.0.0.1:9")
             await f.nodes.pop(old).close()
             # It also finds out after a restart, because no member lets it in.
             again = await f.open(old, known=(1, 2, 3))
-            await until(lambda: again.status().alarms == {"removed": 1}, "it finds out again")
+            await until(lambda: again.status().result().alarms == {"removed": 1}, "it finds out again")
             with pytest.raises(paxos.NotAvailable, match="removed"):
                 again.propose(b"y")
 
@@ -179,10 +180,10 @@ def test_a_node_removed_while_it_was_down_learns_of_it_after_its_start(tmp_path:
             master = await master_of(f.nodes)
             old = await f.other_than_master()
             await f.nodes.pop(old).close()
-            members = await master.remove(old, timeout=DEADLINE)
+            members = await master.admin.remove(old, timeout=DEADLINE)
             assert old not in members.ids
             back = await f.open(old, known=(1, 2, 3))
-            await until(lambda: back.status().alarms == {"removed": 1}, "the node knows that it was removed")
+            await until(lambda: back.status().result().alarms == {"removed": 1}, "the node knows that it was removed")
             with pytest.raises(paxos.NotAvailable, match="has been removed"):
                 back.propose(b"x")
 
@@ -192,12 +193,12 @@ def test_a_node_removed_while_it_was_down_learns_of_it_after_its_start(tmp_path:
 def test_a_removed_learner_frees_its_id_and_address(tmp_path: Path) -> None:
     async def main() -> None:
         async with Fleet(tmp_path) as f:
-            await f.nodes[1].add(4, f.address(4), timeout=DEADLINE)  # this node never starts
-            assert (await f.nodes[2].remove(4, timeout=DEADLINE)).ids == (1, 2, 3)
+            await f.nodes[1].admin.add(4, f.address(4), timeout=DEADLINE)  # this node never starts
+            assert (await f.nodes[2].admin.remove(4, timeout=DEADLINE)).ids == (1, 2, 3)
             # Its place, id and address are free again.
-            await f.nodes[3].add(5, f.address(4), timeout=DEADLINE)
-            assert (await f.nodes[1].remove(5, timeout=DEADLINE)).ids == (1, 2, 3)
-            await f.nodes[1].add(4, f.address(4), timeout=DEADLINE)
+            await f.nodes[3].admin.add(5, f.address(4), timeout=DEADLINE)
+            assert (await f.nodes[1].admin.remove(5, timeout=DEADLINE)).ids == (1, 2, 3)
+            await f.nodes[1].admin.add(4, f.address(4), timeout=DEADLINE)
             await f.open(4)
             await f.votes(1, 2, 3, 4)
 
@@ -212,12 +213,12 @@ def test_repeated_and_concurrent_changes_take_effect_once(tmp_path: Path) -> Non
         async with Fleet(tmp_path) as f:
             wanted = [(f.nodes[1 + i % 3], 4 + i % 3) for i in range(18)]
             for members in await asyncio.gather(
-                *(node.add(i, f.address(i), follower=True, timeout=DEADLINE) for node, i in wanted)
+                *(node.admin.add(i, f.address(i), follower=True, timeout=DEADLINE) for node, i in wanted)
             ):
                 assert members.version <= 3
-            await until(lambda: f.nodes[1].members().followers == (4, 5, 6), "all three are members")
-            assert f.nodes[1].members().version == 3, "each change was chosen once"
-            gone = await asyncio.gather(*(node.remove(i, timeout=DEADLINE) for node, i in wanted))
+            await until(lambda: f.nodes[1].members().result().followers == (4, 5, 6), "all three are members")
+            assert (await f.nodes[1].members()).version == 3, "each change was chosen once"
+            gone = await asyncio.gather(*(node.admin.remove(i, timeout=DEADLINE) for node, i in wanted))
             assert gone[-1].version <= 6
 
     run(main)
@@ -245,17 +246,17 @@ def test_lost_requests_and_answers_are_sent_again(tmp_path: Path) -> None:
             master = await master_of(f.nodes)
             asking = f.nodes[await f.other_than_master()]
             for ends in (asking, master):  # first the request is lost, then the answer
-                peers = ends._group.peers
+                peers = ends._calls.group.peers
                 peers._engine = losing = Losing(peers._engine, 2)  # type: ignore[assignment]
-                before = asking.members().version
-                followers = (await asking.add(4, f.address(4), follower=True, timeout=DEADLINE)).followers
+                before = (await asking.members()).version
+                followers = (await asking.admin.add(4, f.address(4), follower=True, timeout=DEADLINE)).followers
                 assert followers == (4,)
                 assert losing.losses == 0
                 # The answer is lost, so the node asks again when node 4 is not a member any more.
                 losing.losses = 2
-                assert (await asking.remove(4, timeout=DEADLINE)).followers == ()
+                assert (await asking.admin.remove(4, timeout=DEADLINE)).followers == ()
                 assert losing.losses == 0
-                assert master.members().version == before + 2
+                assert (await master.members()).version == before + 2
                 peers._engine = losing.engine
 
     run(main)
@@ -267,8 +268,8 @@ def test_the_master_removes_a_member_that_the_asking_node_never_saw(tmp_path: Pa
     async def main() -> None:
         async with Fleet(tmp_path) as f:
             master = await master_of(f.nodes)
-            await master.add(4, f.address(4), follower=True, timeout=DEADLINE)
-            peers, other = master._group.peers, await f.other_than_master()
+            await master.admin.add(4, f.address(4), follower=True, timeout=DEADLINE)
+            peers, other = master._calls.group.peers, await f.other_than_master()
             sent: list[tuple[int, Message]] = []
             peers._engine = engine = Losing(peers._engine, 0)  # type: ignore[assignment]
             engine.send = lambda node, data: sent.append((node, decode(data)))  # type: ignore[method-assign]
@@ -300,16 +301,16 @@ def test_a_change_that_times_out_has_an_unknown_outcome(tmp_path: Path) -> None:
             with pytest.raises(
                 paxos.OutcomeUnknown, match=r"adding node 4 was not finished within 0\.3 s, but may still happen"
             ):
-                await asking.add(4, f.address(4), timeout=0.3)
-            waiting = asyncio.create_task(asking.add(4, f.address(4), timeout=DEADLINE))
+                await asking.admin.add(4, f.address(4), timeout=0.3)
+            waiting = asyncio.create_task(asking.admin.add(4, f.address(4), timeout=DEADLINE))
             await asyncio.sleep(0)
             with pytest.raises(paxos.OutcomeUnknown):  # requests begin in order, so `waiting` has begun after this one
-                await asking.add(4, f.address(4), timeout=0.01)
+                await asking.admin.add(4, f.address(4), timeout=0.01)
             await asking.close()
             with pytest.raises(paxos.OutcomeUnknown, match="may still happen"):
                 await waiting
             with pytest.raises(paxos.NodeClosed):
-                await asking.add(4, f.address(4))
+                await asking.admin.add(4, f.address(4))
 
     run(main)
 
@@ -320,23 +321,23 @@ def test_impossible_membership_changes_are_refused(tmp_path: Path) -> None:
             at = f.nodes[await f.other_than_master()]
             addresses = f.addresses
             for call, why in (
-                (at.remove(9), "node 9 is no member; there are nodes 1, 2, 3"),
-                (at.promote(9), "node 9 is no member"),
-                (at.move(9, f.address(9)), "node 9 is no member"),
-                (at.replace(9, 10, f.address(10)), "node 9 is no member"),
-                (at.add(1, f.address(9)), f"node 1 is a member already, at {addresses[1]}, not at .*use move"),
-                (at.add(9, addresses[2]), f"node 2 is at {addresses[2]} already"),
-                (at.move(1, addresses[2]), "give node 1 an address of its own"),
-                (at.replace(1, 2, addresses[2]), "node 2 is a voter already: remove node 1"),
-                (at.add(1, addresses[1], follower=True), "a voter already, no follower"),
+                (at.admin.remove(9), "node 9 is no member; there are nodes 1, 2, 3"),
+                (at.admin.promote(9), "node 9 is no member"),
+                (at.admin.move(9, f.address(9)), "node 9 is no member"),
+                (at.admin.replace(9, 10, f.address(10)), "node 9 is no member"),
+                (at.admin.add(1, f.address(9)), f"node 1 is a member already, at {addresses[1]}, not at .*use move"),
+                (at.admin.add(9, addresses[2]), f"node 2 is at {addresses[2]} already"),
+                (at.admin.move(1, addresses[2]), "give node 1 an address of its own"),
+                (at.admin.replace(1, 2, addresses[2]), "node 2 is a voter already: remove node 1"),
+                (at.admin.add(1, addresses[1], follower=True), "a voter already, no follower"),
             ):
                 with pytest.raises(paxos.MembershipRefused, match=why):
                     await call
             for bad in (0, -1, 1 << 32, "4", True, 1.5, None):
                 with pytest.raises(paxos.ConfigError, match="node id"):
-                    await at.add(bad, f.address(9))  # type: ignore[arg-type]
+                    await at.admin.add(bad, f.address(9))  # type: ignore[arg-type]
                 with pytest.raises(paxos.ConfigError, match="node id"):
-                    await at.remove(bad)  # type: ignore[arg-type]
+                    await at.admin.remove(bad)  # type: ignore[arg-type]
             for address in (
                 "",
                 "x",
@@ -349,10 +350,10 @@ def test_impossible_membership_changes_are_refused(tmp_path: Path) -> None:
                 "h" * 255 + ":1",
             ):
                 with pytest.raises(paxos.ConfigError, match="address"):
-                    await at.add(9, address)  # type: ignore[arg-type]
+                    await at.admin.add(9, address)  # type: ignore[arg-type]
             with pytest.raises(paxos.ConfigError, match="cannot replace itself"):
-                await at.replace(1, 1, addresses[1])
-            assert at.members().version == 0, "none of these changes was proposed"
+                await at.admin.replace(1, 1, addresses[1])
+            assert (await at.members()).version == 0, "none of these changes was proposed"
 
     run(main)
 
@@ -364,18 +365,18 @@ def test_a_removal_that_would_lose_the_majority_is_refused(tmp_path: Path) -> No
             down = await f.other_than_master()
             up = await f.other_than_master(down)
             await f.nodes.pop(down).close()
-            await until(lambda: not master.status().peers[down], "the master knows that it is down")
+            await until(lambda: not master.status().result().peers[down], "the master knows that it is down")
             for victim in (up, await f.wait_master()):  # of the other two nodes, one is down
                 with pytest.raises(paxos.MembershipRefused, match=f"no connection to node {down}"):
-                    await f.nodes[up].remove(victim, timeout=DEADLINE)
+                    await f.nodes[up].admin.remove(victim, timeout=DEADLINE)
             # The node that is down may be removed: then two members remain, and both are connected.
-            await master.remove(down, timeout=DEADLINE)
+            await master.admin.remove(down, timeout=DEADLINE)
             await f.votes(*sorted(f.nodes))
             await f.nodes.pop(up).close()
-            await until(lambda: not master.status().peers[up], "the master knows that it is down")
+            await until(lambda: not master.status().result().peers[up], "the master knows that it is down")
             # Its removal would have to be chosen by two of two voters.
             with pytest.raises(paxos.OutcomeUnknown, match="may still happen"):
-                await master.remove(up, timeout=0.3)
+                await master.admin.remove(up, timeout=0.3)
 
     run(main)
 
@@ -386,23 +387,26 @@ def test_force_removes_a_node_without_a_connected_majority(tmp_path: Path) -> No
             master = await master_of(f.nodes)
             down = await f.other_than_master()
             await f.nodes.pop(down).close()
-            await master.add(5, f.address(5), timeout=DEADLINE)
+            await master.admin.add(5, f.address(5), timeout=DEADLINE)
             await f.open(5)
-            await until(lambda: len(master.members().voters) == 5 and not master.members().pending, "node 5 has a vote")
+            await until(
+                lambda: len(master.members().result().voters) == 5 and not master.members().result().pending,
+                "node 5 has a vote",
+            )
             gone = await f.other_than_master()
             await f.nodes.pop(gone).close()
-            await until(lambda: not master.status().peers[gone], "the master knows that it is down")
+            await until(lambda: not master.status().result().peers[gone], "the master knows that it is down")
             victim = await f.other_than_master()
             with pytest.raises(
                 paxos.MembershipRefused, match=f"no connection to nodes {min(down, gone)}, {max(down, gone)}"
             ):
-                await master.remove(victim, timeout=DEADLINE)
+                await master.admin.remove(victim, timeout=DEADLINE)
             at = master
-            forced = asyncio.create_task(at.remove(victim, force=True, timeout=DEADLINE))
-            await until(lambda: at.members().leaving == (victim,), "the removal is chosen by the old voters")
+            forced = asyncio.create_task(at.admin.remove(victim, force=True, timeout=DEADLINE))
+            await until(lambda: at.members().result().leaving == (victim,), "the removal is chosen by the old voters")
             assert not forced.done(), "it is not in force: only two of the four remaining voters are up"
             with pytest.raises(paxos.OutcomeUnknown, match="a change is chosen but not in force yet"):
-                await at.move(1, f.address(9), timeout=0.1)
+                await at.admin.move(1, f.address(9), timeout=0.1)
             await f.open(gone)
             assert victim not in (await forced).ids
 
@@ -414,7 +418,7 @@ def test_the_only_voter_cannot_be_removed(tmp_path: Path) -> None:
         async with Fleet(tmp_path, 1) as f:
             for force in (False, True):
                 with pytest.raises(paxos.MembershipRefused, match=r"node 1 is the only voter.*Add a node"):
-                    await f.nodes[1].remove(1, force=force, timeout=DEADLINE)
+                    await f.nodes[1].admin.remove(1, force=force, timeout=DEADLINE)
 
     run(main)
 
@@ -425,14 +429,16 @@ def test_the_only_voter_cannot_be_removed(tmp_path: Path) -> None:
 def test_a_move_stores_the_new_address_and_no_other(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     async def main() -> None:
         async with Fleet(tmp_path) as f:
-            assert [m.address for m in f.nodes[1].members().members] == [""] * 3
+            assert [m.address for m in (await f.nodes[1].members()).members] == [""] * 3
             moved = f"127.0.0.1:{free_port()}"
             at = await f.other_than_master(2)  # no other node reaches node 2 meanwhile
-            members = await f.nodes[at].move(2, moved, timeout=DEADLINE)
+            members = await f.nodes[at].admin.move(2, moved, timeout=DEADLINE)
             assert {m.node_id: m.address for m in members.members} == {1: "", 2: moved, 3: ""}
             assert members.voters == (1, 2, 3)
-            assert (await f.nodes[at].move(2, moved, timeout=DEADLINE)).version == 1, "node 2 already has this address"
-            await f.nodes[at].move(2, f.addresses[2], timeout=DEADLINE)
+            assert (await f.nodes[at].admin.move(2, moved, timeout=DEADLINE)).version == 1, (
+                "node 2 already has this address"
+            )
+            await f.nodes[at].admin.move(2, f.addresses[2], timeout=DEADLINE)
             await f.nodes[1].propose(b"x", timeout=DEADLINE)
 
     with caplog.at_level(logging.INFO, "paxos"):
@@ -451,15 +457,15 @@ def test_membership_changes_are_reported_in_order_and_logged(tmp_path: Path, cap
                 raise RuntimeError("a bug in the user's callback")
 
             async def listen() -> None:
-                async for members in watcher.memberships():
+                async for members in watcher.admin.memberships():
                     iterated.append(members)
 
-            watcher.on_members_change(broken)
-            stop = watcher.on_members_change(heard.append)
+            watcher.admin.on_members_change(broken)
+            stop = watcher.admin.on_members_change(heard.append)
             task = asyncio.create_task(listen())
             await until(lambda: iterated, "the present members are reported")
             assert iterated[0].voters == (1, 2, 3)
-            await f.nodes[1].add(4, f.address(4), timeout=DEADLINE)
+            await f.nodes[1].admin.add(4, f.address(4), timeout=DEADLINE)
             await f.open(4)
             await f.votes(1, 2, 3, 4)
             await until(
@@ -471,12 +477,12 @@ def test_membership_changes_are_reported_in_order_and_logged(tmp_path: Path, cap
             await until(lambda: iterated[-1] == heard[-1], "the iterator yields the last change")
             stop()
             count = len(heard)
-            await f.nodes[1].remove(4, timeout=DEADLINE)
+            await f.nodes[1].admin.remove(4, timeout=DEADLINE)
             await until(lambda: iterated[-1].ids == (1, 2, 3), "the iterator continues")
             assert len(heard) == count
             await watcher.close()
             await asyncio.wait_for(task, DEADLINE)
-            assert [members async for members in watcher.memberships()] == []
+            assert [members async for members in watcher.admin.memberships()] == []
 
     with caplog.at_level(logging.INFO, "paxos"):
         run(main)
@@ -505,32 +511,32 @@ def test_a_sync_node_has_the_same_membership_calls(tmp_path: Path) -> None:
     try:
         nodes[1].wait_ready(DEADLINE)
         heard: list[paxos.Members] = []
-        stop = nodes[1].on_members_change(heard.append)
-        assert nodes[1].add(4, addresses[4], follower=True, timeout=DEADLINE).followers == (4,)
+        stop = nodes[1].admin.on_members_change(heard.append)
+        assert nodes[1].admin.add(4, addresses[4], follower=True, timeout=DEADLINE).followers == (4,)
         nodes[4] = start(4, addresses)
-        nodes[2].promote(4, timeout=DEADLINE)
-        for members in nodes[3].memberships():
+        nodes[2].admin.promote(4, timeout=DEADLINE)
+        for members in nodes[3].admin.memberships():
             if members.voters == (1, 2, 3, 4) and not members.pending:
                 break
         with pytest.raises(paxos.MembershipRefused, match="no member"):
-            nodes[3].remove(9)
+            nodes[3].admin.remove(9)
         with pytest.raises(paxos.ConfigError):
-            nodes[3].move(1, "nowhere")
-        assert nodes[3].move(1, addresses[1], timeout=DEADLINE).voters == (1, 2, 3, 4)
+            nodes[3].admin.move(1, "nowhere")
+        assert nodes[3].admin.move(1, addresses[1], timeout=DEADLINE).voters == (1, 2, 3, 4)
         ended = threading.Event()
 
         def follow() -> None:
-            for _ in nodes[4].memberships():
+            for _ in nodes[4].admin.memberships():
                 pass
             ended.set()
 
         thread = threading.Thread(target=follow)
         thread.start()
-        assert nodes[1].remove(4, timeout=DEADLINE).ids == (1, 2, 3)
+        assert nodes[1].admin.remove(4, timeout=DEADLINE).ids == (1, 2, 3)
         nodes[4].close()
         assert ended.wait(DEADLINE), "the iteration ends when the node is closed"
         thread.join()
-        assert nodes[1].replace(2, 5, f"127.0.0.1:{free_port()}", timeout=DEADLINE).learners == (5,)
+        assert nodes[1].admin.replace(2, 5, f"127.0.0.1:{free_port()}", timeout=DEADLINE).learners == (5,)
         assert heard[-1].learners == (5,)
         stop()
     finally:

@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 
 import paxos
+from handles import leads
 from paxos.group.group import Group
 from paxos.node.lookups import Lookups, Reference
 from paxos.recipes import run_on_master
@@ -66,18 +67,18 @@ async def until(sim: SimCluster, condition: Callable[[], object]) -> None:
             await sim.sleep(0.05)
 
 
-async def shop_on_3_to_5(sim: SimCluster, kind: str = "account") -> paxos.NodeGroup:
+async def shop_on_3_to_5(sim: SimCluster, kind: str = "account") -> paxos.Group:
     """Makes a group whose master is node 4, with a lease. Returns its handle there."""
     shop = await sim.node(4).create_group("shop", kind=kind, voters=[3, 4, 5])
     await shop.execute(Account.add(100))
-    if (master := shop.master()) and master.node_id != 4:
-        await sim.node(master.node_id).group("shop").transfer(4)
-    await until(sim, shop.is_master)
-    await shop.set_lease(1)
+    if (master := await shop.master()) and master.node_id != 4:
+        await sim.node(master.node_id).group("shop").admin.transfer(4)
+    await until(sim, lambda: leads(shop))
+    await shop.admin.set_lease(1)
     return shop
 
 
-async def works(group: paxos.NodeGroup) -> list[object]:
+async def works(group: paxos.Group) -> list[object]:
     """Returns the results of all calls that still succeed."""
     calls: list[Callable[[], Awaitable[object]]] = [
         lambda: group.read(Account.get(), consistency="lease"), lambda: group.read(Account.get()),
@@ -106,13 +107,13 @@ def test_a_name_is_not_free_while_cut_off_nodes_can_use_its_group() -> None:
         assert await works(old) == [100] * 4
         # The mark is in checkpoints, and the drop needs neither its caller nor a node that has seen it begin.
         for node in (1, 2, 3):
-            await sim.node(node).checkpoint()
+            await sim.node(node).admin.checkpoint()
             await sim.crash(node)
         for node in (2, 3):
             await sim.start(node)
-        assert [group.dropping for group in sim.node(2).groups()] == [True]
+        assert [group.dropping for group in await sim.node(2).groups()] == [True]
         sim.heal()
-        await until(sim, lambda: not any(node.groups() for node in sim.nodes))
+        await until(sim, lambda: not any(node.groups().result() for node in sim.nodes))
         assert await works(old) == []
 
     simulate(story, 5)
@@ -124,14 +125,14 @@ def test_nodes_that_do_not_hear_of_a_drop_cannot_use_the_group(kind: str) -> Non
 
     async def story(sim: SimCluster) -> None:
         old = await shop_on_3_to_5(sim, kind)
-        if not sim.node(1).is_master():
-            await (sim.master() or sim.node(1)).transfer(1)
+        if not leads(sim.node(1)):
+            await (sim.master() or sim.node(1)).admin.transfer(1)
         sim.partition([1, 2], [4, 5])
         await sim.node(1).drop_group("shop")
         new = await sim.node(1).create_group("shop", kind="account", voters=[1, 2, 3])
         assert await new.execute(Account.add(1)) == 1
         sim.partition([1, 2, 3], [4, 5])
-        assert [group.id for group in sim.node(4).groups()] == [1]
+        assert [group.id for group in await sim.node(4).groups()] == [1]
         assert await works(old) == []
         for node in (4, 5):
             await sim.crash(node)
@@ -170,10 +171,10 @@ def test_a_group_that_has_failed_on_all_nodes_is_dropped_without_force(log_is_cu
         group = await sim.node(1).create_group("a", kind="echo")
         with pytest.raises(paxos.StateMachineFailed):
             await group.propose(b"")
-        await until(sim, lambda: all(node.group("a").status().state_machine_error for node in sim.nodes))
+        await until(sim, lambda: all(node.group("a").status().result().state_machine_error for node in sim.nodes))
         if log_is_cut:
             other = await sim.node(1).create_group("other", kind="echo")
-            while not all(node.group("a").status().first_kept for node in sim.nodes):
+            while not all(node.group("a").status().result().first_kept for node in sim.nodes):
                 await other.execute(bytes(30_000))
             for node in (1, 2, 3):
                 await sim.crash(node)
@@ -186,14 +187,14 @@ def test_a_group_that_has_failed_on_all_nodes_is_dropped_without_force(log_is_cu
 
 def test_a_node_that_lags_sees_each_create_and_drop() -> None:
     async def story(sim: SimCluster) -> None:
-        async def without_node_3(*changes: Callable[[], Awaitable[object]]) -> paxos.NodeGroup:
+        async def without_node_3(*changes: Callable[[], Awaitable[object]]) -> paxos.Group:
             sim.partition([1, 2], [3])
             await sim.sleep(3)
             for change in changes:
                 await change()
             return sim.node(3).group("a")
 
-        def create() -> Awaitable[paxos.NodeGroup]:
+        def create() -> Awaitable[paxos.Group]:
             return sim.node(1).create_group("a", kind="account")
 
         def drop() -> Awaitable[None]:
@@ -264,7 +265,7 @@ def test_calls_that_wait_at_a_lagging_node_keep_their_order_and_their_groups(mon
         for id_ in (0, 2, 3):
             call(id_)
         sim.heal()
-        await until(sim, lambda: [group.id for group in sim.node(3).groups()] == [1, 3])
+        await until(sim, lambda: [group.id for group in sim.node(3).groups().result()] == [1, 3])
         assert begun == []
         call(0)
         call(0)
@@ -288,9 +289,9 @@ def test_calls_that_need_no_majority_also_see_a_new_group(call: str) -> None:
         await (await sim.node(1).create_group("a", kind="account")).execute(Account.add(1))
         group = sim.node(3).group("a")
         calls: dict[str, Callable[[], Coroutine[Any, Any, object]]] = {
-            "checkpoint": group.checkpoint,
-            "transfer": lambda: group.transfer(1, timeout=20),
-            "set_lease": lambda: group.set_lease(1, timeout=20),
+            "checkpoint": group.admin.checkpoint,
+            "transfer": lambda: group.admin.transfer(1, timeout=20),
+            "set_lease": lambda: group.admin.set_lease(1, timeout=20),
             "run_on_master": lambda: run_on_master(group, job),
         }
         task = asyncio.create_task(calls[call]())
@@ -311,7 +312,7 @@ def test_a_removed_node_serves_no_group_that_was_given_up() -> None:
         await old.execute(Account.add(1))
         sim.partition([1, 2], [3])
         await sim.sleep(3)
-        await sim.node(1).remove(3, give_up=["a"], timeout=20)
+        await sim.node(1).admin.remove(3, give_up=["a"], timeout=20)
         sim.heal()
         await sim.sleep(15)
         for _ in range(2):
@@ -338,7 +339,7 @@ def test_a_copy_of_a_replaced_incarnation_does_not_lead_a_group_alone() -> None:
         await sim.crash(3)
         sim.cluster.world.wipe(2)
         node = await sim.start(3)
-        await until(sim, lambda: node.status().votes)
+        await until(sim, lambda: node.status().result().votes)
         await sim.crash(3)
         sim.cluster.world.restore(2, copy)
         await sim.start(3)
@@ -377,29 +378,29 @@ def test_handles_and_keys_do_not_work_in_a_new_group() -> None:
 
 
 #: The calls of a handle. Each works in a group of the kind "account" whose master is this node.
-CALLS: dict[str, Callable[[paxos.NodeGroup], object]] = {
+CALLS: dict[str, Callable[[paxos.Group], object]] = {
     "propose": lambda group: group.propose(Account.add(1)),
     "propose_many": lambda group: group.propose_many([Account.add(1)]),
     "execute": lambda group: group.execute(Account.add(1)),
     "read": lambda group: group.read(Account.get()),
     "read_many": lambda group: group.read_many([Account.get()]),
     "stale read": lambda group: group.read(Account.get(), consistency="stale"),
-    "set_key_lifetime": lambda group: group.set_key_lifetime(100),
-    "set_key_limit": lambda group: group.set_key_limit(1000),
+    "set_key_lifetime": lambda group: group.admin.set_key_lifetime(100),
+    "set_key_limit": lambda group: group.admin.set_key_limit(1000),
     "abandon": lambda group: group.abandon("key"),
-    "reset_time": lambda group: group.reset_time(),
+    "reset_time": lambda group: group.admin.reset_time(),
     "wait_ready": lambda group: group.wait_ready(5),
-    "set_lease": lambda group: group.set_lease(0),
-    "checkpoint": lambda group: group.checkpoint(),
-    "status": lambda group: group.status(),
-    "master": lambda group: group.master(),
+    "set_lease": lambda group: group.admin.set_lease(0),
+    "checkpoint": lambda group: group.admin.checkpoint(),
+    "status": lambda group: group.status().result(),
+    "master": lambda group: group.master().result(),
 }
 
 
 def test_any_first_call_binds_a_handle_that_is_older_than_its_group() -> None:
     """No later call of the handle reaches the next group with this name."""
 
-    async def call(name: str, group: paxos.NodeGroup) -> None:
+    async def call(name: str, group: paxos.Group) -> None:
         if inspect.isawaitable(result := CALLS[name](group)):
             await result
 
@@ -430,9 +431,9 @@ def test_threads_and_clients_see_creates_and_drops(tmp_path: Path) -> None:
         return paxos.SyncNode.open(tmp_path / str(id_), node_id=id_, cluster=cluster, kinds=KINDS, serve=serve)
 
     with opened(1) as one, opened(2) as two, paxos.connect_sync(f"unix:{tmp_path}/s2") as client:
-        old: list[paxos.SyncGroup | paxos.SyncClientGroup] = []
+        old: list[paxos.SyncGroup] = []
         for _ in range(3):
-            handles: list[paxos.SyncGroup | paxos.SyncClientGroup] = [two.group("a"), client.group("a")]
+            handles: list[paxos.SyncGroup] = [two.group("a"), client.group("a")]
             for handle in handles:
                 with pytest.raises(paxos.UnknownGroup, match="no group 'a'"):
                     handle.read(Account.get(), timeout=60)

@@ -49,12 +49,14 @@ def test_a_new_cluster_from_all_directories_agrees_again(tmp_path: Path) -> None
     async def story(c: Cluster) -> None:
         for node in (1, 2, 3):  # the checks are off, so the checkpoints surely come before the alarm
             await c.nodes[node].execute(Stamps.stamp())
-            await c.nodes[node].checkpoint()
+            await c.nodes[node].admin.checkpoint()
         await stop(c)
         c.machine = CorrectedStamps
         await restart(c)
         await c.nodes[1].execute(Stamps.stamp())
-        await until(lambda: all("diverged" in each.status().alarms for each in c.nodes.values()), "all nodes stop")
+        await until(
+            lambda: all("diverged" in each.status().result().alarms for each in c.nodes.values()), "all nodes stop"
+        )
         await stop(c)
 
         with Recovery([str(tmp_path / str(node)) for node in (1, 2, 3)], copies=True) as recovery:

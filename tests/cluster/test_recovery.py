@@ -30,7 +30,7 @@ def test_log_is_deleted_and_a_restart_begins_at_the_checkpoint(tmp_path: Path) -
         await c.deleted()
         await c.level()
         before = {id_: list(c.of(id_).values) for id_ in c.nodes}
-        assert all(node.status().checkpoint for node in c.nodes.values())
+        assert all(node.status().result().checkpoint for node in c.nodes.values())
         await c.stop()
         await c.start()
         for id_ in c.nodes:
@@ -58,8 +58,8 @@ def test_a_node_that_missed_deleted_log_installs_a_checkpoint(
         await c.deleted()
         await c.start(away)
         await c.level()
-        assert c.nodes[away].status().installed >= 1
-        assert c.nodes[away].status().first_kept > 0
+        assert (await c.nodes[away].status()).installed >= 1
+        assert (await c.nodes[away].status()).first_kept > 0
 
     run(tmp_path, story)
 
@@ -73,7 +73,7 @@ def test_a_node_that_missed_little_needs_no_checkpoint(tmp_path: Path) -> None:
         await c.write(100)
         await c.start(away)
         await c.level()
-        assert c.nodes[away].status().installed == 0
+        assert (await c.nodes[away].status()).installed == 0
 
     run(tmp_path, story, log_hold=100_000)
 
@@ -166,11 +166,11 @@ def test_a_damaged_checkpoint_is_not_used(tmp_path: Path, how: str, caplog: pyte
         await c.write(250)
         await c.level()
         for node in c.nodes.values():
-            await node.checkpoint()
+            await node.admin.checkpoint()
         await c.write(250)
         await c.level()
         for node in c.nodes.values():
-            await node.checkpoint()
+            await node.admin.checkpoint()
         await c.level()
         hurt = await c.other_than_master()
         await c.stop(hurt)
@@ -185,7 +185,7 @@ def test_a_damaged_checkpoint_is_not_used(tmp_path: Path, how: str, caplog: pyte
         await c.level()
         # The log begins at the newest checkpoint. The older one ends before that, so the node fetches one from another
         # node.
-        assert c.nodes[hurt].status().installed == 1
+        assert (await c.nodes[hurt].status()).installed == 1
 
     run(tmp_path, story)
 
@@ -195,7 +195,7 @@ def test_a_fetched_checkpoint_replaces_a_damaged_one_of_the_same_instance(tmp_pa
     async def story(c: Cluster) -> None:
         await c.write(250)
         await c.level()
-        made = [await node.checkpoint() for node in c.nodes.values()]
+        made = [await node.admin.checkpoint() for node in c.nodes.values()]
         assert len(set(made)) == 1
         hurt = await c.other_than_master()
         await until(lambda: c.nodes[hurt]._engine.group(0).status().first_kept == made[0], "its log begins there")  # type: ignore[attr-defined]
@@ -205,16 +205,19 @@ def test_a_fetched_checkpoint_replaces_a_damaged_one_of_the_same_instance(tmp_pa
         removed: list[tuple[int, int]] = []
         await c.start(hurt)
         node = c.nodes[hurt]
-        store = node._group.checkpoints.store  # type: ignore[attr-defined]
+        store = node._calls.group.checkpoints.store  # type: ignore[attr-defined]
         remove = store.remove
-        store.remove = lambda instance: (removed.append((instance, node.status().checkpoint)), remove(instance))
-        await until(lambda: node.status().installed == 1, "the checkpoint has arrived")
+        store.remove = lambda instance: (
+            removed.append((instance, node.status().result().checkpoint)),
+            remove(instance),
+        )
+        await until(lambda: node.status().result().installed == 1, "the checkpoint has arrived")
         await c.write(10)
         await c.level()
-        newer = await node.checkpoint()
+        newer = await node.admin.checkpoint()
         await c.write(10)
         await c.level()
-        newest = await node.checkpoint()
+        newest = await node.admin.checkpoint()
         await until(lambda: [m.instance for m in store.list()] == [newest, newer], "the two newest are kept")
         assert removed == [(made[0], 0), (made[0], newest)], (
             "once before the fetch, and once after two newer ones were made"
@@ -227,13 +230,13 @@ def test_a_state_machine_of_files_is_restored_from_a_checkpoint(tmp_path: Path) 
     async def story(c: Cluster) -> None:
         await c.write(20)
         for node in c.nodes.values():
-            await node.checkpoint()
+            await node.admin.checkpoint()
         lost = await c.other_than_master()
         await c.stop(lost)
         shutil.rmtree(tmp_path / str(lost))
         await c.start(lost)
         await c.level()
-        assert c.nodes[lost].status().installed == 1
+        assert (await c.nodes[lost].status()).installed == 1
         assert not (tmp_path / str(lost) / "snapshot").exists()
 
     run(tmp_path, story, machine=Filed)
@@ -244,12 +247,12 @@ def test_a_checkpoint_can_be_requested(tmp_path: Path) -> None:
         await c.write(100)
         master = await c.wait_master()
         node = c.nodes[master]
-        made = await node.checkpoint()
-        assert made == node.status().applied == node.status().checkpoint
-        assert await node.checkpoint() == made, "nothing has happened since"
-        await until(lambda: node.status().first_kept == made, "the log begins there")
+        made = await node.admin.checkpoint()
+        assert made == (await node.status()).applied == (await node.status()).checkpoint
+        assert await node.admin.checkpoint() == made, "nothing has happened since"
+        await until(lambda: node.status().result().first_kept == made, "the log begins there")
         await c.write(100)
-        both = await asyncio.gather(node.checkpoint(), node.checkpoint())
+        both = await asyncio.gather(node.admin.checkpoint(), node.admin.checkpoint())
         assert both[0] == both[1] > made, "a call during the making of a checkpoint waits for that one"
         names = sorted(file.name for file in (tmp_path / str(master) / "checkpoints").glob("*.manifest"))
         assert len(names) == 2
@@ -261,8 +264,8 @@ def test_a_state_machine_without_snapshot_makes_no_checkpoints(tmp_path: Path) -
     async def story(c: Cluster) -> None:
         await c.nodes[1].propose(b"v", timeout=DEADLINE)
         with pytest.raises(paxos.StorageError, match=r"neither snapshot\(\) and restore\(\)"):
-            await c.nodes[1].checkpoint()
-        assert c.nodes[1].status().checkpoint == 0
+            await c.nodes[1].admin.checkpoint()
+        assert (await c.nodes[1].status()).checkpoint == 0
 
     run(tmp_path, story, machine=Bare)
 
@@ -271,7 +274,7 @@ def test_a_checkpoint_of_another_cluster_is_refused(tmp_path: Path) -> None:
     async def story(c: Cluster) -> None:
         await c.write(100)
         for node in c.nodes.values():
-            await node.checkpoint()
+            await node.admin.checkpoint()
 
     run(tmp_path / "a", story)
     run(tmp_path / "b", story)
@@ -293,7 +296,7 @@ def test_an_interrupted_transfer_continues_after_a_restart(tmp_path: Path) -> No
         c.machine = Big
         await c.write(10)
         for node in c.nodes.values():
-            await node.checkpoint()
+            await node.admin.checkpoint()
         lost = await c.other_than_master()
         await c.stop(lost)
         shutil.rmtree(tmp_path / str(lost))
@@ -343,7 +346,7 @@ class Counting:
         def counted(source: int, piece: Piece) -> None:
             cls.pieces += len(piece.data) > 1000
 
-        node._group.peers.on(Piece, counted)
+        node._calls.group.peers.on(Piece, counted)
 
 
 def test_a_sync_node_makes_checkpoints(tmp_path: Path) -> None:
@@ -357,12 +360,12 @@ def test_a_sync_node_makes_checkpoints(tmp_path: Path) -> None:
         for node in nodes:
             node.wait_ready(DEADLINE)
         nodes[0].propose_many([VALUE] * 100, timeout=DEADLINE)
-        assert nodes[0].checkpoint() == nodes[0].status().checkpoint
+        assert nodes[0].admin.checkpoint() == nodes[0].status().checkpoint
     finally:
         for node in nodes:
             node.close()
     with pytest.raises(paxos.NodeClosed):
-        nodes[0].checkpoint()
+        nodes[0].admin.checkpoint()
 
 
 # ---- regressions, each with its reason ----
@@ -384,13 +387,16 @@ def test_nodes_that_all_have_damaged_logs_form_no_new_cluster(tmp_path: Path) ->
         await c.start()
         heard = [n._engine.group(0).status() for n in c.nodes.values()]  # type: ignore[attr-defined]
         assert all(s.damage for s in heard)
-        await until(lambda: all(all(n.status().peers.values()) for n in c.nodes.values()), "all nodes are connected")
+        await until(
+            lambda: all(all(n.status().result().peers.values()) for n in c.nodes.values()), "all nodes are connected"
+        )
         await c.stop(1)
         shutil.rmtree(tmp_path / "1")
         kept.rename(tmp_path / "1")
         await c.start(1)
         await until(
-            lambda: all(n.status().formed for n in c.nodes.values()), "the node with its log takes the others in"
+            lambda: all(n.status().result().formed for n in c.nodes.values()),
+            "the node with its log takes the others in",
         )
         assert {n._engine.group(0).status().signature for n in c.nodes.values()} == {signature}  # type: ignore[attr-defined]
 
@@ -407,16 +413,17 @@ def test_a_checkpoint_is_made_for_a_node_that_needs_one(tmp_path: Path, with_fol
         await c.level()
         master = await c.wait_master()
         lost, other = (id_ for id_ in (1, 2, 3) if id_ != master)
-        made = await c.nodes[lost].checkpoint()
+        made = await c.nodes[lost].admin.checkpoint()
         await until(lambda: c.nodes[lost]._engine.group(0).status().first_kept == made, "its log begins there")  # type: ignore[attr-defined]
         await c.stop(lost, *(() if with_follower else (other,)))
         shutil.rmtree(tmp_path / str(lost) / "checkpoints")
         await c.start(lost)
         node = c.nodes[lost]
         await until(
-            lambda: node.status().installed == 1 and node.status().applied >= made - 1, "the node has what it lacked"
+            lambda: node.status().result().installed == 1 and node.status().result().applied >= made - 1,
+            "the node has what it lacked",
         )
-        makers = [id_ for id_, each in c.nodes.items() if id_ != lost and each.status().checkpoint]
+        makers = [id_ for id_, each in c.nodes.items() if id_ != lost and (await each.status()).checkpoint]
         # Even if the follower takes long, the master leaves it to make the checkpoint.
         assert (other if with_follower else master) in makers
 
@@ -429,18 +436,18 @@ def test_a_master_makes_a_checkpoint_only_at_the_third_request(tmp_path: Path) -
         await c.level()
         master = await c.wait_master()
         asker, other = (id_ for id_ in (1, 2, 3) if id_ != master)
-        manager = c.nodes[master]._group.checkpoints  # type: ignore[attr-defined]
-        needed = c.nodes[master].status().applied
+        manager = c.nodes[master]._calls.group.checkpoints  # type: ignore[attr-defined]
+        needed = (await c.nodes[master].status()).applied
         for number, makes in ((1, False), (2, False), (3, True)):
             manager._offer(asker, AskOffer(number, needed))
             assert manager._progress.running == makes, number
-        follower = c.nodes[other]._group.checkpoints  # type: ignore[attr-defined]
+        follower = c.nodes[other]._calls.group.checkpoints  # type: ignore[attr-defined]
         follower._offer(asker, AskOffer(1, needed + 1))
         assert not follower._progress.running, "it has not applied so much itself"
         follower._offer(asker, AskOffer(1, needed))
         assert follower._progress.running
         await until(
-            lambda: all(c.nodes[id_].status().checkpoint == needed for id_ in (other, master)),
+            lambda: all(c.nodes[id_].status().result().checkpoint == needed for id_ in (other, master)),
             "both have made a checkpoint",
         )
         manager._offer(asker, AskOffer(3, needed))
@@ -459,13 +466,13 @@ def test_proposals_inside_an_installed_checkpoint_have_an_unknown_outcome(tmp_pa
         await c.write(250)
         await c.level()
         lost = await c.other_than_master()
-        made = await c.nodes[lost].checkpoint()
+        made = await c.nodes[lost].admin.checkpoint()
         await until(lambda: c.nodes[lost]._engine.group(0).status().first_kept == made, "its log begins there")  # type: ignore[attr-defined]
         await c.stop(lost)
         shutil.rmtree(tmp_path / str(lost) / "checkpoints")
-        managers = [node._group.checkpoints for node in c.nodes.values()]  # type: ignore[attr-defined]
+        managers = [node._calls.group.checkpoints for node in c.nodes.values()]  # type: ignore[attr-defined]
         numbers: list[int] = []
-        handlers = next(iter(c.nodes.values()))._group.peers._handlers  # type: ignore[attr-defined]
+        handlers = next(iter(c.nodes.values()))._calls.group.peers._handlers  # type: ignore[attr-defined]
         offer = handlers[AskOffer]
         handlers[AskOffer] = lambda node, question: (numbers.append(question.number), offer(node, question))
         for manager in managers:
@@ -474,22 +481,22 @@ def test_proposals_inside_an_installed_checkpoint_have_an_unknown_outcome(tmp_pa
         node = c.nodes[lost]
         passed = [node.propose(VALUE, timeout=DEADLINE) for _ in range(10)]
         await until(
-            lambda: all(n.status().applied > made for id_, n in c.nodes.items() if id_ != lost),
+            lambda: all(n.status().result().applied > made for id_, n in c.nodes.items() if id_ != lost),
             "the proposals are chosen",
         )
-        applied = [n.status().applied for id_, n in c.nodes.items() if id_ != lost]
-        await until(lambda: node.status().chosen >= max(applied), "the node knows that they are chosen")
+        applied = [(await n.status()).applied for id_, n in c.nodes.items() if id_ != lost]
+        await until(lambda: node.status().result().chosen >= max(applied), "the node knows that they are chosen")
         await until(lambda: 3 in numbers, "the node asks for the third time")
         assert numbers == sorted(numbers), "the master relies on rising numbers"
         for manager in managers:
             manager.able = True
-        await until(lambda: node.status().installed == 1, "the checkpoint is installed")
+        await until(lambda: node.status().result().installed == 1, "the checkpoint is installed")
         await asyncio.wait(passed, timeout=DEADLINE)
         assert {type(future.exception()) for future in passed if future.done()} <= {paxos.OutcomeUnknown, type(None)}
         assert isinstance(passed[0].exception(), paxos.OutcomeUnknown)
-        assert node.status().pending == 0
+        assert (await node.status()).pending == 0
         await node.propose(VALUE, timeout=DEADLINE)
-        assert node._group.checkpoints._in_vain == 0  # type: ignore[attr-defined]
+        assert node._calls.group.checkpoints._in_vain == 0  # type: ignore[attr-defined]
 
     run(tmp_path, story)
 
@@ -500,24 +507,25 @@ def test_proposals_above_an_installed_checkpoint_are_answered(tmp_path: Path) ->
         await c.level()
         master = await c.wait_master()
         lost, other = (id_ for id_ in (1, 2, 3) if id_ != master)
-        made = await c.nodes[lost].checkpoint()
+        made = await c.nodes[lost].admin.checkpoint()
         await until(lambda: c.nodes[lost]._engine.group(0).status().first_kept == made, "its log begins there")  # type: ignore[attr-defined]
         await c.stop(lost)
         shutil.rmtree(tmp_path / str(lost) / "checkpoints")
-        assert await c.nodes[other].checkpoint() == made
-        handlers = [node._group.peers._handlers for node in c.nodes.values()]  # type: ignore[attr-defined]
+        assert await c.nodes[other].admin.checkpoint() == made
+        handlers = [node._calls.group.peers._handlers for node in c.nodes.values()]  # type: ignore[attr-defined]
         offers = [each.pop(AskOffer) for each in handlers]  # so the fetch takes long
         await c.start(lost)
         node = c.nodes[lost]
         later = [node.propose(VALUE, timeout=DEADLINE) for _ in range(20)]
-        await until(lambda: c.nodes[other].status().applied > made, "the proposals are chosen")
+        await until(lambda: c.nodes[other].status().result().applied > made, "the proposals are chosen")
         await until(
-            lambda: node.status().chosen == c.nodes[other].status().chosen, "the node knows that they are chosen"
+            lambda: node.status().result().chosen == c.nodes[other].status().result().chosen,
+            "the node knows that they are chosen",
         )
         for each, offer in zip(handlers, offers, strict=True):
             each[AskOffer] = offer
         assert all(result is not None for result in await asyncio.gather(*later))
-        assert node.status().checkpoint == made
+        assert (await node.status()).checkpoint == made
 
     run(tmp_path, story, check_results=False)  # a record of the checks would add an instance
 
@@ -534,17 +542,19 @@ def test_a_node_that_lacks_deleted_log_counts_its_requests(tmp_path: Path) -> No
         await c.stop(lost)
         await c.write(1500)
         for id_ in (other, master):
-            made = await c.nodes[id_].checkpoint()
-            await until(lambda id_=id_, made=made: c.nodes[id_].status().first_kept == made, "its log begins there")  # type: ignore[misc]
+            made = await c.nodes[id_].admin.checkpoint()
+            await until(
+                lambda id_=id_, made=made: c.nodes[id_].status().result().first_kept == made, "its log begins there"
+            )  # type: ignore[misc]
         await c.write(10)
         for id_ in (other, master):  # removes the checkpoints of both
-            manager = c.nodes[id_]._group.checkpoints  # type: ignore[attr-defined]
+            manager = c.nodes[id_]._calls.group.checkpoints  # type: ignore[attr-defined]
             manager.withdraw()
             manager._kept.server._withdrawn = False
             manager._kept.newest = None
-        c.nodes[other]._group.checkpoints.able = False  # type: ignore[attr-defined]
+        c.nodes[other]._calls.group.checkpoints.able = False  # type: ignore[attr-defined]
         await c.start(lost)
-        await until(lambda: c.nodes[lost].status().installed == 1, "the master has made a checkpoint")
+        await until(lambda: c.nodes[lost].status().result().installed == 1, "the master has made a checkpoint")
 
     run(tmp_path, story, log_budget=1 << 30)  # only the test makes checkpoints
 
@@ -555,13 +565,13 @@ def test_a_failed_state_machine_makes_no_checkpoint(tmp_path: Path) -> None:
     async def story(c: Cluster) -> None:
         await c.write(100)
         node = c.nodes[await c.wait_master()]
-        made = await node.checkpoint()
+        made = await node.admin.checkpoint()
         with pytest.raises(paxos.PaxosError):
             await node.propose_many([b"good", b"poison"], timeout=DEADLINE)
-        await until(lambda: node.status().state_machine_error is not None, "the state machine has failed")
+        await until(lambda: node.status().result().state_machine_error is not None, "the state machine has failed")
         with pytest.raises(paxos.StorageError, match="has failed"):
-            await node.checkpoint()
-        assert node.status().checkpoint == made
+            await node.admin.checkpoint()
+        assert (await node.status()).checkpoint == made
 
     run(tmp_path, story, machine=Failing, mirror=False)
 
@@ -584,8 +594,8 @@ def test_closing_a_node_ends_a_call_that_waits_for_a_checkpoint(tmp_path: Path) 
         async with node, asyncio.timeout(DEADLINE):
             await node.wait_ready(DEADLINE)
             await node.propose(VALUE, timeout=DEADLINE)
-            waiting = asyncio.ensure_future(node.checkpoint())
-            while not node._group.checkpoints._progress.running and not waiting.done():
+            waiting = asyncio.ensure_future(node.admin.checkpoint())
+            while not node._calls.group.checkpoints._progress.running and not waiting.done():
                 await asyncio.sleep(0)  # a longer pause could miss the whole checkpoint
         with pytest.raises(paxos.NodeClosed):
             await waiting
@@ -597,7 +607,7 @@ def test_a_checkpoint_found_damaged_while_sending_is_made_again(tmp_path: Path) 
     async def story(c: Cluster) -> None:
         await c.write(120)
         for node in c.nodes.values():
-            await node.checkpoint()
+            await node.admin.checkpoint()
         await c.level()
         lost = await c.other_than_master()
         await c.stop(lost)

@@ -21,7 +21,7 @@ async def move_on(sim: Failing, name: str, *nodes: int) -> int:
     await sim.at(nodes[0], name).execute(b"1")
     for node in nodes:
         await sim.total(node, name)
-        instance: int = await sim.at(node, name).checkpoint()
+        instance: int = await sim.at(node, name).admin.checkpoint()
     return instance
 
 
@@ -33,7 +33,7 @@ def test_a_value_is_skipped_after_the_log_was_cut_and_the_nodes_were_restarted(n
         await sim.cut_log(name, value[0], 1, 2, 3)
         await sim.restart(1, 2, 3)
         await sim.until(lambda: all(sim.failed(node, name) for node in (1, 2, 3)))
-        await sim.at(1, name).skip(*value, timeout=20)
+        await sim.at(1, name).admin.skip(*value, timeout=20)
         await sim.until(lambda: sum(alarm.kind == "value-skipped" for alarm in sim.alarms) == 3)
         await sim.restart(1, 2, 3)
         assert [await sim.total(node, name) for node in (1, 2, 3)] == [100] * 3
@@ -59,9 +59,9 @@ def test_a_node_that_was_down_during_a_skip_takes_a_checkpoint(
             with monkeypatch.context() as patch:
                 patch.setattr(Proposals, "propose_unapplied", lost)
                 with pytest.raises(paxos.OutcomeUnknown, match="lost"):
-                    await sim.at(3, name).skip(*value)
+                    await sim.at(3, name).admin.skip(*value)
         await sim.crash(3)
-        await sim.at(1, name).skip(*value, timeout=20)
+        await sim.at(1, name).admin.skip(*value, timeout=20)
         await sim.sleep(1)
         await sim.restart(1, 2)
         await sim.cut_log(name, await move_on(sim, name, 1, 2) - 1, 1, 2)
@@ -82,7 +82,7 @@ def test_a_second_record_does_not_stop_a_node_whose_checkpoint_has_the_first() -
     async def story() -> None:
         await sim.make("")
         value = await sim.poison("", 1, 2, 3)
-        await sim.node(1).skip(*value, timeout=20)
+        await sim.node(1).admin.skip(*value, timeout=20)
         await sim.sleep(1)
         await sim.restart(1, 2)
         await sim.wipe(3)
@@ -94,7 +94,7 @@ def test_a_second_record_does_not_stop_a_node_whose_checkpoint_has_the_first() -
         group.engine.submit(SKIPS, (Skip(*value).encode(),), group.engine.now() + 10**10)
         await sim.node(1).execute(b"1")
         assert await sim.total(3, "") == 102
-        assert "diverged" not in sim.node(3).status().alarms
+        assert "diverged" not in (await sim.node(3).status()).alarms
 
     with Failing() as sim:
         sim.run(story())
@@ -109,7 +109,7 @@ def test_a_wiped_node_joins_after_the_old_rules_were_removed(name: str) -> None:
         for node in (1, 2, 3):
             await sim.install(node, knowing(1, 2))
         await sim.node(1).wait_ready()
-        assert await sim.node(1).upgrade(timeout=30) == 2
+        assert await sim.node(1).admin.upgrade(timeout=30) == 2
         await move_on(sim, name, 1, 2, 3)
         await move_on(sim, "", 1, 2, 3)
         await sim.sleep(2)  # a node cuts its log at the start if the log has not noted the instances of its checkpoint
@@ -119,8 +119,10 @@ def test_a_wiped_node_joins_after_the_old_rules_were_removed(name: str) -> None:
         await sim.wipe(3)
         await sim.start(3)
         assert await sim.total(3, name) == total
-        assert "unknown-version" in sim.node(3).status().alarms
-        await sim.until(lambda: sim.at(3, name).status().votes and not sim.node(1).status().held_back_by)
+        assert "unknown-version" in (await sim.node(3).status()).alarms
+        await sim.until(
+            lambda: sim.at(3, name).status().result().votes and not sim.node(1).status().result().held_back_by
+        )
 
     with Failing(Sum, log_hold=1000) as sim:
         sim.run(story())
@@ -143,7 +145,7 @@ def test_a_failed_node_continues_under_writes_with_a_checkpoint_of_another_node(
             await sim.at(1, name).execute(b"1")
             await sim.sleep(0.05)
         assert await sim.total(3, name) == await sim.total(1, name)
-        assert sim.node(3).status().alarms == {"apply-failed": 1}
+        assert (await sim.node(3).status()).alarms == {"apply-failed": 1}
 
     with Failing(code, log_hold=1000) as sim:
         sim.run(story(), limit=100)
@@ -161,7 +163,7 @@ def test_a_failed_node_takes_no_checkpoint_that_it_must_not_use(why: str, monkey
         await sim.total(3, "")
         if why == "version":
             await sim.node(1).execute(b"13")
-            await sim.node(1).upgrade(timeout=30)
+            await sim.node(1).admin.upgrade(timeout=30)
             await sim.install(3, Fussy)
             await sim.until(lambda: sim.failed(3, ""))
         else:
@@ -177,7 +179,7 @@ def test_a_failed_node_takes_no_checkpoint_that_it_must_not_use(why: str, monkey
         await move_on(sim, "", 1, 2)
         await sim.sleep(10)
         assert sim.failed(3, "")
-        assert sim.node(3).status().installed == 0
+        assert (await sim.node(3).status()).installed == 0
         await sim.restart(3)  # no refused checkpoint keeps the node from starting
 
     with Failing(log_hold=1000) as sim:
@@ -235,7 +237,7 @@ def test_a_checkpoint_under_removed_rules_does_not_end_the_search() -> None:
         await sim.sleep(2)  # otherwise the restarts cut the logs, and node 3 asks for a new checkpoint at once
         for node in (1, 2, 3):
             await sim.install(node, knowing(1, 2))
-        assert await sim.node(1).upgrade(timeout=30) == 2
+        assert await sim.node(1).admin.upgrade(timeout=30) == 2
         await sim.wipe(3)
         await sim.install(3, knowing(2))
         await sim.sleep(10)

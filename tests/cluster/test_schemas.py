@@ -107,7 +107,7 @@ def opened(path: Path, machine: Any = Shop, **options: Any) -> paxos.SyncNode:
 
 async def assert_stopped(world: SimCluster, node: int, words: str, group: str = "") -> None:
     await world.sleep(5)
-    assert world.node(node).status().alarms == {"schema-differs": 1}
+    assert (await world.node(node).status()).alarms == {"schema-differs": 1}
 
     def handle() -> Any:
         return world.node(node).group(group) if group else world.node(node)
@@ -131,7 +131,7 @@ def test_other_code_is_refused_at_open_and_the_old_code_opens_again(tmp_path: Pa
         group = node.create_group("a", kind=kind, timeout=DEADLINE) if kind else node
         group.execute(Shop.add(1), timeout=DEADLINE)
         if where == "checkpoint":
-            node.checkpoint()
+            node.admin.checkpoint()
     if where == "checkpoint":
         (tmp_path / "checkpoints" / "schemas").write_bytes(b"damaged" * 10)
     with pytest.raises(paxos.SchemaDiffers) as refusal:
@@ -167,7 +167,7 @@ def test_the_schema_survives_a_loss_of_power_after_the_first_write(seed: int) ->
 def test_the_state_machines_of_a_group_stay_the_same(old: Any, new: Any, words: str) -> None:
     async def story(world: SimCluster) -> None:
         await world.node(1).execute(Shop.add(1).data)
-        await world.node(1).checkpoint()
+        await world.node(1).admin.checkpoint()
         with pytest.raises(paxos.SchemaDiffers, match=f"{words}.*a new kind"):
             await world.deploy(1, new)
 
@@ -178,7 +178,7 @@ def test_the_state_machines_of_a_group_stay_the_same(old: Any, new: Any, words: 
 def test_a_restored_or_recovered_cluster_keeps_its_schemas(tmp_path: Path, how: str) -> None:
     with opened(tmp_path / "old", kinds={"shop": Shop}) as node:
         node.create_group("a", kind="shop", timeout=DEADLINE).execute(Shop.add(1), timeout=DEADLINE)
-        node.backup(tmp_path / "backup")
+        node.admin.backup(tmp_path / "backup")
     if how == "restore":
         restore(tmp_path / "backup", to=tmp_path / "new", nodes=[1])
     else:
@@ -199,10 +199,10 @@ def test_a_group_goes_on_if_an_upgrade_that_a_recovery_has_lost_is_repeated(
         node.create_group("a", kind="shop", timeout=DEADLINE).execute(Shop.add(1), timeout=DEADLINE)
     shutil.copytree(tmp_path / "after", tmp_path / "before")
     with opened(tmp_path / "after", kinds={"shop": Second}) as node:
-        node.upgrade(timeout=DEADLINE)
+        node.admin.upgrade(timeout=DEADLINE)
         node.group("a").execute(Shop.add(1), timeout=DEADLINE)
         if where == "checkpoint":
-            node.group("a").checkpoint()
+            node.group("a").admin.checkpoint()
     with Recovery([tmp_path / "before"], copies=True) as before, Recovery([tmp_path / "after"], copies=True) as after:
         monkeypatch.setattr(before, "groups", after.groups)
         make_cluster(before, tmp_path / "new", [1])
@@ -210,7 +210,7 @@ def test_a_group_goes_on_if_an_upgrade_that_a_recovery_has_lost_is_repeated(
         node.read(Shop.get(), timeout=DEADLINE)
         with pytest.raises(paxos.NotAvailable, match=r"schema of version 2.*call upgrade\(\) again"):
             node.group("a").read(Shop.get(), timeout=0.3)
-        node.upgrade(timeout=DEADLINE)
+        node.admin.upgrade(timeout=DEADLINE)
         assert node.group("a").execute(Shop.add(1), timeout=DEADLINE) == 3
 
 
@@ -221,15 +221,15 @@ def test_a_backup_fails_if_its_groups_are_ahead_of_its_schemas(tmp_path: Path, m
 
     def upgrade_first(self: backup._Taking, group: Group) -> Manifest:
         if group.id:
-            node.upgrade(timeout=DEADLINE)
+            node.admin.upgrade(timeout=DEADLINE)
             node.group("a").execute(Shop.add(1), timeout=DEADLINE)
         return checkpoint(self, group)
 
     monkeypatch.setattr(backup._Taking, "_checkpoint", upgrade_first)
     with opened(tmp_path / "node", kinds={"shop": Second}) as node:
         with pytest.raises(paxos.BackupFailed, match="upgraded during the backup"):
-            node.backup(tmp_path / "backup")
-        node.backup(tmp_path / "backup")
+            node.admin.backup(tmp_path / "backup")
+        node.admin.backup(tmp_path / "backup")
 
 
 def test_the_copy_of_another_cluster_counts_for_nothing(tmp_path: Path) -> None:
@@ -257,7 +257,7 @@ def test_a_new_cluster_with_two_schemas_applies_the_values_of_one(
         calls = [node.propose(Shop.add(1).data) for node in world.nodes]
         done = [not isinstance(each, Exception) for each in await asyncio.gather(*calls, return_exceptions=True)]
         await world.sleep(3)
-        stopped = ["schema-differs" in node.status().alarms for node in world.nodes]
+        stopped = ["schema-differs" in (await node.status()).alarms for node in world.nodes]
         assert stopped in ([False, False, True], [True, True, False])
         assert done == [not each for each in stopped]
         for node in (1, 2, 3) if other is Careless else ():
@@ -300,7 +300,7 @@ def test_a_node_cannot_give_a_first_group_to_a_cluster_that_has_only_kinds() -> 
         await world.node(1).create_group("a", kind="raw")
         await world.deploy(3, Shop)
         await assert_stopped(world, 3, "typed commands in this code")
-        assert world.node(1).status().alarms == {}
+        assert (await world.node(1).status()).alarms == {}
 
     play(story, None, kinds={"raw": Raw})
 
@@ -332,8 +332,8 @@ def test_the_function_of_a_kind_is_called_once_for_each_group(tmp_path: Path) ->
         for name in "ab":
             node.create_group(name, kind="shop", timeout=DEADLINE).execute(Shop.add(1), timeout=DEADLINE)
         assert [shop.total for shop in made] == [1, 1]
-        assert node.group("a")._group.agreed.code is node.group("b")._group.agreed.code
-        assert node.group("a")._group.agreed.schemas is schemas.NO_SCHEMAS
+        assert node.group("a")._calls.group.agreed.code is node.group("b")._calls.group.agreed.code
+        assert node.group("a")._calls.group.agreed.schemas is schemas.NO_SCHEMAS
 
 
 # -- upgrades
@@ -350,11 +350,11 @@ def test_a_version_comes_into_force_only_with_one_schema(kind: str) -> None:
         for node, code in ((1, OtherSecond), (2, Second), (3, OtherSecond)):
             await deploy(world, node, code)
         with pytest.raises(paxos.VersionRefused, match=r"schemas for version 2.*nodes \[1, 3\]. On node 2: .*note"):
-            await world.node(2).upgrade()
+            await world.node(2).admin.upgrade()
         await deploy(world, 3, Second)  # the schema can still be corrected
         await deploy(world, 1, Shop)
         await deploy(world, 1, Second)
-        assert await world.node(1).upgrade(kind=kind) == 2
+        assert await world.node(1).admin.upgrade(kind=kind) == 2
         await world.sleep(1)
         with pytest.raises(paxos.SchemaDiffers, match=r"OtherSecond differs.*version 2.*remark"):
             await deploy(world, 1, OtherSecond)
@@ -370,7 +370,7 @@ def test_an_upgrade_does_not_bind_the_schema_of_replaced_code(monkeypatch: pytes
         monkeypatch.setattr("paxos.node.versions.Versions._must_report", lambda self: False)
         await world.deploy(3, Second)
         with pytest.raises(paxos.VersionRefused, match=r"nodes \[3\] have not reported"):
-            await world.node(1).upgrade(timeout=30)
+            await world.node(1).admin.upgrade(timeout=30)
 
     play(story)
 
@@ -382,9 +382,9 @@ def test_a_node_that_has_missed_the_upgrade_stops_when_it_hears_of_the_schema(fe
             await world.deploy(node, Second)
         await world.sleep(2)
         await world.crash(3)
-        assert await world.node(1).upgrade(timeout=30) == 2
+        assert await world.node(1).admin.upgrade(timeout=30) == 2
         total = await world.node(1).execute(Shop.add(1))
-        while fetches and not all(node.status().first_kept for node in world.nodes):
+        while fetches and not all(node.status().result().first_kept for node in world.nodes):
             total = (await world.node(1).propose_many([Shop.add(1)] * 500))[-1]
         await world.deploy(3, OtherSecond)
         await assert_stopped(world, 3, "remark")
@@ -402,8 +402,8 @@ def test_a_command_that_comes_too_late_leaves_its_key_unused(code: type[Renamed]
     async def story(world: SimCluster) -> None:
         assert await world.node(1).execute(Shop.add(1), key="old") == 1
         await world.deploy(1, Renamed)
-        await world.node(1).upgrade()
-        await world.node(1).checkpoint()
+        await world.node(1).admin.upgrade()
+        await world.node(1).admin.checkpoint()
         node = await world.deploy(1, code)
         with pytest.raises(paxos.VersionRefused):
             await node.execute(Shop.add(1).data, key="late")
@@ -427,7 +427,7 @@ def test_calls_during_an_upgrade_are_applied_once_or_leave_their_keys_unused(see
         for node in (1, 2, 3):
             await world.deploy(node, Renamed)
         await world.sleep(3)
-        upgrade = asyncio.create_task(world.node(1).upgrade())
+        upgrade = asyncio.create_task(world.node(1).admin.upgrade())
         calls: list[asyncio.Task[str | None]] = []
         while not upgrade.done() or len(calls) < 100:
             command = world.random.choice([Shop.add(1), Renamed.put(1)])
@@ -506,7 +506,7 @@ async def test_groups_follow_an_upgrade_under_faults(world: SimCluster) -> None:
     await world.sleep(5)
     ended.set()
     await asyncio.gather(*tasks)
-    assert {node.group(name).status().version for node in world.nodes for name in done} == {2}
+    assert {(await node.group(name).status()).version for node in world.nodes for name in done} == {2}
 
 
 def test_a_kind_gets_its_first_group_only_with_one_schema() -> None:
@@ -541,7 +541,7 @@ def test_a_replay_raises_no_alarm_for_a_dropped_group_whose_kind_took_bytes(drop
         await world.sleep(2)
         node = await world.deploy(1, kinds={"shop": Shop})
         await world.sleep(2)
-        assert node.status().alarms == ({} if drops else {"schema-differs": 1})
+        assert (await node.status()).alarms == ({} if drops else {"schema-differs": 1})
         if drops:
             assert await (await node.create_group("a", kind="shop")).execute(Shop.add(1)) == 1
 
@@ -577,20 +577,20 @@ def test_a_group_that_is_ahead_of_the_first_group_waits_for_the_schema(
         for node in (1, 2, 3):
             await world.deploy(node, kinds={"shop": Second})
         await world.sleep(2)
-        await world.node(3).checkpoint()
+        await world.node(3).admin.checkpoint()
         await world.crash(3)
         group = world.node(1).group("a")
-        await world.node(1).upgrade(timeout=30)
+        await world.node(1).admin.upgrade(timeout=30)
         total = await group.execute(Shop.add(1))
-        while through != "log" and not all(node.group("a").status().first_kept for node in world.nodes):
+        while through != "log" and not all(node.group("a").status().result().first_kept for node in world.nodes):
             total = (await group.propose_many([Shop.add(1)] * 500))[-1]
         # Node 3 now behaves as if its first group had not reached the upgrade.
         monkeypatch.setattr("paxos.node.schemas.SchemaChecks._hear", lambda self: False)
         for _ in range(2 if through == "restart" else 1):
             await world.deploy(3, kinds={"shop": code})
             await world.sleep(10)
-            status = world.node(3).group("a").status()
-            assert (status.chosen, status.version, status.alarms) == (group.status().chosen, 1, {})
+            status = await world.node(3).group("a").status()
+            assert (status.chosen, status.version, status.alarms) == ((await group.status()).chosen, 1, {})
             assert world.machine(3, group="a").total == 0
         monkeypatch.undo()
         world.node(3)._runtime.cluster.versions._schemas.follow(True)
@@ -615,14 +615,16 @@ def test_a_learner_with_another_schema_gets_no_vote(tmp_path: Path, kind: str) -
         if kind:
             await c.nodes[1].create_group("a", kind=kind, timeout=DEADLINE)
         for node, shop in ((2, Careless), (3, Shop)):
-            await c.nodes[1].add(node, c.address(node), timeout=DEADLINE)
+            await c.nodes[1].admin.add(node, c.address(node), timeout=DEADLINE)
             await c.start(node, **code(shop))
-            await until(lambda: "schema-differs" in c.nodes[2].status().alarms, "node 2 has caught up, and stops")
-        await until(lambda: 3 in c.nodes[1].members().voters, "the later node votes")
-        assert 2 not in c.nodes[1].members().voters
+            await until(
+                lambda: "schema-differs" in c.nodes[2].status().result().alarms, "node 2 has caught up, and stops"
+            )
+        await until(lambda: 3 in c.nodes[1].members().result().voters, "the later node votes")
+        assert 2 not in (await c.nodes[1].members()).voters
         await c.stop(2)
         await c.start(2, **code(Shop))
-        await until(lambda: 2 in c.nodes[1].members().voters, "with the right code, the node votes")
+        await until(lambda: 2 in c.nodes[1].members().result().voters, "with the right code, the node votes")
 
     run(tmp_path, story, count=1, **({"machine": Shop} | code(Shop)))
 
@@ -642,7 +644,7 @@ def test_a_mirror_with_another_schema_makes_no_checkpoint(
     monkeypatch.setitem(globals(), "_chosen", [Shop])
     with opened(tmp_path, chosen_by_main) as node:
         node.execute(Shop.add(1), timeout=DEADLINE)
-        node.checkpoint()
+        node.admin.checkpoint()
     assert "the schema of Careless has changed" in caplog.text
     with opened(tmp_path) as node:
         assert node.read(Shop.get(), timeout=DEADLINE) == 1

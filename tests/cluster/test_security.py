@@ -106,7 +106,7 @@ def test_a_running_node_warns_of_its_certificate_and_takes_a_new_one() -> None:
             paxos.Node.open("2", node_id=2, tls=authority.issue(2, 1), **common) as other,
         ):
             await node.propose(b"a", timeout=DEADLINE)
-            master = node.master()
+            master = await node.master()
             await until(lambda: heard, "the warning")
             shutil.copy("certs/node-2/tls.key", "certs/node-1")
             await until(lambda: len(heard) == 2, "the wrong key is noticed")
@@ -115,10 +115,12 @@ def test_a_running_node_warns_of_its_certificate_and_takes_a_new_one() -> None:
             shutil.copytree(Authority(Path("typo")).issue(1, 1), "certs/node-1", dirs_exist_ok=True)
             await until(lambda: "may cut this node off" in heard[-1].text, "the other authority is refused")
             assert certs("certs --nodes 1") == 0
-            await until(lambda: node.status().certificate_expires > time.time() + 700 * 86_400, "the new certificate")
+            await until(
+                lambda: node.status().result().certificate_expires > time.time() + 700 * 86_400, "the new certificate"
+            )
             await node.propose(b"b", timeout=DEADLINE)
-            assert node.master() == master
-            assert (set(node.status().alarms), other.status().alarms) == ({"certificate"}, {})
+            assert await node.master() == master
+            assert (set((await node.status()).alarms), (await other.status()).alarms) == ({"certificate"}, {})
 
     asyncio.run(story())
 

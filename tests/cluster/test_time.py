@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 
 import paxos
+from handles import leads
 from nodes import DEADLINE, Cluster, run
 from paxos.recipes import Counter, Lock
 from paxos.testing import SimCluster, simulate
@@ -60,9 +61,9 @@ async def error_at(world: SimCluster, node: int) -> float:
 
 
 async def lead(world: SimCluster, node: int) -> None:
-    while not world.node(node).is_master():
+    while not leads(world.node(node)):
         with contextlib.suppress(paxos.PaxosError):
-            await (world.master() or world.node(node)).transfer(node)
+            await (world.master() or world.node(node)).admin.transfer(node)
         await world.sleep(0.1)
 
 
@@ -91,7 +92,7 @@ def test_one_wrong_clock_neither_moves_nor_stops_the_time(sim_cluster: Any, ahea
                 for _ in range(3):
                     assert abs(await error_at(world, 3)) < 0.1
                     await world.sleep(6)
-        assert [node.status().alarms for node in world.nodes] == [{}, {"clock-wrong": 1}, {}]
+        assert [(await node.status()).alarms for node in world.nodes] == [{}, {"clock-wrong": 1}, {}]
 
     world.run(story())
 
@@ -114,8 +115,8 @@ def test_the_time_follows_a_majority_and_goes_back_only_at_a_reset(sim_cluster: 
         assert await error_at(world, 1) == pytest.approx(3600 - 0.11, abs=0.03), "it goes on, but 1 % slower"
         before, steady = await plain.propose(b"")
         await world.sleep(2)
-        assert world.node(1).status().alarms["time-ahead"] == 2, "once for each group"
-        await plain.reset_time()
+        assert (await world.node(1).status()).alarms["time-ahead"] == 2, "once for each group"
+        await plain.admin.reset_time()
         now, later = await plain.propose(b"")
         assert (before - now, later - steady) == pytest.approx((3597.9, 2), abs=0.1)
         # A reset counts once, and the next time far ahead raises the alarm again.
@@ -126,7 +127,7 @@ def test_the_time_follows_a_majority_and_goes_back_only_at_a_reset(sim_cluster: 
             await world.sleep(3)
             times.append((await plain.execute(b""))[0])  # a value with a key does not take the fast path
         assert times == sorted(times)
-        assert world.node(1).status().alarms["time-ahead"] == 4, "once more for each group"
+        assert (await world.node(1).status()).alarms["time-ahead"] == 4, "once more for each group"
 
     world.run(story())
 
@@ -137,12 +138,12 @@ async def test_an_idle_group_is_woken_once_also_by_another_master(world: SimClus
     await world.node(1).execute(Timer.note(20))
     await world.crash(1)
     await world.sleep(10)
-    chosen = world.node(2).status().chosen
+    chosen = (await world.node(2).status()).chosen
     await world.sleep(30)
     now, (begun,), (late,) = await world.node(2).read(Timer.state())
     assert 0 <= late < 0.05
     assert 0 <= now - (begun + 20 + late) < 0.2, "a query sees the time of the last instance"
-    assert world.node(2).status().chosen == chosen + 1
+    assert (await world.node(2).status()).chosen == chosen + 1
 
 
 @simulate(Timer, seeds=5, faults="none")
@@ -191,7 +192,7 @@ def test_no_jump_of_the_time_ends_a_lease_or_a_key(sim_cluster: Any, cause: str)
         locks = await world.node(1).create_group("lock", kind="lock")
         assert await locks.execute(Lock.acquire("db", 60)) is not None
         assert await world.node(1).execute(Counter.add("paid", 10), key="order") == 10
-        before = world.node(1).status().time
+        before = (await world.node(1).status()).time
         for node in (1, 2, 3):
             await world.crash(node) if cause == "outage" else world.set_clock(node, 4000)
         await world.sleep(4000 if cause == "outage" else 3)
@@ -199,7 +200,7 @@ def test_no_jump_of_the_time_ends_a_lease_or_a_key(sim_cluster: Any, cause: str)
             await world.start(node)
         assert await world.node(2).execute(Counter.add("paid", 10), key="order", timeout=30) == 10
         assert await world.node(2).group("lock").execute(Lock.acquire("db", 60), timeout=30) is None
-        assert world.node(2).status().time > before + 4000
+        assert (await world.node(2).status()).time > before + 4000
 
     world.run(story())
 
@@ -240,14 +241,14 @@ def test_real_nodes_keep_the_times_in_groups_and_in_checkpoints_of_a_mirror(tmp_
         group = await c.nodes[1].create_group("timer", kind="timer", timeout=DEADLINE)
         assert abs(await group.execute(Timer.note()) - time.time()) < DEADLINE
         assert await c.nodes[1].execute(Lock.acquire("a", 3600), key="mine") == 1
-        before = group.status()
-        await group.checkpoint()
-        await c.nodes[1].checkpoint()
+        before = await group.status()
+        await group.admin.checkpoint()
+        await c.nodes[1].admin.checkpoint()
         await c.stop()
         await c.start()
         group = c.nodes[1].group("timer")
         await group.read(Timer.state(), timeout=DEADLINE)
-        after = group.status()
+        after = await group.status()
         assert (after.time, after.steady_time) == (before.time, before.steady_time)
         assert await c.nodes[1].execute(Lock.acquire("a", 3600)) is None
         assert await c.nodes[1].execute(Lock.acquire("a", 3600), key="mine") == 1

@@ -23,7 +23,7 @@ def test_an_upgrade_raises_what_has_become_possible_meanwhile(monkeypatch: pytes
         await sim.make("g")
         for node in (1, 2, 3):
             await sim.install(node, knowing(1, 2), Sum if node == 3 else None)
-        upgrade = asyncio.ensure_future(sim.node(1).upgrade(timeout=60))
+        upgrade = asyncio.ensure_future(sim.node(1).admin.upgrade(timeout=60))
         await sim.until(lambda: waits)
         await sim.install(3, knowing(1, 2))
         assert await upgrade == 2
@@ -43,12 +43,12 @@ def test_a_node_with_old_code_refuses_an_upgrade_before_the_new_rows_are_chosen(
     async def story() -> None:
         await sim.make("g" if kind else "")
         if earlier_call:
-            assert await sim.node(1).upgrade(kind=kind) == 1
+            assert await sim.node(1).admin.upgrade(kind=kind) == 1
         for node in (2, 3):
             await sim.install(node, knowing(1, 2))
         await sim.total(3, "g" if kind else "")
         with pytest.raises(paxos.VersionRefused, match=r"the nodes \[1, 2, 3\] hold the newest version back"):
-            await sim.node(1).upgrade(kind=kind)
+            await sim.node(1).admin.upgrade(kind=kind)
 
     monkeypatch.setattr(Versions, "_must_report", lambda self: False)
     with Failing(Sum) as sim:
@@ -60,8 +60,8 @@ def test_the_upgrade_of_a_kind_returns_the_version_of_this_kind() -> None:
         await sim.make("g")
         for node in (1, 2, 3):
             await sim.install(node, knowing(1, 2), Sum)
-        assert await sim.node(1).upgrade(kind="shop") == 2
-        assert await sim.node(1).upgrade() == 1
+        assert await sim.node(1).admin.upgrade(kind="shop") == 2
+        assert await sim.node(1).admin.upgrade() == 1
 
     with Failing(Sum) as sim:
         sim.run(story())

@@ -33,20 +33,20 @@ async def roll(world: SimCluster) -> None:
     async def upgrade() -> None:
         while True:
             with contextlib.suppress(paxos.PaxosError):
-                await world.node(world.random.randint(1, 3)).upgrade(timeout=0.5)
+                await world.node(world.random.randint(1, 3)).admin.upgrade(timeout=0.5)
             await world.sleep(0.1)
 
     tasks = [asyncio.create_task(write()), asyncio.create_task(upgrade())]
     for node, code in ((1, FeeBank), (2, FeeBank), (1, Bank), (1, FeeBank), (3, FeeBank)):
         await world.sleep(world.random.uniform(0.2, 2))
-        assert {each.status().version for each in world.nodes} <= {1}
+        assert {(await each.status()).version for each in world.nodes} <= {1}
         await world.deploy(node, code)
     await world.sleep(max(world.seconds - world.now, 1))
     for task in tasks:
         task.cancel()
     await world.settle()
     await world.sleep(5)
-    assert await world.node(1).upgrade(timeout=30) == 2
+    assert await world.node(1).admin.upgrade(timeout=30) == 2
     assert -await world.node(2).execute(Bank.deposit(1)) + await world.node(3).execute(Bank.deposit(10)) == 9
 
 
@@ -68,8 +68,8 @@ async def test_an_absent_node_and_one_that_went_back_hold_the_version_back(world
     await world.deploy(2, FeeBank)
     await world.crash(3)
     with pytest.raises(paxos.VersionRefused, match=r"nodes \[3\] hold"):
-        await world.node(1).upgrade()
-    assert (world.node(2).status().version, world.node(2).status().held_back_by) == (1, (3,))
+        await world.node(1).admin.upgrade()
+    assert ((await world.node(2).status()).version, (await world.node(2).status()).held_back_by) == (1, (3,))
     await world.deploy(3, FeeBank)
     await world.deploy(2, Bank)
     await world.sleep(2)
@@ -80,11 +80,11 @@ async def test_an_absent_node_and_one_that_went_back_hold_the_version_back(world
             await world.node(node).execute(FeeBank.collect().data, key="early")
     await world.sleep(1)
     with pytest.raises(paxos.VersionRefused, match=r"nodes \[2\] hold"):
-        await world.node(1).upgrade()
+        await world.node(1).admin.upgrade()
     await world.deploy(2, FeeBank)
     await world.sleep(2)
     await world.crash(2)  # its row speaks for it
-    assert await world.node(1).upgrade() == 2
+    assert await world.node(1).admin.upgrade() == 2
     assert await world.node(3).execute(Bank.deposit(10)) == 19
     assert await world.node(3).execute(FeeBank.collect(), key="early") == 1, "the refusal has not used up the key"
     assert await (await world.start(2)).read(Bank.balance()) == 19, "the replay uses the rules of each instance"
@@ -96,7 +96,7 @@ async def test_the_option_upgrades_after_the_last_node(world: SimCluster) -> Non
         assert await world.node(node).execute(Bank.deposit(10)) == 10 * node
         await world.deploy(node, FeeBank)
         await world.sleep(3)
-    assert [node.status().version for node in world.nodes] == [2, 2, 2]
+    assert [(await node.status()).version for node in world.nodes] == [2, 2, 2]
 
 
 @simulate(OnlyFeeBank, seeds=5, faults="none")
@@ -116,16 +116,18 @@ def test_code_that_does_not_know_the_version_applies_nothing(tmp_path: Path) -> 
     async def story(c: Cluster) -> None:
         await c.nodes[1].execute(Bank.deposit(10))
         await deploy(c, FeeBank, 1, 2, 3)
-        assert await c.nodes[1].upgrade(timeout=DEADLINE) == 2
+        assert await c.nodes[1].admin.upgrade(timeout=DEADLINE) == 2
         assert await c.nodes[1].execute(Bank.deposit(10)) == 19
         for code, words in ((Bank, "the cluster uses version 2"), (OnlyFeeBank, "needs version 1")):
             await deploy(c, code, 3)
-            await until(lambda: c.nodes[3].status().alarms == {"unknown-version": 1}, "the node says why it stops")
+            await until(
+                lambda: c.nodes[3].status().result().alarms == {"unknown-version": 1}, "the node says why it stops"
+            )
             with pytest.raises(paxos.NotAvailable, match=words):
                 await c.nodes[3].read(Bank.balance())
         await deploy(c, FeeBank, 3)
         assert await c.nodes[3].read(Bank.balance(), timeout=DEADLINE) == 19
-        await c.nodes[3].checkpoint()
+        await c.nodes[3].admin.checkpoint()
         await deploy(c, OnlyFeeBank, 3)
         assert await c.nodes[3].execute(FeeBank.collect()) == 1
         with pytest.raises(paxos.UnknownVersion, match="checkpoint was made under version 2"):
@@ -138,13 +140,15 @@ def test_a_new_member_with_old_code_gets_no_vote(tmp_path: Path) -> None:
     async def story(c: Cluster) -> None:
         await c.nodes[1].execute(Bank.deposit(10))
         for node, c.machine in ((4, Bank), (5, FeeBank)):
-            await c.nodes[1].add(node, c.address(node), timeout=DEADLINE)
+            await c.nodes[1].admin.add(node, c.address(node), timeout=DEADLINE)
             await c.start(node)
-            await until(lambda: "unknown-version" in c.nodes[4].status().alarms, "node 4 has caught up, and stops")
-        await until(lambda: 5 in c.nodes[1].members().voters, "the later node votes")
-        assert 4 not in c.nodes[1].members().voters
+            await until(
+                lambda: "unknown-version" in c.nodes[4].status().result().alarms, "node 4 has caught up, and stops"
+            )
+        await until(lambda: 5 in c.nodes[1].members().result().voters, "the later node votes")
+        assert 4 not in (await c.nodes[1].members()).voters
         await deploy(c, FeeBank, 4)
-        await until(lambda: 4 in c.nodes[1].members().voters, "with new code, the node votes")
+        await until(lambda: 4 in c.nodes[1].members().result().voters, "with new code, the node votes")
 
     run(tmp_path, story, machine=FeeBank)
 
@@ -156,17 +160,17 @@ def test_all_groups_of_a_kind_get_its_version(tmp_path: Path) -> None:
         await deploy(c, Bank, 1, 2, kinds=new)
         group = await c.nodes[1].create_group("meanwhile", kind="bank", timeout=DEADLINE)
         assert await group.execute(Bank.deposit(10)) == 10
-        await until(lambda: c.nodes[1].status().held_back_by == (3,), "the status names the old node")
+        await until(lambda: c.nodes[1].status().result().held_back_by == (3,), "the status names the old node")
         await deploy(c, Bank, 3, kinds=new)
         first = await c.nodes[1].create_group("first of its kind", kind="later", timeout=DEADLINE)
         assert await first.execute(Bank.deposit(10)) == 9
-        await c.nodes[1].upgrade(timeout=DEADLINE)
-        await until(lambda: group.status().version == 2, "the group follows its kind")
+        await c.nodes[1].admin.upgrade(timeout=DEADLINE)
+        await until(lambda: group.status().result().version == 2, "the group follows its kind")
         assert await group.execute(Bank.deposit(10)) == 19
         after = await c.nodes[2].create_group("afterwards", kind="bank", timeout=DEADLINE)
         assert await after.execute(Bank.deposit(10)) == 9
-        await until(lambda: c.nodes[1].group("idle").status().version == 2, "a group without values follows")
-        assert [node.status().alarms for node in c.nodes.values()] == [{}] * 3
+        await until(lambda: c.nodes[1].group("idle").status().result().version == 2, "a group without values follows")
+        assert [(await node.status()).alarms for node in c.nodes.values()] == [{}] * 3
 
     run(tmp_path, story, machine=Bank, kinds={"bank": Bank})
 
@@ -190,17 +194,17 @@ def test_the_format_rises_only_when_all_members_know_it(monkeypatch: pytest.Monk
         assert [versions._reports[node].format for node in (2, 3)] == [old + 1] * 2
         await install(world, old, 3)  # its earlier answer must not count
         with pytest.raises(paxos.VersionRefused, match=r"nodes \[3\] are down, or run an older release"):
-            await world.node(1).upgrade()
+            await world.node(1).admin.upgrade()
         assert await world.node(3).execute(Bank.deposit(10)) == 10
-        assert [node.status().format for node in world.nodes] == [old] * 3
+        assert [(await node.status()).format for node in world.nodes] == [old] * 3
         await install(world, old + 1, 3)
-        await world.node(1).upgrade()
+        await world.node(1).admin.upgrade()
         await world.settle()
-        assert [node.status().format for node in world.nodes] == [old + 1] * 3
-        await world.node(2).checkpoint()
+        assert [(await node.status()).format for node in world.nodes] == [old + 1] * 3
+        await world.node(2).admin.checkpoint()
         await install(world, old + 1, 2)
         await world.settle()
-        assert world.node(2).status().format == old + 1
+        assert (await world.node(2).status()).format == old + 1
 
     with SimCluster(Bank) as world:
         world.run(story(world))

@@ -323,7 +323,7 @@ def test_in_a_simulated_cluster(examples: int) -> None:
             await world.settle()
             state, *others = (plain(serving(world.machine(node))) for node in (1, 2, 3))
             assert others == [state, state]
-            await world.node(dice.randint(1, 3)).checkpoint()
+            await world.node(dice.randint(1, 3)).admin.checkpoint()
 
         async def story() -> None:
             await work(old, surely=old)
@@ -336,7 +336,7 @@ def test_in_a_simulated_cluster(examples: int) -> None:
             for node in (1, 2, 3):
                 await world.deploy(node, new.shop)
                 await work(old, new, surely=old)
-            assert await world.node(1).upgrade() == 2
+            assert await world.node(1).admin.upgrade() == 2
             await work(old, new, surely=new)
             await world.deploy(dice.randint(1, 3))
             await work(old, new, surely=new)

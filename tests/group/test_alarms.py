@@ -18,6 +18,7 @@ import pytest
 import paxos
 from calls import master_of
 from diverging import RIGHT, Net, wrong_from
+from handles import leads, submit
 from nodes import DEADLINE, Cluster, Journal, book, cluster, flip, run, table, until
 from paxos.alarm import Alarms, Kind
 from paxos.checkpoints.scrub import Scrub
@@ -331,7 +332,7 @@ def test_alarms_during_open_are_raised_before_it_returns(
         await c.write(700)
         await c.level()
         hurt = await c.other_than_master()
-        await c.nodes[hurt].checkpoint()
+        await c.nodes[hurt].admin.checkpoint()
         await c.stop(hurt)
         directory = tmp_path / str(hurt)
         flip(min((directory / "log").glob("*.seg")), 9000)
@@ -357,11 +358,11 @@ def test_alarms_during_open_are_raised_before_it_returns(
         assert {thread for _, thread in heard} == {threading.current_thread()}
         assert {alarm.node_id for alarm, _ in heard} == {hurt}
         assert lines(quiet) == [alarm.text for alarm, _ in heard]
-        counts = c.nodes[hurt].status().alarms
+        counts = (await c.nodes[hurt].status()).alarms
         assert counts["log-set-aside"] == counts["checkpoint-damaged"] == 1
         assert sum(counts.values()) == len(heard)
         assert sum("not today" in str(r.exc_info) for r in quiet.records) == (len(heard) if raises else 0)
-        assert all(node.status().alarms == {} for id_, node in c.nodes.items() if id_ != hurt)
+        assert all(node.status().result().alarms == {} for id_, node in c.nodes.items() if id_ != hurt)
 
     run(tmp_path, story)
 
@@ -412,11 +413,11 @@ def test_a_node_with_a_failed_state_machine_alarms_and_still_votes(
             (alarm,) = heard
             assert (alarm.kind, alarm.node_id, type(alarm.error)) == ("apply-failed", 1, ValueError)
             assert "the pager is broken" in quiet.text
-            assert nodes[1].status().alarms["apply-failed"] == 1
-            chosen_before = nodes[1].status().chosen
-            await until(lambda: any(nodes[i].is_master() for i in (2, 3)), "another node is master")
+            assert (await nodes[1].status()).alarms["apply-failed"] == 1
+            chosen_before = (await nodes[1].status()).chosen
+            await until(lambda: any(leads(nodes[i]) for i in (2, 3)), "another node is master")
             await nodes[2].propose(b"goes on", timeout=DEADLINE)
-            await until(lambda: nodes[1].status().chosen > chosen_before, "the node still votes and learns")
+            await until(lambda: nodes[1].status().result().chosen > chosen_before, "the node still votes and learns")
 
     asyncio.run(main())
 
@@ -426,8 +427,8 @@ def test_a_checkpoint_of_another_cluster_raises_an_alarm(tmp_path: Path, quiet: 
 
     async def story(c: Cluster) -> None:
         await c.write(10)
-        await c.nodes[1].checkpoint()
-        manager = c.nodes[1]._group.checkpoints
+        await c.nodes[1].admin.checkpoint()
+        manager = c.nodes[1]._calls.group.checkpoints
         newest = manager._kept.newest
         assert newest is not None
         manager._install(dataclasses.replace(newest, signature=bytes(len(newest.signature))))
@@ -451,7 +452,7 @@ def test_a_sync_node_raises_alarms_on_its_applying_thread(tmp_path: Path, quiet:
         tmp_path / "1", node_id=1, cluster=book(1), state_machine=Poisoned, on_alarm=on_alarm
     ) as node:
         node.wait_ready(DEADLINE)
-        future = node.submit(b"poison", timeout=DEADLINE)
+        future = submit(node, b"poison", timeout=DEADLINE)
         assert isinstance(future.exception(DEADLINE), paxos.StateMachineFailed)
         assert told.wait(DEADLINE)
         assert heard == [("apply-failed", "paxos-apply-1")]
@@ -477,7 +478,7 @@ def test_a_simulated_node_passes_alarms_to_the_test(quiet: pytest.LogCaptureFixt
         simulation.run(fill_one())
         # The full disk fails the node's next checkpoint as well, if one is due.
         assert heard[0] == ("disk-full", 1, True)
-        assert simulation.node(1).status().alarms["disk-full"] == 1
+        assert simulation.node(1).status().result().alarms["disk-full"] == 1
 
 
 def test_a_callback_that_raises_fails_the_simulation() -> None:

@@ -14,6 +14,7 @@ from typing import Any
 import pytest
 
 import paxos
+from handles import submit
 from nodes import DEADLINE, Journal, book, cluster
 from paxos.group.group import LATE
 from scripted_engine import Script, drain, group
@@ -52,21 +53,21 @@ def read(node: paxos.SyncNode) -> None:
 
 def checkpoint(node: paxos.SyncNode) -> None:
     with pytest.raises(paxos.StorageError, match="nothing has been applied"):
-        node.checkpoint()
+        node.admin.checkpoint()
     node.propose(b"x", timeout=DEADLINE)
     for _ in range(2):  # the first one must not count as still being made
         with pytest.raises(SystemExit):
-            node.checkpoint()
+            node.admin.checkpoint()
 
 
 @pytest.mark.parametrize(
     ("act", "alarms"),
     [
         (lambda node: node.on_master_change(leave), {"callback-failed"}),
-        (lambda node: node.submit(b"x").add_done_callback(leave), {"callback-failed"}),
+        (lambda node: submit(node, b"x").add_done_callback(leave), {"callback-failed"}),
         (read, set()),
         (checkpoint, {"checkpoint-failed"}),
-        (lambda node: node.submit(b"exit"), {"apply-failed"}),
+        (lambda node: submit(node, b"exit"), {"apply-failed"}),
     ],
     ids=["on_master_change", "future", "read", "snapshot", "apply"],
 )
@@ -104,26 +105,26 @@ def test_every_call_ends_in_time_while_apply_is_blocked(tmp_path: Path) -> None:
     node = paxos.SyncNode.open(tmp_path / "1", node_id=1, cluster=book(1), state_machine=Blocked, **SMALL)
     try:
         node.wait_ready(DEADLINE)
-        node.submit(b"block", timeout=DEADLINE)
+        submit(node, b"block", timeout=DEADLINE)
         assert blocked.wait(DEADLINE)
         calls: dict[str, Callable[[], object]] = {
             "propose": lambda: node.propose(b"x", timeout=0.1),
             "execute": lambda: node.execute(b"x", timeout=0.1),
             "execute with a key": lambda: node.execute(b"x", key="k", timeout=0.1),
             "propose_many": lambda: node.propose_many([b"x"], timeout=0.1),
-            "submit": lambda: node.submit(b"x", timeout=0.1).result(),
+            "submit": lambda: submit(node, b"x", timeout=0.1).result(),
             "read": lambda: node.read(1, timeout=0.1),
             "stale read": lambda: node.read(1, consistency="stale", timeout=0.1),
             "read_many": lambda: node.read_many([1], timeout=0.1),
             "abandon": lambda: node.abandon("k", timeout=0.1),
             "wait_ready": lambda: node.wait_ready(0.1),
-            "transfer": lambda: node.resign(0.1),
-            "set_lease": lambda: node.set_lease(1, 0.1),
-            "add": lambda: node.add(2, address, timeout=0.1),
-            "remove": lambda: node.remove(2, timeout=0.1),
-            "replace": lambda: node.replace(1, 2, address, timeout=0.1),
-            "promote": lambda: node.promote(2, timeout=0.1),
-            "move": lambda: node.move(1, address, timeout=0.1),
+            "transfer": lambda: node.admin.resign(0.1),
+            "set_lease": lambda: node.admin.set_lease(1, 0.1),
+            "add": lambda: node.admin.add(2, address, timeout=0.1),
+            "remove": lambda: node.admin.remove(2, timeout=0.1),
+            "replace": lambda: node.admin.replace(1, 2, address, timeout=0.1),
+            "promote": lambda: node.admin.promote(2, timeout=0.1),
+            "move": lambda: node.admin.move(1, address, timeout=0.1),
         }
         for name, call in calls.items():
             begin = time.monotonic()
@@ -151,7 +152,7 @@ def test_close_does_not_wait_for_an_apply_that_hangs(tmp_path: Path, caplog: pyt
         tmp_path / "1", node_id=1, cluster=book(1), state_machine=Hanging, batch_values=1, **SMALL
     )
     node.wait_ready(DEADLINE)
-    futures = [node.submit(b"%d" % i) for i in range(5)]
+    futures = [submit(node, b"%d" % i) for i in range(5)]
     assert blocked.wait(DEADLINE)
     at = node.status().applied
     begin = time.monotonic()
@@ -170,7 +171,7 @@ def test_close_does_not_wait_for_an_apply_that_hangs(tmp_path: Path, caplog: pyt
 def test_a_future_raises_the_timeout_error_of_its_caller(tmp_path: Path) -> None:
     node = paxos.SyncNode.open(tmp_path / "1", node_id=1, cluster=book(3), state_machine=Leaving, **SMALL)
     with node, pytest.raises(TimeoutError):
-        node.submit(b"x", timeout=DEADLINE).result(0.01)
+        submit(node, b"x", timeout=DEADLINE).result(0.01)
 
 
 def test_a_proposal_ends_although_the_engine_reports_nothing() -> None:

@@ -67,13 +67,13 @@ class Callers:
         node = self.node
         calls: list[Callable[[int], object]] = [
             self.propose, self.propose_many, self.use_key,
-            lambda _: node.checkpoint(),
+            lambda _: node.admin.checkpoint(),
             lambda _: node.wait_ready(DEADLINE),
-            lambda number: node.set_lease(0.01 * (1 + number % 2), DEADLINE),
-            lambda _: node.move(1, self.address, timeout=DEADLINE),
+            lambda number: node.admin.set_lease(0.01 * (1 + number % 2), DEADLINE),
+            lambda _: node.admin.move(1, self.address, timeout=DEADLINE),
         ]  # fmt: skip
         self._ended = [threading.Event() for _ in calls]
-        calls += [lambda _: list(node.masters()), lambda _: list(node.memberships()), *more]
+        calls += [lambda _: list(node.masters()), lambda _: list(node.admin.memberships()), *more]
         begun = [
             threading.Thread(target=self._repeat, args=(call, ended), daemon=True)
             for call, ended in itertools.zip_longest(calls, self._ended, fillvalue=threading.Event())
@@ -196,13 +196,13 @@ async def use(path: Path, delay: Delay) -> list[str]:
         future.cancel()
 
     calls: list[Callable[[], Awaitable[object]]] = [
-        give_up, node.checkpoint, node.wait_ready,
+        give_up, node.admin.checkpoint, node.wait_ready,
         lambda: node.propose(b"one", timeout=DEADLINE),
         lambda: node.propose_many([b"many"] * 5, timeout=DEADLINE),
-        lambda: node.move(1, cluster[1], timeout=DEADLINE),
-        lambda: node.set_lease(0.01, DEADLINE),
+        lambda: node.admin.move(1, cluster[1], timeout=DEADLINE),
+        lambda: node.admin.set_lease(0.01, DEADLINE),
         lambda: follow(node.masters()),
-        lambda: follow(node.memberships()),
+        lambda: follow(node.admin.memberships()),
     ]  # fmt: skip
     try:
         await node.wait_ready(DEADLINE)

@@ -218,7 +218,7 @@ def test_a_log_with_a_wrong_value_is_found_and_set_aside(
         await c.level()
         wrong = await c.other_than_master()
         index = c.of(wrong).values.index(b"value 11")
-        instance = node.status().chosen - (20 - 11)
+        instance = (await node.status()).chosen - (20 - 11)
         assert index == 11
         await c.stop(wrong)
         rewrite(tmp_path / str(wrong), instance, b"12")
@@ -229,22 +229,23 @@ def test_a_log_with_a_wrong_value_is_found_and_set_aside(
         assert c.of(wrong).values[11].decode() == "value 12", (
             "the value was applied, because replay comes before the comparison"
         )
-        assert "Diverged" in str(bad.status().state_machine_error)
+        assert "Diverged" in str((await bad.status()).state_machine_error)
         with pytest.raises(paxos.NotAvailable, match="differs from others"):
             await bad.propose(b"x", timeout=5)
         right = c.nodes[other_than(wrong)]
         await right.propose(b"the others go on", timeout=10)
-        assert right.status().state_machine_error is None
-        applied = bad.status().applied
+        assert (await right.status()).state_machine_error is None
+        applied = (await bad.status()).applied
         await right.propose(b"and on", timeout=10)
-        assert bad.status().applied == applied
+        assert (await bad.status()).applied == applied
         await c.stop(wrong)
         await c.start(wrong)
         status = c.nodes[wrong]._engine.group(0).status()  # type: ignore[attr-defined]
         if not heal:
             assert status.quarantined is None
             await until(
-                lambda: c.nodes[wrong].status().state_machine_error is not None, "the difference is found again"
+                lambda: c.nodes[wrong].status().result().state_machine_error is not None,
+                "the difference is found again",
             )
             return
         assert status.quarantined is not None

@@ -19,6 +19,7 @@ from hypothesis import strategies as st
 
 import paxos
 from engines import HOUR, Engines, MakeEngines
+from handles import submit
 from nodes import DEADLINE, Journal, book
 from paxos.alarm import Alarms
 from paxos.engine.engine_status import Recovered
@@ -371,7 +372,7 @@ def test_calls_that_wait_are_refused_on_the_applying_thread(tmp_path: Path) -> N
                     said.append(str(error))
             finished.set()
 
-        node.submit(b"v", timeout=DEADLINE).add_done_callback(callback)
+        submit(node, b"v", timeout=DEADLINE).add_done_callback(callback)
         attached.set()
         assert finished.wait(DEADLINE)
         assert node.propose(b"x", timeout=DEADLINE) == 1

@@ -14,6 +14,7 @@ from unittest.mock import Mock
 import pytest
 
 import paxos
+from handles import submit
 from nodes import DEADLINE, SMALL, Cluster, book, run, until
 from paxos.engine.events import Chosen
 from paxos.group import _reads, own_thread
@@ -73,9 +74,9 @@ def gated(gate: Gate) -> type[Plain]:
     return Slow
 
 
-async def stopped(group: paxos.NodeGroup) -> None:
+async def stopped(group: paxos.Group) -> None:
     """Waits until a method of the state machine runs at this node. Use it only for methods that stop at a gate."""
-    await until(lambda: group._group.applier.thread is not None, "the state machine stops at the gate")
+    await until(lambda: group._calls.group.applier.thread is not None, "the state machine stops at the gate")
 
 
 async def same(cluster: Cluster, name: str) -> list[bytes]:
@@ -85,7 +86,7 @@ async def same(cluster: Cluster, name: str) -> list[bytes]:
     return found[0]  # type: ignore[no-any-return]
 
 
-async def make(cluster: Cluster, *names: str) -> list[paxos.NodeGroup]:
+async def make(cluster: Cluster, *names: str) -> list[paxos.Group]:
     return [await cluster.nodes[1].create_group(name, kind=name, timeout=DEADLINE) for name in names]
 
 
@@ -116,7 +117,7 @@ def test_a_slow_snapshot_delays_only_its_own_group(tmp_path: Path) -> None:
     async def story(c: Cluster) -> None:
         slow, plain = await make(c, "slow", "plain")
         await slow.propose(b"a", timeout=DEADLINE)
-        checkpoint = asyncio.create_task(slow.checkpoint())
+        checkpoint = asyncio.create_task(slow.admin.checkpoint())
         await stopped(slow)
         later = slow.propose(b"b", timeout=DEADLINE)
         assert await plain.propose(b"x", timeout=DEADLINE) == 1
@@ -124,10 +125,10 @@ def test_a_slow_snapshot_delays_only_its_own_group(tmp_path: Path) -> None:
         gate.open.set()
         assert await later == 2
         covered = await checkpoint
-        assert slow.status().checkpoint == covered
+        assert (await slow.status()).checkpoint == covered
         await c.stop()
         await c.start()
-        await until(lambda: bool(c.nodes[1].groups()), "the node knows the groups")
+        await until(lambda: bool(c.nodes[1].groups().result()), "the node knows the groups")
         assert await c.nodes[1].group("slow").read(None, timeout=DEADLINE) == [b"a", b"b"]
 
     run(tmp_path, story, kinds={"slow": gated(gate), "plain": Plain})
@@ -170,11 +171,11 @@ def test_methods_of_one_group_never_run_at_the_same_time(tmp_path: Path, monkeyp
         await values[0]
         while not values[-1].done():
             await asyncio.gather(*[group.read(None, consistency="stale", timeout=DEADLINE) for _ in range(5)])
-            await group.checkpoint()
-            group._group.checkpoints.make(lambda manifest, error: None)  # as if a checkpoint were due just now
+            await group.admin.checkpoint()
+            group._calls.group.checkpoints.make(lambda manifest, error: None)  # as if a checkpoint were due just now
         assert sorted([await value for value in values]) == list(range(1, 301))
         assert len(await same(c, "careful")) == 300
-        assert [node.status().alarms for node in c.nodes.values()] == [{}] * 3
+        assert [(await node.status()).alarms for node in c.nodes.values()] == [{}] * 3
 
     run(tmp_path, story, kinds={"careful": Careful}, batch_values=4)
 
@@ -207,11 +208,11 @@ def test_a_slow_group_gets_its_values_when_it_takes_them(tmp_path: Path, monkeyp
 
     async def story(c: Cluster) -> None:
         (slow,) = await make(c, "slow")
-        group = slow._group
+        group = slow._calls.group
         calls = [slow.propose(b"stop", timeout=DEADLINE)]
         await stopped(slow)
         calls += [slow.propose(b"%05d" % i * 1000, timeout=DEADLINE) for i in range(200)]
-        await until(lambda: slow.status().commits >= 201, "all values are chosen")
+        await until(lambda: slow.status().result().commits >= 201, "all values are chosen")
         assert isinstance(group.applier, own_thread.ThreadApplier)
         assert sum(isinstance(event, Chosen) for event in group.applier._kept) < 150
         gate.open.set()
@@ -235,23 +236,23 @@ def test_a_node_gives_up_a_group_whose_apply_hangs(tmp_path: Path) -> None:
 
     async def story(c: Cluster) -> None:
         await make(c, "hanging")
-        await until(lambda: all(node.groups() for node in c.nodes.values()), "all nodes have the group")
+        await until(lambda: all(node.groups().result() for node in c.nodes.values()), "all nodes have the group")
         groups = {id_: node.group("hanging") for id_, node in c.nodes.items()}
         for group in groups.values():
             await group.wait_ready(DEADLINE)
-        stuck = (await until(groups[1].master, "the group has a master")).node_id
-        leading.append(groups[stuck]._group.applier.by_id[0])
+        stuck = (await until(lambda: groups[1].master().result(), "the group has a master")).node_id
+        leading.append(groups[stuck]._calls.group.applier.by_id[0])
         call = groups[stuck].propose(b"stop", timeout=DEADLINE)
         await stopped(groups[stuck])
         other = groups[stuck % 3 + 1]
 
         def moved() -> bool:
-            master = other.master()
+            master = other.master().result()
             return master is not None and master.node_id != stuck
 
         await until(moved, "another node leads the group")
         assert await other.propose(b"x", timeout=DEADLINE) == 2
-        assert "stuck" in groups[stuck].status().alarms
+        assert "stuck" in (await groups[stuck].status()).alarms
         gate.open.set()
         assert await call == 1
         assert await groups[stuck].read(None, timeout=DEADLINE) == [b"stop", b"x"]
@@ -266,7 +267,7 @@ def test_a_group_that_hangs_on_all_nodes_is_dropped_without_force(tmp_path: Path
         (slow,) = await make(c, "slow")
         call = slow.propose(b"stop", timeout=DEADLINE)
         try:
-            groups = [node.group("slow")._group for node in c.nodes.values()]
+            groups = [node.group("slow")._calls.group for node in c.nodes.values()]
             await until(lambda: all(group.state.hangs for group in groups), "all nodes give up the mastership")
             await c.nodes[1].drop_group("slow", timeout=DEADLINE / 2)
         finally:
@@ -290,7 +291,7 @@ def test_a_restore_that_hangs_at_the_start_delays_only_its_own_group(tmp_path: P
     async def story(c: Cluster) -> None:
         slow, _ = await make(c, "slow", "plain")
         await slow.propose(b"before", timeout=DEADLINE)
-        await slow.checkpoint()
+        await slow.admin.checkpoint()
         await c.stop(1)
         try:
             await c.start(1)
@@ -333,7 +334,7 @@ def test_an_error_on_the_own_thread_stops_only_this_group(tmp_path: Path) -> Non
             await fragile.propose(b"x", timeout=DEADLINE)
         with pytest.raises(paxos.NotAvailable, match="no such account"):
             await fragile.propose(b"x", timeout=DEADLINE)
-        assert c.nodes[1].status().alarms == {"apply-failed": 1}
+        assert (await c.nodes[1].status()).alarms == {"apply-failed": 1}
         assert await plain.propose(b"x", timeout=DEADLINE) == 1
 
     run(tmp_path, story, kinds={"fragile": Fragile, "plain": Plain})
@@ -401,7 +402,7 @@ def test_close_waits_only_for_a_while_for_a_slow_apply(tmp_path: Path, caplog: p
     class Calling(gated(gate)):  # type: ignore[misc]
         def apply(self, instance: int, value: bytes) -> int:
             try:
-                node.group("calling").checkpoint()
+                node.group("calling").admin.checkpoint()
             except RuntimeError as error:
                 errors.append(error)
             return super().apply(instance, value)  # type: ignore[no-any-return]
@@ -409,7 +410,7 @@ def test_close_waits_only_for_a_while_for_a_slow_apply(tmp_path: Path, caplog: p
     kinds: dict[str, Any] = {"calling": Calling}
     node = paxos.SyncNode.open(tmp_path / "1", node_id=1, cluster=book(1), kinds=kinds, **SMALL)
     node.wait_ready(DEADLINE)
-    call = node.create_group("calling", kind="calling", timeout=DEADLINE).submit(b"stop", timeout=DEADLINE)
+    call = submit(node.create_group("calling", kind="calling", timeout=DEADLINE), b"stop", timeout=DEADLINE)
     assert gate.reached.wait(DEADLINE)
     node.close(timeout=0.1)
     assert "the state machine of group 'calling' has not returned" in caplog.text
@@ -438,7 +439,7 @@ def test_a_drop_is_in_force_when_it_returns_although_a_snapshot_of_the_first_gro
 
     class First(gated(saving)):  # type: ignore[misc]
         def apply_batch(self, instance: int, values: list[bytes]) -> list[object]:
-            if armed and not armed.groups():  # the last record of the drop
+            if armed and not armed.groups().result():  # the last record of the drop
                 applying.pass_()
             return [None] * len(values)
 
@@ -451,8 +452,8 @@ def test_a_drop_is_in_force_when_it_returns_although_a_snapshot_of_the_first_gro
         armed = node
         drop = asyncio.create_task(node.drop_group("plain", timeout=DEADLINE))
         await until(applying.reached.is_set, "the first group applies the drop")
-        checkpoint = asyncio.create_task(node.checkpoint())
-        await until(lambda: node._group.applier._calls, "the checkpoint waits")  # type: ignore[attr-defined]
+        checkpoint = asyncio.create_task(node.admin.checkpoint())
+        await until(lambda: node._calls.group.applier._calls, "the checkpoint waits")  # type: ignore[attr-defined]
         applying.open.set()
         try:
             await drop
@@ -477,9 +478,9 @@ def test_calls_of_operators_keep_their_time_limits_during_a_slow_apply(tmp_path:
             async with asyncio.timeout(DEADLINE / 2):
                 await node.wait_ready(DEADLINE)
                 with pytest.raises(paxos.ConfigError, match="has not failed"):
-                    await node.skip(1, 0, "00000000")
+                    await node.admin.skip(1, 0, "00000000")
                 with pytest.raises(paxos.OutcomeUnknown, match="was not finished within"):
-                    await node.add(9, c.address(9), timeout=0.1)
+                    await node.admin.add(9, c.address(9), timeout=0.1)
         finally:
             gate.open.set()
             await waiting

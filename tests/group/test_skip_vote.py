@@ -87,7 +87,7 @@ class Nodes(Cluster):
         await until(lambda: all(self.alarms[id_] for id_ in ids), "the alarms of all nodes")
 
     def values(self, id_: int) -> list[bytes]:
-        machine = self.nodes[id_]._group.applier.by_id[0]
+        machine = self.nodes[id_]._calls.group.applier.by_id[0]
         assert isinstance(machine, Letters)
         return machine.values
 
@@ -170,13 +170,13 @@ def test_a_majority_of_the_replies_decides_about_a_value() -> None:
 def test_all_nodes_skip_a_value_that_none_can_apply(tmp_path: Path, count: int) -> None:
     async def story(nodes: Nodes) -> None:
         value = await nodes.poisoned()
-        await nodes.nodes[1].skip(*value, timeout=DEADLINE)
-        await nodes.nodes[count].skip(*value, timeout=DEADLINE)  # again, as an operator may do
+        await nodes.nodes[1].admin.skip(*value, timeout=DEADLINE)
+        await nodes.nodes[count].admin.skip(*value, timeout=DEADLINE)  # again, as an operator may do
         await nodes.restart()
         await nodes.ready()
         assert await nodes.nodes[count].propose(b"e", timeout=DEADLINE) == b"e"
         await nodes.agree(b"a", b"b", b"c", b"d", b"e")
-        await nodes.nodes[1].checkpoint()
+        await nodes.nodes[1].admin.checkpoint()
         await nodes.restart()
         await nodes.agree(b"a", b"b", b"c", b"d", b"e")
 
@@ -192,9 +192,9 @@ def test_a_value_that_a_majority_has_applied_is_not_skipped(tmp_path: Path) -> N
         await nodes.failed(3)
         alarm = nodes.alarms[3][0]
         with pytest.raises(paxos.Refused, match="nodes 1, 2 have applied this value"):
-            await nodes.nodes[3].skip(alarm.instance, alarm.place, alarm.checksum, timeout=DEADLINE)
+            await nodes.nodes[3].admin.skip(alarm.instance, alarm.place, alarm.checksum, timeout=DEADLINE)
         with pytest.raises(paxos.ConfigError, match="has not failed at the value"):
-            await nodes.nodes[1].skip(alarm.instance, alarm.place, alarm.checksum, timeout=DEADLINE)
+            await nodes.nodes[1].admin.skip(alarm.instance, alarm.place, alarm.checksum, timeout=DEADLINE)
         await nodes.restart(3, machine=Cured)
         await nodes.agree(POISON)
 
@@ -206,7 +206,7 @@ def test_a_value_is_not_skipped_without_a_majority(tmp_path: Path) -> None:
         value = await nodes.poisoned()
         await nodes.stop(2, 3)
         with pytest.raises(paxos.NotAvailable, match="not heard from nodes 2, 3"):
-            await nodes.nodes[1].skip(*value, timeout=0.5)
+            await nodes.nodes[1].admin.skip(*value, timeout=0.5)
         await nodes.stop(1)
         await nodes.start(machine=Cured)
         await nodes.agree(b"a", b"b", b"c", POISON, b"d")
@@ -227,11 +227,11 @@ def test_nodes_that_have_agreed_never_apply_the_value(tmp_path: Path, monkeypatc
             await nodes.restart()
             await nodes.failed(1, 2, 3)
             with pytest.raises(paxos.OutcomeUnknown, match=r"lost.*may have agreed"):
-                await nodes.nodes[1].skip(*value, timeout=DEADLINE)
+                await nodes.nodes[1].admin.skip(*value, timeout=DEADLINE)
         await nodes.restart(machine=Cured)
         await nodes.failed(1, 2)
         assert b"half" not in nodes.values(1)
-        await nodes.nodes[2].skip(*value, timeout=DEADLINE)
+        await nodes.nodes[2].admin.skip(*value, timeout=DEADLINE)
         await nodes.restart(machine=Cured)
         await nodes.agree(b"a", b"b", b"c", b"d")
 
@@ -248,9 +248,9 @@ def test_a_node_that_has_applied_the_value_builds_its_state_again(tmp_path: Path
         await nodes.nodes[3].propose(POISON, timeout=DEADLINE)
         await nodes.failed(1, 2)
         await nodes.nodes[3].propose(b"a", timeout=DEADLINE)
-        await nodes.nodes[3].checkpoint()
+        await nodes.nodes[3].admin.checkpoint()
         alarm = nodes.alarms[1][0]
-        await nodes.nodes[1].skip(alarm.instance, alarm.place, alarm.checksum, timeout=DEADLINE)
+        await nodes.nodes[1].admin.skip(alarm.instance, alarm.place, alarm.checksum, timeout=DEADLINE)
         await nodes.failed(3)
         assert nodes.alarms[3][0].kind == "diverged"
         await nodes.restart(machine=Cured)
@@ -273,12 +273,12 @@ def test_a_node_without_the_necessary_log_fetches_a_state_without_the_value(tmp_
         await nodes.failed(1, 2)
         alarm = nodes.alarms[1][0]
         written = 0
-        while nodes.nodes[3].status().first_kept <= (alarm.instance or 0):
+        while (await nodes.nodes[3].status()).first_kept <= (alarm.instance or 0):
             for _ in range(20):
                 await nodes.nodes[3].propose(b"%060000d" % written, timeout=DEADLINE)
                 written += 1
-            await nodes.nodes[3].checkpoint()
-        await nodes.nodes[2].skip(alarm.instance or 0, alarm.place or 0, alarm.checksum or "", timeout=DEADLINE)
+            await nodes.nodes[3].admin.checkpoint()
+        await nodes.nodes[2].admin.skip(alarm.instance or 0, alarm.place or 0, alarm.checksum or "", timeout=DEADLINE)
         await nodes.failed(3)
         await nodes.restart(machine=Cured)
         await nodes.ready()
@@ -296,7 +296,7 @@ def test_the_key_of_a_skipped_value_is_never_applied(tmp_path: Path) -> None:
             await nodes.nodes[1].execute(POISON, key="k", timeout=DEADLINE)
         await nodes.failed(1, 2, 3)
         alarm = nodes.alarms[2][0]
-        await nodes.nodes[2].skip(alarm.instance, alarm.place, alarm.checksum, timeout=DEADLINE)
+        await nodes.nodes[2].admin.skip(alarm.instance, alarm.place, alarm.checksum, timeout=DEADLINE)
         await nodes.restart(machine=Cured)
         assert await nodes.nodes[3].abandon("k", timeout=DEADLINE) == paxos.Outcome(applied=False, result=None)
         with pytest.raises(paxos.Fenced):
@@ -309,13 +309,13 @@ def test_the_key_of_a_skipped_value_is_never_applied(tmp_path: Path) -> None:
 def test_a_node_with_a_new_disk_skips_the_value_too(tmp_path: Path) -> None:
     async def story(nodes: Nodes) -> None:
         value = await nodes.poisoned()
-        await nodes.nodes[1].skip(*value, timeout=DEADLINE)
+        await nodes.nodes[1].admin.skip(*value, timeout=DEADLINE)
         await nodes.stop(3)
         shutil.rmtree(tmp_path / "3")
         await nodes.restart(1, 2)
         await nodes.start(3)
         await until(lambda: "skipped" in os.listdir(tmp_path / "3" / "checkpoints"), "node 3 knows the skipped value")
-        if nodes.nodes[3].status().state_machine_error:  # it has reached the value before it knew this
+        if (await nodes.nodes[3].status()).state_machine_error:  # it has reached the value before it knew this
             await nodes.restart(3)
         await nodes.agree(b"a", b"b", b"c", b"d")
 
@@ -325,7 +325,7 @@ def test_a_node_with_a_new_disk_skips_the_value_too(tmp_path: Path) -> None:
 def test_a_recovered_cluster_leaves_the_value_out(tmp_path: Path) -> None:
     async def story(nodes: Nodes) -> None:
         value = await nodes.poisoned()
-        await nodes.nodes[1].skip(*value, timeout=DEADLINE)
+        await nodes.nodes[1].admin.skip(*value, timeout=DEADLINE)
         await nodes.stop()
         with Recovery([tmp_path / "1"]) as recovery:
             make_cluster(recovery, tmp_path / "new", nodes=[1])
@@ -347,9 +347,9 @@ def test_a_cluster_recovered_from_a_state_with_the_value_keeps_it(tmp_path: Path
         await nodes.nodes[3].propose(POISON, timeout=DEADLINE)
         await nodes.failed(1, 2)
         await nodes.nodes[3].propose(b"a", timeout=DEADLINE)
-        await nodes.nodes[3].checkpoint()
+        await nodes.nodes[3].admin.checkpoint()
         alarm = nodes.alarms[1][0]
-        await nodes.nodes[1].skip(alarm.instance, alarm.place, alarm.checksum, timeout=DEADLINE)
+        await nodes.nodes[1].admin.skip(alarm.instance, alarm.place, alarm.checksum, timeout=DEADLINE)
         await nodes.failed(3)
         await nodes.stop()
         with Recovery([tmp_path / "3"]) as recovery:

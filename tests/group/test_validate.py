@@ -12,6 +12,7 @@ from typing import Any, ClassVar
 import pytest
 
 import paxos
+from handles import submit
 from nodes import DEADLINE, book
 from paxos.codec.classes import plain_name
 from paxos.testing import SimCluster
@@ -132,7 +133,7 @@ def test_commands_are_replaced_only_by_the_same_command(tmp_path: Path) -> None:
 def test_threads_replace_values(tmp_path: Path) -> None:
     with paxos.SyncNode.open(tmp_path, node_id=1, cluster=book(1), state_machine=Rewriting) as node:
         node.wait_ready(DEADLINE)
-        assert node.propose(b"1") == node.submit(b"1").result() == node.execute(b"1") == b"1:x"
+        assert node.propose(b"1") == submit(node, b"1").result() == node.execute(b"1") == b"1:x"
         assert node.propose_many([b"1", b"kept"]) == [b"1:x", b"4:kept"]
 
 

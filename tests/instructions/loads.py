@@ -72,7 +72,7 @@ def play(callers: int, side: str, counted: Counted, end: Callable[[], object] = 
     with cluster:
         cluster.run(cluster.settle())
         master = cluster.master()
-        del readers[master.status().node_id]
+        del readers[master.status().result().node_id]
         followers = list(readers.values())
         run, select = asyncio.Handle._run, cluster.loop._selector.select
 

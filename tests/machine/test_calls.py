@@ -237,12 +237,12 @@ def test_odd_values_stop_no_checkpoint_and_no_backup(tmp_path: Path) -> None:
     async def story(c: Cluster) -> None:
         for value in values:
             await c.nodes[1].execute(Box.keep(value))
-        await c.nodes[1].checkpoint()
-        await c.nodes[1].backup(tmp_path / "backup")
+        await c.nodes[1].admin.checkpoint()
+        await c.nodes[1].admin.backup(tmp_path / "backup")
         await c.stop()
         await c.start()
         assert await c.nodes[1].read(Box.find(10**5000), timeout=DEADLINE)
-        assert c.nodes[1].status().alarms == {}
+        assert (await c.nodes[1].status()).alarms == {}
 
     run(tmp_path, story, machine=Box, count=1)
 
@@ -377,7 +377,7 @@ def test_no_exception_stops_a_node_or_makes_a_call_hang(tmp_path: Path) -> None:
                     assert content(caught.value) == content(make())
                 with pytest.raises(RuntimeError, match="StopIteration"):
                     await call(Failing.odd("stop"))
-        assert c.nodes[1].status().alarms == {}
+        assert (await c.nodes[1].status()).alarms == {}
 
     run(tmp_path, story, machine=Failing, count=1, serve=serve)
 

@@ -156,7 +156,7 @@ def play(story: Callable[[SimCluster], Coroutine[Any, Any, None]], machine: Any 
     with SimCluster(machine, **options) as world:
         world.run(story(world))
         world.run(world.settle())
-        assert [node.status().alarms for node in world.nodes] == [{}] * len(world.nodes)
+        assert [node.status().result().alarms for node in world.nodes] == [{}] * len(world.nodes)
 
 
 async def install(world: SimCluster, machine: Any, *nodes: int) -> None:
@@ -177,11 +177,11 @@ def test_the_state_is_converted_once_at_the_instance_of_the_upgrade(old: Any, ne
         await install(world, new)
         before = await at(1).execute(Venue.book("1B", "bob"))
         assert type(world.machine(1, group=group)) is VenueV1
-        await at(1).checkpoint()
-        await world.node(1).upgrade()
+        await at(1).admin.checkpoint()
+        await world.node(1).admin.upgrade()
         await world.sleep(3)
         assert await at(2).read(Venue.emails()) == ADA | {"1B": "bob"}  # only this node has a query before the command
-        await at(2).checkpoint()
+        await at(2).admin.checkpoint()
         after = await at(3).execute(Venue.book("1C", "eve", vip=True))
         assert await at(3).execute(Venue.cancel("ada")) == "1A", "the index was built"
         for _ in ("live", "from a checkpoint before the upgrade, one after it, and the log"):
@@ -209,7 +209,7 @@ def test_a_node_that_has_missed_the_upgrade_gets_the_converted_state(fetches: bo
         await install(world, Counted)
         world.partition([1, 2], [3])
         await world.sleep(3)
-        await world.node(1).upgrade(timeout=30)
+        await world.node(1).admin.upgrade(timeout=30)
         for _ in range(60 if fetches else 1):
             await world.node(1).execute(Venue.book("1B", "b" * 20_000))
         await world.sleep(3)
@@ -229,9 +229,9 @@ def test_a_chain_of_classes_converts_step_by_step(stops_at_2: bool) -> None:
         await world.node(1).execute(VenueV1.book("1A", "ada"))
         if stops_at_2:
             await install(world, Venue)
-            assert await world.node(1).upgrade() == 2
+            assert await world.node(1).admin.upgrade() == 2
         await install(world, ThirdVenue)
-        assert await world.node(1).upgrade() == 3
+        assert await world.node(1).admin.upgrade() == 3
         await install(world, ThirdVenue, 2)
         assert await world.node(2).read(ThirdVenue.traced()) == ["1 to 2", "2 to 3"]
         assert (world.machine(2).count, await world.node(2).execute(ThirdVenue.cancel("ada"))) == (1, "1A")
@@ -256,7 +256,7 @@ def test_an_attribute_that_only_a_command_has_set_is_carried_over() -> None:
     async def story(world: SimCluster) -> None:
         await world.node(1).execute(NotesV1.note("a"))
         await install(world, new, 1)
-        assert await world.node(1).upgrade() == 2
+        assert await world.node(1).admin.upgrade() == 2
         assert await world.node(1).execute(NotesV1.note("b")) == "a"
 
     play(story, NotesV1, nodes=1)
@@ -268,7 +268,7 @@ def test_timers_of_the_old_and_the_new_class_fire() -> None:
         await world.node(1).execute(Venue.remind(1))
         await world.sleep(3)
         await world.node(1).execute(Venue.remind(5))
-        await world.node(1).upgrade()
+        await world.node(1).admin.upgrade()
         await world.sleep(10)  # no command and no query reaches the new class
         assert [world.machine(node).trace for node in (1, 2, 3)] == [["woken in 1", "1 to 2", "woken in 2"]] * 3
 
@@ -282,7 +282,7 @@ def test_execute_names_the_part_that_does_not_fit_the_version_in_force() -> None
             await world.node(1).execute(Venue.book("1A", "ada", vip=True), key="a")
         with pytest.raises(paxos.VersionRefused, match=r"Venue.book does not fit version 1 .* no parameter vip"):
             await world.node(1).execute(Venue.book("1A", "ada", vip=True))
-        await world.node(1).upgrade()
+        await world.node(1).admin.upgrade()
         with pytest.raises(paxos.VersionRefused, match=r"needs version 1 .*\(clear: there is no command clear"):
             await world.node(1).execute(VenueV1.clear(), key="a")
         with pytest.raises(paxos.VersionRefused, match=r"does not fit version 2 .* no command clear"):
@@ -295,7 +295,7 @@ def test_a_node_can_go_back_before_the_upgrade() -> None:
     async def story(world: SimCluster) -> None:
         await install(world, Venue)
         await world.node(1).execute(Venue.book("1A", "ada", vip=False))
-        await world.node(1).checkpoint()
+        await world.node(1).admin.checkpoint()
         await world.node(1).execute(Venue.book("1B", "bob"))
         await install(world, VenueV1)
         for node in world.nodes:
@@ -309,11 +309,11 @@ def test_the_old_class_can_be_retired() -> None:
         await world.node(1).execute(VenueV1.book("1A", "ada"))
         await world.node(1).create_group("unused", kind="venue")
         await install(world, Venue)
-        await world.node(1).upgrade()
+        await world.node(1).admin.upgrade()
         await world.sleep(3)
         for node in world.nodes:
-            await node.checkpoint()
-            await node.group("unused").checkpoint()
+            await node.admin.checkpoint()
+            await node.group("unused").admin.checkpoint()
         await install(world, RetiredVenue, 1, 2)
         assert await world.node(1).execute(RetiredVenue.cancel("ada")) == "1A"
         assert await world.node(1).group("unused").read(RetiredVenue.traced()) == []
@@ -338,10 +338,10 @@ async def test_a_changed_layout_is_rolled_out_under_faults(world: SimCluster) ->
         await world.deploy(node, Venue)
     while not writing.done():
         with contextlib.suppress(paxos.PaxosError):
-            await world.node(world.random.randint(1, 3)).upgrade(timeout=1)
+            await world.node(world.random.randint(1, 3)).admin.upgrade(timeout=1)
         await world.sleep(0.2)
     await world.settle()
-    await world.node(1).upgrade(timeout=30)
+    await world.node(1).admin.upgrade(timeout=30)
     assert (await world.node(2).read(Venue.emails())).items() >= booked.items() > {}.items()
     assert await world.node(3).read(Venue.traced()) == ["1 to 2"]
 
@@ -360,7 +360,7 @@ def test_clients_with_the_old_and_the_new_class(tmp_path: Path) -> None:
                 with pytest.raises(paxos.VersionRefused, match="does not fit version 1"):
                     await client.execute(early)
             assert await client.read(Venue.guest("1A")) == GuestV1("ada"), "a renamed field does not fit the new class"
-            await c.nodes[1].upgrade(timeout=DEADLINE)
+            await c.nodes[1].admin.upgrade(timeout=DEADLINE)
             await client.execute(VenueV1.book("1C", "eve"))
             with pytest.raises(paxos.VersionRefused, match=r"does not fit version 2.*no command clear"):
                 await client.execute(VenueV1.clear())
@@ -386,14 +386,14 @@ def test_a_backup_has_the_layout_of_its_version(tmp_path: Path, upgraded: bool) 
         node.execute(VenueV1.book("1A", "ada"))
     with opened(tmp_path / "old", Venue) as node:
         if upgraded:
-            node.upgrade(timeout=DEADLINE)
-        node.backup(tmp_path / "backup")
+            node.admin.upgrade(timeout=DEADLINE)
+        node.admin.backup(tmp_path / "backup")
     restore(tmp_path / "backup", to=tmp_path / "new", nodes=[1])
     only: Any = RetiredVenue if upgraded else VenueV1
     with opened(tmp_path / "new" / "1", only) as node:
         assert node.read(only.emails()) == ADA
     with opened(tmp_path / "new" / "1", Venue) as node:
-        assert node.upgrade(timeout=DEADLINE) == 2
+        assert node.admin.upgrade(timeout=DEADLINE) == 2
         assert (node.execute(Venue.cancel("ada")), node.read(Venue.traced())) == ("1A", ["1 to 2"])
 
 
@@ -403,13 +403,13 @@ def test_a_mirror_converts_the_state_as_its_node_does(
 ) -> None:
     with opened(tmp_path, VenueV1) as node:
         node.execute(VenueV1.book("1A", "ada"))
-        node.checkpoint()
+        node.admin.checkpoint()
     monkeypatch.setattr(maker, "SMALL_IN_MEMORY", 0)
     with opened(tmp_path, Venue) as node, monkeypatch.context() as here:
         here.setattr(Venue, "snapshot", lambda *_: pytest.fail("the node has made the checkpoint itself"))
-        node.upgrade(timeout=DEADLINE)
+        node.admin.upgrade(timeout=DEADLINE)
         node.execute(Venue.book("1B", "bob", vip=True))
-        node.checkpoint()
+        node.admin.checkpoint()
         assert node.status().alarms == {}
     with opened(tmp_path, RetiredVenue) as node:
         assert (node.execute(Venue.cancel("ada")), node.read(Venue.traced())) == ("1A", ["1 to 2"])
@@ -465,7 +465,7 @@ def test_a_hook_that_leaves_an_old_object_loses_nothing(tmp_path: Path) -> None:
         words = r"after Wrong\.upgrade_from, Wrong\.guests\[.*1A.*\] needs the class GuestV1, which the new version does not"
         words += r" have\. Convert this value in upgrade_from"
         with pytest.raises(paxos.OutcomeUnknown, match=words):  # NotAvailable would say that nothing was upgraded
-            node.upgrade(timeout=DEADLINE)
+            node.admin.upgrade(timeout=DEADLINE)
         with pytest.raises(paxos.PaxosError, match=words):
             node.read(Venue.emails())
     with opened(tmp_path, Venue) as node:

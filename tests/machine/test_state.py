@@ -393,7 +393,7 @@ def test_an_index_is_rebuilt_after_a_restart_and_after_a_fetched_checkpoint(mach
     async def story(world: SimCluster) -> None:
         await world.node(1).execute(Users.add("ada"))
         await world.settle()
-        await world.node(2).checkpoint()
+        await world.node(2).admin.checkpoint()
         await world.deploy(2)
         assert await world.node(2).execute(Users.add("ada")) == 0
         behind = world.machine(3)
@@ -424,4 +424,4 @@ def test_a_node_restarts_from_a_checkpoint_with_shared_objects(load: Load, tmp_p
         machine = load(WORKS["one list in two places"])
         with paxos.SyncNode.open(tmp_path, node_id=1, cluster=book(1), state_machine=machine) as node:
             assert node.execute(machine.step(), timeout=DEADLINE) == expected
-            node.checkpoint()
+            node.admin.checkpoint()

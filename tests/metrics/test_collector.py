@@ -12,6 +12,7 @@ import pytest
 from prometheus_client import CollectorRegistry, generate_latest
 
 import paxos
+from handles import leads
 from nodes import DEADLINE, book, cluster, master_of, until
 from paxos.metrics import Collector, Health
 from paxos.metrics.catalog import OF_GROUP, OF_NODE
@@ -104,7 +105,7 @@ def test_three_nodes_share_a_registry(tmp_path: Path) -> None:
     async def main() -> None:
         async with cluster(tmp_path) as nodes:
             master = await master_of(nodes)
-            at = str(master.status().node_id)
+            at = str((await master.status()).node_id)
             registry = CollectorRegistry()
             registry.register(collector := Collector(*nodes.values()))
             begun, names = time.monotonic(), ("round_trip_duration_seconds", "log_write_duration_seconds")
@@ -117,7 +118,7 @@ def test_three_nodes_share_a_registry(tmp_path: Path) -> None:
             assert (
                 figure(collector, "role", role="master", node_id=at) == figure(collector, "led_groups", node_id=at) == 1
             )
-            assert figure(collector, "applied_instances", node_id=at) == master.status().applied
+            assert figure(collector, "applied_instances", node_id=at) == (await master.status()).applied
             page = generate_latest(registry).decode()
             assert [name for name in OF_NODE | OF_GROUP if f"# TYPE paxos_{name} " not in page] == []
 
@@ -181,11 +182,11 @@ def test_a_learner_is_not_ready_but_a_follower_is(tmp_path: Path) -> None:
     async def main() -> None:
         both = book(2)
         async with cluster(tmp_path, addresses={1: both[1]}, machine=Slow) as nodes:
-            await nodes[1].add(2, both[2], follower=True)
+            await nodes[1].admin.add(2, both[2], follower=True)
             async with paxos.Node.open(tmp_path / "2", node_id=2, cluster=both, state_machine=Slow) as node:
                 await until(lambda: Health.of(node).ready, "the follower is ready")
                 with pytest.MonkeyPatch.context() as patch:  # a real learner gets its vote within milliseconds
-                    patch.setattr(node._group.members, "now", Mock(get=lambda node_id: Mock(role="learner")))
+                    patch.setattr(node._calls.group.members, "now", Mock(get=lambda node_id: Mock(role="learner")))
                     assert Health.of(node).reason == "this node has no vote yet"
 
     asyncio.run(main())
@@ -198,8 +199,8 @@ def test_a_node_waits_once_for_its_groups(tmp_path: Path, monkeypatch: pytest.Mo
             group = await node.create_group("g", kind="slow")
 
             async def lead(allowed: bool) -> None:
-                group._group.engine.allow_leading(allowed)
-                await until(lambda: group.is_master() == allowed, "the master has changed")
+                group._calls.group.engine.allow_leading(allowed)
+                await until(lambda: leads(group) == allowed, "the master has changed")
 
             await lead(True)
             await lead(False)

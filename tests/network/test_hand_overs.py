@@ -171,7 +171,7 @@ def test_the_next_values_of_several_groups_are_one_burst(tmp_path: Path) -> None
     """Without the burst, the first of these values would get a log write alone."""
     order: list[object] = []
 
-    async def client(group: paxos.NodeGroup) -> None:
+    async def client(group: paxos.Group) -> None:
         await group.propose(b"a")
         order.append("woken")
 
@@ -179,7 +179,7 @@ def test_the_next_values_of_several_groups_are_one_burst(tmp_path: Path) -> None
         async with cluster(tmp_path, 1, kinds={"journal": Journal}) as nodes:
             node = nodes[1]
             groups = [await node.create_group(name, kind="journal") for name in "abc"]
-            node._group.proposals.gather = order.append
+            node._calls.group.proposals.gather = order.append
             async with asyncio.timeout(DEADLINE):
                 while order != [True, "woken", "woken", "woken", False]:  # the values must arrive in one drain
                     order.clear()

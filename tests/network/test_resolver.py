@@ -525,7 +525,7 @@ def test_a_node_opens_although_names_of_others_do_not_resolve(tmp_path: Path, na
             tmp_path / "1", node_id=1, cluster=cluster, bind=f"127.0.0.1:{first}", state_machine=Journal, insecure=True
         ) as node:
             socket.create_connection(("127.0.0.1", first), PATIENCE).close()
-            assert not node.status().master_id
+            assert not (await node.status()).master_id
 
     asyncio.run(main())
     with paxos.SyncNode.open(

@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 import paxos
+from handles import leads
 from nodes import DEADLINE, Journal, book
 from paxos.testing import SimCluster
 
@@ -44,7 +45,7 @@ def test_the_first_group_may_have_its_own_thread(tmp_path: Path) -> None:
 def test_a_closed_node_is_freed_although_its_callback_refers_to_it(tmp_path: Path) -> None:
     def used() -> weakref.ref[paxos.SyncNode]:
         with paxos.SyncNode.open(tmp_path, node_id=1, cluster=book(1), state_machine=Journal) as node:
-            node.on_master_change(lambda master: node.is_master())
+            node.on_master_change(lambda master: leads(node))
         return weakref.ref(node)
 
     gone = used()

@@ -17,7 +17,7 @@ CALLS = 5
 
 
 def has_few_tasks(node: paxos.Node | paxos.SyncNode) -> bool:
-    return len(node._group.tasks) < CALLS
+    return len(node._calls.group.tasks) < CALLS
 
 
 def test_wait_ready_names_the_nodes_that_a_new_cluster_lacks(tmp_path: Path) -> None:
@@ -30,7 +30,7 @@ def test_wait_ready_names_the_nodes_that_a_new_cluster_lacks(tmp_path: Path) -> 
             paxos.Node.open(tmp_path / "1", node_id=1, cluster=cluster, state_machine=Sum, serve=address) as node,
             paxos.connect(address) as client,
         ):
-            await until(lambda: node.status().peers.get(2), "nodes 1 and 2 are connected")
+            await until(lambda: node.status().result().peers.get(2), "nodes 1 and 2 are connected")
             await until(lambda: other.status().peers.get(1), "node 2 knows this, too")
             with await asyncio.to_thread(paxos.connect_sync, address) as sync_client:
                 for call in (

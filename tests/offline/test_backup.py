@@ -86,7 +86,7 @@ def test_a_backup_under_writes_is_restored_with_equal_state(tmp_path: Path) -> N
             wait(lambda: len(acknowledged) == 4, "all groups have values")
             nodes[0].create_group("empty", kind="listed", timeout=DEADLINE)
             before = dict(acknowledged)
-            info = nodes[1].backup(tmp_path / "backup")
+            info = nodes[1].admin.backup(tmp_path / "backup")
         finally:
             stop.set()
         for writer in writers:
@@ -104,16 +104,16 @@ def test_a_backup_under_writes_is_restored_with_equal_state(tmp_path: Path) -> N
 
 def test_keys_time_and_versions_are_restored(tmp_path: Path) -> None:
     def agreed(group: paxos.SyncGroup) -> tuple[int, int]:
-        return group._group.agreed.times.time, group._group.agreed.keys.lifetime
+        return group._calls.group.agreed.times.time, group._calls.group.agreed.keys.lifetime
 
     with running(tmp_path / "old", kinds={"listed": Listed, "old": Bank, "new": FeeBank}) as (node,):
         known = []
         for group in (node, node.create_group("a", kind="listed", timeout=DEADLINE)):
-            group.set_key_lifetime(777)
+            group.admin.set_key_lifetime(777)
             group.execute(b"0", key="makes the group use the time")
             known.append((group.execute(b"1", key="j"), group.execute(b"2", key="k"), agreed(group)))
         assert [node.create_group(kind, kind=kind).execute(Bank.deposit(10)) for kind in ("old", "new")] == [10, 9]
-        node.backup(out := io.BytesIO())
+        node.admin.backup(out := io.BytesIO())
     restore(io.BytesIO(out.getvalue()), to=tmp_path / "new", nodes=[1])
     with running(tmp_path / "new", kinds={"listed": Listed, "old": FeeBank, "new": FeeBank}) as (node,):
         for group, (one, two, (time, lifetime)) in zip((node, node.group("a")), known, strict=True):
@@ -122,7 +122,7 @@ def test_keys_time_and_versions_are_restored(tmp_path: Path) -> None:
             assert (group.execute(b"2", key="k"), group.execute(b"1", key="j")) == (two, one)
             assert group.read(None) == [b"0", b"1", b"2"]
         assert [node.group(kind).execute(Bank.deposit(10)) for kind in ("old", "new")] == [20, 18]
-        node.upgrade()
+        node.admin.upgrade()
         assert node.group("old").execute(Bank.deposit(10)) == 29
 
 
@@ -137,11 +137,11 @@ def test_a_checkpoint_that_began_before_a_write_is_not_used(tmp_path: Path, monk
     monkeypatch.setattr(CheckpointStore, "prove", slowly)
     with running(tmp_path) as (node,), ThreadPoolExecutor(2) as pool:
         node.execute(b"early")
-        early = pool.submit(node.checkpoint)
+        early = pool.submit(node.admin.checkpoint)
         assert began.wait(DEADLINE)
         node.execute(b"late")
-        backup = pool.submit(node.backup, io.BytesIO())
-        wait(lambda: len(node._group.checkpoints._waiting) == 2, "the backup waits for the early checkpoint")
+        backup = pool.submit(node.admin.backup, io.BytesIO())
+        wait(lambda: len(node._calls.group.checkpoints._waiting) == 2, "the backup waits for the early checkpoint")
         go_on.set()
         assert backup.result(DEADLINE).instances[""] > early.result()
 
@@ -152,14 +152,14 @@ def test_groups_on_other_nodes_are_never_left_out_silently(tmp_path: Path) -> No
         for id_, node in enumerate(nodes, 1):
             node.create_group(f"on {id_}", kind="listed", voters=[id_], timeout=DEADLINE).execute(b"%d" % id_)
         with pytest.raises(paxos.BackupFailed, match=r"node 1 lacks 1 of 2 groups: 'on 2' is on the nodes \[2\]"):
-            nodes[0].backup(one)
-        assert list(nodes[0].backup(one, partial=True).missing) == ["on 2"]
+            nodes[0].admin.backup(one)
+        assert list(nodes[0].admin.backup(one, partial=True).missing) == ["on 2"]
         nodes[1].execute(b"newer")
-        nodes[1].backup(two, partial=True)
+        nodes[1].admin.backup(two, partial=True)
         nodes[1].close()
         # Node 1 cannot know whether it has all values.
         with pytest.raises(paxos.BackupFailed, match="the first group: no majority"):
-            nodes[0].backup(io.BytesIO(), partial=True, timeout=0.1)
+            nodes[0].admin.backup(io.BytesIO(), partial=True, timeout=0.1)
     with pytest.raises(paxos.RecoveryRefused, match="would lack these groups: 'on 2'"):
         restore(one, to=tmp_path / "part", nodes=[1])
     assert restore(one, to=tmp_path / "part", nodes=[1], accept_loss=True).lost_groups == ("on 2",)
@@ -171,7 +171,7 @@ def test_groups_on_other_nodes_are_never_left_out_silently(tmp_path: Path) -> No
 
 
 def test_a_group_that_is_dropped_meanwhile_is_not_confused_with_its_successor(tmp_path: Path) -> None:
-    with running(tmp_path / "old") as (node,), node.open_backup() as stream:
+    with running(tmp_path / "old") as (node,), node.admin.open_backup() as stream:
         node.create_group("a", kind="listed", timeout=DEADLINE).execute(b"old")
         head = stream.read(20)
         node.drop_group("a")
@@ -187,13 +187,13 @@ def test_a_slow_reader_keeps_only_its_own_checkpoint_until_it_closes(tmp_path: P
         def move_on(*kept: int) -> None:
             for _ in range(2):
                 node.execute(b"more")
-                newest = node.checkpoint()
-            store = node._group.checkpoints.store
+                newest = node.admin.checkpoint()
+            store = node._calls.group.checkpoints.store
             wait(lambda: [each.instance for each in store.list()] == [newest, *kept], "the others are removed")
 
-        with node.open_backup() as stream:
+        with node.admin.open_backup() as stream:
             stream.read(20)
-            move_on(node._group.checkpoints.newest)
+            move_on(node._calls.group.checkpoints.newest)
         move_on()
 
 
@@ -201,7 +201,7 @@ def test_memory_does_not_grow_with_the_state(tmp_path: Path) -> None:
     with running(tmp_path / "old", machine=Large) as (node,):
         tracemalloc.start()
         try:
-            assert node.backup(tmp_path / "backup").bytes > 16 << 20
+            assert node.admin.backup(tmp_path / "backup").bytes > 16 << 20
             restore(tmp_path / "backup", to=tmp_path / "new", nodes=[1])
             assert tracemalloc.get_traced_memory()[1] < 10 << 20
         finally:
@@ -210,7 +210,7 @@ def test_memory_does_not_grow_with_the_state(tmp_path: Path) -> None:
 
 def test_a_damaged_checkpoint_fails_the_backup_and_raises_an_alarm(tmp_path: Path) -> None:
     alarms: list[paxos.Alarm] = []
-    with running(tmp_path, on_alarm=alarms.append, scrub_rate=0) as (node,), node.open_backup() as stream:
+    with running(tmp_path, on_alarm=alarms.append, scrub_rate=0) as (node,), node.admin.open_backup() as stream:
         stream.read(20)
         next((tmp_path / "1/checkpoints").glob("*-0.data")).write_bytes(b"rotten")
         with pytest.raises(paxos.BackupFailed, match="cannot read its checkpoint of the first group"):
@@ -224,15 +224,15 @@ def test_a_group_without_snapshots_is_named(tmp_path: Path) -> None:
     with running(tmp_path, kinds={"bare": Bare}) as (node,):
         node.create_group("a", kind="bare", timeout=DEADLINE).execute(b"value")
         with pytest.raises(paxos.BackupFailed, match=r"checkpoint of group 'a'.*neither snapshot"):
-            node.backup(tmp_path / "backup")
+            node.admin.backup(tmp_path / "backup")
     assert os.listdir(tmp_path) == ["1"]
 
 
 def test_a_node_for_asyncio_makes_backups(tmp_path: Path) -> None:
     async def main() -> None:
         async with cluster(tmp_path, 1, machine=Listed, **SMALL) as nodes:
-            assert await nodes[1].backup(tmp_path / "backup") == verify_backup(tmp_path / "backup")
-            with nodes[1].open_backup() as stream, pytest.raises(RuntimeError, match="wait for itself"):
+            assert await nodes[1].admin.backup(tmp_path / "backup") == verify_backup(tmp_path / "backup")
+            with nodes[1].admin.open_backup() as stream, pytest.raises(RuntimeError, match="wait for itself"):
                 stream.read(1)
 
     asyncio.run(main())
@@ -242,8 +242,8 @@ def test_a_node_for_asyncio_makes_backups(tmp_path: Path) -> None:
 def test_a_waiting_backup_ends_with_its_task_or_its_node(tmp_path: Path, end: type[BaseException]) -> None:
     async def main() -> None:
         async with paxos.Node.open(tmp_path / "1", node_id=1, cluster=book(2), state_machine=Listed, **SMALL) as node:
-            task = asyncio.create_task(node.backup(tmp_path / "backup", timeout=10 * DEADLINE))
-            await until(lambda: node._group.reads._waiting, "the backup waits for a master")
+            task = asyncio.create_task(node.admin.backup(tmp_path / "backup", timeout=10 * DEADLINE))
+            await until(lambda: node._calls.group.reads._waiting, "the backup waits for a master")
             task.cancel() if end is asyncio.CancelledError else await node.close()
             await until(task.done, "the backup has ended")
             with pytest.raises(end):
@@ -259,15 +259,15 @@ def test_a_large_value_under_way_is_restored(tmp_path: Path, monkeypatch: pytest
     with running(tmp_path / "old", **options) as (node,):
         group = node.create_group("a", kind="listed", timeout=DEADLINE)
         group.execute(whole, key="whole", timeout=DEADLINE)
-        propose, parts_chosen = group._group.proposals.large._propose, threading.Event()
+        propose, parts_chosen = group._calls.group.proposals.large._propose, threading.Event()
 
         def never_join(large: Any, index: int | None) -> None:
             parts_chosen.set() if index is None else propose(large, index)
 
-        monkeypatch.setattr(group._group.proposals.large, "_propose", never_join)
-        group._group.proposals.large.add(Future(), half, node._runtime.engine.now() + 10**12, 0)
+        monkeypatch.setattr(group._calls.group.proposals.large, "_propose", never_join)
+        group._calls.group.proposals.large.add(Future(), half, node._runtime.engine.now() + 10**12, 0)
         assert parts_chosen.wait(DEADLINE)
-        assert node.backup(tmp_path / "backup").bytes > len(whole) + 1_000_000
+        assert node.admin.backup(tmp_path / "backup").bytes > len(whole) + 1_000_000
     restore(tmp_path / "backup", to=tmp_path / "new", nodes=[1, 2])
     with running(tmp_path / "new", 2, **options) as nodes:
         assert state(nodes[1])["a"] == [whole]

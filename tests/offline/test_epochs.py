@@ -66,7 +66,7 @@ def test_numbers_do_not_repeat_in_a_new_cluster(how: str, tmp_path: Path, monkey
     with opened(tmp_path / "old") as node:
         kept = use(node)
         if how != "recover":  # a recovery must replay the log from instance 0, without a checkpoint
-            node.backup(tmp_path / "backup")
+            node.admin.backup(tmp_path / "backup")
     shutil.copytree(tmp_path / "old", tmp_path / "copy")
     with opened(tmp_path / "old") as node:
         lost = use(node)
@@ -83,7 +83,7 @@ def test_numbers_do_not_repeat_in_a_new_cluster(how: str, tmp_path: Path, monkey
             new = use(node)
             for group, (_, numbers) in zip((node, node.group("a")), lost, strict=True):
                 assert group.read(Dict.changes("", numbers[2]), machine=3, timeout=LIMIT).since is None
-                group.checkpoint()
+                group.admin.checkpoint()
         for (first, _), (before, old), (epochs, numbers) in zip(kept, lost, new, strict=True):
             assert epochs[:-1] == first
             assert epochs[-1] > before[-1]
@@ -115,7 +115,7 @@ def test_numbers_do_not_repeat_in_a_new_group_although_clocks_are_wrong() -> Non
                     await anext(Dict.on(group, machine=3).watch(after=old[1]))
             old = new
             await node.drop_group("a")
-            await node.checkpoint()
+            await node.admin.checkpoint()
             await sim.crash(1)
             node = await sim.start(1)
 
@@ -151,7 +151,7 @@ def test_a_mirror_begins_with_the_first_epoch_of_its_group(tmp_path: Path) -> No
         group = node.create_group("a", kind="all", timeout=LIMIT)
         (epoch,) = group.execute(Epochs.note(4 << 20), timeout=LIMIT)  # only a large state gets a mirror
         group.propose_many([Queue.put("q", 0)] * 2000, machine=2, timeout=LIMIT)
-        node.backup(tmp_path / "backup")
+        node.admin.backup(tmp_path / "backup")
     restore(tmp_path / "backup", to=tmp_path / "new", nodes=[1])
     with opened(tmp_path / "new" / "1") as node:
         assert node.group("a").execute(Epochs.note(), timeout=LIMIT)[0] == epoch > 0

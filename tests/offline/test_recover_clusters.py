@@ -19,6 +19,7 @@ import pytest
 import mounts
 import paxos
 import shim
+from handles import leads
 from leftovers import digest, flip
 from nodes import Journal, book, cluster, master_of, until
 from paxos.cli import main
@@ -48,7 +49,7 @@ async def started(
 
 
 def journal(node: paxos.Node) -> list[bytes]:
-    machine = node._group.applier.by_id[0]
+    machine = node._calls.group.applier.by_id[0]
     assert isinstance(machine, Journal)
     return machine.values
 
@@ -82,12 +83,12 @@ def test_a_recovered_cluster_refuses_nodes_of_the_old_one(tmp_path: Path, caplog
             # The lost node 1 returns, under the same address as node 1 of the new cluster.
             async with started(tmp_path / "old", addresses, [1]) as old:
                 await until(
-                    lambda: all(n.status().frames_refused["other_cluster"] for n in [old[1], *nodes.values()]),
+                    lambda: all(n.status().result().frames_refused["other_cluster"] for n in [old[1], *nodes.values()]),
                     "both sides refuse the connection",
                 )  # fmt: skip
                 with pytest.raises(paxos.NotAvailable):
                     await old[1].propose(b"to the old cluster", timeout=1)
-                assert not any(node.status().peers[1] for node in nodes.values())
+                assert not any(node.status().result().peers[1] for node in nodes.values())
                 assert await nodes[2].propose(b"and more") == 51
             words = [record.getMessage() for record in caplog.records if "another cluster" in record.getMessage()]
             assert any("node 1 " in word for word in words), words
@@ -96,7 +97,7 @@ def test_a_recovered_cluster_refuses_nodes_of_the_old_one(tmp_path: Path, caplog
                 await late[1].wait_ready(DEADLINE)
                 await until(lambda: len(journal(late[1])) == 52, "the new node 1 learns all values")
                 assert journal(late[1])[:50] == [b"%d" % number for number in range(50)]
-                assert len({node.status().checksum for node in [late[1], *nodes.values()]}) == 1
+                assert len({(await node.status()).checksum for node in [late[1], *nodes.values()]}) == 1
 
     with caplog.at_level(logging.INFO):
         asyncio.run(story())
@@ -115,7 +116,7 @@ def test_a_checkpoint_is_recovered_after_a_member_was_replaced(tmp_path: Path) -
         options = {**OPTIONS, "log_hold": 0, "election_timeout": 0.2, "heartbeat": 0.02}
         async with cluster(tmp_path / "old", 3, addresses=addresses, machine=KvStateMachine, **options) as nodes:
             await put(nodes[1], *range(10))
-            lost = next(id_ for id_ in (2, 3) if not nodes[id_].is_master())
+            lost = next(id_ for id_ in (2, 3) if not leads(nodes[id_]))
             await nodes.pop(lost).close()
             nodes[lost] = await paxos.Node.open(
                 tmp_path / "old" / f"{lost}again",
@@ -124,13 +125,13 @@ def test_a_checkpoint_is_recovered_after_a_member_was_replaced(tmp_path: Path) -
                 state_machine=KvStateMachine,
                 **options,
             )
-            await until(lambda: nodes[lost].status().votes, "the node was taken in again")
+            await until(lambda: nodes[lost].status().result().votes, "the node was taken in again")
             master = await master_of(nodes)
-            await master.checkpoint()
-            await until(lambda: master.status().first_kept > 0, "the log begins at the checkpoint")
+            await master.admin.checkpoint()
+            await until(lambda: master.status().result().first_kept > 0, "the log begins at the checkpoint")
             await put(master, *range(10, 15))
-            left = master.status().node_id
-            chosen = master.status().chosen
+            left = (await master.status()).node_id
+            chosen = (await master.status()).chosen
         # The directory of the replaced incarnation does not count as another member, but its values may be used.
         with Recovery([tmp_path / "old" / str(left), tmp_path / "old" / str(lost)]) as recovery:
             assert recovery.report.lost == [id_ for id_ in (1, 2, 3) if id_ != left]
@@ -143,10 +144,10 @@ def test_a_checkpoint_is_recovered_after_a_member_was_replaced(tmp_path: Path) -
             async with started(tmp_path / "new", alone, [5], KvStateMachine) as fresh:
                 await fresh[5].wait_ready(DEADLINE)
                 await put(fresh[5], 99)
-                machine = fresh[5]._group.applier.by_id[0]
+                machine = fresh[5]._calls.group.applier.by_id[0]
                 assert isinstance(machine, KvStateMachine)
                 assert sorted(machine._data) == sorted(b"key%d" % number for number in [*range(15), 99]), restart
-                await fresh[5].checkpoint()
+                await fresh[5].admin.checkpoint()
 
     asyncio.run(story())
 
@@ -159,13 +160,13 @@ def test_an_old_membership_change_has_no_effect_in_the_new_cluster(tmp_path: Pat
         options = {**OPTIONS, "election_timeout": 0.2, "heartbeat": 0.02}
         async with cluster(tmp_path / "old", 3, addresses=addresses, **options) as nodes:
             await nodes[1].propose(b"first")
-            lost = next(id_ for id_ in (2, 3) if not nodes[id_].is_master())
+            lost = next(id_ for id_ in (2, 3) if not leads(nodes[id_]))
             await nodes.pop(lost).close()
             nodes[lost] = await paxos.Node.open(
                 tmp_path / "old" / f"{lost}again", node_id=lost, cluster=addresses, state_machine=Journal, **options
             )
-            await until(lambda: nodes[lost].status().votes, "the node was taken in again")
-            left = (await master_of(nodes)).status().node_id
+            await until(lambda: nodes[lost].status().result().votes, "the node was taken in again")
+            left = (await (await master_of(nodes)).status()).node_id
             await nodes[left].propose(b"last")
         with StoppedNode(tmp_path / "old" / str(left)) as node:
             assert node.system().membership_version == 1
@@ -175,7 +176,7 @@ def test_an_old_membership_change_has_no_effect_in_the_new_cluster(tmp_path: Pat
             for node in fresh.values():
                 await node.wait_ready(DEADLINE)
             assert await fresh[1].propose(b"more") == 2
-            assert all(node.status().votes for node in fresh.values())
+            assert all(node.status().result().votes for node in fresh.values())
             await until(
                 lambda: all(journal(n) == [b"first", b"last", b"more"] for n in fresh.values()),
                 "all nodes have all values",

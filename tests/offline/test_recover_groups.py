@@ -32,7 +32,7 @@ async def write(cluster: Cluster, name: str, *values: bytes, node: int = 1) -> N
 
 
 def values(cluster: Cluster, name: str, node: int) -> list[bytes]:
-    machine = cluster.nodes[node].group(name)._group.applier.by_id[0]
+    machine = cluster.nodes[node].group(name)._calls.group.applier.by_id[0]
     assert isinstance(machine, Journal)
     return machine.values
 
@@ -40,13 +40,13 @@ def values(cluster: Cluster, name: str, node: int) -> list[bytes]:
 def token(cluster: Cluster, name: str | None, node: int) -> int:
     """The mastership version that a node knows. Without a name it is that of the first group."""
     owner = cluster.nodes[node]
-    master = (owner if name is None else owner.group(name)).master()
+    master = (owner if name is None else owner.group(name)).master().result()
     return master.version if master else 0
 
 
 async def everywhere(cluster: Cluster, name: str, expected: list[bytes], nodes: list[int]) -> None:
     def there() -> bool:
-        known = [[row.name for row in cluster.nodes[node].groups()] for node in nodes]
+        known = [[row.name for row in cluster.nodes[node].groups().result()] for node in nodes]
         return all(name in names for names in known) and all(values(cluster, name, n) == expected for n in nodes)
 
     await until(there, f"the nodes {nodes} have the values of group {name}")
@@ -62,11 +62,13 @@ def test_a_new_cluster_has_all_groups_with_their_values(tmp_path: Path) -> None:
         await c.stop(3)
         (tmp_path / "old" / "3").rename(tmp_path / "wiped")
         await c.start(3)
-        await until(lambda: len(c.nodes[3].groups()) == 3, "node 3 knows the groups")
+        await until(lambda: len(c.nodes[3].groups().result()) == 3, "node 3 knows the groups")
         for name in ("saved", "logged"):
-            await until(lambda name=name: c.nodes[3].group(name).status().votes, f"node 3 votes in group {name}")
+            await until(
+                lambda name=name: c.nodes[3].group(name).status().result().votes, f"node 3 votes in group {name}"
+            )
         await everywhere(c, "saved", [b"first", b"saved"], [2])
-        await c.nodes[2].group("saved").checkpoint()
+        await c.nodes[2].group("saved").admin.checkpoint()
         for name in ("saved", "logged", "pair"):
             await write(c, name, b"last")
             await everywhere(c, name, [b"first", name.encode(), b"last"], [2])
@@ -85,7 +87,7 @@ def test_a_new_cluster_has_all_groups_with_their_values(tmp_path: Path) -> None:
             for name in ("saved", "logged"):
                 await everywhere(c, name, [b"first", name.encode(), b"last"], [1, 2, 3])
                 await write(c, name, b"new", node=3)
-            hosts = next(row.voters for row in c.nodes[2].groups() if row.name == "pair")
+            hosts = next(row.voters for row in c.nodes[2].groups().result() if row.name == "pair")
             assert len(hosts) == 2
             await everywhere(c, "pair", [b"first", b"pair", b"last"], list(hosts))
             # A node without data learns the groups from the others, and votes in them.
@@ -94,7 +96,9 @@ def test_a_new_cluster_has_all_groups_with_their_values(tmp_path: Path) -> None:
             await c.start(3)
             for name in ("saved", "logged"):
                 await everywhere(c, name, [b"first", name.encode(), b"last", b"new"], [3])
-                await until(lambda name=name: c.nodes[3].group(name).status().votes, f"node 3 votes in group {name}")
+                await until(
+                    lambda name=name: c.nodes[3].group(name).status().result().votes, f"node 3 votes in group {name}"
+                )
             # It counts the same mastership versions as the others, so they are higher than all old ones.
             for name in (None, "saved", "logged"):
                 await until(lambda name=name: token(c, name, 3) == token(c, name, 1) > 0, f"one master of {name}")
@@ -118,7 +122,7 @@ def test_a_group_in_a_smaller_cluster_still_wants_its_voters(tmp_path: Path) -> 
         cluster.addresses = {3: cluster.addresses[3]}
         async with cluster as c:
             await everywhere(c, "shop", [b"value"], [3])
-            assert [(row.voters, row.wanted) for row in c.nodes[3].groups()] == [((3,), 3)]
+            assert [(row.voters, row.wanted) for row in await c.nodes[3].groups()] == [((3,), 3)]
 
     asyncio.run(again())
 
@@ -134,7 +138,7 @@ def test_groups_get_their_voters_back_when_a_smaller_cluster_grows(tmp_path: Pat
             await c.nodes[1].create_group(name, kind="journal", voters=voters, timeout=DEADLINE)
             await c.nodes[1].group(name).execute(b"value", timeout=DEADLINE)
         if how == "restore":
-            await c.nodes[1].backup(tmp_path / "backup")
+            await c.nodes[1].admin.backup(tmp_path / "backup")
 
     run(tmp_path / "old", live, **OPTIONS)
     if how == "restore":
@@ -145,11 +149,11 @@ def test_groups_get_their_voters_back_when_a_smaller_cluster_grows(tmp_path: Pat
 
     async def grow(c: Cluster, node: int, *counts: int) -> None:
         """Adds a node, and waits until the groups have these numbers of voters."""
-        await c.nodes[7].add(node, c.address(node), timeout=DEADLINE)
+        await c.nodes[7].admin.add(node, c.address(node), timeout=DEADLINE)
         await c.open(node)
 
         def grown() -> bool:
-            rows = c.nodes[7].groups()
+            rows = c.nodes[7].groups().result()
             return [len(row.voters) for row in rows] == list(counts) and not any(row.joining for row in rows)
 
         await until(grown, f"the groups have {counts} voters")
@@ -160,7 +164,7 @@ def test_groups_get_their_voters_back_when_a_smaller_cluster_grows(tmp_path: Pat
             await c.stop()
             await c.start()
             await grow(c, 9, 3, 2, 3)
-            assert [row.wanted for row in c.nodes[7].groups()] == [3, 2, 3]
+            assert [row.wanted for row in await c.nodes[7].groups()] == [3, 2, 3]
             await everywhere(c, "pair", [b"value"], [8])
             await c.stop(7)
             for name in ("three", "all"):
@@ -175,7 +179,9 @@ def test_groups_whose_values_are_all_lost_must_be_accepted(tmp_path: Path, capsy
         for name, voters in (("far", [1, 2]), ("here", [3])):
             await c.nodes[voters[0]].create_group(name, kind="journal", voters=voters, timeout=DEADLINE)
             await write(c, name, b"value", node=voters[0])
-        await until(lambda: all(len(node.groups()) == 2 for node in c.nodes.values()), "all nodes know the groups")
+        await until(
+            lambda: all(len(node.groups().result()) == 2 for node in c.nodes.values()), "all nodes know the groups"
+        )
 
     run(tmp_path / "old", live, **OPTIONS)
     with Recovery([tmp_path / "old" / "3"]) as recovery:
@@ -198,7 +204,7 @@ def test_groups_whose_values_are_all_lost_must_be_accepted(tmp_path: Path, capsy
         cluster.addresses = {3: cluster.addresses[3]}
         async with cluster as c:
             await everywhere(c, "here", [b"value"], [3])
-            assert [row.name for row in c.nodes[3].groups()] == ["here"]
+            assert [row.name for row in await c.nodes[3].groups()] == ["here"]
             await c.nodes[3].create_group("far", kind="journal", timeout=DEADLINE)
             assert values(c, "far", 3) == []
 
@@ -230,7 +236,7 @@ def test_problems_of_a_group_are_reported_with_its_name(tmp_path: Path) -> None:
 
 def test_a_node_that_joined_later_knows_the_members_of_its_groups(tmp_path: Path) -> None:
     async def live(c: Cluster) -> None:
-        await c.nodes[1].add(4, c.address(4), timeout=DEADLINE)
+        await c.nodes[1].admin.add(4, c.address(4), timeout=DEADLINE)
         await c.start(4)
         await c.level()
         await c.nodes[4].create_group("pair", kind="journal", voters=[2, 4], timeout=DEADLINE)
@@ -256,7 +262,7 @@ def test_a_program_gets_the_new_groups_although_log_follows_the_checkpoint(
     options = OPTIONS | SMALL | {"node_id": 1, "cluster": book(1), "state_machine": Held}
     with paxos.SyncNode.open(tmp_path / "old", **options) as old:
         old.create_group("a", kind="journal", timeout=DEADLINE)
-        old.checkpoint()
+        old.admin.checkpoint()
         old.execute(b"after the checkpoint")
         if changed:  # a replay of these records must not drop the new group
             old.drop_group("a", timeout=DEADLINE)
@@ -275,7 +281,7 @@ def test_a_program_gets_the_new_groups_although_log_follows_the_checkpoint(
         finally:
             go_on.set()
         group.execute(b"new", timeout=DEADLINE)
-        assert group._group.applier.by_id[0].values == [b"old", b"new"]
+        assert group._calls.group.applier.by_id[0].values == [b"old", b"new"]
 
 
 @pytest.mark.parametrize("saved", [False, True], ids=["no checkpoint", "checkpoint"])
@@ -298,7 +304,7 @@ def test_open_applies_the_log_with_the_old_groups_and_needs_no_other_node(tmp_pa
         async with await start("old", 1) as node:
             await node.create_group("a", kind="journal", timeout=DEADLINE)
             if saved:
-                await node.checkpoint()
+                await node.admin.checkpoint()
             for _ in range(5):  # more than a node applies at once
                 await node.propose_many([b"value"] * 500, timeout=DEADLINE)
             await node.create_group("b", kind="journal", timeout=DEADLINE)
@@ -311,9 +317,9 @@ def test_open_applies_the_log_with_the_old_groups_and_needs_no_other_node(tmp_pa
             with pytest.raises(asyncio.CancelledError):
                 await asyncio.create_task(start("new/1", 2))
         async with await start("new/1", 2, Failing) as node:  # the cancelled call has freed the directory
-            assert node._group.error is not None
+            assert node._calls.group.error is not None
         async with await start("new/1", 2) as node:
-            assert [node.group(name)._group for name in "ab"] == [
+            assert [node.group(name)._calls.group for name in "ab"] == [
                 node._runtime.groups.snapshot()[id_] for id_ in (3, 4)
             ]
 
@@ -328,9 +334,9 @@ def test_a_new_cluster_finishes_a_drop_that_has_begun(tmp_path: Path) -> None:
         await c.stop(3)
         await c.nodes[1].execute(b"the other nodes have a master", timeout=DEADLINE)
         drop = asyncio.create_task(c.nodes[1].drop_group("a", timeout=DEADLINE))
-        await until(lambda: any(group.dropping for group in c.nodes[1].groups()), "the drop has begun")
+        await until(lambda: any(group.dropping for group in c.nodes[1].groups().result()), "the drop has begun")
         drop.cancel()
-        await c.nodes[1].backup(tmp_path / "backup")
+        await c.nodes[1].admin.backup(tmp_path / "backup")
 
     (tmp_path / "old").mkdir()
     run(tmp_path / "old", story, **OPTIONS)

@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 import paxos
+from handles import leads
 from nodes import DEADLINE, cluster, master_of, until
 from paxos.recipes import Counter, run_on_master
 from paxos.testing import SimCluster, simulate
@@ -50,8 +51,8 @@ def test_a_job_moves_to_the_next_master(tmp_path: Path) -> None:
             jobs = Jobs(nodes)
             await until(lambda: jobs.running, "the job begins")
             first = await master_of(nodes)
-            assert list(jobs.running) == [first.status().node_id]
-            second = await first.resign(timeout=DEADLINE)
+            assert list(jobs.running) == [(await first.status()).node_id]
+            second = await first.admin.resign(timeout=DEADLINE)
             await until(lambda: list(jobs.running) == [second.node_id], "the job moves")
             await nodes[second.node_id].close()
             await until(lambda: jobs.running and second.node_id not in jobs.running, "the job moves again")
@@ -114,7 +115,7 @@ def test_the_end_of_a_job_is_the_end_of_the_call(sim_cluster: Any) -> None:
 
     async def story() -> None:
         await world.node(1).wait_ready()
-        node = next(node for node in world.nodes if node.is_master())
+        node = next(node for node in world.nodes if leads(node))
         assert await run_on_master(node, five) == 5
         with pytest.raises(ValueError, match="1"):
             await run_on_master(node, wrong)

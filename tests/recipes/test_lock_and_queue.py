@@ -116,7 +116,7 @@ def test_threads_take_turns_and_hear_of_a_lost_lock(tmp_path: Path) -> None:
 
         with ThreadPoolExecutor(3) as pool:
             assert sorted(pool.map(hold_lock, range(6))) == [1, 2, 3, 4, 5, 6]
-        locks = node._group.applier.by_id[0]
+        locks = node._calls.group.applier.by_id[0]
         assert isinstance(locks, Lock)
         with Lock.held(node, "a"):
             first = locks._held["a"]

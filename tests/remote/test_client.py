@@ -15,6 +15,7 @@ import pytest
 
 import paxos
 from fake_node import Fake, done, hang_up
+from handles import submit
 from nodes import DEADLINE, Journal, book, until
 from paxos.remote.replies import encode
 
@@ -94,9 +95,9 @@ def test_a_client_has_the_results_and_facts_of_the_node(tmp_path: Path) -> None:
         assert await client.propose_many([]) == []
         assert [await client.read(query) for query in (b"count", b"none", b"few")] == [4, None, [1, True, b"x"]]
         assert await client.read_many([b"count", b"none"], consistency="stale", max_staleness=60) == [4, None]
-        assert await client.master() == node.master()
-        assert await client.members() == node.members()
-        assert (await client.status()).checksum == node.status().checksum
+        assert await client.master() == await node.master()
+        assert await client.members() == await node.members()
+        assert (await client.status()).checksum == (await node.status()).checksum
 
     with_node(tmp_path, body)
 
@@ -132,7 +133,7 @@ def test_typed_commands_and_queries_work_from_other_processes(tmp_path: Path) ->
         ):
             with pytest.raises(TypeError, match="this is a call of Other, but the state machine is a Bank"):
                 await call()
-        assert node.status().commits == 7  # one has the schema
+        assert (await node.status()).commits == 7  # one has the schema
 
     with_node(tmp_path, body, Bank)
 
@@ -147,7 +148,7 @@ def test_a_client_uses_the_groups_of_a_node(tmp_path: Path) -> None:
         assert await bank.propose(Bank.deposit("a", 1)) == 1
         assert await bank.read(Bank.balance("a")) == 1
         assert await client.read(b"count") == 0
-        assert (await bank.status()).applied == node.group("bank").status().applied
+        assert (await bank.status()).applied == (await node.group("bank").status()).applied
 
         def threads() -> None:
             with paxos.connect_sync(f"unix:{tmp_path}/node.sock") as other:
@@ -297,7 +298,7 @@ def test_a_client_goes_on_at_another_node(tmp_path: Path) -> None:
                     except paxos.OutcomeUnknown:
                         doubtful.append(value)
                     else:
-                        if nodes[0]._group.closed:
+                        if nodes[0]._calls.group.closed:
                             closed.append(number)
 
             async def read() -> None:
@@ -311,7 +312,7 @@ def test_a_client_goes_on_at_another_node(tmp_path: Path) -> None:
             await asyncio.gather(*[write(i) for i in range(8)], read(), close())
             assert (await client.status()).node_id in (2, 3)  # the client also leaves a node that has no master yet
             await nodes[1].read(b"count", timeout=DEADLINE)
-            machine = nodes[1]._group.applier.by_id[0]
+            machine = nodes[1]._calls.group.applier.by_id[0]
             assert isinstance(machine, Register)
             applied = machine.values
             assert len(applied) == len(set(applied))
@@ -489,7 +490,7 @@ def test_threads_share_a_client(tmp_path: Path) -> None:
                 client.status()
             refused.append(error.value)
 
-        future = client.submit(Bank.deposit("a", 1))
+        future = submit(client, Bank.deposit("a", 1))
         future.add_done_callback(inside)
         assert future.result(DEADLINE) == 203
         client.close()

@@ -17,6 +17,7 @@ import pytest
 
 import paxos
 from fake_node import Fake, done
+from handles import submit
 from kv_certificates import certificate
 from nodes import DEADLINE, book, until
 from paxos.recipes import Counter
@@ -54,7 +55,7 @@ def test_a_dropped_client_frees_its_thread_and_descriptors_after_its_last_call(a
         with pytest.raises(paxos.UnknownGroup):
             group.status()
         del group
-        last = paxos.connect_sync(address, timeout=DEADLINE).submit(ADD, timeout=DEADLINE)
+        last = submit(paxos.connect_sync(address, timeout=DEADLINE), ADD, timeout=DEADLINE)
         assert last.result(DEADLINE) == 2
         gc.collect()  # the traceback of the error may refer to the group
         await until(lambda: descriptors() <= before, "the end of the sockets")

@@ -14,6 +14,7 @@ import pytest
 import paxos
 from backups import SMALL
 from fake_node import Fake, done, hang_up
+from handles import submit
 from nodes import DEADLINE, book, until
 from paxos.offline import Recovery, make_cluster, restore
 from paxos.recipes import Counter
@@ -36,7 +37,7 @@ def opened(path: Path, address: str) -> paxos.SyncNode:
 def refused(client: paxos.SyncClient, node: paxos.SyncNode, caplog: pytest.LogCaptureFixture) -> None:
     """Checks that the only node that runs is not used."""
     line = f"the node belongs to the cluster {node._engine.signature()}"
-    waiting = client.submit(ADD, timeout=DEADLINE)
+    waiting = submit(client, ADD, timeout=DEADLINE)
     asyncio.run(until(lambda: line in caplog.text, "the refusal"))
     assert waiting.cancel()
     with pytest.raises(paxos.NotAvailable, match=FOREIGN):
@@ -55,7 +56,7 @@ def test_a_client_does_not_go_on_in_a_foreign_cluster(tmp_path: Path, caplog: py
             with pytest.raises(paxos.NotAvailable):
                 client.execute(ADD, timeout=0.05)
             asyncio.run(
-                until(lambda: client.submit(ADD, timeout=0.05).exception() and FOREIGN in caplog.text, "a line")
+                until(lambda: submit(client, ADD, timeout=0.05).exception() and FOREIGN in caplog.text, "a line")
             )
             assert caplog.text.count(FOREIGN) == 1
             assert other.read(TOTAL) == 0
@@ -71,7 +72,7 @@ def test_a_client_follows_only_the_descendants_of_its_cluster(
 
     def descend(node: paxos.SyncNode, old: str, *new: str) -> None:
         if how == "restore":
-            node.backup(tmp_path / f"{old}.backup")
+            node.admin.backup(tmp_path / f"{old}.backup")
         node.close()
         for name in new:
             if how == "restore":

@@ -140,7 +140,7 @@ def test_a_public_address_needs_protection_or_raises_the_alarm(threads: bool) ->
 
         async def run() -> dict[str, int]:
             async with paxos.Node.open("data", **options) as node:
-                return dict(node.status().alarms)
+                return dict((await node.status()).alarms)
 
         if not threads:
             return asyncio.run(run())
@@ -224,7 +224,7 @@ def test_operators_log_in_and_leave_a_line(caplog: pytest.LogCaptureFixture, mon
         with connect(port, "admin", tls_ca=authority) as client:
             client.execute(Dict.set("k", 1))
             assert backup("operator") == 0
-            client.reset_time(timeout=DEADLINE)
+            client.admin.reset_time(timeout=DEADLINE)
     lines = [line.partition("the user ")[2].split() for line in caplog.messages if " asks for " in line]
     assert [(words[0], words[5]) for words in lines] == [("operator", "'BACKUP"), ("admin", "'PAXOS.RESETTIME")]
     assert lines[0][2].startswith("127.0.0.1:")

@@ -121,7 +121,7 @@ class Failing(SimCluster):
         await self.at(1, name).propose(b"100")
 
     def failed(self, node: int, name: str) -> bool:
-        return self.at(node, name).status().state_machine_error is not None
+        return self.at(node, name).status().result().state_machine_error is not None
 
     async def poison(self, name: str, *failing: int) -> tuple[int, int | None, str | None]:
         """Proposes POISON, and waits until these nodes have failed. Returns the arguments of ``skip``."""
@@ -135,7 +135,7 @@ class Failing(SimCluster):
     async def cut_log(self, name: str, instance: int, *nodes: int) -> None:
         """Writes to another group until these nodes have deleted an instance of this group from their logs."""
         async with asyncio.timeout(100):
-            while any(self.at(node, name).status().first_kept <= instance for node in nodes):
+            while any(self.at(node, name).status().result().first_kept <= instance for node in nodes):
                 with contextlib.suppress(paxos.PaxosError):
                     await self.at(nodes[0], "busy").propose(LARGE)
                 await asyncio.sleep(0.1)

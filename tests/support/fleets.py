@@ -43,9 +43,10 @@ class Fleet(Cluster):
         """Waits until these nodes know exactly each other as voters, and every change is in force."""
         await until(
             lambda: all(
-                self.nodes[i].members().voters == voters and not self.nodes[i].members().pending for i in voters
+                self.nodes[i].members().result().voters == voters and not self.nodes[i].members().result().pending
+                for i in voters
             ),
-            f"{voters} vote: {[n.members() for n in self.nodes.values()]}",
+            f"{voters} vote: {[await n.members() for n in self.nodes.values()]}",
         )
 
     async def leave(self, node_id: int) -> None:
@@ -56,7 +57,7 @@ class Fleet(Cluster):
     async def remove(self, node_id: int) -> paxos.Members:
         await self.leave(node_id)
         at = await self.other_than_master(node_id)
-        return await self.nodes[at].remove(node_id, timeout=DEADLINE)
+        return await self.nodes[at].admin.remove(node_id, timeout=DEADLINE)
 
     async def write(self, name: bytes) -> None:
         number = 0

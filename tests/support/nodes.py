@@ -14,6 +14,7 @@ from typing import Any, Self, TypeVar
 
 import mirror_machines
 import paxos
+from handles import leads
 from ports import free_port
 
 T = TypeVar("T")
@@ -64,7 +65,7 @@ async def until(condition: Callable[[], T | None], what: str, deadline: float = 
 
 
 def _only_master(nodes: dict[int, paxos.Node]) -> int:
-    masters = [id_ for id_, node in nodes.items() if node.is_master()]
+    masters = [id_ for id_, node in nodes.items() if leads(node)]
     return masters[0] if len(masters) == 1 else 0
 
 
@@ -158,13 +159,13 @@ class Cluster:
                 left -= min(left, 500)
 
     def of(self, id_: int) -> mirror_machines.Journal:
-        machine = self.nodes[id_]._group.applier.by_id[0]
+        machine = self.nodes[id_]._calls.group.applier.by_id[0]
         assert isinstance(machine, mirror_machines.Journal)
         return machine
 
     async def deleted(self, *ids: int) -> None:
         """Writes until all these nodes have deleted log."""
-        while not all(self.nodes[id_].status().first_kept for id_ in ids or self.nodes):
+        while not all(self.nodes[id_].status().result().first_kept for id_ in ids or self.nodes):
             await self.write(500)
             await self.checkpoints_made(*ids)
 
@@ -175,7 +176,9 @@ class Cluster:
 
     async def level(self, what: str = "all nodes have caught up and have a vote") -> None:
         def there() -> bool:
-            seen = {(s.chosen, s.applied, s.checksum, s.votes) for s in (n.status() for n in self.nodes.values())}
+            seen = {
+                (s.chosen, s.applied, s.checksum, s.votes) for s in (n.status().result() for n in self.nodes.values())
+            }
             return len(seen) == 1 and next(iter(seen))[3]
 
         await until(there, what)

@@ -29,7 +29,7 @@ async def serve(arguments: dict[str, Any]) -> None:
         command, argument = json.loads(line)
         answer: Any = None
         if command == "status":
-            answer = dataclasses.asdict(node.status())
+            answer = dataclasses.asdict(await node.status())
         elif command == "ready":
             await node.wait_ready(argument)
         elif command == "propose":

@@ -106,7 +106,7 @@ def test_the_simulator() -> None:
         world.run(story(world))
 
 
-@pytest.mark.parametrize("kind", [paxos.NodeGroup, paxos.Node, paxos.Client])
+@pytest.mark.parametrize("kind", [paxos.Group, paxos.Node, paxos.Client])
 def test_no_public_method_returns_a_plain_future(kind: type) -> None:
     for name in dir(kind):
         returns = getattr(getattr(kind, name), "__annotations__", {}).get("return", "")

@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 
 import paxos
+from handles import leads
 from paxos.config import SERVE_FILES, Options
 from paxos.errors import ConfigError, DamagedLog, NodeClosed, NotAvailable, OutcomeUnknown
 from paxos.testing import NotEnded, NotSimulated, SimCluster, simcluster
@@ -35,11 +36,11 @@ def test_the_simulation_runs_real_nodes(sim_cluster: MakeSimCluster) -> None:
         await first.wait_ready(timeout=1)
         assert await first.propose(b"5") == 5
         assert await cluster.node(2).propose_many([b"1"] * 10) == list(range(6, 16))
-        status = first.status()
+        status = await first.status()
         assert (status.node_id, status.formed, status.log_mode) == (1, True, status.log_mode)
         master = cluster.master()
         assert master is not None
-        assert master.is_master()
+        assert leads(master)
         with pytest.raises(paxos.ValueTooLarge):
             await first.propose(bytes(1 << 17))
         await cluster.settle()
@@ -266,7 +267,7 @@ def test_options_for_checkpoints_and_damage_have_an_effect(sim_cluster: MakeSimC
     cluster = sim_cluster(Saved, checkpoint_instances=5, quarantine=False)
 
     async def story() -> None:
-        while cluster.node(1).status().checkpoint < 20:
+        while (await cluster.node(1).status()).checkpoint < 20:
             await cluster.propose(b"1")
         world = cluster.cluster.world
         while world.flip(0) is None:

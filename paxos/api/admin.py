@@ -1,0 +1,358 @@
+"""The calls of an operator, for asyncio and for threads. They are the same at a node and at a client."""
+
+from __future__ import annotations
+
+import io
+import math
+import os
+from collections.abc import AsyncIterator, Callable, Sequence
+from typing import BinaryIO
+
+from paxos.api.calls import GroupCalls, NodeCalls
+from paxos.api.waiting import Waiter, blocking, blocking_iterator, changes, unchanged
+from paxos.errors import ConfigError, NotAvailable
+from paxos.members.membership import ChangeKind, Members, MembershipChange
+from paxos.status import BackupInfo, GroupInfo, Master
+
+__all__ = ["Admin", "SyncAdmin"]
+
+
+class _Admin:
+    """What the two public classes share. ``node`` is None for a named group."""
+
+    def __init__(self, group: GroupCalls, node: NodeCalls | None, waiter: Waiter) -> None:
+        self._group = group
+        self._first = node
+        self._waiter = waiter
+
+    @property
+    def _node(self) -> NodeCalls:
+        if self._first is None:  # `shop.admin.remove(3)` would read like a change of one group
+            raise ConfigError(
+                "this call concerns all groups, so make it at the node or client itself, as in node.admin.upgrade(). "
+                "To move one group to other nodes, call node.admin.set_voters()"
+            )
+        return self._first
+
+    async def _change(self, change: MembershipChange, timeout: float) -> Members:
+        done = self._waiter.expect(timeout)
+        self._node.change_members(done, change, timeout)
+        members: Members = await done
+        return members
+
+    async def _transfer(self, node_id: int, timeout: float) -> Master:
+        done = self._waiter.expect(timeout, NotAvailable)
+        self._group.transfer(done, node_id, timeout)
+        master: Master = await done
+        return master
+
+
+class Admin(_Admin):
+    """The calls of an operator, for asyncio. They are in ``node.admin``, ``client.admin`` and ``group.admin``.
+
+    The methods from :meth:`checkpoint` to :meth:`reset_time` concern one group: the first one, or the one whose ``admin`` this
+    is. The others concern all groups, and raise ConfigError in the ``admin`` of a named group. At a client, "this node" is
+    the node that the client uses. All timeouts are in seconds.
+    """
+
+    # -- one group
+
+    async def checkpoint(self) -> int:
+        """Makes a checkpoint of the present state. Returns the number of instances that the checkpoint covers.
+
+        When this method returns, the checkpoint is durable and was verified. The node may then delete the part of the
+        log that the checkpoint covers. If a checkpoint is already being made, this method waits for that checkpoint. If
+        the state machine's ``snapshot`` raises an exception, this method raises it, too.
+
+        :raises CheckpointFailed, StorageError: the checkpoint could not be made, for the reason in the message.
+        :raises NodeClosed: the node was closed.
+        """
+        done = self._waiter.expect(math.inf)
+        self._group.checkpoint(done)
+        instances: int = await done
+        return instances
+
+    async def skip(self, instance: int, place: int, checksum: str, *, timeout: float = 30.0) -> None:
+        """Skips a value that no node can apply, on all nodes. Call it at a node that has failed at this value.
+
+        Take the arguments from the alarm ``apply-failed``. Afterwards, restart the nodes that raise the alarm
+        ``value-skipped``. They build their state without the value. Never skip a value that your service needs: if you
+        can correct the state machine, do this instead.
+
+        A majority of the voters must have failed at the value. If they have agreed to skip it, they never apply it any
+        more. So if this method fails, call it again.
+
+        :raises ConfigError: this node has not failed at this value.
+        :raises Refused: other nodes have applied the value, so it cannot be skipped.
+        :raises NotAvailable: within ``timeout``, there was no majority that has failed at the value.
+        :raises OutcomeUnknown: the value may be skipped later. Call this method again.
+        :raises NodeClosed: the node was closed.
+        """
+        done = self._waiter.expect(timeout)
+        self._group.skip(done, instance, place, checksum, timeout)
+        await done
+
+    async def transfer(self, node_id: int, timeout: float = 5.0) -> Master:
+        """Hands the mastership over to another node, and returns the new master after it has taken over.
+
+        Call this method on the master. The new master takes over without waiting for an election timeout. Proposals
+        that arrive in the meantime do not fail, but wait for the new master.
+
+        :raises NotAvailable: this node is not the master, or the other node does not answer, or it has not taken over in
+            time. If a third node has become the master instead, the error names it.
+        :raises ConfigError: the other node has no vote, or is this node.
+        """
+        return await self._transfer(node_id, timeout)
+
+    async def resign(self, timeout: float = 5.0) -> Master:
+        """Hands the mastership over to the node with the highest priority; see :meth:`transfer`.
+
+        If several nodes have this priority, the node that knows the most chosen instances becomes the master.
+        """
+        return await self._transfer(0, timeout)
+
+    async def set_lease(self, seconds: float, timeout: float = 5.0) -> None:
+        """Sets the length of leases in this group, on all nodes. The setting also survives restarts.
+
+        Call this method on the master. While a master holds a lease, no other node becomes the master. So the master
+        can answer ``read(consistency="lease")`` without messages. Leases have two costs:
+
+        - The clocks of the nodes must run equally fast, within 0.7 %. Otherwise a read with a lease may return old
+          data.
+        - After a master has died, other nodes must wait until its lease has ended. A node that starts must also wait
+          for the length of a lease before it votes. A lease of half the ``election_timeout`` does not delay an
+          election.
+
+        :param seconds: the length, at most 60. 0 switches leases off.
+        :raises ConfigError: the length is not valid.
+        :raises NotAvailable: this node is not the master.
+        :raises OutcomeUnknown: the new length was not chosen in time, another node has become the master, or the node
+            was closed. The new length may still be chosen later. To be sure, call this method again on the master.
+        """
+        done = self._waiter.expect(timeout)
+        self._group.set_lease(done, seconds, timeout)
+        await done
+
+    async def set_key_limit(self, keys: int, *, timeout: float = 5.0) -> None:
+        """Sets how many keys of :meth:`Group.execute` this group keeps at most. The setting holds on all nodes, and survives restarts.
+
+        The default is 2,500,000. A key takes 72 bytes on each node while it is kept. A full group refuses new keys, and
+        forgets none early. The errors are those of :meth:`Group.propose`.
+        """
+        done = self._waiter.expect(timeout)
+        self._group.set_key_limit(done, keys, timeout)
+        await done
+
+    async def set_key_lifetime(self, seconds: float, *, timeout: float = 5.0) -> None:
+        """Sets for how long this group keeps new keys of :meth:`Group.execute`. The setting holds on all nodes, and survives restarts.
+
+        For the number of keys, see :meth:`set_key_limit`. The errors are those of :meth:`Group.propose`.
+        """
+        done = self._waiter.expect(timeout)
+        self._group.set_key_lifetime(done, seconds, timeout)
+        await done
+
+    async def reset_time(self, *, timeout: float = 5.0) -> None:
+        """Sets the agreed time of this group back to the wall clocks of a majority, after the alarm ``time-ahead``.
+
+        Only this call makes ``self.paxos.now`` go back. It does not change the steady time, so leases, timers and keys stay as
+        they are. The errors are those of :meth:`Group.propose`. You may repeat the call.
+        """
+        done = self._waiter.expect(timeout)
+        self._group.reset_time(done, timeout)
+        await done
+
+    # -- the members
+
+    async def add(self, node_id: int, address: str, *, follower: bool = False, timeout: float = 10.0) -> Members:
+        """Adds a node to the cluster, and returns the new members. Call it at any node.
+
+        The new node is a learner first, and becomes a voter after it has caught up. This method returns earlier. To
+        wait for the vote, use :meth:`memberships`. You may start the new node before or after this call. Open it with
+        an empty directory, and with a ``cluster=`` that contains itself and some of the members.
+
+        You may repeat this call: if the change was already made, the call succeeds at once. Cancelling the call does
+        not cancel the change. All methods that change the members work in this way.
+
+        :param address: ``HOST:PORT`` at which the other nodes reach the new node.
+        :param follower: add the node as a follower. A follower never votes, and delays no write. It applies values,
+            answers reads and takes proposals.
+        :raises MembershipRefused: another member has this address, the member with this id has another address, or
+            there are 31 members already.
+        :raises ConfigError: the id or the address is not valid.
+        :raises NodeClosed: the node was closed.
+        :raises NotAvailable: this node is not a member any more.
+        :raises Overloaded: too many changes are waiting at this node.
+        :raises OutcomeUnknown: the change was not made in time, or this node was closed or removed. The change may
+            still happen: check the members, or repeat the call.
+        """
+        kind = ChangeKind.ADD_FOLLOWER if follower else ChangeKind.ADD
+        return await self._change(MembershipChange.checked(kind, node_id, 0, address), timeout)
+
+    async def remove(
+        self, node_id: int, *, force: bool = False, give_up: Sequence[str] = (), timeout: float = 10.0
+    ) -> Members:
+        """Removes a member. Returns the new members after the removal has taken effect. Call it at any node.
+
+        A removed voter continues to vote until 64 more instances are chosen, which takes milliseconds. If the member is
+        the master, it first hands the mastership over to another node. The removed node raises the alarm ``removed``,
+        and then stays open, but refuses all work. For other errors, see :meth:`add`.
+
+        The removal waits until each named group does without the node, also with ``force``. If a group cannot, the error at
+        the time limit names it. The node then stays a member with the role ``leaving``, and still votes in that group.
+
+        :param give_up: the names of groups for which the removal does not wait. They may lose their majority, or all
+            their data.
+        :param force: remove the node even if the master has no connection to a majority of the remaining voters. If
+            these voters never return, the cluster cannot choose values any more.
+        :raises MembershipRefused: the node is no member, or it is the only voter, or the master has no connection to a
+            majority of the remaining voters (then the message names the missing nodes).
+        """
+        kind = ChangeKind.REMOVE_FORCED if force else ChangeKind.REMOVE
+        return await self._change(MembershipChange.checked(kind, node_id, 0, "", give_up), timeout)
+
+    async def replace(self, old: int, new: int, address: str, *, timeout: float = 10.0) -> Members:
+        """Replaces the voter ``old``, which may be dead, by the node ``new``. Call it at any node.
+
+        This method returns the members as soon as ``new`` is a learner. After ``new`` has caught up, a single change
+        makes it a voter and removes ``old``. So the cluster tolerates as many failures during the replacement as
+        before. To wait for this change, use :meth:`memberships`. For other errors, see :meth:`add`.
+
+        With named groups, ``old`` stays a member until it is replaced in each of them. Keep its data until then.
+
+        :param address: ``HOST:PORT`` at which the other nodes reach ``new``.
+        :raises MembershipRefused: ``old`` is no voter, ``new`` is a voter already, or another member has the address.
+        """
+        return await self._change(MembershipChange.checked(ChangeKind.REPLACE, new, old, address), timeout)
+
+    async def promote(self, node_id: int, *, timeout: float = 10.0) -> Members:
+        """Makes a follower a voter, or keeps a member that groups have kept from leaving. Call it at any node.
+
+        The follower first becomes a learner, and then a voter after it has caught up. This method returns the members
+        as soon as the node is a learner. For other errors, see :meth:`add`.
+
+        :raises MembershipRefused: the node is no member, or is being removed.
+        """
+        return await self._change(MembershipChange.checked(ChangeKind.PROMOTE, node_id, 0, ""), timeout)
+
+    async def move(self, node_id: int, address: str, *, timeout: float = 10.0) -> Members:
+        """Changes the address at which the other nodes find a member, and returns the new members. Call it at any node.
+
+        The member itself must listen at this address; see :meth:`Node.open`. For other errors, see :meth:`add`.
+
+        :raises MembershipRefused: the node is no member, or another member has the address.
+        """
+        return await self._change(MembershipChange.checked(ChangeKind.MOVE, node_id, 0, address), timeout)
+
+    def memberships(self) -> AsyncIterator[Members]:
+        """Yields the present members, and then the new members after each change; see :meth:`Group.masters`."""
+        return changes(self._waiter, self._node.memberships())
+
+    def on_members_change(self, call: Callable[[Members], object]) -> Callable[[], None]:
+        """Calls ``call`` with the new members each time this node learns of a change; see :meth:`Group.on_master_change`."""
+        return self._node.on_members_change(call)
+
+    # -- all groups
+
+    async def set_voters(self, name: str, voters: Sequence[int] | None, *, timeout: float = 30.0) -> GroupInfo:
+        """Moves a group to other nodes, or changes the number of its voters. Call it at any node.
+
+        Returns the group as soon as it has these voters. The group takes writes meanwhile, and new voters come before old
+        ones go. From now on the cluster keeps this number of voters, as far as it has nodes. You may repeat the call.
+
+        :param voters: voters of the cluster that know the kind of the group. None: all voters, also later ones.
+        :raises ConfigError: the voters are not valid.
+        :raises UnknownGroup: there is no group with this name.
+        :raises GroupRefused: some nodes do not know the kind, the group was dropped, or it was given other voters meanwhile.
+        :raises OutcomeUnknown, NotAvailable: the group does not have these voters yet. The message says what it waits for.
+            The change may still happen.
+        """
+        done = self._waiter.expect(timeout)
+        self._node.set_voters(done, name, voters, timeout)
+        info: GroupInfo = await done
+        return info
+
+    async def transfer_all(self, node_id: int = 0, *, timeout: float = 30.0) -> None:
+        """Hands over the masterships of all groups that this node leads, also that of the first group.
+
+        For the next minute, the other nodes spread the groups only among themselves. Priorities still hold.
+
+        :param node_id: the node that takes the groups in which it votes. 0: any suitable nodes.
+        :raises NotAvailable: no other node has taken over some of the groups in time.
+        :raises ConfigError: the other node has no vote, or is this node.
+        """
+        done = self._waiter.expect(timeout, NotAvailable)
+        self._node.transfer_all(done, node_id, timeout)
+        await done
+
+    async def upgrade(self, *, kind: str | None = None, timeout: float = 10.0) -> int:
+        """Puts the newest rules in force that all members know, in all groups. Returns the version of the first group.
+
+        Call it at any node, after all nodes have the new code. It also raises the format of the cluster, if a new release
+        of this library has a new one. Afterwards no node can go back to the old code. You may repeat the call.
+
+        :param kind: raise only the version of this kind, which all groups of the kind share. ``""``: only that of the first
+            group. The call then returns the version of this kind. ``status().kind_versions`` has the versions of all kinds.
+        :raises ConfigError: the kind is not known.
+        :raises VersionRefused: some members do not know the newest version or format. The message names them. Versions that
+            all members know were put in force nevertheless.
+        :raises OutcomeUnknown, NotAvailable: the call has not ended in time, or this node has stopped.
+        """
+        done = self._waiter.expect(timeout)
+        self._node.upgrade(done, kind, timeout)
+        version: int = await done
+        return version
+
+    async def backup(
+        self, to: str | os.PathLike[str] | BinaryIO, *, partial: bool = False, timeout: float = 30.0
+    ) -> BackupInfo:
+        """Writes a backup of all groups while the cluster runs. ``paxos restore`` makes a new cluster from it.
+
+        The backup has every value that any node has acknowledged before this call. Each group is saved at one moment, but
+        different groups at different moments. The state machines must have snapshots. Cancelling the call ends the backup.
+
+        :param to: the path of a new file, or a stream that takes bytes. The file appears only after it is complete, verified
+            and durable, and only its owner can read it. The stream stays open. With asyncio, another thread writes to it.
+        :param partial: leave out the groups that this node cannot save, such as those that only other nodes hold.
+            ``missing`` of the result names them.
+        :param timeout: the time within which each group must find its master and catch up. The copy has no time limit.
+        :raises ConfigError: the file exists, or its directory does not.
+        :raises BackupFailed: a group is not on this node, has no majority, or cannot make a checkpoint. Or the file cannot
+            be written.
+        :raises NodeClosed: the node was closed.
+        """
+        return await self._waiter.save(lambda: self._node.open_backup(partial, timeout), to)
+
+    def open_backup(self, *, partial: bool = False, timeout: float = 30.0) -> io.RawIOBase:
+        """Returns a backup as a stream to read from, for example for an upload. Close the stream afterwards.
+
+        The backup begins with the first read. Reads block, so they raise RuntimeError in the event loop and on the threads
+        of the library. For the parameters, and for the errors of reads, see :meth:`backup`.
+        """
+        return self._node.open_backup(partial, timeout)
+
+
+class SyncAdmin(_Admin):
+    """The calls of an operator, for programs with threads. It has the methods of :class:`Admin`, but they wait for their
+    result; see :class:`SyncGroup`."""
+
+    checkpoint = blocking(Admin.checkpoint)
+    skip = blocking(Admin.skip)
+    transfer = blocking(Admin.transfer)
+    resign = blocking(Admin.resign)
+    set_lease = blocking(Admin.set_lease)
+    set_key_limit = blocking(Admin.set_key_limit)
+    set_key_lifetime = blocking(Admin.set_key_lifetime)
+    reset_time = blocking(Admin.reset_time)
+    add = blocking(Admin.add)
+    remove = blocking(Admin.remove)
+    replace = blocking(Admin.replace)
+    promote = blocking(Admin.promote)
+    move = blocking(Admin.move)
+    memberships = blocking_iterator(Admin.memberships)
+    on_members_change = unchanged(Admin.on_members_change)
+    set_voters = blocking(Admin.set_voters)
+    transfer_all = blocking(Admin.transfer_all)
+    upgrade = blocking(Admin.upgrade)
+    backup = blocking(Admin.backup)
+    open_backup = unchanged(Admin.open_backup)

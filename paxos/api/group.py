@@ -1,0 +1,403 @@
+"""The interface of a group, for asyncio and for threads. It is the same at a node and at a client."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import AsyncIterator, Callable, Sequence
+from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, cast
+
+from paxos.api.admin import Admin, SyncAdmin
+from paxos.api.calls import GroupCalls, NodeCalls
+from paxos.api.waiting import ThreadWaiter, Waiter, blocking, blocking_iterator, changes, unchanged
+from paxos.errors import NotAvailable
+from paxos.machine.commands import Command, Query
+from paxos.machine.statemachine import Consistency
+from paxos.members.membership import Members
+from paxos.status import GroupInfo, Master, NodeStatus
+from paxos.system.keys import Outcome
+from paxos.tasks._pending import Pending, pending
+
+if TYPE_CHECKING:
+    from typing_extensions import TypeVar
+
+    R = TypeVar("R", default=Any)  # the result of bytes has any type
+
+__all__ = ["FirstGroup", "Group", "SyncFirstGroup", "SyncGroup"]
+
+P = ParamSpec("P")
+
+
+class Group:
+    """A group, for asyncio: its own values, state machine, master and checkpoints. :meth:`Node.group` returns it.
+
+    A :class:`Node` and a :class:`Client` are groups, too: they stand for the first group of the cluster. The methods work
+    alike, whether the node is in this process or in another one. In the text below, "this node" is the node that is in use.
+
+    Call the methods in the event loop that has opened the node or connected the client. Elsewhere they raise RuntimeError.
+    All timeouts are in seconds.
+    """
+
+    def __init__(self, calls: GroupCalls, waiter: Waiter) -> None:
+        self._calls = calls
+        self._waiter = waiter
+        self._expect = waiter.expect
+
+    @property
+    def admin(self) -> Admin:
+        """The calls of an operator, such as checkpoints, hand-overs and changes of the members."""
+        return Admin(self._calls, None, self._waiter)
+
+    @property
+    def in_process(self) -> bool:
+        """True if the node runs in this process. False at a client."""
+        return self._calls.in_process
+
+    # -- writes
+
+    async def execute(
+        self,
+        value: Command[R] | bytes,
+        *,
+        key: str | bytes | None = None,
+        timeout: float = 30.0,
+        machine: int | None = None,
+    ) -> R:
+        """Applies a command of a :class:`Replicated`, or a value in bytes, exactly once. Returns its result.
+
+        When the call returns, the value is on the disks of a majority, and applied on this node. The call tries again after
+        a change of the master. A client also continues at its next node. Calls that begin together share one write to the
+        log. Cancelling a call does not take its value back.
+
+        If a command raises an exception that it declares, this call raises it. asyncio cannot pass on ``StopIteration``,
+        ``GeneratorExit`` and ``CancelledError``. For these it raises a RuntimeError that names the exception, and has it in
+        ``__cause__``. With threads, the caller gets the exception itself.
+
+        :param key: your name for this request, such as an HTTP ``Idempotency-Key``. Later calls with this key and an equal
+            value, at any node, get the first result, and apply nothing. The group keeps a key for an hour; see
+            :meth:`Admin.set_key_lifetime`.
+        :param timeout: the time after which the call ends with ``NotAvailable`` or ``OutcomeUnknown``.
+        :param machine: the id of the state machine. You need it only if the group has several: for bytes, and for a command
+            that more than one of them takes.
+        :raises OutcomeUnknown: the time is over, or this node has stopped. Call again with the same key, at any node.
+        :raises NotAvailable, Overloaded, DiskFull: this call has executed nothing within ``timeout``.
+        :raises KeyReused: the key was used for another value.
+        :raises Fenced: the key was abandoned; see :meth:`abandon`.
+        :raises ResultNotKept: the value was executed before. Its result was no plain data of at most 4 KiB, or is gone.
+        :raises VersionRefused: the command needs a later version of the rules than the one in force; see :meth:`Admin.upgrade`.
+        :raises ValueTooLarge: the value is larger than ``max_value``.
+        :raises InvalidValue: :meth:`StateMachine.validate` has refused the value.
+        :raises ConfigError: ``machine`` is missing or not valid.
+        :raises NodeClosed: the node or the client was closed.
+        """
+        done = self._expect(timeout)
+        self._calls.execute(done, value, key, timeout, machine)
+        result: R = await done
+        return result
+
+    async def execute_many(
+        self, values: Sequence[Command[R] | bytes], *, timeout: float = 30.0, machine: int | None = None
+    ) -> list[R]:
+        """Executes values of one state machine in order, each exactly once. Returns one result for each; see :meth:`execute`.
+
+        Many values travel in several batches, and other calls may come between them. So the call is no transaction.
+
+        :raises PartialOutcome: some values have no result, or commands have raised exceptions. ``outcomes`` has the result or
+            the error of each value. Each other error is the outcome of all values.
+        """
+        done = self._expect(timeout)
+        self._calls.execute_many(done, values, timeout, machine)
+        results: list[R] = await done
+        return results
+
+    async def abandon(self, key: str | bytes, *, timeout: float = 30.0) -> Outcome:
+        """Settles the calls of :meth:`execute` with this key: either their value was applied, or it never will be.
+
+        Call this when you give up a call whose outcome is not known. You may repeat it, at any node. Call it within the
+        lifetime of the key, because a forgotten key counts as not applied. It keeps the key for another lifetime. Meanwhile
+        ``execute`` with this key raises :exc:`Fenced` if the value was not applied, and returns the first result otherwise.
+
+        :raises OutcomeUnknown, NotAvailable, Overloaded: the key may not be settled yet. Call again.
+        """
+        done = self._expect(timeout)
+        self._calls.abandon(done, key, timeout)
+        outcome: Outcome = await done
+        return outcome
+
+    def propose(self, value: Command[R] | bytes, *, timeout: float = 5.0, machine: int | None = None) -> Pending[R]:
+        """Makes a single attempt to apply a value, and gives its result. Prefer :meth:`execute`, which also tries again.
+
+        With asyncio, the attempt begins at once, and the method returns a future. ``asyncio.create_task`` and ``TaskGroup``
+        take it, too. Cancelling it does not cancel the attempt. For the parameters and other errors, see :meth:`execute`.
+
+        :raises NotAvailable, Overloaded, DiskFull: the value was not executed, and never will be.
+        :raises OutcomeUnknown: the value may have been executed, or may be executed later. A change of the master is enough
+            to cause this. If you propose the value again, it may be applied twice.
+        :raises Applied: the value was executed, but its result cannot be delivered.
+        """
+        done = self._expect(timeout)
+        self._calls.propose(done, value, timeout, machine)
+        return pending(done)
+
+    def propose_many(
+        self, values: Sequence[Command[R] | bytes], *, timeout: float = 5.0, machine: int | None = None
+    ) -> Pending[list[R]]:
+        """Proposes values of one state machine in order, and gives one result for each; see :meth:`propose`.
+
+        Values that do not fit into one instance are spread over several instances. Other proposals may come between
+        these instances. A client sends up to 64 MiB in one call.
+
+        :raises PartialOutcome: some values have no result. ``outcomes`` has the result or the error of each value.
+        """
+        done = self._expect(timeout)
+        self._calls.propose_many(done, values, timeout, machine)
+        return pending(done)
+
+    # -- reads
+
+    def read(
+        self,
+        query: Query[R] | Any,
+        *,
+        consistency: Consistency = "linearizable",
+        max_staleness: float | None = None,
+        timeout: float = 5.0,
+        machine: int | None = None,
+    ) -> Pending[R]:
+        """Answers a query from the state machine of this node. With asyncio, the read begins at once, as for :meth:`propose`.
+
+        A read writes nothing to the log. ``consistency`` is one of these:
+
+        - ``"linearizable"``: the answer shows every value that was acknowledged anywhere before this call. The master
+          sends one round of messages to a majority, to confirm that it is still the master. One round is enough for all
+          reads that are waiting. On other nodes, a read must first ask the master, which takes another round trip.
+        - ``"lease"``: the same guarantee, but a master with a lease answers without sending messages. The lease is safe
+          only if the clocks of all nodes run equally fast; see :meth:`Admin.set_lease`. Other nodes, and a master without a
+          lease, read as with ``"linearizable"``.
+        - ``"stale"``: the answer shows the present state of this node, which may be old. No other node is needed. With
+          ``max_staleness``, the node checks whether its state may be older than this limit. If so, it reads as with
+          ``"linearizable"``.
+
+        If the query raises an exception, so does this call, as for a command; see :meth:`execute`. A client gets a copy of
+        the exception. If its process has not loaded the class, the copy has the nearest base class.
+
+        :param query: a query of a :class:`Replicated`, or bytes for :meth:`StateMachine.read`. A node in this process takes
+            any object that this method accepts.
+        :param max_staleness: the largest age of the state in seconds, for ``"stale"`` only. None: any age.
+        :param timeout: the time after which the call ends with ``NotAvailable``.
+        :param machine: the id of the state machine; see :meth:`execute`.
+        :raises NotAvailable: the read was not confirmed in time, or this node has not caught up. Or the state machine of
+            this node has failed, or the node was removed from the cluster.
+        :raises ConfigError: ``consistency``, ``max_staleness`` or ``machine`` is not valid.
+        :raises Overloaded: too many reads are waiting.
+        :raises NodeClosed: the node or the client was closed.
+        """
+        done = self._expect(timeout, NotAvailable)
+        self._calls.read(done, (query,), True, consistency, max_staleness, timeout, machine)
+        return pending(done)
+
+    def read_many(
+        self,
+        queries: Sequence[Any],
+        *,
+        consistency: Consistency = "linearizable",
+        max_staleness: float | None = None,
+        timeout: float = 5.0,
+        machine: int | None = None,
+    ) -> Pending[list[Any]]:
+        """Answers several queries of one state machine from the same state. For the parameters and errors, see :meth:`read`."""
+        done = self._expect(timeout, NotAvailable)
+        self._calls.read(done, queries, False, consistency, max_staleness, timeout, machine)
+        return pending(done)
+
+    # -- the master, and the state of the node
+
+    async def wait_ready(self, timeout: float | None = None) -> None:
+        """Waits until this node knows a master that has taken over. Returns at once if the state machine of this node
+        has failed.
+
+        :param timeout: the longest time to wait. None: no limit.
+        :raises NotAvailable: no master has taken over within ``timeout``. The message names the nodes to which this node
+            has no connection. A new cluster waits for all its nodes.
+        :raises NodeClosed: the node was closed.
+        """
+        done = self._expect(math.inf if timeout is None else timeout, NotAvailable)
+        self._calls.wait_ready(done, timeout)
+        await done
+
+    def status(self, *, timeout: float = 5.0) -> Pending[NodeStatus]:
+        """Gives the present state and the counters of this node, for this group.
+
+        A node in this process answers at once, on any thread. So asyncio code that cannot await may write
+        ``node.status().result()``. This also holds for :meth:`master`, :meth:`Node.members` and :meth:`Node.groups`.
+
+        :raises NotAvailable: only other nodes hold the group, or a client has reached no node within ``timeout``.
+        """
+        done = self._waiter.expect_fact(timeout)
+        self._calls.status(done, timeout)
+        return pending(done)
+
+    def master(self, *, timeout: float = 5.0) -> Pending[Master | None]:
+        """Gives the present master and the version of its mastership, or None if this node knows none; see :meth:`status`.
+
+        Another node may already have taken over. So use the answer only to save time, never to protect data.
+        """
+        done = self._waiter.expect_fact(timeout)
+        self._calls.master(done, timeout)
+        return pending(done)
+
+    def masters(self) -> AsyncIterator[Master | None]:
+        """Yields the present master, and then each new master that this node learns of. ``None``: no master is known.
+
+        The iteration ends when the node or the client is closed, or when the group is dropped. If the caller is too slow,
+        some masters are skipped, but never the latest one.
+        """
+        return changes(self._waiter, self._calls.masters())
+
+    def on_master_change(self, call: Callable[[Master | None], object]) -> Callable[[], None]:
+        """Calls ``call`` with the new master each time this node learns of one, and with None if it no longer knows one.
+
+        To end these calls, call the function that this method returns. ``call`` must not block. With asyncio it runs in the
+        event loop, and otherwise on a thread of the library. If it raises an exception, a node raises the alarm
+        ``callback-failed``, and a client logs the exception. Both continue.
+        """
+        return self._calls.on_master_change(call)
+
+
+class FirstGroup(Group):
+    """The first group of a cluster, through which a node or a client reaches the other groups."""
+
+    _calls: NodeCalls
+
+    @property
+    def admin(self) -> Admin:
+        """The calls of an operator, such as checkpoints, hand-overs and changes of the members."""
+        return Admin(self._calls, self._calls, self._waiter)
+
+    def _handle(self, calls: GroupCalls) -> Group:
+        return Group(calls, self._waiter)
+
+    def group(self, name: str) -> Group:
+        """Returns a group that this node holds.
+
+        The calls of the returned handle see every ``create_group`` and ``drop_group`` that has returned before, at any node.
+        If there is no such group, they end with :exc:`UnknownGroup`. Stale reads, and methods such as ``status``, use only
+        what this node knows. A handle never moves on from a dropped group to a new group with the same name.
+
+        :raises NotAvailable: only other nodes hold the group, or its state machine could not be made on this node.
+        """
+        return self._handle(self._calls.named(name))
+
+    async def create_group(
+        self, name: str, *, kind: str, voters: Sequence[int] | None = None, timeout: float = 10.0
+    ) -> Group:
+        """Makes a group on all nodes, and returns it. If the group exists already with this kind, only returns it. If the
+        cluster is not formed yet, waits for it.
+
+        The group has its own values, state machine and master. All groups share the log, the connections and the thread
+        of their node, so a group costs little.
+
+        :param name: the name of the group: up to 128 bytes of printable text.
+        :param kind: the state machine of the group: a name in ``kinds`` of :meth:`Node.open`. All nodes that will hold the
+            group must know this kind.
+        :param voters: the nodes that hold the group. None: all voters of the cluster, also later ones. The cluster keeps
+            the number of these voters, as far as it has nodes. If this node is not among them, the methods of the
+            returned group raise ``NotAvailable``. The error names the right nodes.
+        :raises ConfigError: the name, the kind or the voters are not valid.
+        :raises GroupRefused: the group exists with another kind or is still being dropped, or some nodes do not know the kind.
+        :raises OutcomeUnknown, NotAvailable: the group may or may not exist. Call this method again.
+        """
+        done = self._expect(timeout)
+        self._calls.create_group(done, name, kind, voters, timeout)
+        return self._handle(await done)
+
+    async def drop_group(self, name: str, *, force: bool = False, timeout: float = 10.0) -> None:
+        """Drops a group, and deletes its data on all nodes. Its name can then be used for another group.
+
+        After this call, the group answers only stale reads, also at nodes that are cut off. For this, the drop needs a
+        majority of the nodes of the group. After a drop has begun, the cluster finishes it by itself, even if this call fails.
+
+        :param force: do without the nodes of the group, because they are gone for good. If they are only cut off, they may
+            still answer reads, and acknowledge writes that are lost, while a new group has the name.
+        :raises UnknownGroup: there is no group with this name.
+        :raises OutcomeUnknown, NotAvailable: the group may still exist. Call this method again.
+        """
+        done = self._expect(timeout)
+        self._calls.drop_group(done, name, force, timeout)
+        await done
+
+    def groups(self, *, timeout: float = 5.0) -> Pending[list[GroupInfo]]:
+        """Gives all groups that this node knows, also those that only other nodes hold; see :meth:`status`."""
+        done = self._waiter.expect_fact(timeout)
+        self._calls.groups(done, timeout)
+        return pending(done)
+
+    def members(self, *, timeout: float = 5.0) -> Pending[Members]:
+        """Gives the members of the cluster that this node knows; see :meth:`status`.
+
+        Changes of the members go through the log. So a node that has not caught up may not know the latest change. A
+        new node knows no members until it has joined.
+        """
+        done = self._waiter.expect_fact(timeout)
+        self._calls.members(done, timeout)
+        return pending(done)
+
+
+class SyncGroup:
+    """A group, for programs with threads. It has the methods of :class:`Group`, but they wait for their result.
+
+    You may call them on any thread, except on those of the library. There, a method that would have to wait raises
+    RuntimeError. So do not call such methods in ``apply`` or in a callback.
+    """
+
+    def __init__(self, calls: GroupCalls) -> None:
+        self._calls = calls
+        self._waiter = ThreadWaiter(calls.refuse_own_thread)
+        self._expect = self._waiter.expect
+
+    @property
+    def admin(self) -> SyncAdmin:
+        """The calls of an operator, such as checkpoints, hand-overs and changes of the members."""
+        return SyncAdmin(self._calls, None, self._waiter)
+
+    @property
+    def in_process(self) -> bool:
+        """True if the node runs in this process. False at a client."""
+        return self._calls.in_process
+
+    execute = blocking(Group.execute)
+    execute_many = blocking(Group.execute_many)
+    abandon = blocking(Group.abandon)
+    propose = blocking(Group.propose)
+    propose_many = blocking(Group.propose_many)
+    read = blocking(Group.read)
+    read_many = blocking(Group.read_many)
+    wait_ready = blocking(Group.wait_ready)
+    status = blocking(Group.status)
+    master = blocking(Group.master)
+    masters = blocking_iterator(Group.masters)
+    on_master_change = unchanged(Group.on_master_change)
+
+
+def _of_threads(method: Callable[Concatenate[Any, P], Group]) -> Callable[Concatenate[Any, P], SyncGroup]:
+    """Corrects the type of a method that returns a group of ``_handle``."""
+    return cast("Callable[Concatenate[Any, P], SyncGroup]", method)
+
+
+class SyncFirstGroup(SyncGroup):
+    """Is :class:`FirstGroup` for programs with threads."""
+
+    _calls: NodeCalls
+
+    @property
+    def admin(self) -> SyncAdmin:
+        """The calls of an operator, such as checkpoints, hand-overs and changes of the members."""
+        return SyncAdmin(self._calls, self._calls, self._waiter)
+
+    def _handle(self, calls: GroupCalls) -> SyncGroup:
+        return SyncGroup(calls)
+
+    group = _of_threads(FirstGroup.group)
+    create_group = _of_threads(blocking(FirstGroup.create_group))
+    drop_group = blocking(FirstGroup.drop_group)
+    groups = blocking(FirstGroup.groups)
+    members = blocking(FirstGroup.members)

@@ -1,0 +1,263 @@
+"""How a caller waits: in an event loop, or on a thread. Nothing else differs between the classes for the two.
+
+A public method is written once, for asyncio. It asks its :class:`Waiter` for a completion, begins a call, and awaits the
+completion. :func:`blocking` derives the method for threads: it runs the same code, and waits wherever that code awaits.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import functools
+import io
+import math
+import os
+import queue
+import threading
+from collections.abc import AsyncIterator, Awaitable, Callable, Generator, Iterator
+from typing import Any, BinaryIO, Concatenate, Final, ParamSpec, Protocol, TypeVar
+
+from paxos.errors import NotAvailable, OutcomeUnknown, PaxosError
+from paxos.status import BackupInfo
+from paxos.tasks._pending import FutureMaker
+from paxos.tasks.completion import ThreadFuture
+from paxos.tasks.subscriptions import ENDED, NextChange
+
+__all__ = [
+    "LoopWaiter",
+    "OtherLoopWaiter",
+    "ThreadWaiter",
+    "Waiter",
+    "blocking",
+    "blocking_iterator",
+    "changes",
+    "unchanged",
+]
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+#: A thread waits this number of seconds longer than its time limit, because the node knows best how the call has ended.
+GRACE: Final = 0.5
+STUCK: Final = (
+    "the thread that applies values did not answer in time. "
+    "Perhaps a method of the state machine or a callback is blocked"
+)
+
+
+class Waiter(Protocol):
+    """Makes completions that a public method can await."""
+
+    def expect(self, timeout: float, late: type[PaxosError] = OutcomeUnknown, /) -> Any:
+        """Returns the completion for a call. Raises RuntimeError if the caller could not wait for it here.
+
+        If a stuck node lets ``timeout`` seconds pass without an answer, the completion may end with ``late``.
+        """
+
+    def expect_fact(self, timeout: float, /) -> Any:
+        """Like ``expect``, for a call that changes nothing, and that a node in this process answers at once on any thread."""
+
+    async def save(self, open_: Callable[[], io.RawIOBase], to: str | os.PathLike[str] | BinaryIO) -> BackupInfo:
+        """Opens a backup, copies it, and closes it."""
+
+
+class LoopWaiter:
+    """Lets the tasks of one event loop wait. The calls must end on the thread of this loop."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self._loop = loop
+        self.expect: Callable[..., Any] = FutureMaker(loop)
+
+    def expect_fact(self, timeout: float, /) -> asyncio.Future[Any]:
+        return self._loop.create_future()
+
+    async def save(self, open_: Callable[[], io.RawIOBase], to: str | os.PathLike[str] | BinaryIO) -> BackupInfo:
+        from paxos.checkpoints.backup_file import save_apart  # most clients need not load the formats of files
+
+        return await save_apart(open_(), to)
+
+
+class _FromThread(ThreadFuture[Any]):
+    """A completion that another thread ends, and that a task can await."""
+
+    def __init__(self, timeout: float, late: type[PaxosError]) -> None:
+        super().__init__()
+        self._timeout, self._late = timeout, late
+
+    async def _wait(self) -> Any:
+        ended = asyncio.wrap_future(self)
+        try:
+            await asyncio.wait([ended], timeout=min(self._timeout + GRACE, threading.TIMEOUT_MAX))
+            if not ended.done():
+                raise self._late(STUCK)
+            return ended.result()
+        finally:
+            ended.cancel()
+
+    def __await__(self) -> Generator[Any, None, Any]:
+        return self._wait().__await__()
+
+    __iter__ = __await__
+
+
+class OtherLoopWaiter(LoopWaiter):
+    """Lets tasks wait for a node that applies values on another thread. The server of a ``SyncNode`` needs this."""
+
+    def __init__(self) -> None:
+        self.expect = lambda timeout, late=OutcomeUnknown: _FromThread(timeout, late)
+
+    def expect_fact(self, timeout: float, /) -> Any:
+        return self.expect(timeout, NotAvailable)
+
+
+class _Answer:
+    """The completion of a call whose thread waits. It needs no condition variable, so it is much cheaper than a future."""
+
+    __slots__ = ("_done", "_late", "_outcomes", "_result", "_timeout", "unchecked")
+
+    def __init__(self, timeout: float, late: type[PaxosError]) -> None:
+        self._timeout, self._late = timeout, late
+        self._done = False
+        self._result: object = None
+        self._outcomes: queue.SimpleQueue[tuple[Any, BaseException | None]] = queue.SimpleQueue()  # the first counts
+        #: The check of the thread, if it is needed only when the thread really has to wait.
+        self.unchecked: Callable[[], None] | None = None
+
+    def done(self) -> bool:
+        return self._done
+
+    def set_result(self, result: object, /) -> None:
+        self._done = True
+        self._outcomes.put((result, None))
+
+    def set_exception(self, error: BaseException, /) -> None:
+        self._done = True
+        self._outcomes.put((None, error))
+
+    set_raised = set_exception
+
+    def wait(self) -> None:
+        """Waits for the result, or raises the error."""
+        if self.unchecked is not None and not self._done:
+            self.unchecked()
+        try:
+            seconds = min(max(self._timeout + GRACE, 0), threading.TIMEOUT_MAX / 2)
+            self._result, error = self._outcomes.get(True, seconds)
+        except queue.Empty:
+            raise self._late(STUCK) from None
+        if error is not None:
+            try:
+                raise error
+            finally:
+                del error  # otherwise the error and this frame would keep each other alive
+
+    def __await__(self) -> Generator[_Answer, None, object]:
+        yield self  # to `_finish`, which calls `wait`
+        return self._result
+
+    __iter__ = __await__
+
+
+class ThreadWaiter:
+    """Lets threads wait. ``refuse_own_thread`` raises RuntimeError on a thread that must not."""
+
+    def __init__(self, refuse_own_thread: Callable[[], None]) -> None:
+        self._refuse_own_thread = refuse_own_thread
+
+    def expect(self, timeout: float, late: type[PaxosError] = OutcomeUnknown, /) -> _Answer:
+        self._refuse_own_thread()
+        return _Answer(timeout, late)
+
+    def expect_fact(self, timeout: float, /) -> _Answer:
+        answer = _Answer(timeout, NotAvailable)
+        answer.unchecked = self._refuse_own_thread
+        return answer
+
+    async def save(self, open_: Callable[[], io.RawIOBase], to: str | os.PathLike[str] | BinaryIO) -> BackupInfo:
+        from paxos.checkpoints.backup_file import save_backup  # most clients need not load the formats of files
+
+        self._refuse_own_thread()
+        with open_() as stream:
+            return save_backup(stream.read, to)
+
+
+def _finish(call: Awaitable[T]) -> T:
+    """Runs a call to its end on this thread. The call may await only the completions of a :class:`ThreadWaiter`.
+
+    An error goes straight to the caller, and not through the call. A coroutine would replace some exceptions of commands.
+    """
+    steps = call.__await__()
+    try:
+        while True:
+            try:
+                answer = next(steps)
+            except StopIteration as end:
+                result: T = end.value
+                return result
+            answer.wait()
+    except BaseException:
+        steps.close()
+        raise
+
+
+def _describe(derived: Any, method: Any) -> None:
+    """Gives a method for threads the name, the signature and the docstring of the method for asyncio."""
+    functools.update_wrapper(derived, method)
+    derived.__qualname__ = f"Sync{method.__qualname__}"
+
+
+def blocking(method: Callable[Concatenate[Any, P], Awaitable[T]]) -> Callable[Concatenate[Any, P], T]:
+    """Derives a method for threads from the method for asyncio."""
+
+    def derived(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> T:
+        return _finish(method(self, *args, **kwargs))
+
+    _describe(derived, method)
+    return derived
+
+
+def blocking_iterator(method: Callable[[Any], AsyncIterator[T]]) -> Callable[[Any], Iterator[T]]:
+    """Is :func:`blocking` for a method that returns :func:`changes`."""
+
+    def each(changes: AsyncIterator[T]) -> Iterator[T]:
+        while (value := _finish(anext(changes, ENDED))) is not ENDED:
+            yield value  # type: ignore[misc]
+
+    def derived(self: Any, /) -> Iterator[T]:
+        return each(method(self))
+
+    _describe(derived, method)
+    return derived
+
+
+def unchanged(method: Callable[Concatenate[Any, P], T]) -> Callable[Concatenate[Any, P], T]:
+    """Is :func:`blocking` for a method that does not wait."""
+    return method
+
+
+class _Changes(AsyncIterator[Any]):
+    """See :func:`changes`. An async generator would need an event loop to close it."""
+
+    def __init__(self, waiter: Waiter, next_: NextChange) -> None:
+        self._waiter, self._next = waiter, next_
+        self._known: object = self  # differs from every value
+
+    async def __anext__(self) -> Any:
+        if self._known is not ENDED:
+            done = self._waiter.expect(math.inf)
+            stop = self._next(done, self._known)
+            try:
+                self._known = await done
+            finally:
+                stop()
+        if self._known is ENDED:
+            raise StopAsyncIteration
+        return self._known
+
+    async def aclose(self) -> None:
+        """Ends the iteration, as for an async generator."""
+        self._known = ENDED
+
+
+def changes(waiter: Waiter, next_: NextChange) -> AsyncIterator[Any]:
+    """Yields a value, and then each new one."""
+    return _Changes(waiter, next_)

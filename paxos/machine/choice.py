@@ -1,0 +1,94 @@
+"""Finds the state machine for a call that names none. A command or query goes to the state machine of its class."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping, Sequence
+
+from paxos.codec.caching import cached
+from paxos.codec.classes import plain_name
+from paxos.errors import ConfigError
+from paxos.machine.commands import Command, Query
+from paxos.machine.rules import classes_of
+from paxos.machine.statemachine import StateMachine
+
+__all__ = ["Choice", "class_names"]
+
+
+def class_names(values: Iterable[object]) -> set[str]:
+    """Returns the names of the classes whose commands or queries are among ``values``."""
+    return {_name(value.method.owner) for value in values if isinstance(value, Command | Query)}
+
+
+@cached
+def _name(owner: type) -> str:
+    return plain_name(owner)
+
+
+@cached
+def _taken_by(owner: type) -> frozenset[str]:
+    """The names of the classes whose calls a class takes: its own, those of its old versions, and those of their bases."""
+    return frozenset(plain_name(base) for kind in classes_of(owner) for base in kind.__mro__)
+
+
+class Choice:
+    """Chooses among the state machines of one group. Classes count by name, because a client sends only that."""
+
+    __slots__ = ("_found", "_machines", "only")
+
+    def __init__(self, machines: Mapping[int, StateMachine]) -> None:
+        self._machines = machines
+        self._found: dict[type, int] = {}  # by the class of a single command or query
+        #: The id of the state machine, if there is only one.
+        self.only = next(iter(machines)) if len(machines) == 1 else None
+
+    def of(self, values: Sequence[object], machine: int | None) -> int:
+        """Returns the id of the state machine for all values or queries of a call. ``machine`` is what the caller has given.
+
+        Raises ConfigError if several state machines could be meant, and TypeError if none has the class.
+        """
+        if machine is not None:
+            return machine
+        if self.only is not None:
+            return self.only
+        if len(values) != 1 or not isinstance(call := values[0], Command | Query):
+            return self._find(class_names(values), bool(values))
+        if (owner := call.method.owner) not in self._found:
+            self._found[owner] = self._find([_name(owner)], True)
+        return self._found[owner]
+
+    def of_client(self, names: Collection[str], any_values: bool, machine: int | None) -> int:
+        """Is :meth:`of` for a call of a client, with the result of :func:`class_names`. Also checks these names."""
+        if machine is None:
+            machine = self._find(names, any_values) if self.only is None else self.only
+        if (there := self._machines.get(machine)) is not None:  # otherwise the group refuses the call
+            owner = there.commands_of
+            for name in names:
+                if owner is None or name not in _taken_by(owner):
+                    what = "takes bytes" if owner is None else f"is a {owner.__name__}"
+                    raise TypeError(f"this is a call of {name}, but the state machine {what}. Nothing was proposed")
+        return machine
+
+    def _find(self, names: Collection[str], any_values: bool) -> int:
+        if not names:
+            if any_values:
+                raise ConfigError(
+                    f"this group has several state machines, so bytes need machine=. It has {self._listed()}"
+                )
+            return next(iter(self._machines))
+        owners = {id_: each.commands_of for id_, each in self._machines.items() if each.commands_of is not None}
+        takers = [id_ for id_, owner in owners.items() if _taken_by(owner).issuperset(names)]
+        # A subclass also takes the calls of its base. But an object of the very class is meant first.
+        takers = [id_ for id_ in takers if _name(owners[id_]) in names] or takers
+        if len(takers) == 1:
+            return takers[0]
+        calls = " and ".join(sorted(names))
+        if takers:
+            raise ConfigError(
+                f"the state machines {takers} of this group all take calls of {calls}: name one with machine="
+            )
+        raise TypeError(
+            f"no state machine of this group takes calls of {calls}. It has {self._listed()}. Nothing was proposed"
+        )
+
+    def _listed(self) -> str:
+        return ", ".join(f"{id_}: {(each.commands_of or type(each)).__name__}" for id_, each in self._machines.items())
