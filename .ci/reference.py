@@ -50,6 +50,14 @@ GROUPS = {
     "Reads, members and mastership": ["Consistency", "Master", "Member", "Members"],
     "Keys": ["Outcome"],
 }
+#: By the name of a class: the public class that shows its methods. The classes for threads only refer to those for asyncio.
+EXPLAINED_AT = {
+    "Group": paxos.Group,
+    "FirstGroup": paxos.Node,
+    "SyncGroup": None,
+    "SyncFirstGroup": None,
+    "SyncAdmin": None,
+}
 
 
 def markdown(docstring: str | None) -> str:
@@ -131,10 +139,10 @@ def fields_table(owner: type) -> str:
 
 
 def members(owner: type, package: str) -> dict[str, object]:
-    """Returns the members of a class, then those that it inherits from other classes of the package."""
+    """Returns the members of a class, then those that it inherits. The page explains each method of a group only once."""
     found: dict[str, object] = {}
     for base in owner.__mro__:
-        if f"{base.__module__}.".startswith(f"{package}."):
+        if f"{base.__module__}.".startswith(f"{package}.") and EXPLAINED_AT.get(base.__name__, owner) is owner:
             found = {**found, **{key: member for key, member in vars(base).items() if key not in found}}
     return found
 
@@ -147,7 +155,7 @@ def class_page(name: str, module: ModuleType = paxos) -> str:
         return f"### `{name}[T]`\n\n{markdown(alias_docstring(paxos.codec.classes, name))}\n"
     if not inspect.isclass(owner):  # Consistency, which is a Literal
         values = ", ".join(f'`"{value}"`' for value in typing.get_args(owner))
-        return f"### `{name}`\n\nOne of the strings {values}. `Node.read` explains them.\n"
+        return f"### `{name}`\n\nOne of the strings {values}. `Group.read` explains them.\n"
     out = [f"### `{name}`\n", markdown(owner.__doc__) + "\n"]
     if name == "Options":
         out.append("The fields are on a page of their own: [options](options.md).\n")

@@ -184,7 +184,7 @@ class NodeStatus:
 
 @dataclass(frozen=True, slots=True)
 class BackupInfo:
-    """Describes a backup that was verified; see :meth:`paxos.Node.backup`."""
+    """Describes a backup that was verified; see :meth:`paxos.Admin.backup`."""
 
     signature: str
     """The signature of the cluster."""

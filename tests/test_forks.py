@@ -19,25 +19,24 @@ class Machine(paxos.StateMachine):
         return query
 
 def calls(node):
+    admin = node.admin
     return {
-        "add": lambda: node.add(2, "127.0.0.1:1"), "checkpoint": node.checkpoint, "is_master": node.is_master,
-        "master": node.master, "masters": node.masters,
-        "members": node.members, "memberships": node.memberships, "move": lambda: node.move(1, "127.0.0.1:1"),
-        "on_master_change": lambda: node.on_master_change(print),
-        "on_members_change": lambda: node.on_members_change(print),
-        "promote": lambda: node.promote(2), "propose": lambda: node.propose(b"x"), "read": lambda: node.read(1),
-        "propose_many": lambda: node.propose_many([b"x"]), "read_many": lambda: node.read_many([1]),
-        "remove": lambda: node.remove(1), "replace": lambda: node.replace(1, 2, "127.0.0.1:1"),
-        "skip": lambda: node.skip(0, 0, "00000000"), "groups": node.groups, "group": lambda: node.group("a"),
+        "master": node.master, "masters": node.masters, "members": node.members, "status": node.status,
+        "on_master_change": lambda: node.on_master_change(print), "wait_ready": node.wait_ready,
+        "propose": lambda: node.propose(b"x"), "propose_many": lambda: node.propose_many([b"x"]),
+        "execute": lambda: node.execute(b"x"), "execute_many": lambda: node.execute_many([b"x"]),
+        "abandon": lambda: node.abandon("k"), "read": lambda: node.read(1), "read_many": lambda: node.read_many([1]),
+        "groups": node.groups, "group": lambda: node.group("a"),
         "create_group": lambda: node.create_group("a", kind="b"), "drop_group": lambda: node.drop_group("a"),
-        "execute_many": lambda: node.execute_many([b"x"]),
-        "abandon": lambda: node.abandon("k"), "set_key_limit": lambda: node.set_key_limit(5),
-        "execute": lambda: node.execute(b"x"), "set_key_lifetime": lambda: node.set_key_lifetime(5), "upgrade": node.upgrade,
-        "resign": node.resign, "set_lease": lambda: node.set_lease(1), "status": node.status,
-        "transfer": lambda: node.transfer(2), "wait_ready": node.wait_ready, "transfer_all": node.transfer_all,
-        "backup": lambda: node.backup("never written"), "open_backup": node.open_backup,
-        "set_voters": lambda: node.set_voters("a", [1]), "reset_time": node.reset_time,
-        **({"submit": lambda: node.submit(b"x")} if isinstance(node, paxos.SyncNode) else {}),
+        "add": lambda: admin.add(2, "127.0.0.1:1"), "move": lambda: admin.move(1, "127.0.0.1:1"),
+        "promote": lambda: admin.promote(2), "remove": lambda: admin.remove(1),
+        "replace": lambda: admin.replace(1, 2, "127.0.0.1:1"), "memberships": admin.memberships,
+        "on_members_change": lambda: admin.on_members_change(print), "checkpoint": admin.checkpoint,
+        "skip": lambda: admin.skip(0, 0, "00000000"), "upgrade": admin.upgrade, "reset_time": admin.reset_time,
+        "set_key_limit": lambda: admin.set_key_limit(5), "set_key_lifetime": lambda: admin.set_key_lifetime(5),
+        "resign": admin.resign, "set_lease": lambda: admin.set_lease(1), "transfer": lambda: admin.transfer(2),
+        "transfer_all": admin.transfer_all, "set_voters": lambda: admin.set_voters("a", [1]),
+        "backup": lambda: admin.backup("never written"), "open_backup": admin.open_backup,
     }
 
 def ended(call):
@@ -47,7 +46,7 @@ def ended(call):
 
 def child(node, masters):
     made = calls(node)
-    public = {name for name in dir(node) if not name.startswith("_")} - {"open", "close"}
+    public = {name for name in dir(node) + dir(node.admin) if name[0] != "_"} - {"open", "close", "admin", "in_process"}
     assert public == set(made), public ^ set(made)
     if masters is not None:
         made["next"] = lambda: next(masters)
@@ -89,7 +88,7 @@ def threads():
         masters_of = [masters]
         forked(run)
         assert node.propose(b"b", timeout=30) == b"b"
-        assert node.is_master()
+        assert (await node.master()).node_id == 1
 
 async def loop():
     async with await paxos.Node.open(sys.argv[1], node_id=1, cluster={1: sys.argv[2]}, state_machine=Machine) as node:

@@ -134,7 +134,7 @@ class Admin(_Admin):
         await done
 
     async def set_key_limit(self, keys: int, *, timeout: float = 5.0) -> None:
-        """Sets how many keys of :meth:`Group.execute` this group keeps at most. The setting holds on all nodes, and survives restarts.
+        """Sets how many keys of :meth:`Group.execute` this group keeps at most, on all nodes. The setting survives restarts.
 
         The default is 2,500,000. A key takes 72 bytes on each node while it is kept. A full group refuses new keys, and
         forgets none early. The errors are those of :meth:`Group.propose`.
@@ -144,7 +144,7 @@ class Admin(_Admin):
         await done
 
     async def set_key_lifetime(self, seconds: float, *, timeout: float = 5.0) -> None:
-        """Sets for how long this group keeps new keys of :meth:`Group.execute`. The setting holds on all nodes, and survives restarts.
+        """Sets for how long this group keeps new keys of :meth:`Group.execute`, on all nodes. The setting survives restarts.
 
         For the number of keys, see :meth:`set_key_limit`. The errors are those of :meth:`Group.propose`.
         """

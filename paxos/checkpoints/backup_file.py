@@ -26,7 +26,7 @@ def save_backup(
     to: str | os.PathLike[str] | BinaryIO,
     progress: Callable[[str, int, int], object] | None = None,
 ) -> BackupInfo:
-    """Copies the backup that ``read(size)`` returns. For ``to`` and the errors, see :meth:`paxos.Node.backup`."""
+    """Copies the backup that ``read(size)`` returns. For ``to`` and the errors, see :meth:`paxos.Admin.backup`."""
     if not isinstance(to, str | os.PathLike):
         if isinstance(to, io.TextIOBase) or not hasattr(to, "write"):
             raise TypeError(f"a backup needs a path, or a stream that takes bytes, but not {to!r:.80}")

@@ -126,7 +126,7 @@ class Applier(Receiver):
         self.awaited, self._warns_at = version, self._engine.now() + LONG_WAIT
         self.state.note_waiting(
             f"this node applies no values of the group until it has the schema of version {version} from the first group. If "
-            "`paxos recover` has made this cluster, the first group may have lost the upgrade: call upgrade() again"
+            "`paxos recover` has made this cluster, the first group may have lost the upgrade: call admin.upgrade() again"
         )
         self.suspend()
 

@@ -1,7 +1,7 @@
 """Commands and queries: the typed calls of a :class:`paxos.Replicated`.
 
 A method with ``@paxos.command`` changes the state, and a method with ``@paxos.query`` reads it. On the class, such a method
-makes a typed value for :meth:`paxos.Node.execute` or :meth:`paxos.Node.read`. On an instance, it is the plain method. So
+makes a typed value for :meth:`paxos.Group.execute` or :meth:`paxos.Node.read`. On an instance, it is the plain method. So
 commands can call each other, and unit tests need no node.
 """
 

@@ -329,7 +329,7 @@ def _take_over(machine: Replicated, running: _Running, old: Replicated) -> None:
 def _not_in_force(machine: Replicated, error: Malformed, outcome: str) -> str:
     version = machine.paxos.version
     if version < rules_of(type(machine)).versions.start:
-        advice = "When all nodes have the new code, call upgrade() at one of them"
+        advice = "When all nodes have the new code, call admin.upgrade() at one of them"
     else:
         advice = "The caller may run the code of another version"
     return f"does not fit version {version} of the rules, which is in force: {error}. {outcome}. {advice}"

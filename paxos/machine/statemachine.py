@@ -38,7 +38,7 @@ class SnapshotWriter(Protocol):
         """Appends all of ``data`` to the snapshot."""
 
 
-#: The guarantee of a read; see :meth:`paxos.Node.read`.
+#: The guarantee of a read; see :meth:`paxos.Group.read`.
 Consistency: TypeAlias = Literal["linearizable", "lease", "stale"]
 
 
@@ -92,7 +92,7 @@ class StateMachine:
 
     **Versions.** If new code gives a value another effect, it must keep the old rules, too. Write ``versions = (1, 2)`` into the
     class body, and let ``self.paxos.version`` decide. This is the version in force at the present instance. In ``restore`` it is
-    the version of the snapshot. :meth:`paxos.Node.upgrade` raises it on all nodes at the same instance.
+    the version of the snapshot. :meth:`paxos.Admin.upgrade` raises it on all nodes at the same instance.
 
     **Errors.** If your application rejects a value, return the error as the result. If ``apply`` raises an exception,
     this node stops applying values until it is restarted. The value may have been applied in part. The same exception
@@ -235,10 +235,10 @@ class StateMachine:
         return -1
 
     def read(self, query: Any) -> object:
-        """Answers a query of :meth:`paxos.Node.read` from the present state. This method must not change the state.
+        """Answers a query of :meth:`paxos.Group.read` from the present state. This method must not change the state.
 
         The node that got the query calls this method between two instances. Other nodes do not call it. Do not return
-        an object that a later ``apply`` changes. Return a copy instead. The caller of ``paxos.Node.read`` gets the
+        an object that a later ``apply`` changes. Return a copy instead. The caller of ``paxos.Group.read`` gets the
         exceptions of this method.
         """
         raise NotImplementedError(f"{type(self).__name__} has no read(): define it to read the state")

@@ -56,7 +56,7 @@ def _wait_for_one(waiting: list[Future[Any]]) -> None:
 
 
 class BackupStream(io.RawIOBase):
-    """The bytes of a backup; see :meth:`paxos.Node.open_backup`.
+    """The bytes of a backup; see :meth:`paxos.Admin.open_backup`.
 
     A read waits for the thread ``applying``, so another thread must do it. ``close`` may be called on any thread, never waits,
     and ends a read that is waiting. ``wait`` returns when one of its futures is done. The simulator runs its nodes there.

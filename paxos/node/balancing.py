@@ -103,7 +103,7 @@ class Balancer:
         return [node for node, connected in peers.items() if connected and now >= self._spared.get(node, 0)]
 
     def transfer_all(self, completion: Completion, node_id: int, timeout: float) -> None:
-        """Hands over all masterships of this node; see :meth:`paxos.Node.transfer_all`. May be called on any thread."""
+        """Hands over all masterships of this node; see :meth:`paxos.Admin.transfer_all`. May be called on any thread."""
         others = [voter for voter in self._first.members.present().voters if voter != self._first.node_id]
         if node_id and node_id not in others:
             raise ConfigError(f"node_id={node_id}: the masterships can be handed over to the nodes {others}")

@@ -120,14 +120,14 @@ class Timing:
 
 
 def set_key_lifetime(node: NodeRuntime, group: Group, completion: Completion, seconds: float, timeout: float) -> None:
-    """Sets the lifetime of new keys; see :meth:`paxos.Node.set_key_lifetime`."""
+    """Sets the lifetime of new keys; see :meth:`paxos.Admin.set_key_lifetime`."""
     if isinstance(seconds, bool) or not isinstance(seconds, int | float) or not 1 <= seconds <= YEAR:
         raise ConfigError(f"the lifetime of keys must be from 1 to {YEAR} seconds, not {seconds!r}")
     _set(node, group, completion, Lifetime(int(seconds * 1e9)), timeout)
 
 
 def set_key_limit(node: NodeRuntime, group: Group, completion: Completion, keys: int, timeout: float) -> None:
-    """Sets the limit for the number of keys; see :meth:`paxos.Node.set_key_limit`."""
+    """Sets the limit for the number of keys; see :meth:`paxos.Admin.set_key_limit`."""
     if type(keys) is not int or not 1 <= keys <= MOST_KEYS:
         raise ConfigError(f"the limit of keys must be a whole number from 1 to {MOST_KEYS}, not {keys!r}")
     _set(node, group, completion, KeyLimit(keys), timeout)
@@ -140,5 +140,5 @@ def _set(node: NodeRuntime, group: Group, completion: Completion, record: Lifeti
 
 
 def reset_time(group: Group, completion: Completion, timeout: float) -> None:
-    """Sets the agreed time back to the wall clocks; see :meth:`paxos.Node.reset_time`."""
+    """Sets the agreed time back to the wall clocks; see :meth:`paxos.Admin.reset_time`."""
     group.proposals.submit_record(completion, ResetTime().encode(), timeout)

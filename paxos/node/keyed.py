@@ -45,7 +45,7 @@ _ERRORS: Final[dict[Verdict, tuple[type[PaxosError], str]]] = {
     ),
     Verdict.ABANDONED: (Fenced, "this key was abandoned, so no value with it is executed"),
     Verdict.EXPIRED: (NotAvailable, "the call has expired before its value was chosen"),
-    Verdict.FULL: (Overloaded, "the group keeps as many keys as its limit allows: wait, or call set_key_limit()"),
+    Verdict.FULL: (Overloaded, "the group keeps as many keys as its limit allows: wait, or call admin.set_key_limit()"),
     Verdict.FENCED: (Fenced, "no node could apply this value, and an operator has skipped it"),
     Verdict.NOT_KEPT: (
         ResultNotKept,
@@ -73,7 +73,7 @@ def _refusal(machine: StateMachine, version: int, value: bytes) -> PaxosError | 
     if version < low:
         return VersionRefused(
             f"the command needs version {low} of the rules, but version {version} is in force ({why}). Nothing was changed. "
-            "When all nodes have the new code, call upgrade() at one of them"
+            "When all nodes have the new code, call admin.upgrade() at one of them"
         )
     return VersionRefused(
         f"the command needs version {high} of the rules or an earlier one, but version {version} is in force ({why}). "

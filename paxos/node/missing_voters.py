@@ -49,7 +49,7 @@ class MissingVoters:
             present, wanted = self.groups[id_]
             advice = (
                 f"The cluster has only {self._nodes} voters: add a node, or give the group fewer voters with "
-                "set_voters() or `paxos member voters`"
+                "admin.set_voters() or `paxos member voters`"
                 if self._nodes < wanted
                 else "`paxos members` shows what the group waits for"
             )

@@ -107,7 +107,7 @@ class Stamps:
                     "time-ahead",
                     "the agreed time is %.0f s ahead of the wall clocks of a majority. Leases, timers and keys are not "
                     "affected. Correct the clocks if they are still wrong. Then set the time back: paxos reset-time%s --at "
-                    "HOST:PORT, or %s.reset_time() in your own service",
+                    "HOST:PORT, or %s.admin.reset_time() in your own service",
                     ahead, option, owner, level=logging.ERROR,
                 )  # fmt: skip
 

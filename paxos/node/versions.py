@@ -283,7 +283,7 @@ class Versions:
             await self._raise_versions(deadline, only)
         except PaxosError as error:
             if self._tasks.closed:
-                raise OutcomeUnknown(f"{error}. Call upgrade() again at another node") from error
+                raise OutcomeUnknown(f"{error}. Call admin.upgrade() again at another node") from error
             raise
         return self._first.agreed.version_of(FIRST if only is None else only)
 

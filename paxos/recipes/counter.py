@@ -42,12 +42,12 @@ class Counter(Replicated):
 
     @classmethod
     def on(cls, node: Group, name: str, *, machine: int | None = None, timeout: float = 5.0) -> AsyncCounter:
-        """Returns the counter ``name`` on a group that has a :class:`Counter`. For ``machine``, see :meth:`paxos.Group.execute`."""
+        """Returns the counter ``name`` on a group that has a :class:`Counter`."""
         return AsyncCounter(node, name, machine, timeout)
 
 
 class AsyncCounter(Handle):
-    """A counter on a node, for asyncio. The errors are those of :meth:`paxos.Node.execute` and :meth:`paxos.Node.read`."""
+    """A counter on a node, for asyncio. The errors are those of :meth:`paxos.Group.execute` and :meth:`paxos.Node.read`."""
 
     def __init__(self, node: Group, name: str, machine: int | None, timeout: float) -> None:
         super().__init__(node, machine, timeout)

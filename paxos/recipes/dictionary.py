@@ -143,7 +143,7 @@ class Dict(Replicated):
 class AsyncDict(Handle):
     """A replicated dict on a node, for asyncio; see :class:`Dict`.
 
-    The errors are those of :meth:`paxos.Node.execute` and :meth:`paxos.Node.read`.
+    The errors are those of :meth:`paxos.Group.execute` and :meth:`paxos.Node.read`.
     """
 
     async def set(self, key: str, value: Any) -> None:
@@ -161,7 +161,7 @@ class AsyncDict(Handle):
     async def compare_and_set(self, key: str, expected: Any, value: Any, *, idempotency_key: str | None = None) -> bool:
         """Stores ``value`` if the present value is ``expected``. Returns whether it was. ``None`` stands for no value.
 
-        ``idempotency_key`` is the ``key`` of :meth:`paxos.Node.execute`. After :exc:`paxos.OutcomeUnknown`, repeat this call
+        ``idempotency_key`` is the ``key`` of :meth:`paxos.Group.execute`. After :exc:`paxos.OutcomeUnknown`, repeat this call
         with the same one to learn what the first call has done.
         """
         return await self._execute(Dict.compare_and_set(key, expected, value), idempotency_key)

@@ -114,7 +114,7 @@ class Queue(Replicated):
 class AsyncQueue(Handle):
     """A queue on a node, for asyncio. ``async for job in queue:`` takes one item after the other.
 
-    The errors are those of :meth:`paxos.Node.execute` and :meth:`paxos.Node.read`.
+    The errors are those of :meth:`paxos.Group.execute` and :meth:`paxos.Node.read`.
     """
 
     def __init__(self, node: Group, name: str, visibility: float, machine: int | None, timeout: float) -> None:

@@ -588,7 +588,7 @@ class SimCluster:
     async def execute(
         self, value: bytes | Command[Any], *, key: str | bytes | None = None, timeout: float = 30.0, machine: int = 0
     ) -> Any:
-        """Like :meth:`propose`, but calls :meth:`paxos.Node.execute`.
+        """Like :meth:`propose`, but calls :meth:`paxos.Group.execute`.
 
         With a key, this method also tries again after an unknown outcome, for example after a crash of the node.
         """

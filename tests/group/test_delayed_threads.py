@@ -249,7 +249,8 @@ def test_a_thread_switch_at_any_line_harms_no_call(modules: list[str], tmp_path:
 def test_a_thread_switch_at_any_line_harms_no_task(tmp_path: Path) -> None:
     modules = (
         "api/node.py",
-        "api/node_group.py",
+        "api/group.py",
+        "node/local.py",
         "group/group.py",
         "tasks/background.py",
         "tasks/completion.py",
