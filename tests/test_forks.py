@@ -88,7 +88,7 @@ def threads():
         masters_of = [masters]
         forked(run)
         assert node.propose(b"b", timeout=30) == b"b"
-        assert (await node.master()).node_id == 1
+        assert node.master().node_id == 1
 
 async def loop():
     async with await paxos.Node.open(sys.argv[1], node_id=1, cluster={1: sys.argv[2]}, state_machine=Machine) as node:

@@ -35,6 +35,7 @@ class KeyAlarms:
                 group.alarms.sound(
                     "many-keys",
                     "the group keeps %d keys of execute(), and refuses new ones from %d on. Raise the limit with "
-                    "admin.set_key_limit(); a key takes 72 bytes on each node. A shorter admin.set_key_lifetime() helps only for new keys",
+                    "admin.set_key_limit(); a key takes 72 bytes on each node. A shorter admin.set_key_lifetime() helps "
+                    "only for new keys",
                     len(keys), keys.limit, level=logging.WARNING,
                 )  # fmt: skip

@@ -39,8 +39,8 @@ ABSTAINS: Final = (
 NO_ROOM: Final = (
     "this node takes no more values for this group. The group cannot make a checkpoint ({why}), and its values since the last "
     "one take {size} bytes, more than its share of the disk ({share} bytes). Correct the code and restart the nodes, or drop "
-    "the group. If a value can correct the state, call admin.checkpoint() of the group at this node: even if that call fails, the "
-    "node takes values again for a while. Then propose the value, and call admin.checkpoint() once more"
+    "the group. If a value can correct the state, call admin.checkpoint() of the group at this node: even if that call "
+    "fails, the node takes values again for a while. Then propose the value, and call admin.checkpoint() once more"
 )
 
 

@@ -317,7 +317,8 @@ class Survivor:
             raise RecoveryRefused(
                 f"{self.path}: the file checkpoints/{f'g{self.group}-' if self.group else ''}{kept[0]} has values that no "
                 "checkpoint has, because a state machine has failed. They would be lost. Correct the state machine, start the "
-                "node, call admin.checkpoint() of the group, and stop the node. If you do not need these values, move the file away"
+                "node, call admin.checkpoint() of the group, and stop the node. If you do not need these values, move the "
+                "file away"
             )
         store = CheckpointStore(files)
         self.checkpoints = [Checkpoint(self.path, files, manifest) for manifest in store.list()]

@@ -26,7 +26,15 @@ SOON = 5.0  # after close() has returned, all other calls must end within this m
 #: The functions whose calls could most easily miss the end of a node.
 MISSING = {"SyncNode._each", "Tasks.start"}
 MODULES = [
-    ["api/sync.py", "api/common.py", "alarm.py", "tasks/background.py", "tasks/completion.py", "members/mastership.py"],
+    [
+        "api/sync.py",
+        "api/waiting.py",
+        "node/local.py",
+        "alarm.py",
+        "tasks/background.py",
+        "tasks/completion.py",
+        "members/mastership.py",
+    ],
     ["group/group.py", "system/machines.py", "tasks/subscriptions.py", "node/executing.py"],
     ["group/state.py", "group/applier.py", "group/proposals.py", "node/runtime.py", "tasks/runner.py"],
     ["group/reads.py", "members/membership_changes.py", "group/skip_vote.py"],
