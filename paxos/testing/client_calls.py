@@ -19,6 +19,8 @@ import msgspec
 
 from paxos.alarm import Alarm
 from paxos.api.client import Client
+from paxos.api.group import Group
+from paxos.api.node import Node
 from paxos.config import NodeOptions
 from paxos.errors import Applied, Fenced, KeyReused, NotAvailable, OutcomeUnknown, PartialOutcome, PaxosError, Refused
 from paxos.machine.commands import command, query
@@ -245,7 +247,7 @@ class _Caller:
 
     name: str
     client: Client | None = None
-    handles: dict[str, Any] = field(default_factory=dict)
+    handles: dict[str, Group] = field(default_factory=dict)
     tasks: dict[asyncio.Task[None], None] = field(default_factory=dict)
     unsettled: dict[Request, str] = field(default_factory=dict)
     """The requests with keys that have no outcome yet, and their groups. A process keeps them on its disk."""
@@ -305,7 +307,7 @@ class ClientCalls:
             await asyncio.sleep(pause)
             pause = min(2 * pause, 0.5)
 
-    def _any_node(self) -> Any:
+    def _any_node(self) -> Node:
         if not (nodes := self._sim.nodes):
             raise NotAvailable("all nodes are down")
         return self._dice.choice(nodes)
@@ -320,7 +322,7 @@ class ClientCalls:
                     await self._any_node().create_group(name, kind=kind, timeout=1)
                     self._kinds[name] = kind
                 if self._lifetime is not None:
-                    await self._handle(self._callers[0], name).set_key_lifetime(self._lifetime, timeout=1)
+                    await self._handle(self._callers[0], name).admin.set_key_lifetime(self._lifetime, timeout=1)
             except (Refused, OutcomeUnknown):
                 self.hits["groups not prepared"] += 1
 
@@ -382,7 +384,7 @@ class ClientCalls:
     def _is_typed(self, group: str) -> bool:
         return issubclass(KINDS[self._kinds[group]], Replicated)
 
-    def _handle(self, caller: _Caller, group: str) -> Any:
+    def _handle(self, caller: _Caller, group: str) -> Group:
         if caller is self._callers[0]:
             return self._any_node() if group == FIRST else self._any_node().group(group)
         if caller.client is None:
