@@ -69,9 +69,9 @@ def compare(old: dict[str, Row], new: dict[str, Row]) -> None:
     if old.keys() != new.keys():
         raise NotCompared(f"the baseline has other rows: {sorted(old.keys() ^ new.keys())}. Run `{RECORD}`.")
     changes = {name: row["total"] / old[name]["total"] - 1 for name, row in new.items()}
-    click.echo(f"{'instructions per value':<36}{'baseline':>10}{'now':>10}")
+    click.echo(f"{'instructions per value':<42}{'baseline':>10}{'now':>10}")
     for name, change in changes.items():
-        click.echo(f"{name:<36}{old[name]['total']:>10,.0f}{new[name]['total']:>10,.0f}{change:>+9.1%}")
+        click.echo(f"{name:<42}{old[name]['total']:>10,.0f}{new[name]['total']:>10,.0f}{change:>+9.1%}")
         if change > LIMIT:
             for unit in ("instructions", "bytecodes"):
                 rises = [

@@ -22,12 +22,14 @@ from instructions.loads import LOADS
 
 HERE = Path(__file__).resolve().parent
 COMPILER = (environ.get("CC") or sysconfig.get_config_var("CC") or "cc").split()
-#: The side that each row counts. On the native side only some modules count, because the simulator runs there, too.
+#: The call and the side that each row counts. On the native side only some modules count, because the simulator runs there.
 ROWS = {
-    "core step": ("native", ("paxos._core.", "paxos.protocol.")),
-    "engine and log": ("native", ("paxos.engine.", "paxos.log.")),
-    "submit and settle": ("master", ()),
-    "apply": ("follower", ()),
+    "core step": ("propose", "native", ("paxos._core.", "paxos.protocol.")),
+    "engine and log": ("propose", "native", ("paxos.engine.", "paxos.log.")),
+    "submit and settle": ("propose", "master", ()),
+    "apply": ("propose", "follower", ()),
+    "execute: send and settle": ("execute", "master", ()),
+    "execute: apply": ("execute", "follower", ()),
 }
 
 
@@ -129,9 +131,9 @@ def count(tree: Path) -> dict[str, Row]:
         texts = [file.read_text() for file in Path(folder).glob("profile.*")]
     profiles = {re.search(r"Client Request: (.+)", text)[1]: text for text in texts}
     rows = {}
-    for part, (side, modules) in ROWS.items():
+    for part, (call, side, modules) in ROWS.items():
         for callers, values in LOADS.items():
-            name, profile = f"{part}, {callers} under way", profiles[f"{side} {callers}"]
+            name, profile = f"{part}, {callers} under way", profiles[f"{call} {callers} {side}"]
             functions: Counter[str] = Counter()
             for function, instructions in costs(profile):
                 if function.startswith(modules or ""):
@@ -142,7 +144,7 @@ def count(tree: Path) -> dict[str, Row]:
             rows[name] = Row(
                 total=round(total / values, 1),
                 instructions=per_value(functions, values),
-                bytecodes=per_value(bytecodes.get(f"{side} {callers}", {}), values),
+                bytecodes=per_value(bytecodes.get(f"{call} {callers} {side}", {}), values),
             )
     return rows
 

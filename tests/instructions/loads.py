@@ -1,4 +1,4 @@
-"""The program whose instructions are counted. Tasks call ``await node.propose`` at the master of three nodes.
+"""The program whose instructions are counted. Tasks call ``propose`` or ``execute`` at the master of three nodes.
 
 The cluster is simulated. It has no threads and no real clock, so the load of the machine cannot change what it does.
 
@@ -30,6 +30,8 @@ VALUE = b"v" * 100
 LOADS = {1: 300, 1000: 5000}
 #: The native threads of all nodes, the event loop of the master, and that of one other node.
 SIDES = ("native", "master", "follower")
+#: The sides that are counted for each call. The native threads do the same work for all calls.
+CALLS = {"propose": SIDES, "execute": SIDES[1:]}
 
 Counted = Callable[[Callable[[], Any]], Any]
 
@@ -39,16 +41,33 @@ class Machine(paxos.StateMachine):
         return b"done"
 
 
-async def propose(
-    node: paxos.Node, callers: int, counting: AbstractContextManager[object], end: Callable[[], object]
+class Store(paxos.Replicated):
+    items: dict[int, bytes]
+
+    def __init__(self) -> None:
+        self.items = {}
+
+    @paxos.command
+    def put(self, key: int, value: bytes) -> bytes:
+        self.items[key] = value
+        return b"done"
+
+
+async def load(
+    node: paxos.Node, call: str, callers: int, counting: AbstractContextManager[object], end: Callable[[], object]
 ) -> None:
     """Counts the middle of a steady load. Before it, buffers grow and the interpreter specializes its code."""
     rounds = LOADS[callers] // callers
 
-    async def caller(calls: int) -> None:
+    async def propose(calls: int) -> None:
         for _ in range(calls):
             assert await node.propose(VALUE) == b"done"
 
+    async def execute(calls: int) -> None:
+        for key in range(calls):
+            assert await node.execute(Store.put(key, VALUE)) == b"done"
+
+    caller = {"propose": propose, "execute": execute}[call]
     others = [asyncio.create_task(caller(2 * rounds + 1)) for _ in range(callers - 1)]
     await asyncio.sleep(0)  # so this task is the last caller of each round
     await caller(rounds)
@@ -59,7 +78,7 @@ async def propose(
     await asyncio.gather(*others)
 
 
-def play(callers: int, side: str, counted: Counted, end: Callable[[], object] = lambda: None) -> None:
+def play(call: str, callers: int, side: str, counted: Counted, end: Callable[[], object] = lambda: None) -> None:
     """Runs a load, and passes all work of one side to ``counted``. Calls ``end`` after the last of it."""
     options = {"window": 8, "batch_bytes": 1 << 20, "segment_bytes": 1 << 22, "direct_io": True}
     with (
@@ -67,7 +86,7 @@ def play(callers: int, side: str, counted: Counted, end: Callable[[], object] = 
         # The simulator's wrapper has a method `validate`. With it, proposals would not take the path of a real node.
         patch("paxos.testing.cluster.Watched", lambda cluster, node, key, machine: machine),
     ):
-        cluster = SimCluster(Machine, **options)
+        cluster = SimCluster(Machine if call == "propose" else Store, **options)
     readers = {node: call.args[2] for node, call in zip((1, 2, 3), add_reader.call_args_list, strict=True)}
     with cluster:
         cluster.run(cluster.settle())
@@ -84,18 +103,22 @@ def play(callers: int, side: str, counted: Counted, end: Callable[[], object] = 
             counting = patch.object(cluster.loop._selector, "select", lambda timeout: counted(partial(select, timeout)))
         else:
             counting = patch.object(asyncio.Handle, "_run", callback)
-        cluster.run(propose(master, callers, counting, end))
+        cluster.run(load(master, call, callers, counting, end))
+
+
+def runs() -> list[tuple[str, int, str]]:
+    """Returns the call, the number of callers, and the side of each run."""
+    return [(call, callers, side) for call, sides in CALLS.items() for callers in LOADS for side in sides]
 
 
 def count_instructions(library: str) -> None:
     requests = ctypes.PyDLL(library)
     requests.counted.argtypes, requests.counted.restype = [ctypes.py_object], ctypes.py_object
-    for callers in LOADS:
-        for side in SIDES:
-            play(callers, side, requests.counted, partial(requests.dump, f"{side} {callers}".encode()))
+    for call, callers, side in runs():
+        play(call, callers, side, requests.counted, partial(requests.dump, f"{call} {callers} {side}".encode()))
 
 
-def count_bytecodes(callers: int, side: str) -> Counter[str]:
+def count_bytecodes(call: str, callers: int, side: str) -> Counter[str]:
     counts: Counter[str] = Counter()
 
     def trace(frame: FrameType, event: str, _: object) -> Any:
@@ -112,7 +135,7 @@ def count_bytecodes(callers: int, side: str) -> Counter[str]:
         finally:
             sys.settrace(None)
 
-    play(callers, side, counted)
+    play(call, callers, side, counted)
     return counts
 
 
@@ -121,4 +144,4 @@ if __name__ == "__main__":
     if sys.argv[1:]:
         count_instructions(sys.argv[1])
     else:
-        print(json.dumps({f"{side} {n}": count_bytecodes(n, side) for n in LOADS for side in SIDES[1:]}))
+        print(json.dumps({" ".join(map(str, run)): count_bytecodes(*run) for run in runs() if "native" not in run}))
