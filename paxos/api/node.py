@@ -54,7 +54,7 @@ class Node(FirstGroup, AnyNode):
     """
 
     def __init__(self, engine: Process, runtime: NodeRuntime, loop: asyncio.AbstractEventLoop) -> None:
-        local = LocalNode(runtime, Applying(threading.current_thread(), loop.call_soon, has_callers=True))
+        local = LocalNode(runtime, Applying(threading.current_thread(), has_callers=True))
         AnyNode.__init__(self, engine, runtime, local)
         FirstGroup.__init__(self, local, LoopWaiter(loop))
         self._loop = loop

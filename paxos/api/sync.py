@@ -49,7 +49,7 @@ class SyncNode(SyncFirstGroup, AnyNode):
         self._thread = threading.Thread(
             target=copy_context().run, args=(self._run,), name=f"paxos-apply-{runtime.first.node_id}", daemon=True
         )
-        local = LocalNode(runtime, Applying(self._thread, runtime.tasks.background.soon, has_callers=False))
+        local = LocalNode(runtime, Applying(self._thread, has_callers=False))
         AnyNode.__init__(self, engine, runtime, local)
         SyncFirstGroup.__init__(self, local)
         self._closing = threading.Lock()

@@ -1,5 +1,5 @@
 # cython: language_level=3
-from libc.stdint cimport int64_t, uint32_t, uint64_t
+from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 from paxos.engine._meter cimport Meter
 from paxos.engine._queues cimport Event, Queues
 from paxos.engine._timeline cimport Timeline
@@ -9,6 +9,7 @@ from paxos.machine._checksums cimport Tally
 # The stub _receiver.pyi explains the fields of both classes.
 cdef class Callers:
     cdef public int64_t fast_limit
+    cdef public int64_t batch_limit
     cdef public uint32_t machine
     cdef public object submit_one
     cdef public object gather
@@ -28,12 +29,14 @@ cdef class Receiver:
     cdef public uint32_t machine
     cdef public object apply_batch
     cdef public Callers callers
+    cdef public object calls
     cdef Timeline timeline
     cdef Tally tally
     cdef bint typed
 
     cdef bint takes(self, const Event *e) noexcept
     cdef int take(self, Queues *d, const Event *e) except -1
+    cdef list unwrap(self, const uint8_t *p, const uint8_t *end, list entries, list places)
 
 # Takes events from the queue. Gives chosen values to the receivers whose fast path is open. Appends all other events
 # to `parts`, which has a list for each group.

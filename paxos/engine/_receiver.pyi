@@ -31,6 +31,8 @@ class Callers:
 
     #: Values for ``machine`` of up to this many bytes take the fast path. -1: no value takes it.
     fast_limit: int
+    #: The same for a batch of ``execute`` with its record. Its values were checked, and may be for any state machine.
+    batch_limit: int
     #: The id of the first state machine.
     machine: int
     #: The engine's ``submit_one``. None: the first state machine takes only commands, so its values need a check.
@@ -75,10 +77,12 @@ class Receiver:
     #: The method of the only state machine. None: all values take the general path.
     apply_batch: Callable[[int, Sequence[bytes]], Sequence[object]] | None
     callers: Callers
+    #: The table of callers, with the methods ``enter`` and ``leave``. None: batches of ``execute`` take the general path.
+    calls: Any
     def timed(self, apply: Callable[[int, _R], _T], instance: int, runs: _R) -> _T:
         """Returns ``apply(instance, runs)``, and tells the meter how long it took."""
     def raised(self, instance: int, values: list[bytes], place: int | None, error: BaseException) -> None:
         """Called after the state machine could not apply an instance on the fast path.
 
-        ``place`` is the index of the value that caused the error, if it is known.
+        ``values`` also has the records. ``place`` is the index of the value that caused the error, if it is known.
         """

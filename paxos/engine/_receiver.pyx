@@ -2,8 +2,9 @@
 """The fast path: from the caller of a proposal to the engine, and from the engine to the state machine.
 
 In a node with many groups, most instances have one value. So the cost of an instance counts more than that of a value.
-Most instances have only values for the only state machine of their group, and nothing else happens in the group. A
-Receiver applies such an instance at once: without an event object, and without a call of Python code of this library.
+Most instances have only values for the only state machine of their group, plain or in batches of ``execute``, and nothing
+else happens in the group. A Receiver applies such an instance at once: without an event object, and without a call of Python
+code of this library.
 All other events take the general path, through Group.handle.
 """
 
@@ -14,6 +15,7 @@ from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 from libc.stdlib cimport free
 from libc.string cimport memcpy
 from paxos.engine._admission cimport admission_done
+from paxos.engine._call_head cimport CALLS, CALLS_KIND, SYSTEM, CallHead
 from paxos.engine._histogram cimport histogram_add
 from paxos.engine._meter cimport Meter
 from paxos.engine._pending_proposals cimport own_chunk, proposal, settle, to_python
@@ -33,7 +35,6 @@ from paxos.errors import PaxosError
 from paxos.machine import statemachine
 
 cdef uint32_t RESERVED = statemachine.RESERVED
-cdef uint32_t CALLS = 0xFFFFFFFBU       # see system/records.py
 cdef bytes STAMP_PREFIX = int(STAMP_KIND).to_bytes(4, "little")
 
 
@@ -63,11 +64,24 @@ class Batch(list):
         return index[0] - 1 if index and index[0] else None
 
 
-cdef bint _only_for(const Event *e, uint32_t machine) noexcept nogil:
-    """Returns whether an instance has values, and all of them are for this state machine.
+cdef bint _is_batch(const ChunkHead *head, const uint8_t *body, CallHead *record) noexcept nogil:
+    """Returns whether a chunk is exactly one batch of calls without keys. If so, reads its record."""
+    cdef uint32_t length
+    if (head.machine != SYSTEM and head.machine != CALLS) or head.size < 4 + sizeof(CallHead):
+        return False
+    memcpy(&length, body, 4)
+    memcpy(record, body + 4, sizeof(CallHead))
+    if length < sizeof(CallHead) or record.kind != CALLS_KIND or record.skipped:
+        return False
+    return <uint64_t>record.count + 1 == head.count and (record.count == 0) == (head.machine == SYSTEM)
+
+
+cdef bint _only_for(const Event *e, uint32_t machine, bint batches) noexcept nogil:
+    """Returns whether an instance has values, and all of them are for this state machine. `batches`: they may be in batches.
 
     The instance may also have a stamp that names no version.
     """
+    cdef CallHead record
     cdef ChunkHead head
     cdef Stamp stamp
     cdef size_t at = 0
@@ -81,21 +95,26 @@ cdef bint _only_for(const Event *e, uint32_t machine) noexcept nogil:
             return stamp.version == 0
         memcpy(&head, e.value.data + at, sizeof(ChunkHead))
         at += sizeof(ChunkHead)
-        if head.machine != machine or head.size > e.value.size - at:
+        if head.size > e.value.size - at:
+            return False
+        if head.machine != machine and not (batches and _is_batch(&head, e.value.data + at, &record)
+                                            and record.machine == machine):
             return False
         at += head.size
     return True
 
 
 cdef bint _has_records(const Event *e) noexcept nogil:
-    """Returns whether an event is an instance with records of the library. The stamp does not count."""
+    """Returns whether an event is an instance with records of the library. The stamp and batches do not count."""
+    cdef CallHead record
     cdef ChunkHead head
     cdef size_t at = 0
     if e.type != EVENT_CHOSEN or e.value == NULL or e.value.kind != VALUE_BATCH:
         return False
     while at + sizeof(ChunkHead) <= e.value.size:
         memcpy(&head, e.value.data + at, sizeof(ChunkHead))
-        if head.machine >= RESERVED:
+        if head.machine >= RESERVED and not (head.size <= e.value.size - at - sizeof(ChunkHead)
+                                             and _is_batch(&head, e.value.data + at + sizeof(ChunkHead), &record)):
             return not stamp_at(e.value, at)
         at += sizeof(ChunkHead) + <size_t>head.size
     return False
@@ -114,7 +133,7 @@ cdef class Callers:
     """See the stub _receiver.pyi."""
 
     def __cinit__(self):
-        self.fast_limit = -1
+        self.fast_limit = self.batch_limit = -1
         self.waiting = {}
 
     def submit_plain(self, completion, value, timeout, machine):
@@ -191,18 +210,18 @@ cdef class Receiver:
 
     cdef bint takes(self, const Event *e) noexcept:
         return (self.fast_path and <int64_t>e.instance == self.applied + 1 and <int64_t>e.instance > self.since
-                and <int64_t>e.instance != self.tally.stop_at and _only_for(e, self.machine))
+                and <int64_t>e.instance != self.tally.stop_at and _only_for(e, self.machine, self.calls is not None))
 
     cdef int take(self, Queues *d, const Event *e) except -1:
         """Applies an instance, and answers the callers whose proposals it contains."""
         cdef const uint8_t *p = e.value.data
         cdef const uint8_t *end = p + e.value.size
-        cdef list values = [], results
+        cdef list entries = [], values, results, places = None, answers = None
         cdef ChunkHead head
         cdef Stamp stamp
         cdef GroupQueue *q
         cdef PendingProposal *pending
-        cdef Py_ssize_t start = 0
+        cdef Py_ssize_t start = 0, chunk = 0, answered = 0
         cdef bint own = False
         cdef Wakeups wakeups = None
         cdef Meter meter = self.callers.meter
@@ -213,7 +232,9 @@ cdef class Receiver:
                 end = p
                 break
             p = chunk_head(&head, p, end, e.instance)
-            p = chunk_values(&head, p, e.instance, values)
+            p = chunk_values(&head, p, e.instance, entries)
+            if head.machine != self.machine and places is None:
+                places = []
             if own_chunk(d, &head):
                 own = True
                 q = queues_group(d, e.group)
@@ -221,11 +242,12 @@ cdef class Receiver:
                     pending = proposal(q, head.seq)
                     admission_done(&q.admission, d.last_drain, pending.values, pending.bytes)
         self.timeline.context.instance = e.instance
-        batch = [values[0]] if len(values) == 1 else Batch(values)      # the state machine may change this list
         place = None
         cdef int64_t begun = 0 if meter is None else boottime()
         self.applying = True
         try:
+            values = entries if places is None else self.unwrap(e.value.data, end, entries, places)
+            batch = [values[0]] if len(values) == 1 else Batch(values)      # the state machine may change this list
             try:
                 found = self.apply_batch(e.instance, batch)
             except BaseException:
@@ -237,9 +259,11 @@ cdef class Receiver:
                 raise TypeError(f"{name}.apply_batch returned {len(results)} results for {len(values)} values of "
                                 f"instance {e.instance}")
             self.tally.add(e.instance, self.machine, results, self.typed)
+            if places is not None:
+                answers = self.calls.leave(results)
         except BaseException as error:
             self.applying = False
-            self.raised(e.instance, values, place, error)
+            self.raised(e.instance, entries, place if place is None or places is None else _place(places, place), error)
             return 0
         self.applying = False
         self.applied = <int64_t>e.instance
@@ -251,10 +275,44 @@ cdef class Receiver:
         while own and p < end:
             memcpy(&head, p, sizeof(ChunkHead))
             p += sizeof(ChunkHead) + head.size
-            if own_chunk(d, &head):
-                wakeups = self.callers.answer(wakeups, head.seq, results, start, head.count)
-            start += head.count
+            if head.machine == self.machine:
+                if own_chunk(d, &head):
+                    start = start if places is None else places[chunk][0]
+                    wakeups = self.callers.answer(wakeups, head.seq, results, start, head.count)
+                start += head.count
+            else:
+                if own_chunk(d, &head):
+                    wakeups = self.callers.answer(None, head.seq, [answers[answered]], 0, 1)
+                answered += 1
+            chunk += 1
         return 0
+
+    cdef list unwrap(self, const uint8_t *p, const uint8_t *end, list entries, list places):
+        """Takes the records of the chunks from `p` to `end`, whose `entries` were read. Returns the values to apply.
+
+        For each chunk, appends to `places` the index of its first value in the returned list, and the index in `entries`.
+        """
+        cdef list values = []
+        cdef ChunkHead head
+        cdef Py_ssize_t at = 0, first
+        while p < end:
+            memcpy(&head, p, sizeof(ChunkHead))
+            p += sizeof(ChunkHead) + head.size
+            first = at + (head.machine == CALLS)
+            places.append((len(values), first))
+            if head.machine == self.machine or self.calls.enter(entries[at], len(values), self.timeline.steady):
+                if head.machine == SYSTEM:
+                    values.append((<bytes>entries[at])[sizeof(CallHead):])
+                else:
+                    values += entries[first:at + head.count]
+            at += head.count
+        return values
+
+
+cdef object _place(list places, index):
+    """Returns the index among all entries of an instance for the index of an applied value. See `Receiver.unwrap`."""
+    start, first = [each for each in places if each[0] <= index].pop()
+    return first + index - start
 
 
 cdef int _events_ahead(Queues *d, const Event *e, dict receivers) except -1:

@@ -1,8 +1,11 @@
-"""Collects calls of ``execute`` without a key into batches, and hands out their results."""
+"""The usual path of a call of ``execute``: its batch is applied at the first attempt. :mod:`paxos.node.calling` has the rest."""
 
 from collections.abc import Callable
 from typing import Any, TypeAlias, final
 
+from typing_extensions import disjoint_base
+
+from paxos.machine.fingerprints import Request
 from paxos.tasks.completion import Completion
 
 __test__: dict[str, str]
@@ -11,40 +14,102 @@ __test__: dict[str, str]
 _Form: TypeAlias = Callable[[Any], object] | None
 
 @final
+class Ticket:
+    """The name of a batch, which all its attempts share."""
+
+@final
+class Numbers:
+    """Gives each batch of a caller a name that no other batch has. All methods may be called on any thread."""
+
+    def open(self, new_id: Callable[[], bytes]) -> Ticket:
+        """Returns the ticket for a new batch. ``new_id()`` returns 16 bytes that no caller has had.
+
+        If one slow batch has filled the window, later batches continue under a new id. So no batch waits for another one.
+        """
+    def name(self, ticket: Ticket) -> tuple[bytes, int, int]:
+        """Returns the id of the caller, the number and the watermark for the next attempt of an open batch."""
+    def close(self, ticket: Ticket) -> None:
+        """Call this when a batch makes no more attempts. The group may then drop its results."""
+
+@disjoint_base
+class FastSender:
+    """Makes the first attempts of the batches of one group. A subclass does all other work, in these methods:
+
+    - ``send(batch)`` makes all attempts of a batch that has keys, or whose first attempt needs more than the usual work.
+    - ``resume(batch, ticket, expiry, proposed_at)`` returns the completion for a first attempt that has not brought all results.
+    - ``fail(batch, error)`` ends the calls of a batch.
+    - ``raised(completion, error)`` ends a call whose form has raised an exception.
+    """
+
+    def __init__(
+        self,
+        group: Any,
+        bounds: dict[int, int],
+        owners: dict[int, type | None],
+        sizes: tuple[int, int, int, int],
+        margin: int,
+        longest: int,
+    ) -> None:
+        """``bounds`` are those of ``Stamps``. ``owners`` has ``commands_of`` of each state machine without ``validate``.
+
+        ``sizes`` are the most bytes and values of a batch, the most bytes of a value, and the bytes that each call adds to the
+        record. A batch expires ``margin`` ns after its time limit, but after ``longest`` ns at most.
+        """
+
+@final
+class Together:
+    """The calls of ``execute`` that share a batch, and the completion of this batch."""
+
+    @property
+    def values(self) -> list[bytes]: ...
+    @property
+    def completions(self) -> list[Completion]: ...
+    @property
+    def forms(self) -> list[_Form]: ...
+    @property
+    def requests(self) -> list[Request]:
+        """Only a batch with keys has them."""
+    @property
+    def timeout(self) -> float: ...
+    @property
+    def machine(self) -> int: ...
+    def done(self) -> bool: ...
+    def set_result(self, results: list[object]) -> None: ...
+    def set_exception(self, error: BaseException, /) -> None: ...
+
+@final
 class Collector:
-    """The batch of a group that still takes calls. All methods may be called on any thread."""
+    """Collects the calls of a group into batches. Calls with keys need a collector of their own.
+
+    Calls whose completions have ``get_loop``, as asyncio futures do, share a batch if they begin in the same iteration of that
+    loop. Each other call is a batch, and may begin on any thread.
+    """
 
     alone: bool
     """Whether the next call is likely to be the only one, so that it must not wait for others."""
 
+    @property
+    def sender(self) -> FastSender | None:
+        """The one that :meth:`add_checked` has got."""
     def add(self, completion: Completion, value: object, timeout: float, machine: int) -> bool:
-        """Adds a call to the open batch, if it fits and needs no checks. Returns whether it was added."""
-    def add_checked(self, completion: Completion, value: bytes, form: _Form, timeout: float, machine: int) -> bool:
-        """Is :meth:`add` for a value that was checked."""
-    def open(
+        """Begins a call, if it needs no checks in Python. Returns whether it has begun."""
+    def add_keyed(self, completion: Completion, value: object, key: object, timeout: float, machine: int) -> bool:
+        """Is :meth:`add` for a call with a key."""
+    def add_checked(
         self,
-        batch: object,
-        values: list[bytes],
-        completions: list[Completion],
-        forms: list[_Form],
+        sender: FastSender,
+        completion: Completion,
+        value: bytes,
+        form: _Form,
+        request: Request | None,
         timeout: float,
         machine: int,
-        owner: object,
-        free_values: int,
-        free_bytes: int,
-    ) -> Any:
-        """Opens ``batch``, which has these three lists. Returns the batch that was open, or None. The caller must send it.
+    ) -> None:
+        """Begins a call whose value was checked."""
+    def send(self) -> None:
+        """Sends the open batch, if there is one."""
+    def close(self) -> None:
+        """Call this after the group was closed. The group then refuses the open batch."""
 
-        :meth:`add` takes only the commands of the class ``owner``, or only bytes if it is None.
-        """
-    def take(self) -> Any:
-        """Closes the open batch, and returns it. None: there is none."""
-
-def deliver(
-    completions: list[Completion],
-    forms: list[_Form],
-    results: list[object],
-    gather: Callable[[bool], object] | None,
-    raised: Callable[[Completion, BaseException], object],
-) -> None:
-    """Gives each completion its result. If its form raises an exception, calls ``raised`` instead."""
+def deliver(completions: list[Completion], forms: list[_Form], results: list[object], sender: FastSender) -> None:
+    """Gives each completion its result. If its form raises an exception, calls ``sender.raised`` instead."""

@@ -1,79 +1,327 @@
 # cython: language_level=3
-"""The work that is done for each call of ``execute`` without a key. See the stub _batches.pyi."""
-cimport cython
-from paxos.engine._wakeups cimport Wakeups, complete_in_row
+"""The usual path of a call of ``execute``: its batch is applied at the first attempt. See the stub _batches.pyi.
 
+Threads share these objects. No method runs Python code, or makes an object that the garbage collector counts, while it
+changes their fields. So each change is atomic.
+"""
+cimport cython
+from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize
+from libc.stdint cimport int64_t, uint32_t, uint64_t
+from libc.string cimport memcpy
+from paxos.engine._call_head cimport CALLS, CALLS_KIND, SYSTEM, CallHead
+from paxos.engine._receiver cimport Callers
+from paxos.engine._timeline cimport Timeline
+from paxos.engine._wakeups cimport Wakeups, complete, complete_in_row
+
+from paxos.errors import PaxosError
 from paxos.machine import commands
+from paxos.system import answers, callers
 
 cdef object Command = commands.Command
+cdef object DONE = answers.Verdict.DONE
+cdef object UNCHECKED = object()        # the owner of no command
+cdef uint64_t WINDOW = callers.WINDOW
+
+cdef enum:
+    LONGEST_KEY = 1024              # see system/keys.py
 
 
-# No method runs Python code, or makes an object that the garbage collector counts, while it changes the fields. So each
-# change is atomic for other threads.
+@cython.final
+cdef class _Series:
+    """The batches under one id."""
+
+    cdef bytes id
+    cdef uint64_t next, watermark
+    cdef set closed                 # the numbers above the watermark that make no more attempts
+
+
+@cython.final
+@cython.no_gc
+cdef class Ticket:
+    """See the stub _batches.pyi."""
+
+    cdef _Series series
+    cdef uint64_t number
+
+
+@cython.final
+cdef class Numbers:
+    """See the stub _batches.pyi."""
+
+    cdef _Series series
+
+    cdef Ticket next_ticket(self, bytes new_id):
+        """Without `new_id`, returns None if the batch needs a new id."""
+        cdef Ticket ticket = Ticket.__new__(Ticket)
+        cdef _Series series = self.series
+        if new_id is not None:
+            series = _Series.__new__(_Series)
+            series.id, series.closed = new_id, set()
+            self.series = series
+        elif series is None or series.next - series.watermark >= WINDOW:
+            return None
+        ticket.series, ticket.number = series, series.next
+        series.next += 1
+        return ticket
+
+    def open(self, new_id):
+        return self.next_ticket(None) or self.next_ticket(<bytes?>new_id())
+
+    def name(self, Ticket ticket not None):
+        return ticket.series.id, ticket.number, ticket.series.watermark
+
+    cpdef close(self, Ticket ticket):
+        cdef _Series series = (<Ticket?>ticket).series
+        if ticket.number > series.watermark:
+            series.closed.add(ticket.number)
+        elif ticket.number == series.watermark:
+            series.watermark += 1
+            while series.closed and series.watermark in series.closed:
+                series.closed.remove(series.watermark)
+                series.watermark += 1
+
+
+cdef class FastSender:
+    """See the stub _batches.pyi."""
+
+    cdef Callers proposals
+    cdef Numbers numbers
+    cdef Timeline times
+    cdef object now, submit, state, agreed, group_id
+    cdef dict bounds, owners
+    cdef Py_ssize_t most_bytes, most_values, largest, each
+    cdef int64_t margin, longest
+
+    def __init__(self, group, dict bounds not None, dict owners not None, tuple sizes not None, int64_t margin,
+                 int64_t longest):
+        self.proposals, self.numbers, self.times = group.proposals, group.proposals.numbers, group.agreed.times
+        self.now, self.submit = group.engine.node.now, group.engine.submit
+        self.state, self.agreed, self.group_id = group.state, group.agreed, group.id
+        self.bounds, self.owners = bounds, owners
+        self.most_bytes, self.most_values, self.largest, self.each = sizes
+        self.margin, self.longest = margin, longest
+
+    cdef bint attempt(self, Together batch) except -1:
+        """Makes the first attempt. Returns False, and does nothing, if it needs more than the usual work."""
+        cdef Callers proposals = self.proposals
+        offset = self.bounds.get(self.group_id)
+        if offset is None or not 0 <= batch.timeout < 1e8 or batch.size + <Py_ssize_t>sizeof(CallHead) > proposals.batch_limit:
+            return False
+        # The same times as in `Timing._find_term`.
+        cdef int64_t now = self.now(), seen = self.times.steady, length = <int64_t>(batch.timeout * 1e9)
+        cdef int64_t steady = now + <int64_t>offset
+        if steady - seen > <int64_t>self.agreed.keys.lifetime // 2:
+            return False
+        cdef _Attempt attempt = _Attempt.__new__(_Attempt)
+        attempt.batch, attempt.proposed_at, attempt.until = batch, now, now + length
+        attempt.expiry = max(steady, seen, 1) + min(length + self.margin, self.longest)
+        attempt.ticket = self.numbers.next_ticket(None)
+        if attempt.ticket is None:
+            return False
+        try:
+            if not self.hand_over(attempt):
+                attempt.resumed().attempt()
+        except Exception as error:
+            attempt.set_exception(proposals.counted(error) if isinstance(error, PaxosError) else error)
+        return True
+
+    cdef bint hand_over(self, _Attempt attempt) except -1:
+        """Is `Proposals.hand_over`. Returns False if another thread has just closed the fast path."""
+        cdef Callers proposals = self.proposals
+        cdef list values = attempt.batch.values
+        if len(values) == 1:
+            into, chunk = SYSTEM, [attempt.record(0, values[0])]
+        else:
+            into, chunk = CALLS, [attempt.record(<uint32_t>len(values), b""), *values]
+        deadline = <object>attempt.until
+        entry = attempt, deadline, None if proposals.meter is None else <object>attempt.proposed_at
+        with proposals.lock:
+            if proposals.batch_limit < 0:
+                return False
+            proposals.waiting[self.submit(into, chunk, deadline)] = entry
+        return True
+
+
+@cython.final
+cdef class _Attempt:
+    """The first attempt of a batch, and the completion of its proposal."""
+
+    cdef Together batch
+    cdef Ticket ticket
+    cdef int64_t proposed_at, until, expiry
+
+    cdef bytes record(self, uint32_t count, bytes value):
+        cdef CallHead head
+        cdef _Series series = self.ticket.series
+        if len(series.id) != sizeof(head.caller):
+            raise ValueError(f"the id of a caller must have {sizeof(head.caller)} bytes, but it is {series.id!r}")
+        head.kind, head.skipped, head.machine, head.count = CALLS_KIND, 0, <uint32_t>self.batch.machine, count
+        memcpy(head.caller, <const char *>series.id, sizeof(head.caller))
+        head.number, head.watermark, head.expiry = self.ticket.number, series.watermark, <uint64_t>self.expiry
+        cdef bytes record = PyBytes_FromStringAndSize(NULL, sizeof(CallHead) + len(value))
+        memcpy(PyBytes_AS_STRING(record), &head, sizeof(CallHead))
+        memcpy(PyBytes_AS_STRING(record) + sizeof(CallHead), <const char *>value, len(value))
+        return record
+
+    cdef object resumed(self):
+        return self.batch.sender.resume(self.batch, self.ticket, self.expiry, self.proposed_at)
+
+    def done(self):
+        return False                # a cancelled batch must close its ticket, too
+
+    def set_results(self, answers, /):
+        self.set_result(answers[0])
+
+    def set_result(self, answer, /):
+        cdef FastSender sender = self.batch.sender
+        results = answer.result
+        if answer.verdict is not DONE or results is None:
+            self.resumed().set_result(answer)
+            return
+        sender.bounds[sender.group_id] = sender.times.steady - self.proposed_at     # see `Stamps.note_answer`
+        sender.numbers.close(self.ticket)
+        self.batch.set_result(results)
+
+    def set_exception(self, error, /):
+        self.resumed().set_exception(error)
+
+
+@cython.final
+cdef class Together:
+    """See the stub _batches.pyi."""
+
+    cdef Collector collector
+    cdef FastSender sender
+    cdef readonly list values, completions, forms, requests
+    cdef readonly double timeout
+    cdef readonly Py_ssize_t machine
+    cdef Py_ssize_t size            # of the calls in a chunk
+
+    cdef int send(self) except -1:
+        if not self.done() and (self.requests is not None or not self.sender.attempt(self)):
+            self.sender.send(self)
+        return 0
+
+    cpdef bint done(self) except -1:
+        for completion in self.completions:
+            if not completion.done():
+                return False
+        return True
+
+    cpdef set_result(self, list results):
+        self.collector.alone = len(results) == 1
+        deliver(self.completions, self.forms, results, self.sender)
+
+    def set_exception(self, error, /):
+        self.sender.fail(self, error)
+
+
 @cython.final
 cdef class Collector:
     """See the stub _batches.pyi."""
 
-    cdef object batch, timeout, machine, owner
-    cdef list values, completions, forms
-    cdef Py_ssize_t free_bytes, free_values
+    cdef readonly FastSender sender
+    cdef Together batch
     cdef public bint alone
 
     def __cinit__(self):
         self.alone = True
 
     def add(self, completion, value, timeout, machine):
-        if self.batch is None:
+        return self.add_usual(completion, value, None, timeout, machine)
+
+    def add_keyed(self, completion, value, key, timeout, machine):
+        if (type(key) is not str and type(key) is not bytes) or not 0 < len(key) <= LONGEST_KEY:
+            return False
+        return self.add_usual(completion, value, key, timeout, machine)
+
+    cdef bint add_usual(self, completion, value, key, timeout, machine) except -1:
+        cdef FastSender sender = self.sender
+        # Other types may run Python code in a comparison.
+        if sender is None or type(machine) is not int or (type(timeout) is not float and type(timeout) is not int):
             return False
         form = owner = None
         if type(value) is Command:
             method = value.method
             form, owner, value = method.result, method.owner, value.data
-        if type(value) is not bytes or owner is not self.owner:
+        if (type(value) is not bytes or len(value) > sender.largest or sender.owners.get(machine, UNCHECKED) is not owner
+                or not -1e8 < timeout < 1e8):
             return False
-        return self.put(completion, value, form, timeout, machine, owner)
-
-    def add_checked(self, completion, bytes value not None, form, timeout, machine):
-        return self.put(completion, value, form, timeout, machine, self.owner)
-
-    cdef bint put(self, completion, bytes value, form, timeout, machine, owner) except -1:
-        if type(machine) is not int or (type(timeout) is not float and type(timeout) is not int):
-            return False            # a comparison of other types may run Python code
-        if (self.batch is None or owner is not self.owner or timeout != self.timeout or machine != self.machine
-                or self.free_values <= 0 or len(value) + 4 > self.free_bytes):
-            return False
-        self.values.append(value)
-        self.completions.append(completion)
-        self.forms.append(form)
-        self.free_values -= 1
-        self.free_bytes -= len(value) + 4
+        request = None if key is None else (key, value)
+        if not self.join(completion, value, form, request, timeout, machine):
+            if not sender.state.serves:
+                return False
+            self.begin(sender, completion, value, form, request, timeout, machine)
         return True
 
-    def open(self, batch, list values not None, list completions not None, list forms not None, double timeout,
-             Py_ssize_t machine, owner, Py_ssize_t free_values, Py_ssize_t free_bytes):
-        earlier = self.batch        # it keeps the old lists alive
-        self.batch, self.values, self.completions, self.forms = batch, values, completions, forms
-        self.timeout, self.machine, self.owner = timeout, machine, owner
-        self.free_values, self.free_bytes = free_values, free_bytes
-        return earlier
+    def add_checked(self, FastSender sender not None, completion, bytes value not None, form, request, double timeout,
+                    Py_ssize_t machine):
+        self.sender = sender
+        if not self.join(completion, value, form, request, timeout, machine):
+            self.begin(sender, completion, value, form, request, timeout, machine)
 
-    def take(self):
-        batch = self.batch
-        self.batch = self.values = self.completions = self.forms = None
-        return batch
+    cdef bint join(self, completion, bytes value, form, request, double timeout, Py_ssize_t machine) except -1:
+        """Adds a call to the open batch. Returns False if there is none, or if the call does not fit."""
+        cdef Together batch = self.batch
+        if batch is None:
+            return False
+        cdef Py_ssize_t size = 4 + len(value) + batch.sender.each
+        if (timeout != batch.timeout or machine != batch.machine or len(batch.values) >= batch.sender.most_values
+                or batch.size + size > batch.sender.most_bytes):
+            return False
+        batch.values.append(value)
+        batch.completions.append(completion)
+        batch.forms.append(form)
+        if request is not None:
+            batch.requests.append(request)
+        batch.size += size
+        return True
+
+    cdef int begin(self, FastSender sender, completion, bytes value, form, request, double timeout,
+                   Py_ssize_t machine) except -1:
+        """Begins a new batch with this call."""
+        cdef Together earlier, batch = Together.__new__(Together)
+        batch.collector, batch.sender, batch.timeout, batch.machine = self, sender, timeout, machine
+        batch.values, batch.completions, batch.forms = [value], [completion], [form]
+        batch.requests, batch.size = None if request is None else [request], 4 + len(value) + sender.each
+        # A thread does not wait for other calls: to wake another thread for that would cost more than a batch does.
+        if self.alone or not hasattr(completion, "get_loop"):
+            self.alone = False
+            self.send()
+            return batch.send()
+        earlier, self.batch = self.batch, batch
+        if earlier is None:
+            completion.get_loop().call_soon(self.send)
+        else:
+            earlier.send()          # its callback sends the new batch
+        return 0
+
+    cpdef send(self):
+        cdef Together batch = self.batch
+        if batch is not None:
+            self.batch = None
+            batch.send()
+
+    def close(self):
+        self.sender = None
+        self.send()
 
 
 @cython.boundscheck(True)
-def deliver(list completions not None, list forms not None, list results not None, gather, raised):
+cpdef deliver(list completions, list forms, list results, FastSender sender):
     cdef Wakeups wakeups = None
     cdef Py_ssize_t i
+    gather = (<FastSender?>sender).proposals.gather
     for i in range(len(completions)):
         result, form = results[i], forms[i]
         if form is not None:
             try:
                 result = form(result)
             except BaseException as error:
-                raised(completions[i], error)
+                sender.raised(completions[i], error)
                 wakeups = None      # later tasks must wake after this one
                 continue
-        wakeups = complete_in_row(wakeups, completions[i], result, gather)
+        if len(completions) == 1:
+            complete(completions[i], result)
+        else:
+            wakeups = complete_in_row(wakeups, completions[i], result, gather)

@@ -167,6 +167,8 @@ class Applier(Receiver):
             if self.suspended or self._unanswered:
                 return
             self.since = max(self._last.values())
+            system = self.machines.system
+            self.calls = None if system.parts else system.callers  # on the general path, a batch lets old parts expire
             self.fast_path = not self.machines.skips.instances
 
     def close_fast_path(self) -> None:
@@ -176,7 +178,7 @@ class Applier(Receiver):
     def raised(self, instance: int, values: list[bytes], place: int | None, error: BaseException) -> None:
         if place is not None:
             self.machines.blame(instance, place, values[place])
-        self.machines.complete_table(instance, ())  # an instance on the fast path has no records
+        self.machines.complete_table(instance, ())  # an instance on the fast path has no records about the cluster
         self._engine.poke()  # the fast path brings no event, but the group must do its due work after a failure
         self._apply_failed(instance, error)
 

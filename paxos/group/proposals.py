@@ -17,7 +17,6 @@ from paxos.engine._receiver import Callers, plain_size
 from paxos.engine.events import UNKNOWN
 from paxos.errors import DiskFull, NotAvailable, OutcomeUnknown, Overloaded, PaxosError, ValueTooLarge
 from paxos.group._batches import Collector
-from paxos.group._keyed import KeyedCollector
 from paxos.group.large_values import Budget, InOrder, LargeValues
 from paxos.group.numbers import Numbers
 from paxos.group.state import GroupState
@@ -122,7 +121,7 @@ class Proposals(Callers):
         #: The open batch of ``execute``, and the numbers of all batches; see :mod:`paxos.node.calling`.
         self.collector, self.numbers = Collector(), Numbers()
         #: The open batch of calls with keys; see :mod:`paxos.node.keyed`.
-        self.keyed = KeyedCollector()
+        self.keyed = Collector()
         self.machine = next(iter(machines))
         if machines[self.machine].commands_of is None:
             self.submit_one = engine.submit_one
@@ -134,9 +133,9 @@ class Proposals(Callers):
 
     def follow_state(self) -> None:
         """Opens or closes the fast path, which does not ask for the state of the group."""
-        fast = self._state.serves and self.machine not in self._validating and self._no_room is None
-        fast = fast and self._held is None
-        self.fast_limit = min(self.max_value, self.large.above) if fast and self._rider is None else -1
+        fast = self._state.serves and self._no_room is None and self._held is None and self._rider is None
+        limit = min(self.max_value, self.large.above) if fast else -1
+        self.batch_limit, self.fast_limit = limit, -1 if self.machine in self._validating else limit
 
     def refuse_values(self, why: str | None) -> None:
         """Makes new values fail with DiskFull, but not the records of the library. None: takes values again."""
@@ -362,11 +361,6 @@ class Proposals(Callers):
             raise self.counted(refusal)
         self.hand_over(completion, batch, self._engine.now() + nanoseconds(timeout), CALLS)
 
-    def send_batch(self) -> None:
-        """Sends the open batch of ``execute``, if there is one."""
-        if (batch := self.collector.take()) is not None:
-            batch.send()
-
     @property
     def chunk_limits(self) -> tuple[int, int]:
         """The most bytes and values that one submission should have."""
@@ -433,5 +427,5 @@ class Proposals(Callers):
         """Ends all waiting proposals, because the group was closed."""
         self.end_all(lambda: OutcomeUnknown(f"{self._state.gone()} while the proposal was under way"))
         self.large.close(self._state.gone)
-        self.send_batch()  # the closed group refuses it
-        self.keyed.send()
+        self.collector.close()
+        self.keyed.close()

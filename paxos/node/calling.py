@@ -1,6 +1,7 @@
 """Calls of ``execute`` without a key, and of ``execute_many``. See :mod:`paxos.system.callers`.
 
-Calls that begin together share a batch. The node proposes the batch until its outcome is known.
+Calls that begin together share a batch. The node proposes the batch until its outcome is known. Usually the first attempt
+succeeds, and group/_batches.pyx does all the work.
 """
 
 from __future__ import annotations
@@ -12,10 +13,10 @@ from typing import Any, Final
 
 from paxos.alarm import ends_process
 from paxos.errors import Fenced, NotAvailable, OutcomeUnknown, PartialOutcome, PaxosError, ResultNotKept, ValueTooLarge
-from paxos.group._batches import deliver
+from paxos.group._batches import FastSender, Together, deliver
 from paxos.group.group import Group
 from paxos.group.numbers import MOST_BYTES, MOST_VALUES, Ticket
-from paxos.node.executing import Timing
+from paxos.node.executing import MARGIN, Timing
 from paxos.node.runtime import NodeRuntime
 from paxos.system.answers import Answer, Verdict
 from paxos.system.records import Calls
@@ -29,7 +30,7 @@ from paxos.tasks.completion import (
     nanoseconds,
 )
 
-__all__ = ["UNCHECKED", "Sending", "Together", "checked", "copied", "execute", "execute_many", "limits"]
+__all__ = ["Sender", "Sending", "checked", "copied", "execute", "execute_many", "limits"]
 
 #: The bytes that the record adds to a batch.
 HEAD: Final = Calls.LAYOUT.size
@@ -37,7 +38,6 @@ HEAD: Final = Calls.LAYOUT.size
 LONGEST: Final = 3600 * 10**9
 
 _Form = Callable[[Any], object] | None
-UNCHECKED: Final = object()  # the owner of no command
 
 _MISSING: Final[dict[Verdict, tuple[type[PaxosError], str]]] = {
     Verdict.FENCED: (Fenced, "no node could apply this value, and an operator has skipped it"),
@@ -88,6 +88,11 @@ class Sending(Timing):
         self._lasts = min(self._length, LONGEST)
         self._ticket: Ticket | None = None
         self._expiry = 0
+
+    def resume(self, ticket: Ticket, expiry: int, proposed_at: int) -> None:
+        """Takes over a batch whose first attempt was made at ``proposed_at``. The time limit has begun then."""
+        self._until -= self._group.engine.now() - proposed_at
+        self._ticket, self._expiry, self._proposed_at = ticket, expiry, proposed_at
 
     def done(self) -> bool:
         return False  # a cancelled batch must get its next event, too, so that it closes its ticket
@@ -161,54 +166,42 @@ class Sending(Timing):
         super().end(error)
 
 
-class Together:
-    """The calls of ``execute`` that share a batch, and the completion of this batch."""
+class Sender(FastSender):
+    """Sends the batches of ``execute`` in one group. The base class describes the methods, and ``sizes``."""
 
-    __slots__ = ("_group", "_machine", "_node", "_timeout", "completions", "forms", "values")
+    __slots__ = ("_group", "_node")
 
-    def __init__(
-        self,
-        node: NodeRuntime,
-        group: Group,
-        completion: Completion,
-        value: bytes,
-        form: _Form,
-        timeout: float,
-        machine: int,
-    ) -> None:
-        self._node, self._group, self._timeout, self._machine = node, group, timeout, machine
-        self.values, self.completions, self.forms = [value], [completion], [form]
+    def __init__(self, node: NodeRuntime, group: Group, sizes: tuple[int, int, int, int]) -> None:
+        self._node, self._group = node, group
+        proposals = group.proposals
+        owners = {id_: each.commands_of for id_, each in proposals.machines.items() if not proposals.validates(id_)}
+        super().__init__(group, node.cluster.versions.stamps.bounds, owners, sizes, MARGIN, LONGEST)
 
-    def send(self) -> None:
-        """Begins the attempts. The batch takes no more calls."""
-        Sending(self._node, self._group, self, self.values, self._timeout, self._machine).attempt()
+    def _sending(self, batch: Together) -> Sending:
+        return Sending(self._node, self._group, batch, batch.values, batch.timeout, batch.machine)
 
-    def done(self) -> bool:
-        return self.completions[0].done() and all([each.done() for each in self.completions])
+    def send(self, batch: Together) -> None:
+        self._sending(batch).attempt()
 
-    def set_result(self, results: list[object], /) -> None:
-        proposals = self._group.proposals
-        self._note_alone(len(results) == 1)
-        deliver(self.completions, self.forms, results, proposals.gather if len(results) > 1 else None, _raised)
+    def resume(self, batch: Together, ticket: Ticket, expiry: int, proposed_at: int) -> Sending:
+        sending = self._sending(batch)
+        sending.resume(ticket, expiry, proposed_at)
+        return sending
 
-    def _note_alone(self, alone: bool) -> None:
-        self._group.proposals.collector.alone = alone
-
-    def set_exception(self, error: BaseException, /) -> None:
+    def fail(self, batch: Together, error: BaseException) -> None:
         outcomes = error.outcomes if isinstance(error, PartialOutcome) else None
-        for index, completion in enumerate(self.completions):
+        for index, completion in enumerate(batch.completions):
             if outcomes is None:
                 complete_with(completion, copied(error) if index else error)
             elif isinstance(outcome := outcomes[index], PaxosError):
                 complete_with(completion, outcome)
             else:
-                deliver([completion], [self.forms[index]], [outcome], None, _raised)
+                deliver([completion], [batch.forms[index]], [outcome], self)
 
-
-def _raised(completion: Completion, error: BaseException) -> None:
-    if ends_process(error):
-        raise error
-    complete_raised(completion, error)
+    def raised(self, completion: Completion, error: BaseException) -> None:
+        if ends_process(error):
+            raise error
+        complete_raised(completion, error)
 
 
 def copied(error: BaseException) -> BaseException:
@@ -227,34 +220,13 @@ def execute(
     form: _Form,
     timeout: float,
     machine: int,
-    soon: Callable[[Callable[[], object]], object],
 ) -> None:
-    """Begins a call that ``Collector.add`` has not taken. ``soon`` runs a function after the calls that begin together."""
+    """Begins a call that ``Collector.add`` has not taken."""
     seconds = nanoseconds(timeout) / 1e9  # a wrong timeout must fail here, and not when the batch is sent
     (value,) = checked(group, (value,), machine)
-    proposals = group.proposals
-    collector = proposals.collector
-    if collector.add_checked(completion, value, form, timeout, machine):
-        return
-    batch = Together(node, group, completion, value, form, seconds, machine)
-    if collector.alone:
-        collector.alone = False
-        proposals.send_batch()
-        batch.send()
-        return
-    size, count = limits(group)
-    # `Collector.add` only checks that a value fits into the batch.
-    needs_check = proposals.validates(machine) or size > proposals.max_value - HEAD
-    owner = UNCHECKED if needs_check else proposals.machines[machine].commands_of
-    earlier = collector.open(
-        batch, batch.values, batch.completions, batch.forms, timeout, machine, owner, count - 1, size - len(value) - 4
-    )
-    if earlier is None:
-        soon(proposals.send_batch)
-    else:
-        earlier.send()  # its call of `soon` sends the new batch
-    if group.closed:  # another thread has just closed the group, so `soon` may have no effect
-        proposals.send_batch()
+    collector = group.proposals.collector
+    sender = collector.sender or Sender(node, group, (*limits(group), group.proposals.max_value - HEAD, 0))
+    collector.add_checked(sender, completion, value, form, None, seconds, machine)
 
 
 def execute_many(

@@ -19,12 +19,13 @@ from paxos.errors import (
     ResultNotKept,
     VersionRefused,
 )
+from paxos.group._batches import Together
 from paxos.group.group import Group
 from paxos.machine._fingerprints import key_bytes, key_checksum
 from paxos.machine.fingerprints import Request, fingerprints
 from paxos.machine.replicated import misfits, why_refused
 from paxos.machine.statemachine import StateMachine
-from paxos.node.calling import UNCHECKED, Sending, Together, checked, copied, limits
+from paxos.node.calling import Sender, Sending, checked, copied, limits
 from paxos.node.executing import Term, Timing
 from paxos.node.runtime import NodeRuntime
 from paxos.system.answers import Answer, Verdict
@@ -174,27 +175,19 @@ class _SendingKeyed(Sending):
         self._finish()
 
 
-class _Together(Together):
-    """The calls with keys that share a batch."""
+class _KeyedSender(Sender):
+    """Sends the batches of calls with keys."""
 
-    __slots__ = ("requests",)
-    requests: list[Request]
+    __slots__ = ()
 
-    def send(self) -> None:
-        _SendingKeyed(
-            self._node,
-            self._group,
-            self,
-            self.requests,
-            self.values,
-            self._timeout,
-            self._machine,
-            {},
-            self.completions,
-        ).attempt()
+    def __init__(self, node: NodeRuntime, group: Group) -> None:
+        (size, count), largest = limits(group), group.proposals.max_value
+        count = min(count, (largest - KeyedCalls.LAYOUT.size) // KeyedCalls.EACH)  # the record is a value, too
+        super().__init__(node, group, (size, count, largest - HEAD, KeyedCalls.EACH))
 
-    def _note_alone(self, alone: bool) -> None:
-        self._group.proposals.keyed.alone = alone
+    def send(self, batch: Together) -> None:
+        calls = batch.requests, batch.values, batch.timeout, batch.machine
+        _SendingKeyed(self._node, self._group, batch, *calls, {}, batch.completions).attempt()
 
 
 def execute(
@@ -206,35 +199,15 @@ def execute(
     key: object,
     timeout: float,
     machine: int,
-    soon: Callable[[Callable[[], object]], object],
 ) -> None:
-    """Begins a call that ``KeyedCollector.add`` has not taken. ``soon`` runs a function after the calls that begin together."""
+    """Begins a call that ``Collector.add_keyed`` has not taken."""
     seconds = nanoseconds(timeout) / 1e9  # a wrong timeout must fail here, and not when the batch is sent
     # `validate` may replace the value, so only the request is the same in each call.
     request = required_key(key), value if type(value) is bytes else memoryview(value).tobytes()
     (value,) = checked(group, (request[1],), machine, HEAD)
-    proposals = group.proposals
-    collector = proposals.keyed
-    if collector.add_checked(request, value, completion, form, timeout, machine):
-        return
-    batch = _Together(node, group, completion, value, form, seconds, machine)
-    batch.requests = [request]
-    if collector.alone:
-        collector.alone = False
-        collector.send()
-        batch.send()
-        return
-    size, count = limits(group)
-    count = min(count, (proposals.max_value - KeyedCalls.LAYOUT.size) // KeyedCalls.EACH)  # the record is a value, too
-    owner = UNCHECKED if proposals.validates(machine) else proposals.machines[machine].commands_of
-    free = size - len(value) - 4 - KeyedCalls.EACH
-    earlier = collector.open(batch, timeout, machine, owner, count - 1, free, proposals.max_value - HEAD)
-    if earlier is None:
-        soon(collector.send)
-    else:
-        earlier.send()  # its call of `soon` sends the new batch
-    if group.closed:  # another thread has just closed the group, so `soon` may have no effect
-        collector.send()
+    collector = group.proposals.keyed
+    sender = collector.sender or _KeyedSender(node, group)
+    collector.add_checked(sender, completion, value, form, request, seconds, machine)
 
 
 def execute_keyed(

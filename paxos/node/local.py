@@ -54,8 +54,6 @@ class Applying(NamedTuple):
     """Where a node applies values."""
 
     thread: threading.Thread
-    soon: Callable[[Callable[[], object]], object]
-    """Runs a function on that thread, after the calls that begin together with the present one."""
     has_callers: bool
     """Whether the calls begin on that thread, as with asyncio."""
 
@@ -144,7 +142,7 @@ class LocalGroup:
         if not (
             proposals.collector.add(done, value, timeout, into)
             if key is None
-            else proposals.keyed.add(done, value, key, timeout, into)
+            else proposals.keyed.add_keyed(done, value, key, timeout, into)
         ):
             self._execute(value, key, into, self.group, done, timeout)
 
@@ -160,9 +158,9 @@ class LocalGroup:
         into = group.proposals.choice.of((value,), machine)
         data, form = _encoded(group, value, into)
         if key is None:
-            calling.execute(self._runtime, group, done, data, form, timeout, into, self._applying.soon)
+            calling.execute(self._runtime, group, done, data, form, timeout, into)
         else:
-            keyed.execute(self._runtime, group, done, data, form, key, timeout, into, self._applying.soon)
+            keyed.execute(self._runtime, group, done, data, form, key, timeout, into)
 
     def execute_many(self, done: Completion, values: Sequence[_Value], timeout: float, machine: int | None) -> None:
         values = list(values)  # the checks would use up an iterator

@@ -73,12 +73,13 @@ class Stamps:
         self._told: dict[int, tuple[int, bool]] = {}  # what the engine was told last
         self._timers: dict[int, int] = {}  # the time in ns at which the stamp is checked again
         self._seen: dict[int, _Seen] = {}
-        self._bounds: dict[int, int] = {}  # the steady time is at most this number plus the clock of the node
+        #: The steady time is at most this number plus the clock of the node. group/_batches.pyx uses and sets it, too.
+        self.bounds: dict[int, int] = {}
         self._ahead: dict[int, None] = {}  # the groups whose agreed time has raised the alarm
 
     def forget(self, group: Group) -> None:
         """Call this when a group is closed."""
-        for table in (self._told, self._timers, self._seen, self._bounds, self._ahead):
+        for table in (self._told, self._timers, self._seen, self.bounds, self._ahead):
             table.pop(group.id, None)
 
     # -- the wall clock
@@ -115,14 +116,14 @@ class Stamps:
 
     def note_answer(self, group: Group, proposed_at: int) -> None:
         """Call this when a record is applied that this node has proposed at ``proposed_at`` (ns, by its own clock)."""
-        self._bounds[group.id] = group.agreed.times.steady - proposed_at
+        self.bounds[group.id] = group.agreed.times.steady - proposed_at
 
     def steady_bound(self, group: Group) -> int | None:
         """Returns a time in ns that the steady time of a group has not passed yet. May be called on any thread.
 
         None: ``note_answer`` was not called yet. The log alone gives no bound, because its last instance may be old.
         """
-        offset = self._bounds.get(group.id)
+        offset = self.bounds.get(group.id)
         return None if offset is None else self._tasks.now() + offset
 
     # -- versions and timers

@@ -36,7 +36,7 @@ from paxos.errors import AccessDenied, Applied, NodeClosed, OutcomeUnknown, Part
 from paxos.group.group import Group
 from paxos.group.numbers import MOST_VALUES
 from paxos.logs import logger
-from paxos.node.calling import Sending, Together, checked
+from paxos.node.calling import Sending, checked
 from paxos.node.executing import Term, Timing, reset_time
 from paxos.node.keyed import Abandoning, execute_keyed
 from paxos.node.lookups import Reference
@@ -52,7 +52,7 @@ from paxos.remote.rights import ANY_USER, EVERYBODY, READ, WRITE
 from paxos.remote.strangers import Stranger
 from paxos.remote.tls import Handshakes, Tunnel, reason_of
 from paxos.remote.users import DEFAULT, NOBODY, digest_of
-from paxos.tasks.completion import Completion, complete_raised
+from paxos.tasks.completion import Completion, complete, complete_raised, complete_with
 
 __all__ = ["Server"]
 
@@ -663,14 +663,32 @@ def _abandon(group: Group, reply: _Reply, timeout: float, key: bytes, kept: byte
     Abandoning(reply.runtime, group, reply, key, timeout, _checked_term(kept, expiry)).attempt()
 
 
+class _One(NamedTuple):
+    """The completion of a batch with one value."""
+
+    reply: _Reply
+
+    def done(self) -> bool:
+        return self.reply.done()
+
+    def set_result(self, results: list[object], /) -> None:
+        complete(self.reply, results[0])
+
+    def set_exception(self, error: BaseException, /) -> None:
+        outcome = error.outcomes[0] if isinstance(error, PartialOutcome) else error
+        if isinstance(outcome, PaxosError) or outcome is error:
+            complete_with(self.reply, outcome)
+        else:
+            complete(self.reply, outcome)
+
+
 def _execute(
     group: Group, reply: _Reply, timeout: float, key: bytes, kept: bytes, expiry: bytes, machine: bytes, classes: bytes,
     value: bytes,
 ) -> None:  # fmt: skip
     term = _checked_term(kept, expiry)
     into = _machine(group, machine, classes, (value,))
-    one = Together(reply.runtime, group, reply, value, None, timeout, into)
-    execute_keyed(reply.runtime, group, one, [key], [value], timeout, into, term)
+    execute_keyed(reply.runtime, group, _One(reply), [key], [value], timeout, into, term)
 
 
 def _batch(

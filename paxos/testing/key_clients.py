@@ -24,6 +24,17 @@ from paxos.testing.workload import Client, Workload
 __all__ = ["KeyClient", "judge_tables"]
 
 
+class _InLoop:
+    """Makes a call share its batch, as a call with asyncio does. The callbacks of the node stand for the event loop."""
+
+    def __init__(self, call: Callback, at: Replica) -> None:
+        self.done, self.set_result, self.set_exception = call.done, call.set_result, call.set_exception
+        self.call_soon = at.runtime.tasks.background.soon
+
+    def get_loop(self) -> _InLoop:
+        return self
+
+
 class KeyClient(Client):
     """Calls one operation at a time, each with its own key. Repeats each operation until its outcome is known."""
 
@@ -74,8 +85,7 @@ class KeyClient(Client):
         return side
 
     def _execute(self, key: bytes, value: bytes, at: Replica, call: Callback) -> None:
-        node = at.runtime
-        execute(node, self._side(at), call, value, None, key, self.timeout, self.machine, node.tasks.background.soon)
+        execute(at.runtime, self._side(at), _InLoop(call, at), value, None, key, self.timeout, self.machine)
 
     def _abandon(self, key: bytes, at: Replica, call: Callback) -> None:
         Abandoning(at.runtime, self._side(at), call, key, self.timeout).attempt()

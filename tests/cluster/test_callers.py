@@ -7,6 +7,7 @@ import io
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
+from unittest.mock import MagicMock, patch
 
 import pytest
 
@@ -304,8 +305,8 @@ def test_a_call_in_an_open_batch_ends_when_the_node_closes(tmp_path: Path) -> No
         node = c.nodes[1]
         node._calls.group.proposals.collector.alone = False
         call = asyncio.get_running_loop().create_future()
-        node._soon = lambda _: None  # type: ignore[method-assign, assignment]  # as with threads, whose callbacks are dropped
-        node._execute(call, b"x", None, 60, 0)
+        with patch.object(call.get_loop(), "call_soon"):  # as if the node were closed before the next iteration
+            node._calls.execute(call, b"x", None, 60, 0)
         await c.stop(1)
         assert isinstance(call.exception(), paxos.NodeClosed)
 
@@ -354,13 +355,11 @@ async def test_a_time_limit_in_the_past_counts_as_zero(world: SimCluster) -> Non
 
 @simulate(Echo, seeds=1, faults="none", batch_bytes=1 << 16)
 async def test_any_error_of_an_attempt_ends_the_calls_and_frees_the_watermark(world: SimCluster) -> None:
-    def fail(self: Calls) -> bytes:
-        raise MemoryError
-
-    node = world.node(1)
+    node, lock = world.node(1), MagicMock()
+    lock.__enter__.side_effect = MemoryError
     await node.execute(b"a")
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(Calls, "encode", fail)
+    with pytest.MonkeyPatch.context() as patched:
+        patched.setattr(node._calls.group.proposals, "lock", lock)
         calls = asyncio.gather(*[node.execute(b"a") for _ in range(3)], return_exceptions=True)
         assert list(map(type, await asyncio.wait_for(calls, 20))) == [MemoryError] * 3
     await node.execute(b"a")
@@ -375,7 +374,7 @@ async def test_a_slow_clock_does_not_make_a_call_expire(world: SimCluster) -> No
     await world.sleep(12)
     await world.node(2).execute(b"b")
     await node.read_many([])
-    node._runtime.cluster.versions.stamps._bounds[0] -= 12 * SECOND  # as if the clock of this node had stood still
+    node._runtime.cluster.versions.stamps.bounds[0] -= 12 * SECOND  # as if the clock of this node had stood still
     assert await node.execute(b"c", timeout=1) == b"c"
 
 

@@ -17,8 +17,9 @@ from paxos.alarm import Alarms
 from paxos.engine.events import Chosen, MasterChanged
 from paxos.group.group import Group
 from paxos.protocol._codec import checksum
+from paxos.system.answers import Answer, Verdict
 from paxos.system.group_table import GroupRow
-from paxos.system.records import SKIPS
+from paxos.system.records import CALLS, SKIPS, SYSTEM, Calls
 from scripted_engine import node
 
 FAILURES = {b"error": ValueError, b"interrupt": KeyboardInterrupt}
@@ -38,7 +39,7 @@ class Machine(Journal):
 
 def group_of(engine: Any, id_: int, alarms: Alarms | None = None) -> Group:
     """Returns the Python side of a group that already runs in the engine."""
-    runtime = node(engine, Machine, alarms, {"machine": Machine}, batch_values=10)
+    runtime = node(engine, Machine, alarms, {"machine": Machine}, batch_values=20)
     row = GroupRow(id_, str(id_), "machine", 0, (), True, (), ())
     return runtime.groups._builder.named(row) if id_ else runtime.first
 
@@ -47,7 +48,7 @@ class Sides:
     """A node with the groups 1 and 2, and their Python sides. Both groups have applied a value."""
 
     def __init__(self, make: MakeEngines) -> None:
-        self.engines: Engines = make(1)
+        self.engines: Engines = make(1, gather_ns=HOUR)
         self.engines.start()
         self.engine = self.engines.running[1]
         self.engines.until(lambda: self.engine.group(0).status().formed)
@@ -118,6 +119,79 @@ def test_the_value_that_a_state_machine_could_not_apply_is_named(make_engines: M
     assert failed is not None
     assert (failed.place, failed.checksum) == (1, f"{checksum(b'error'):08x}")
     assert s.alarms.counts == {"apply-failed": 1}
+
+
+Chunk = tuple[int, list[bytes]]
+
+
+def batch(number: int, watermark: int, *values: bytes, machine: int = 0, skipped: int = 0) -> Chunk:
+    count = len(values) if len(values) > 1 else 0
+    record = Calls(skipped, machine, count, bytes(16), number, watermark, HOUR, b"" if count else values[0]).encode()
+    return (CALLS, [record, *values]) if count else (SYSTEM, [record])
+
+
+def in_one_instance(s: Sides, id_: int, *chunks: Chunk) -> list[Mock]:
+    """Returns the callers, after the instance was chosen."""
+    side, callers = s.groups[id_], [Mock(["done", "set_result", "set_results", "set_exception"]) for _ in chunks]
+    s.engine.gather(True)
+    for caller, (into, values) in zip(callers, chunks, strict=True):
+        caller.done.return_value = False
+        side.proposals.hand_over(caller, values, s.engine.now() + HOUR, into)
+    s.engine.gather(False)
+    s.wait(id_)
+    assert side.engine.status().chosen == side.applied + 2
+    return callers
+
+
+def test_batches_have_the_same_effect_on_both_paths(make_engines: MakeEngines) -> None:
+    s = Sides(make_engines)
+    a, bc, e = (Answer(Verdict.DONE, results) for results in ([1], [2, 3], [5]))
+    one, two = batch(0, 0, b"a"), batch(1, 0, b"b", b"c")
+    for id_, side in s.groups.items():
+        answers = []
+        for chunks in (
+            [one, two, one, (0, [b"d"]), two],
+            [two, batch(2, 1, b"e"), one, batch(3, 4, b"f"), (0, [b"g"])],
+        ):
+            callers = in_one_instance(s, id_, *chunks)
+            side.applier.fast_path = id_ == 1
+            events = s.take().get(id_)
+            assert (events is None) == (id_ == 1)
+            side.handle(events or (), Mock())
+            for caller in callers:
+                answers.append(
+                    caller.set_results.call_args[0][0][0]
+                    if caller.set_results.called
+                    else caller.set_result.call_args[0][0]
+                )
+        assert answers == [a, bc, a, 4, bc, bc, e, Answer(Verdict.ACKNOWLEDGED), Answer(Verdict.MALFORMED), 6]
+        assert side.applier.machines.system.callers.decided() == [(bytes(16), HOUR, 1, [1, 2])]
+
+
+def test_unusual_batches_take_the_general_path(make_engines: MakeEngines) -> None:
+    s = Sides(make_engines)
+    record, *values = batch(0, 0, b"a", b"b")[1]
+    short = [
+        (CALLS, [record, b"a"]),
+        (CALLS, [record[:-1], *values]),
+        (SYSTEM, [record]),
+        (CALLS, batch(0, 0, b"a")[1]),
+    ]
+    for chunk in (*short, batch(0, 0, b"a", skipped=1), batch(1, 0, b"a", machine=1)):
+        in_one_instance(s, 1, chunk)
+        s.groups[1].handle(s.take()[1], Mock())
+
+
+@pytest.mark.parametrize(
+    ("last", "place"), [(batch(2, 0, b"error"), 8), (batch(2, 0, b"e", b"error"), 10)], ids=["1", "2"]
+)
+def test_the_value_of_a_batch_that_has_failed_is_named(make_engines: MakeEngines, last: Chunk, place: int) -> None:
+    s, two = Sides(make_engines), batch(1, 0, b"b", b"c")
+    in_one_instance(s, 1, batch(0, 0, b"a"), two, (0, [b"d"]), two, last)
+    assert 1 not in s.take()
+    failed = s.groups[1].applier.machines.failed
+    assert failed is not None
+    assert (failed.place, failed.checksum) == (place, f"{checksum(last[1][-1]):08x}")
 
 
 def test_an_interrupt_in_one_group_loses_no_event_of_others(make_engines: MakeEngines) -> None:

@@ -1,0 +1,62 @@
+"""Decides whether a batch is applied, and keeps its results (rule 39). :mod:`paxos.system.callers` explains the table."""
+
+from typing import Any, Final, final
+
+from typing_extensions import disjoint_base
+
+from paxos.system.answers import Answer
+
+__test__: dict[str, str]
+
+#: The number of a batch is less than this far above the watermark.
+WINDOW: Final[int]
+
+@final
+class Batch:
+    """A batch that was applied, or is applied in the present instance."""
+
+    #: What a second copy gets until the batch has its results, or None.
+    given: Any
+    @property
+    def kept(self) -> list[Any] | None:
+        """For each result: itself if it is bytes or None, else a list with its MessagePack, or the number of a verdict."""
+
+@final
+class Caller:
+    @property
+    def until(self) -> int:
+        """The latest expiry of its batches."""
+    @property
+    def watermark(self) -> int: ...
+    @property
+    def batches(self) -> dict[int, Batch]: ...
+
+@disjoint_base
+class CallerStore:
+    """The native part of ``CallerTable``. Its method ``repeat(kept, count)`` returns the answer to a late copy of a batch."""
+
+    #: The second of the steady time in which the table has last looked for expired callers.
+    swept: int
+
+    def __init__(self, budget: int) -> None:
+        """Above ``budget`` bytes of results, the caller with the most bytes loses its results."""
+    @property
+    def callers(self) -> dict[bytes, Caller]: ...
+    @property
+    def size(self) -> int:
+        """The bytes of all kept results."""
+    def admit(self, id: bytes, number: int, watermark: int, expiry: int, count: int, time: int) -> Any:
+        """Takes a record. Returns a :class:`Batch` if its values must be applied. Then set ``given``, and call :meth:`keep`.
+
+        Otherwise returns the answer, or ``given`` of the first copy.
+        """
+    def keep(self, batch: Batch, results: list[object]) -> None:
+        """Keeps copies of the results of a batch."""
+    def add_caller(self, id: bytes, until: int, watermark: int) -> Caller: ...
+    def add_batch(self, id: bytes, number: int) -> Batch: ...
+    def store(self, batch: Batch, kept: list[Any]) -> None:
+        """Is :meth:`keep` for results that have the form of ``Batch.kept``."""
+    def enter(self, record: bytes, start: int, time: int) -> bool:
+        """Takes a record on the fast path. Returns whether its values must be applied, from the index ``start`` on."""
+    def leave(self, results: list[object]) -> list[Answer]:
+        """Takes the results of an instance on the fast path. Returns an answer for each call of :meth:`enter`."""
