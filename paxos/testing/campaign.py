@@ -339,7 +339,7 @@ def _run_service(plan: Plan, outcome: Outcome, inspect: Inspect | None) -> None:
 
         with _recorded(outcome, sim.cluster, sim.faults, inspect):
             run_with_restore(sim, service, live())
-        outcome.operations.update(service.hits)
+        outcome.operations.update(service.hits + sim.connections.hits)
         _count_changes(outcome, moves, leases)
 
 

@@ -1,4 +1,4 @@
-"""The workload ``service``: a service with tenants that uses only :class:`paxos.Node` and :class:`paxos.Group`.
+"""The workload ``service``: a service with tenants that uses only the public classes.
 
 All features run together. Clients call ``execute`` with and without keys, with small values and with values that travel
 in parts. Each group has a typed state machine that uses the agreed time and timers. Tenants come and go. New code
@@ -22,6 +22,7 @@ from typing import Any, Final, NamedTuple, TypeVar, cast
 from zlib import crc32
 
 from paxos.alarm import Alarm
+from paxos.api.client import Client
 from paxos.api.group import Group
 from paxos.api.node import Node
 from paxos.codec.classes import Transient
@@ -39,6 +40,7 @@ from paxos.errors import (
 )
 from paxos.machine.commands import command, query
 from paxos.machine.replicated import Replicated
+from paxos.system.keys import Outcome
 from paxos.testing.cluster import EPOCH, SECOND, Disk, Violation
 from paxos.testing.faults import Fault
 from paxos.testing.long_logs import TALLY, THREAD_TALLY, Tally, ThreadTally, TroubledTenant, Troubles, judge_logs
@@ -59,6 +61,8 @@ THREAD_KIND: Final = "ledger with own_thread"
 FIRST: Final = ""
 #: Each call must succeed within this many simulated seconds after the last fault.
 SERVED_WITHIN: Final = 90
+#: The longest time limit of a call that may go through a client, in seconds.
+LONGEST_CALL: Final = 3.0
 #: The request of the command that no node can apply.
 POISON: Final = "poison"
 #: Seconds from a command until its timer is due.
@@ -369,6 +373,9 @@ class Service:
         self.wanted: dict[str, set[int | None]] = {}
         #: The same, with the numbers that later calls have replaced.
         self.ever_wanted: defaultdict[str, set[int | None]] = defaultdict(set)
+        #: The dice for the calls that go through a client. None: in this run, all calls are made at nodes.
+        self._remote = random.Random(f"clients of the service {sim.seed}") if sim.seed % 7 in (0, 3) else None
+        self._connected: Client | None = None
         self._calm_since = sim.seconds  # the time of the last fault, or of the last step of an operator
 
     async def run(self) -> None:
@@ -407,6 +414,15 @@ class Service:
     def _handle(self, node: int, group: str) -> Group:
         return self._sim.node(node) if group == FIRST else self._sim.node(node).group(group)
 
+    async def _caller(self, node: int, group: str) -> tuple[Group, type[AnyLedger]]:
+        """Returns a handle, and the class for its calls. In some runs, half of the handles are those of a client."""
+        if self._remote is None or self._remote.random() < 0.5:
+            return self._handle(node, group), self._sim.code[node]
+        if self._connected is None:
+            self._connected = await self._sim.connect(breaks=0.1)
+        self.hits["calls through a client"] += 1
+        return self._connected if group == FIRST else self._connected.group(group), AnyLedger  # it fits each node
+
     async def _repeat(self, group: str, what: str, attempt: Callable[[], Awaitable[T]]) -> T | None:
         """Repeats a call until it succeeds. Returns None if the group is dropped first."""
         pause = 0.02
@@ -428,10 +444,10 @@ class Service:
     async def _execute(self, group: str, request: str, payload: bytes, key: str | None, timer: bool = False) -> Entry:
         """Makes one call of ``execute`` at a random node, and notes its result."""
         node = self._any_node()
-        call = self._sim.code[node].enter(request, payload, timer)
-        timeout = self._dice.choice([0.05, 1.0, 3.0])
+        timeout = self._dice.choice([0.05, 1.0, LONGEST_CALL])
         self.answers[group].asked.setdefault(request, self.real_time())
-        entry = await self._handle(node, group).execute(call, key=key, timeout=timeout)
+        handle, code = await self._caller(node, group)
+        entry = await handle.execute(code.enter(request, payload, timer), key=key, timeout=timeout)
         self._note(group, request, payload, entry)
         return entry
 
@@ -499,11 +515,13 @@ class Service:
             except (Refused, OutcomeUnknown):
                 self.hits["unknown"] += 1
 
+        async def ask() -> Outcome:
+            handle, _ = await self._caller(self._any_node(), group)
+            return await handle.abandon(request, timeout=1)
+
         async def abandon() -> None:
             await asyncio.sleep(self._dice.choice([0, 0.001, 0.05]))
-            outcome = await self._repeat(
-                group, request, lambda: self._handle(self._any_node(), group).abandon(request, timeout=1)
-            )
+            outcome = await self._repeat(group, request, ask)
             if outcome is None:
                 return
             self.hits["keys abandoned too late" if outcome.applied else "keys abandoned"] += 1
@@ -525,14 +543,14 @@ class Service:
 
     async def _in_batches(self, group: str) -> None:
         """Makes calls without keys that share a batch: with ``execute_many``, or in one iteration of the event loop."""
-        timeout = self._dice.choice([0.05, 1.0, 3.0])
+        timeout = self._dice.choice([0.05, 1.0, LONGEST_CALL])
         requests = [self._new_request() for _ in range(3)]
         for request, _ in requests:
             self.answers[group].asked[request] = self.real_time()
         outcomes: Sequence[object]
         try:
-            handle = self._handle(node := self._any_node(), group)
-            calls = [self._sim.code[node].enter(request, payload, False) for request, payload in requests]
+            handle, code = await self._caller(self._any_node(), group)
+            calls = [code.enter(request, payload, False) for request, payload in requests]
             if self._dice.random() < 0.5:
                 outcomes = await handle.execute_many(calls, timeout=timeout)
             else:
@@ -575,8 +593,9 @@ class Service:
         known = answers.length
         try:
             node = self._any_node()
-            length = await self._handle(node, group).read(
-                self._sim.code[node].length(), consistency="lease" if self._leased else "linearizable", timeout=1
+            handle, code = await self._caller(node, group)
+            length = await handle.read(
+                code.length(), consistency="lease" if self._leased else "linearizable", timeout=1
             )
         except Refused:
             self.hits["refused"] += 1
@@ -793,6 +812,8 @@ class Service:
             await handle.admin.checkpoint()
 
     async def _judge_all(self) -> None:
+        if self._connected is not None:  # a late request of the client may still change the states
+            await asyncio.sleep(max(self._sim.connections.quiet_at - self._sim.loop.time(), 0) + LONGEST_CALL)
         await asyncio.gather(*map(self._judge, self.groups))
         await judge_logs(self._sim)
 

@@ -23,7 +23,7 @@ RARE_FEATURES = (
     "writes beside a node that hangs",
     "calls while a node halts", "restarts between steps", "versions retired", "old values at a new disk", "late additions",
     "late replacements", "forced removals held up", "backups", "restores", "keys repeated after a restore",
-    "late additions after a restore", "late replacements after a restore",
+    "late additions after a restore", "late replacements after a restore", "calls through a client", "connections broken",
 )  # fmt: skip
 
 
