@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import math
-from collections.abc import AsyncIterator, Callable, Sequence
-from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, cast
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from typing import Any, Concatenate, ParamSpec, Protocol, TypeVar, cast, overload
 
 from paxos.api.admin import Admin, SyncAdmin
 from paxos.api.calls import GroupCalls, NodeCalls
@@ -17,14 +17,10 @@ from paxos.status import GroupInfo, Master, NodeStatus
 from paxos.system.keys import Outcome
 from paxos.tasks._pending import Pending, pending
 
-if TYPE_CHECKING:
-    from typing_extensions import TypeVar
-
-    R = TypeVar("R", default=Any)  # the result of bytes has any type
-
 __all__ = ["FirstGroup", "Group", "SyncFirstGroup", "SyncGroup"]
 
 P = ParamSpec("P")
+R = TypeVar("R")
 
 
 class Group:
@@ -54,14 +50,22 @@ class Group:
 
     # -- writes
 
+    @overload
+    async def execute(
+        self, value: Command[R], *, key: str | bytes | None = None, timeout: float = 30.0, machine: int | None = None
+    ) -> R: ...
+    @overload
+    async def execute(
+        self, value: bytes, *, key: str | bytes | None = None, timeout: float = 30.0, machine: int | None = None
+    ) -> Any: ...
     async def execute(
         self,
-        value: Command[R] | bytes,
+        value: Command[Any] | bytes,
         *,
         key: str | bytes | None = None,
         timeout: float = 30.0,
         machine: int | None = None,
-    ) -> R:
+    ) -> Any:
         """Applies a command of a :class:`Replicated`, or a value in bytes, exactly once. Returns its result.
 
         When the call returns, the value is on the disks of a majority, and applied on this node. The call tries again after
@@ -91,12 +95,19 @@ class Group:
         """
         done = self._expect(timeout)
         self._calls.execute(done, value, key, timeout, machine)
-        result: R = await done
-        return result
+        return await done
 
+    @overload
     async def execute_many(
-        self, values: Sequence[Command[R] | bytes], *, timeout: float = 30.0, machine: int | None = None
-    ) -> list[R]:
+        self, values: Sequence[Command[R]], *, timeout: float = 30.0, machine: int | None = None
+    ) -> list[R]: ...
+    @overload
+    async def execute_many(
+        self, values: Sequence[Command[Any] | bytes], *, timeout: float = 30.0, machine: int | None = None
+    ) -> list[Any]: ...
+    async def execute_many(
+        self, values: Sequence[Command[Any] | bytes], *, timeout: float = 30.0, machine: int | None = None
+    ) -> list[Any]:
         """Executes values of one state machine in order, each exactly once. Returns one result for each; see :meth:`execute`.
 
         Many values travel in several batches, and other calls may come between them. So the call is no transaction.
@@ -106,7 +117,7 @@ class Group:
         """
         done = self._expect(timeout)
         self._calls.execute_many(done, values, timeout, machine)
-        results: list[R] = await done
+        results: list[Any] = await done
         return results
 
     async def abandon(self, key: str | bytes, *, timeout: float = 30.0) -> Outcome:
@@ -123,7 +134,11 @@ class Group:
         outcome: Outcome = await done
         return outcome
 
-    def propose(self, value: Command[R] | bytes, *, timeout: float = 5.0, machine: int | None = None) -> Pending[R]:
+    @overload
+    def propose(self, value: Command[R], *, timeout: float = 5.0, machine: int | None = None) -> Pending[R]: ...
+    @overload
+    def propose(self, value: bytes, *, timeout: float = 5.0, machine: int | None = None) -> Pending[Any]: ...
+    def propose(self, value: Command[Any] | bytes, *, timeout: float = 5.0, machine: int | None = None) -> Pending[Any]:
         """Makes a single attempt to apply a value, and gives its result. Prefer :meth:`execute`, which also tries again.
 
         With asyncio, the attempt begins at once, and the method returns a future. ``asyncio.create_task`` and ``TaskGroup``
@@ -138,9 +153,17 @@ class Group:
         self._calls.propose(done, value, timeout, machine)
         return pending(done)
 
+    @overload
     def propose_many(
-        self, values: Sequence[Command[R] | bytes], *, timeout: float = 5.0, machine: int | None = None
-    ) -> Pending[list[R]]:
+        self, values: Sequence[Command[R]], *, timeout: float = 5.0, machine: int | None = None
+    ) -> Pending[list[R]]: ...
+    @overload
+    def propose_many(
+        self, values: Sequence[Command[Any] | bytes], *, timeout: float = 5.0, machine: int | None = None
+    ) -> Pending[list[Any]]: ...
+    def propose_many(
+        self, values: Sequence[Command[Any] | bytes], *, timeout: float = 5.0, machine: int | None = None
+    ) -> Pending[list[Any]]:
         """Proposes values of one state machine in order, and gives one result for each; see :meth:`propose`.
 
         Values that do not fit into one instance are spread over several instances. Other proposals may come between
@@ -154,15 +177,35 @@ class Group:
 
     # -- reads
 
+    @overload
     def read(
         self,
-        query: Query[R] | Any,
+        query: Query[R],
         *,
         consistency: Consistency = "linearizable",
         max_staleness: float | None = None,
         timeout: float = 5.0,
         machine: int | None = None,
-    ) -> Pending[R]:
+    ) -> Pending[R]: ...
+    @overload
+    def read(
+        self,
+        query: Any,
+        *,
+        consistency: Consistency = "linearizable",
+        max_staleness: float | None = None,
+        timeout: float = 5.0,
+        machine: int | None = None,
+    ) -> Pending[Any]: ...
+    def read(
+        self,
+        query: Any,
+        *,
+        consistency: Consistency = "linearizable",
+        max_staleness: float | None = None,
+        timeout: float = 5.0,
+        machine: int | None = None,
+    ) -> Pending[Any]:
         """Answers a query from the state machine of this node. With asyncio, the read begins at once, as for :meth:`propose`.
 
         A read writes nothing to the log. ``consistency`` is one of these:
@@ -342,6 +385,46 @@ class FirstGroup(Group):
         return pending(done)
 
 
+# -- The classes for threads. These helpers tell type checkers what `blocking` cannot: how a result depends on the value.
+
+
+class _Write(Protocol[P]):
+    @overload
+    def __call__(self, value: Command[R], /, *args: P.args, **options: P.kwargs) -> R: ...
+    @overload
+    def __call__(self, value: bytes, /, *args: P.args, **options: P.kwargs) -> Any: ...
+
+
+class _WriteMany(Protocol[P]):
+    @overload
+    def __call__(self, values: Sequence[Command[R]], /, *args: P.args, **options: P.kwargs) -> list[R]: ...
+    @overload
+    def __call__(self, values: Sequence[Command[Any] | bytes], /, *args: P.args, **options: P.kwargs) -> list[Any]: ...
+
+
+class _Read(Protocol[P]):
+    @overload
+    def __call__(self, query: Query[R], /, *args: P.args, **options: P.kwargs) -> R: ...
+    @overload
+    def __call__(self, query: object, /, *args: P.args, **options: P.kwargs) -> Any: ...
+
+
+def _write(method: Callable[Concatenate[Any, Any, P], Awaitable[Any]]) -> _Write[P]:
+    return cast("_Write[P]", blocking(method))
+
+
+def _write_many(method: Callable[Concatenate[Any, Any, P], Awaitable[Any]]) -> _WriteMany[P]:
+    return cast("_WriteMany[P]", blocking(method))
+
+
+def _read(method: Callable[Concatenate[Any, Any, P], Awaitable[Any]]) -> _Read[P]:
+    return cast("_Read[P]", blocking(method))
+
+
+def _of_threads(method: Callable[Concatenate[Any, P], Group]) -> Callable[Concatenate[Any, P], SyncGroup]:
+    return cast("Callable[Concatenate[Any, P], SyncGroup]", method)
+
+
 class SyncGroup:
     """A group, for programs with threads. It has the methods of :class:`Group`, but they wait for their result.
 
@@ -364,23 +447,18 @@ class SyncGroup:
         """True if the node runs in this process. False at a client."""
         return self._calls.in_process
 
-    execute = blocking(Group.execute)
-    execute_many = blocking(Group.execute_many)
+    execute = _write(Group.execute)
+    execute_many = _write_many(Group.execute_many)
     abandon = blocking(Group.abandon)
-    propose = blocking(Group.propose)
-    propose_many = blocking(Group.propose_many)
-    read = blocking(Group.read)
+    propose = _write(Group.propose)
+    propose_many = _write_many(Group.propose_many)
+    read = _read(Group.read)
     read_many = blocking(Group.read_many)
     wait_ready = blocking(Group.wait_ready)
     status = blocking(Group.status)
     master = blocking(Group.master)
     masters = blocking_iterator(Group.masters)
     on_master_change = unchanged(Group.on_master_change)
-
-
-def _of_threads(method: Callable[Concatenate[Any, P], Group]) -> Callable[Concatenate[Any, P], SyncGroup]:
-    """Corrects the type of a method that returns a group of ``_handle``."""
-    return cast("Callable[Concatenate[Any, P], SyncGroup]", method)
 
 
 class SyncFirstGroup(SyncGroup):

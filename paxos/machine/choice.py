@@ -91,4 +91,6 @@ class Choice:
         )
 
     def _listed(self) -> str:
-        return ", ".join(f"{id_}: {(each.commands_of or type(each)).__name__}" for id_, each in self._machines.items())
+        return ", ".join(
+            f"{id_}: {getattr(each.commands_of, '__name__', 'bytes')}" for id_, each in self._machines.items()
+        )

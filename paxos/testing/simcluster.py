@@ -577,7 +577,7 @@ class SimCluster:
         """Waits for this many simulated seconds, like ``asyncio.sleep``."""
         await asyncio.sleep(seconds)
 
-    async def propose(self, value: bytes, *, timeout: float = 5.0, machine: int = 0) -> Any:
+    async def propose(self, value: bytes, *, timeout: float = 5.0, machine: int | None = None) -> Any:
         """Proposes a value at a random running node. If the node refuses the proposal, tries again at a random node.
 
         :raises OutcomeUnknown: the value may have been executed, or may still be executed later.
@@ -586,7 +586,12 @@ class SimCluster:
         return await self._write(lambda node, left: node.propose(value, timeout=left, machine=machine), timeout, False)
 
     async def execute(
-        self, value: bytes | Command[Any], *, key: str | bytes | None = None, timeout: float = 30.0, machine: int = 0
+        self,
+        value: bytes | Command[Any],
+        *,
+        key: str | bytes | None = None,
+        timeout: float = 30.0,
+        machine: int | None = None,
     ) -> Any:
         """Like :meth:`propose`, but calls :meth:`paxos.Group.execute`.
 

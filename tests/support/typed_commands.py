@@ -7,7 +7,7 @@ needless ones.
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import assert_type
+from typing import Any, assert_type
 
 import paxos
 
@@ -81,3 +81,16 @@ async def types(node: paxos.Node, threads: paxos.SyncNode) -> None:
     Bank.transfer("a", "b", "3")  # type: ignore[arg-type]
     Bank().transfer("a")  # type: ignore[call-arg]
     node.propose(Bank.balance("a"))  # type: ignore[call-overload]
+
+
+def only_for_the_type_checker(client: paxos.SyncClient, node: paxos.Node) -> None:
+    """The classes for threads are derived, and must keep the keywords and the types of results."""
+    assert_type(client.propose(b"x"), Any)
+    assert_type(client.read(("any", "object")), Any)
+    assert_type(client.execute_many([b"x"], timeout=1), list[Any])
+    assert_type(client.create_group("a", kind="b"), paxos.SyncGroup)
+    assert_type(client.admin.remove(3, force=True), paxos.Members)
+    assert_type(next(client.masters()), paxos.Master | None)
+    assert_type(node.propose(b"x").result(), Any)
+    assert_type(node.read(("any", "object")).result(), Any)
+    client.execute(b"x", kye="k")  # type: ignore[call-overload]

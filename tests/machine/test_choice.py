@@ -1,0 +1,99 @@
+"""A command or query finds its state machine by its class, in the same way at a node and at a client."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from typing import Any
+
+import pytest
+
+import paxos
+from paxos.testing import SimCluster
+
+
+class Tally(paxos.Replicated):
+    total: int = 0
+
+    @paxos.command
+    def add(self, amount: int) -> int:
+        self.total += amount
+        return self.total
+
+    @paxos.query
+    def sum(self) -> int:
+        return self.total
+
+
+class Special(Tally):
+    pass
+
+
+class Twin(paxos.Replicated):
+    @paxos.command
+    def touch(self) -> None: ...
+
+
+class Stranger(paxos.Replicated):
+    @paxos.command
+    def add(self, amount: int) -> None: ...
+
+
+class Echo(paxos.StateMachine):
+    def apply(self, instance: int, value: bytes) -> bytes:
+        return value
+
+
+MACHINES = {0: Echo, 1: Special, 2: Tally, 3: Twin, 4: Twin}
+WRITES: dict[str, Callable[..., Awaitable[Any]]] = {
+    "execute": lambda group, value, **options: group.execute(value, **options),
+    "key": lambda group, value, **options: group.execute(value, key=repr((value, options)), **options),
+    "propose": lambda group, value, **options: group.propose(value, **options),
+    "execute_many": lambda group, value, **options: group.execute_many([value], **options),
+    "propose_many": lambda group, value, **options: group.propose_many([value], **options),
+}
+
+
+def run(main: Callable[[SimCluster, paxos.Group], Awaitable[None]], machines: Any, client: bool) -> None:
+    async def in_both_groups(sim: SimCluster) -> None:
+        await sim.node(1).create_group("shop", kind="shop")
+        first = await sim.connect(1) if client else sim.node(1)
+        await main(sim, first)
+        await main(sim, first.group("shop"))
+
+    with SimCluster(machines, kinds={"shop": machines}, nodes=1) as sim:
+        sim.run(in_both_groups(sim))
+
+
+@pytest.mark.parametrize("client", [False, True], ids=["node", "client"])
+@pytest.mark.parametrize("name", WRITES)
+def test_a_call_goes_to_the_state_machine_of_its_class_and_nothing_is_guessed(name: str, client: bool) -> None:
+    write = WRITES[name]
+
+    async def main(sim: SimCluster, group: paxos.Group) -> None:
+        await write(group, Tally.add(1))
+        await write(group, Special.add(10))
+        await write(group, Tally.add(100), machine=1)
+        await write(group, Twin.touch(), machine=4)
+        assert await write(group, b"x", machine=0) in (b"x", [b"x"])
+        with pytest.raises(paxos.ConfigError, match=r"bytes need machine=. It has 0: bytes, 1: Special"):
+            await write(group, b"x")
+        with pytest.raises(paxos.ConfigError, match=r"\[3, 4\] of this group all take calls of Twin"):
+            await write(group, Twin.touch())
+        with pytest.raises(TypeError, match="no state machine of this group takes calls of Stranger"):
+            await write(group, Stranger.add(1))
+        with pytest.raises(TypeError, match="takes calls of Tally and Twin"):
+            await group.execute_many([Tally.add(1), Twin.touch()])
+        assert await group.read(Tally.sum()) == 1
+        assert await group.read_many([Special.sum()]) == [110]
+        assert await group.read_many([]) == []
+
+    run(main, MACHINES, client)
+
+
+@pytest.mark.parametrize("client", [False, True], ids=["node", "client"])
+@pytest.mark.parametrize("machines", [{7: Special}, {0: Twin, 7: Special}], ids=["alone", "second"])
+def test_a_call_of_a_base_class_finds_its_subclass_under_any_id(machines: Any, client: bool) -> None:
+    async def main(sim: SimCluster, group: paxos.Group) -> None:
+        assert await group.execute(Tally.add(1)) == await group.read(Special.sum()) == 1
+
+    run(main, machines, client)
