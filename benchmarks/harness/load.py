@@ -20,6 +20,8 @@ from typing import Any
 
 import paxos
 
+from .worker import resolved
+
 #: Only so many clients measure the time of their calls. A sample of every call would slow down the node.
 TIMED = 32
 #: Seconds that a client waits after an error.
@@ -130,8 +132,9 @@ async def run(
     warm-up and the calls that ended after the window. So it matches the growth of the counters of the nodes.
     """
     # A single client calls at the master, as it does without groups.
-    own = (await node.status()).node_id
-    led = {row.name for row in await node.groups() if row.master is not None and row.master.node_id == own}
+    own = (await resolved(node.status())).node_id
+    rows = await resolved(node.groups())
+    led = {row.name for row in rows if row.master is not None and row.master.node_id == own}
     used = [node.group(name) for name in sorted(groups, key=lambda name: name not in led)] or [node]
     calls = [caller(group, call, size, batch, options) for group in used]
     load = Clients([calls[number % len(calls)] for number in range(clients)])

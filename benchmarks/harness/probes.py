@@ -20,22 +20,22 @@ async def wait_ready(node: paxos.Node, timeout: float) -> None:
     await resolved(node.wait_ready(timeout))
 
 
-def status(node: paxos.Node, names: list[str]) -> dict[str, Any]:
+async def status(node: paxos.Node, names: list[str]) -> dict[str, Any]:
     """Returns some fields of the status."""
-    found = node.status().result()
+    found = await resolved(node.status())
     return {name: getattr(found, name) for name in names}
 
 
-def counters(node: paxos.Node, groups: list[str]) -> dict[str, float]:
+async def counters(node: paxos.Node, groups: list[str]) -> dict[str, float]:
     """Returns the counters of the node. The counts of the first group and of ``groups`` are added up."""
-    statuses = [node.status().result(), *(node.group(name).status().result() for name in groups)]
+    statuses = [await resolved(group.status()) for group in (node, *map(node.group, groups))]
     of_the_node = {name: getattr(statuses[0], name) for name in OF_THE_NODE}
     return of_the_node | {name: sum(getattr(each, name) for each in statuses) for name in OF_A_GROUP}
 
 
-def usage(node: paxos.Node) -> dict[str, float]:
+async def usage(node: paxos.Node) -> dict[str, float]:
     """Returns the time, the processor seconds and the resident MB of the process, and two counters of the node."""
     used = resource.getrusage(resource.RUSAGE_SELF)
     pages = int(Path("/proc/self/statm").read_text().split()[1])
     process = {"at": time.monotonic(), "cpu": used.ru_utime + used.ru_stime, "mb": pages * resource.getpagesize() / 1e6}
-    return process | status(node, ["frames_sent", "log_writes"])
+    return process | await status(node, ["frames_sent", "log_writes"])

@@ -1,0 +1,49 @@
+"""What ``execute`` costs where calls cannot share a batch. The loads take turns, so other work slows down all of them."""
+
+from __future__ import annotations
+
+import statistics
+from collections.abc import Callable, Mapping
+from functools import partial
+from typing import Any
+
+import pytest
+
+from harness.nodes import Nodes
+from harness.report import Report
+from harness.store import Store
+
+pytestmark = pytest.mark.long
+
+Compare = Callable[[Mapping[str, Callable[..., dict[str, Any]]]], None]
+
+
+@pytest.fixture
+def compare(report: Report, tiny: bool) -> Compare:
+    """Gives a function that reports the medians of some loads, and their ratios to those of the first load."""
+    turns, window = (1, {"seconds": 0.03, "warmup": 0.0}) if tiny else (5, {"seconds": 2.0, "warmup": 0.5})
+
+    def in_turns(loads: Mapping[str, Callable[..., dict[str, Any]]]) -> None:
+        rounds = [[load(**window) for load in loads.values()] for _ in range(turns)]
+        figures = {}
+        for figure in ("values_per_s", "p50_ms"):
+            medians = [statistics.median(found[figure] for found in column) for column in zip(*rounds, strict=True)]
+            for name, median in zip(loads, medians, strict=True):
+                figures |= {f"{name}: {figure}": median, f"{name}: {figure} ratio": median / medians[0]}
+        report.times("execute", (1 / found[-1]["values_per_s"] for found in rounds), figures)
+
+    return in_turns
+
+
+@pytest.mark.parametrize(("clients", "threads"), [(1, False), (16, True)], ids=["one task", "16 threads"])
+def test_against_bytes(compare: Compare, start_nodes: Callable[..., Nodes], clients: int, threads: bool) -> None:
+    calls = {"propose(bytes)": start_nodes(threads=threads), "execute(command)": start_nodes(Store, threads=threads)}
+    compare({call: partial(nodes.steady_window, call, clients=clients) for call, nodes in calls.items()})
+
+
+def test_against_one_group(compare: Compare, start_nodes: Callable[..., Nodes], tiny: bool) -> None:
+    """1,000 clients at one node share the groups. The masters are spread over all nodes."""
+    clusters = {count: start_nodes(Store, group_count=count) for count in ((1, 5) if tiny else (1, 100, 1000))}
+    compare({
+        f"{count} groups": partial(nodes.window, "execute(command)", clients=1000) for count, nodes in clusters.items()
+    })  # fmt: skip
