@@ -6,6 +6,7 @@ import gc
 import logging
 import sys
 from collections.abc import Callable, Iterable, Mapping
+from functools import partial
 from pathlib import Path
 from types import BuiltinFunctionType, FunctionType, MethodType, ModuleType
 from typing import Any, Final, Protocol, TypeVar
@@ -17,7 +18,7 @@ from paxos.checkpoints.checkpoint import CheckpointStore
 from paxos.checkpoints.manifest import Manifest
 from paxos.checkpoints.mirror import Mirror, MirrorDiffers, MirrorJob, OtherCode, obstacle
 from paxos.checkpoints.same_code import Code
-from paxos.checkpoints.snapshot import Cut, Writing
+from paxos.checkpoints.snapshot import Cut, Held, TooLong, Writing, can_be_held
 from paxos.checkpoints.unapplied import reach, unapplied_in
 from paxos.engine._node_engine import GroupEngine
 from paxos.errors import CheckpointFailed
@@ -39,6 +40,12 @@ Made = Callable[[Manifest | None, BaseException | None], object]
 SMALL: Final = 1 << 20
 #: and takes at most this number of bytes of memory now. One value may make a state large.
 SMALL_IN_MEMORY = 2 << 20
+#: A mirror applies the whole log once more. From this length of the log on, in bytes, that slows down a busy node for seconds.
+#: So the node first tries to take the snapshot into memory.
+LONG_LOG = 32 << 20
+#: It gives up after this many seconds of processor time, or this many bytes.
+PAUSE = 0.025
+MOST_HELD = 32 << 20
 #: Objects of these types are no state, and lead to the whole program.
 _NO_STATE: Final = (type, ModuleType, FunctionType, BuiltinFunctionType, MethodType, logging.Logger)
 
@@ -105,7 +112,7 @@ class Maker:
 
     The mirror reads the values from the log, so the node continues to apply values. Without a mirror, the state
     machines write their state on the thread that applies values. The checkpoint is then completed and verified in the
-    background.
+    background. If the log is long, and the snapshot takes only a moment, a copy in memory takes the place of the mirror.
 
     ``factory`` creates the state machines of the mirror. None: no mirror. A mirror is also impossible if the state
     machines keep their state in files, or if another process cannot create them. ``rate`` limits the bytes per second
@@ -134,8 +141,9 @@ class Maker:
         self._rate = rate
         self._code = code
         self._large = False  # whether the state was found to be large since the last checkpoint began
+        self._holdable = MOST_HELD  # the bytes of the largest snapshot that is worth an attempt in memory
         self._mirror: Mirror | None = None
-        self._verified = 0  # number of verified pieces
+        self._verified = 0  # number of pieces that this process has verified, or written from memory
         if any(has_files(machine) or machine.last_applied() >= 0 for machine in applied.by_id.values()):
             factory = None
         elif factory is not None and (why := obstacle(factory)) is not None:
@@ -181,7 +189,44 @@ class Maker:
             else:
                 done(None, error)
 
-        self._applied.run(self._applied.own_check, checked)
+        def taken(held: Held | None, error: BaseException | None) -> None:
+            if error is not None:
+                done(None, error)
+                if ends_process(error):
+                    raise error
+            elif held is not None:
+                self._background.run(partial(self._write_held, cut, held), done)
+            else:
+                self._applied.run(self._applied.own_check, checked)
+
+        if self._tries_memory(newest):
+            self._applied.run(self._hold, taken)
+        else:
+            taken(None, None)
+
+    def _tries_memory(self, newest: Manifest | None) -> bool:
+        return (
+            self._rate is None  # only the mirror keeps this limit
+            and self._engine.node.log_used() >= LONG_LOG
+            and (newest is None or sum(entry.plain for entry in newest.entries) <= self._holdable)
+            and can_be_held(self._applied.by_id)
+        )
+
+    def _hold(self) -> Held | None:
+        """Takes the snapshots into memory. Returns None if that takes too long."""
+        held = Held(MOST_HELD, PAUSE)
+        try:
+            held.take(self._applied.by_id)
+        except TooLong:
+            self._holdable = min(2 * held.size, MOST_HELD)  # the next attempt may be faster than this one
+            return None
+        return held
+
+    def _write_held(self, cut: Cut, held: Held) -> Manifest:
+        with Writing(self._store, cut, self._directory / "snapshot") as writing:
+            writing.put(held, partial(self._verify, 0, 0))
+            manifest = writing.commit()
+        return self._store.prove(manifest, self._verify)
 
     def _make_in_mirror(self, cut: Cut, done: Made, factory: StateMachineFactory, check: Check | None) -> None:
         status = self._engine.status()

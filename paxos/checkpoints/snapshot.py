@@ -4,21 +4,37 @@ module."""
 from __future__ import annotations
 
 import io
+import mmap
 import os
 import shutil
-from collections.abc import Container, Iterator, Mapping
+import time
+from collections.abc import Callable, Container, Iterator, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, Self
 
+from typing_extensions import Buffer
+
 from paxos.checkpoints.checkpoint import CheckpointStore, Manifest
+from paxos.checkpoints.manifest import PIECE
 from paxos.errors import ConfigError, StorageError
+from paxos.machine.replicated import Replicated
 from paxos.machine.statemachine import StateMachine, has_files, has_snapshot
 from paxos.system.group_table import GroupTable
 from paxos.system.records import SYSTEM
 from paxos.system.system_machine import SystemMachine
 
-__all__ = ["TABLE_FILE", "Cut", "Writing", "has_checkpoints", "restore_machines", "table_in"]
+__all__ = [
+    "TABLE_FILE",
+    "Cut",
+    "Held",
+    "TooLong",
+    "Writing",
+    "can_be_held",
+    "has_checkpoints",
+    "restore_machines",
+    "table_in",
+]
 
 #: The file of the system state machine that has the table of groups. ``recover`` and ``restore`` read and replace this
 #: file. So they never need the rest of the system state, which may be large.
@@ -45,6 +61,50 @@ def has_checkpoints(machines: Mapping[int, StateMachine]) -> bool:
     Raises ConfigError if a state machine has only one method of a pair, such as ``snapshot`` without ``restore``.
     """
     return all([has_files(machine) or has_snapshot(machine) for machine in machines.values()])
+
+
+def _table_of(machine: StateMachine) -> bytes | None:
+    """Returns the table of groups, if this state machine has it."""
+    if not isinstance(machine, SystemMachine) or machine.table is None:
+        return None
+    machine.table.snapshot(table := io.BytesIO())
+    return table.getvalue()
+
+
+def can_be_held(machines: Mapping[int, StateMachine]) -> bool:
+    """Returns whether all snapshots are the library's own. Those come in small pieces, and can be broken off at each."""
+    own = Replicated.snapshot, SystemMachine.snapshot
+    return all([type(machine).snapshot in own and not has_files(machine) for machine in machines.values()])
+
+
+class TooLong(Exception):
+    """The snapshots do not fit into the limits of a :class:`Held`."""
+
+
+class Held:
+    """Snapshots in memory. They may take ``room`` bytes, and ``seconds`` of the processor time of the present thread."""
+
+    def __init__(self, room: int, seconds: float) -> None:
+        # The system gets this memory back at once. The allocator would keep a part of it.
+        self._memory = mmap.mmap(-1, room, flags=mmap.MAP_PRIVATE)
+        self._until = time.thread_time() + seconds
+        #: For each id of a state machine: its stream, and its table of groups or None.
+        self.parts: dict[int, tuple[memoryview, bytes | None]] = {}
+        #: The bytes that the snapshots have written, or tried to write.
+        self.size = 0
+
+    def take(self, machines: Mapping[int, StateMachine]) -> None:
+        """Calls ``snapshot()`` of every state machine. Raises TooLong. :func:`can_be_held` must be true."""
+        for id_, machine in machines.items():
+            start = self.size
+            machine.snapshot(self)
+            self.parts[id_] = memoryview(self._memory)[start : self.size], _table_of(machine)
+
+    def write(self, data: Buffer, /) -> int:
+        self.size += memoryview(data).nbytes
+        if self.size > len(self._memory) or time.thread_time() > self._until:
+            raise TooLong
+        return self._memory.write(data)
 
 
 class Writing:
@@ -79,9 +139,20 @@ class Writing:
                     f"{type(machine).__name__} cannot be put into a checkpoint: it has neither snapshot() nor "
                     "snapshot_files()"
                 )
-            if isinstance(machine, SystemMachine) and machine.table is not None:
-                machine.table.snapshot(table := io.BytesIO())
-                self._writer.add_file(SYSTEM, TABLE_FILE, io.BytesIO(table.getvalue()))
+            self._add_table(_table_of(machine))
+
+    def put(self, held: Held, progress: Callable[[], object]) -> None:
+        """Takes the place of ``take``, on any thread. Calls ``progress`` after each piece."""
+        for id_, (data, table) in held.parts.items():
+            with self._writer.stream(id_) as stream:
+                for start in range(0, len(data), PIECE):
+                    stream.write(data[start : start + PIECE])
+                    progress()
+            self._add_table(table)
+
+    def _add_table(self, table: bytes | None) -> None:
+        if table is not None:
+            self._writer.add_file(SYSTEM, TABLE_FILE, io.BytesIO(table))
 
     def commit(self) -> Manifest:
         """Copies the files of the state machines into the checkpoint, completes the checkpoint, and makes it

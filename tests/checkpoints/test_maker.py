@@ -3,17 +3,24 @@
 from __future__ import annotations
 
 import array
+import asyncio
 import io
+import math
 from collections import OrderedDict, defaultdict, deque
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Any
 from unittest.mock import Mock
 
 import msgspec
 import pytest
 
+import paxos
+from paxos.checkpoints import maker as maker_module
 from paxos.checkpoints.maker import SMALL_IN_MEMORY, Maker
+from paxos.checkpoints.snapshot import Held
+from paxos.cli.processes import free_ports
 from support.failing import Sum
 
 
@@ -59,3 +66,92 @@ def test_only_a_large_state_needs_a_mirror(shape: str) -> None:
         vars(machine)["state"] = SHAPES[shape]("x" * size)
         maker = Maker(Mock(first_kept=lambda: 0), Mock(), Mock(), Mock(by_id={0: machine}), Path(), Sum)
         assert maker.needs_mirror(None) == (size > SMALL_IN_MEMORY)
+
+
+# ---- a copy in memory in place of the mirror ----
+
+
+class Shelf(paxos.Replicated):
+    items: dict[int, bytes]
+
+    def __init__(self) -> None:
+        self.items = {}
+
+    @paxos.command
+    def put(self, key: int, size: int) -> None:
+        self.items[key] = bytes([key]) * size
+
+    @paxos.query
+    def sizes(self) -> list[int]:
+        return [value.count(key) for key, value in self.items.items()]
+
+
+class OwnSnapshot(Shelf):
+    def snapshot(self, writer: paxos.SnapshotWriter) -> None:
+        super().snapshot(writer)
+
+
+@pytest.fixture
+def makers(monkeypatch: pytest.MonkeyPatch) -> list[str]:
+    """Every log counts as long. The list names each attempt in memory, and each mirror. No child process starts."""
+    found: list[str] = []
+    take = Held.take
+
+    def noted(self: Held, machines: Any) -> None:
+        found.append("memory")
+        take(self, machines)
+
+    def mirror(self: Maker, cut: Any, done: Any, *rest: object) -> None:
+        found.append("mirror")
+        self._make_here(cut, done)
+
+    monkeypatch.setattr(maker_module, "LONG_LOG", 0)
+    monkeypatch.setattr(maker_module, "PAUSE", math.inf)
+    monkeypatch.setattr(Held, "take", noted)
+    monkeypatch.setattr(Maker, "_make_in_mirror", mirror)
+    return found
+
+
+def checkpoints(path: Path, sizes: list[int], kind: type[Shelf] = Shelf, **options: Any) -> None:
+    """Makes a checkpoint after each value. Then checks that a restart finds the state, and the table of groups."""
+    (port,) = free_ports(1)
+    options |= {"node_id": 1, "cluster": {1: f"127.0.0.1:{port}"}, "state_machine": kind, "kinds": {"shelf": Shelf}}
+
+    async def story() -> None:
+        async with paxos.Node.open(path, **options) as node:
+            await node.create_group("other", kind="shelf")
+            for key, size in enumerate(sizes, 1):
+                await node.execute(kind.put(key, size))
+                node._runtime.first.checkpoint(made := asyncio.get_running_loop().create_future())
+                await made
+        async with paxos.Node.open(path, **options) as node:
+            assert await node.read(kind.sizes()) == sizes
+            assert await node.group("other").read(Shelf.sizes()) == []
+
+    asyncio.run(story())
+
+
+def test_a_long_log_needs_no_mirror_if_the_snapshot_is_quick(tmp_path: Path, makers: list[str]) -> None:
+    checkpoints(tmp_path, [3 << 20, 100])
+    assert makers == ["memory", "memory"]
+
+
+@pytest.mark.parametrize(("limit", "value"), [("PAUSE", -1.0), ("MOST_HELD", 1 << 20)])
+def test_a_slow_or_large_snapshot_is_left_to_the_mirror_and_not_tried_again(
+    tmp_path: Path, makers: list[str], monkeypatch: pytest.MonkeyPatch, limit: str, value: float
+) -> None:
+    monkeypatch.setattr(maker_module, limit, value)
+    checkpoints(tmp_path, [3 << 20, 100])
+    assert makers == ["memory", "mirror", "mirror"]
+
+
+@pytest.mark.parametrize("why", ["own snapshot", "rate", "short log"])
+def test_some_snapshots_are_never_taken_into_memory(
+    tmp_path: Path, makers: list[str], monkeypatch: pytest.MonkeyPatch, why: str
+) -> None:
+    if why == "short log":
+        monkeypatch.setattr(maker_module, "LONG_LOG", 1 << 30)
+    checkpoints(
+        tmp_path, [3 << 20], OwnSnapshot if why == "own snapshot" else Shelf, checkpoint_rate=(why == "rate") << 30
+    )
+    assert makers == ["mirror"]
