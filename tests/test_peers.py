@@ -49,15 +49,53 @@ def test_goals_are_judged_by_medians(monkeypatch: pytest.MonkeyPatch) -> None:
     ]
 
 
+def test_each_call_is_compared_with_its_own_yardstick(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.syspath_prepend(TOP / "benchmarks")
+    tables = importlib.import_module("peers.tables")
+    results = tables.Results("", "", 1)
+    for name, rates in {
+        "execute": {"1": 1, "1000": 100, "key": 50, "client": 45, "read": 150},
+        "asyncio": {"1": 2, "1000": 200},
+        "dragonboat": {"1000": 50},
+        "groups": {"groups1": 10, "groups1000": 5},
+    }.items():
+        windows = {load: [{"values_per_s": rate, "p50_ms": 1 / rate}] for load, rate in rates.items()}
+        results.systems[name] = tables.Measured(name, "", "", windows)
+    cells = [row.split("|")[5].strip().replace(tables.TIMES, "x") for row in tables.calls(results).splitlines()[2:]]
+    assert [cell for cell in cells if cell not in ("not measured", "- x")] == [
+        *("2.00 x, MISSED", "0.50 x, met", "2.00 x", "0.50 x, MISSED", "0.45 x, met", "0.75 x, met", "0.50 x, met")
+    ]
+
+
+@pytest.mark.programs
+@pytest.mark.processes
+def test_each_load_of_the_harness_runs(tmp_path: Path) -> None:
+    loads = ["read", "client", "key", "threads", "groups1", "long"]
+    done = peers(tmp_path, f"--loads={','.join(loads)}", "--long=1")
+    assert done.returncode == 0, done.stderr
+    systems = json.loads((tmp_path / "results.json").read_text())["systems"]
+    assert list(systems) == ["execute", "threads-execute", "threads", "groups"]
+    assert {load for system in systems.values() for load in system["windows"]} == set(loads)
+    assert "longest call" in done.stdout
+
+
 @pytest.mark.programs
 def test_the_readme_has_the_rows_that_publish_writes(monkeypatch: pytest.MonkeyPatch) -> None:
     """``--publish`` replaces the table. So a row without a system would be lost, and each row must name its call."""
     monkeypatch.syspath_prepend(TOP / "benchmarks")
     systems = importlib.import_module("peers.systems")
-    titles = [system.title for system in (systems.ours("", TOP, {}) | systems.PEERS).values() if "1" in system.loads]
+    titles = [
+        system.title
+        for system in systems.in_order(systems.ours("", TOP, {}) | systems.PEERS).values()
+        if "1" in system.loads
+    ]
     table = (TOP / "README.md").read_text().partition("<!-- peers: summary -->")[2].partition("<!-- end -->")[0]
     assert [row.split("|")[1].strip() for row in table.strip().splitlines()[2:]] == titles
-    assert {"this library, propose(bytes), asyncio", "this library, execute(command), asyncio"} <= set(titles)
+    assert titles[:3] == [
+        "this library, execute(command), asyncio",
+        "dragonboat",
+        "this library, propose(bytes), asyncio",
+    ]
 
 
 @pytest.mark.programs

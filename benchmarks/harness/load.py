@@ -8,7 +8,9 @@ from __future__ import annotations
 import asyncio
 import itertools
 import math
+import os
 import random
+import statistics
 import threading
 import time
 from array import array
@@ -44,9 +46,10 @@ def caller(group: Any, call: str, size: int, batch: int, options: dict[str, floa
     # Not at the top, so that loads of bytes also run with a checkout that has no typed commands.
     from .store import KEYS, Store
 
-    numbers = itertools.count()
+    numbers, prefix = itertools.count(), os.urandom(8).hex()
     return {
         "command": lambda: method(Store.put(next(numbers) % KEYS, value), **options),
+        "command, key": lambda: method(Store.put((n := next(numbers)) % KEYS, value), key=f"{prefix}{n}", **options),
         "query": lambda: method(Store.get(next(numbers) % KEYS), **options),
     }[argument]
 
@@ -113,6 +116,13 @@ class Clients:
         return {"calls": calls, "seconds": seconds, **latencies, "errors": Counter(self.errors)}
 
 
+async def led_first(node: Any, groups: Sequence[str]) -> list[str]:
+    """Sorts the groups, so that a single client calls at a master, as it does without groups."""
+    own = (await resolved(node.status())).node_id
+    led = {row.name for row in await resolved(node.groups()) if row.master is not None and row.master.node_id == own}
+    return sorted(groups, key=lambda name: name not in led)
+
+
 async def run(
     node: Any,
     *,
@@ -131,11 +141,7 @@ async def run(
     ``options`` go to each call. The rate and the latencies are those of the window. ``all_values`` also counts the
     warm-up and the calls that ended after the window. So it matches the growth of the counters of the nodes.
     """
-    # A single client calls at the master, as it does without groups.
-    own = (await resolved(node.status())).node_id
-    rows = await resolved(node.groups())
-    led = {row.name for row in rows if row.master is not None and row.master.node_id == own}
-    used = [node.group(name) for name in sorted(groups, key=lambda name: name not in led)] or [node]
+    used = [node.group(name) for name in await led_first(node, groups)] if groups else [node]
     calls = [caller(group, call, size, batch, options) for group in used]
     load = Clients([calls[number % len(calls)] for number in range(clients)])
     if isinstance(node, paxos.SyncNode):
@@ -155,3 +161,41 @@ async def run(
 async def run_together(node: paxos.Node, loads: list[dict[str, Any]]) -> list[dict[str, Any]]:
     """Runs several loads at the same time. Each item has the arguments of :func:`run`."""
     return await asyncio.gather(*(run(node, **arguments) for arguments in loads))
+
+
+async def fill(node: Any, size: int = 100) -> None:
+    """Gives a ``Store`` all its keys."""
+    from .store import KEYS, Store
+
+    for first in range(0, KEYS, 5000):
+        await resolved(node.execute_many([Store.put(key, b"v" * size) for key in range(first, first + 5000)]))
+
+
+async def run_long(
+    node: paxos.Node, *, call: str, clients: int, seconds: float, warmup: float, size: int
+) -> dict[str, Any]:
+    """Runs a load, and returns the rates of its median and its worst second, and its longest call.
+
+    It keeps no samples, because they would look like a growth of the node's memory.
+    """
+    load = Clients([caller(node, call, size, 1, {})] * clients)
+    running = asyncio.gather(*map(load.task, range(clients)))
+    rates, longest, checkpoints = [], 0.0, set()
+    try:
+        await asyncio.sleep(warmup)
+        del load.samples[:]
+        before, began = sum(load.completed), time.perf_counter()
+        for _ in range(math.ceil(seconds)):
+            await asyncio.sleep(min(seconds, 1))
+            calls, now = sum(load.completed), time.perf_counter()
+            rates.append((calls - before) / (now - began))
+            before, began, longest = calls, now, max(longest, *load.samples, 0.0)
+            del load.samples[:]
+            checkpoints.add((await resolved(node.status())).checkpoint)
+    finally:
+        load.stopping = True
+        await running
+    return {
+        "seconds": seconds, "values_per_s": statistics.median(rates), "worst_per_s": min(rates),
+        "max_ms": 1000 * max(longest, *load.samples, 0.0), "checkpoints": len(checkpoints) - 1, "errors": Counter(load.errors),
+    }  # fmt: skip

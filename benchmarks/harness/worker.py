@@ -53,13 +53,16 @@ async def resolved(result: Any) -> Any:
     return await result if inspect.isawaitable(result) else result
 
 
-async def serve(given: dict[str, Any]) -> None:
-    requests = asyncio.StreamReader()
-    await asyncio.get_running_loop().connect_read_pipe(lambda: asyncio.StreamReaderProtocol(requests), sys.stdin)
+def client_settings(address: str) -> str:
+    """Returns the argument of a program that has a client of the node at ``address``, in place of a node."""
+    return json.dumps({"connect": address, "loop": "asyncio"})
+
+
+async def open_node(given: dict[str, Any]) -> Any:
     options = given["options"]
     if given["kinds"]:
         options["kinds"] = {kind: pkgutil.resolve_name(name) for kind, name in given["kinds"].items()}
-    node = await resolved(
+    return await resolved(
         (paxos.SyncNode if given["threads"] else paxos.Node).open(
             given["data"],
             node_id=given["node_id"],
@@ -68,6 +71,12 @@ async def serve(given: dict[str, Any]) -> None:
             **options,
         )
     )
+
+
+async def serve(given: dict[str, Any]) -> None:
+    requests = asyncio.StreamReader()
+    await asyncio.get_running_loop().connect_read_pipe(lambda: asyncio.StreamReaderProtocol(requests), sys.stdin)
+    node = await (paxos.connect(given["connect"]) if "connect" in given else open_node(given))
     try:
         print("null", flush=True)
         while line := await requests.readline():

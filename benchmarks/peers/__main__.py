@@ -16,11 +16,11 @@ import msgspec
 from paxos.config import Options
 
 from . import plots, tables
-from .loads import LOADS
+from .loads import LOADS, LONG
 from .programs import BUILD, TOP, Missing
 from .results import Results
 from .rounds import Run
-from .systems import PEERS, System, ours
+from .systems import PEERS, System, in_order, ours
 
 OURS = ours("", TOP, {})
 #: Published figures are medians of at least so many windows.
@@ -36,7 +36,9 @@ def pick(option: str, given: str | None, known: Collection[str]) -> list[str]:
     return [name for name in known if name in names]
 
 
-def select(systems: str | None, loads: str | None, checkout: Path | None, option: Collection[str]) -> dict[str, System]:
+def select(
+    systems: str | None, loads: str | None, checkout: Path | None, option: Collection[str], calls: bool
+) -> dict[str, System]:
     known = dict(OURS)
     if checkout:
         known |= ours("other", checkout.resolve(), {})
@@ -48,7 +50,12 @@ def select(systems: str | None, loads: str | None, checkout: Path | None, option
             message = f"{' '.join(option)}: {error}. Name an option of Node.open and a JSON value, as in window=16."
             raise click.BadParameter(message, param_hint="--option") from None
         known |= ours("tuned", TOP, options)
-    known |= PEERS
+    known = in_order(known | PEERS)
+    if calls:
+        known = {
+            name: replace(system, loads=tuple(load for load in system.loads if (name, load) in tables.CALL_WINDOWS))
+            for name, system in known.items()
+        }
     wanted = pick("--loads", loads, LOADS)
     selected = {
         name: replace(known[name], loads=taken)
@@ -63,9 +70,10 @@ def select(systems: str | None, loads: str | None, checkout: Path | None, option
 def write_documents(results: Results) -> None:
     for name, system in (OURS | PEERS).items():
         for load in system.loads:
-            if name not in results.systems or len(results.systems[name].all(load)) < WINDOWS:
+            least = 1 if load == LONG else WINDOWS
+            if name not in results.systems or len(results.systems[name].all(load)) < least:
                 raise click.ClickException(
-                    f"The documents are unchanged: {name} has fewer than {WINDOWS} windows of the load {load}. "
+                    f"The documents are unchanged: {name} has fewer than {least} windows of the load {load}. "
                     "--publish needs a complete run."
                 )
     folder = TOP / "docs/explanation/peers"
@@ -80,6 +88,8 @@ def write_documents(results: Results) -> None:
     epilog="""\b
 Examples:
   make peers
+  make peers ARGS=--calls
+  make peers ARGS="--loads long --long 60"
   make peers ARGS="--systems asyncio,uvloop,dragonboat --loads 1,1000"
   make peers ARGS="--checkout ../before --systems asyncio,other-asyncio"
   make peers ARGS="--option window=16 --systems uvloop,tuned-uvloop"
@@ -88,6 +98,7 @@ Examples:
 )
 @click.option("--systems", metavar="A,B", help=f"Some of: {', '.join(OURS | PEERS)}.  [default: all]")
 @click.option("--loads", metavar="A,B", help=f"Some of: {', '.join(LOADS)}.  [default: all]")
+@click.option("--calls", is_flag=True, help="Measure only what the table of calls needs.")
 @click.option("--checkout", type=click.Path(exists=True, file_okay=False, path_type=Path),
               help="Add another built checkout, as the systems other-asyncio, other-serve-asyncio and so on.")  # fmt: skip
 @click.option("--option", multiple=True, metavar="NAME=VALUE",
@@ -95,12 +106,21 @@ Examples:
 @click.option("--windows", type=click.IntRange(1), default=WINDOWS, show_default=True, help="Windows for each figure.")
 @click.option("--seconds", type=click.FloatRange(0.1), default=1.3, show_default=True, help="Length of a window.")
 @click.option("--warmup", type=click.FloatRange(0), default=0.3, show_default=True, help="Seconds before a window.")
+@click.option("--long", type=click.FloatRange(0.1), default=300, show_default=True, help="Seconds of the long run.")
 @click.option("--data", type=FOLDER, default=BUILD, help="A directory on the disk to measure.  [default: build/peers]")
 @click.option("--out", type=FOLDER, default=BUILD, help="Where results.json and the plots go.  [default: build/peers]")
 @click.option("--show", type=click.File("rb"), help="Measure nothing, and use this results.json.")
 @click.option("--publish", is_flag=True, help="Write the tables and plots of a complete run into README and docs.")
 def main(
-    out: Path, data: Path, show: Any, publish: bool, windows: int, seconds: float, warmup: float, **chosen: Any
+    out: Path,
+    data: Path,
+    show: Any,
+    publish: bool,
+    windows: int,
+    seconds: float,
+    warmup: float,
+    long: float,
+    **chosen: Any,
 ) -> None:
     """Measure the library and other systems in turns, and compare the figures with the goals.
 
@@ -112,7 +132,7 @@ def main(
             results = msgspec.json.decode(show.read(), type=Results)
         else:
             data.mkdir(parents=True, exist_ok=True)
-            results = Run(select(**chosen), windows, seconds, warmup, data, out / "results.json").measure()
+            results = Run(select(**chosen), windows, seconds, warmup, long, data, out / "results.json").measure()
     except msgspec.DecodeError as error:
         raise click.BadParameter(f"{show.name} has no results of this command: {error}", param_hint="--show") from None
     except (Missing, OSError) as error:
@@ -121,7 +141,8 @@ def main(
         sys.exit(130)
     except asyncio.CancelledError:
         sys.exit(143)
-    print(tables.details(results), tables.conditions(results), tables.goals(results), *results.problems, sep="\n\n")
+    parts = (tables.details, tables.conditions, tables.goals, tables.calls, tables.long)
+    print(*(part(results) for part in parts), *results.problems, sep="\n\n")
     plots.draw(results, out)
     print(f"\nThe plots are in {out}.")
     if publish:

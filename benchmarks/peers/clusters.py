@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import csv
 import json
+import tempfile
 from collections.abc import Callable, Sequence
 from dataclasses import asdict
 from pathlib import Path
@@ -14,10 +15,11 @@ from typing import Any
 
 import psutil
 
-from harness import probes
-from harness.load import run
+from harness import groups, probes
+from harness.load import fill, run, run_long
+from harness.machines import Length
 from harness.store import Store
-from harness.worker import request, settings
+from harness.worker import client_settings, request, settings
 from paxos.cli.bench import STEP, BenchFailed, Worker, find_master
 from paxos.cli.bench_load import LoadOptions
 from paxos.cli.processes import free_ports
@@ -25,6 +27,7 @@ from paxos.cli.resp_client import RespClient
 
 from .loads import Load
 from .programs import redis_program
+from .results import median
 
 NODES = 3
 
@@ -108,52 +111,110 @@ class Embedded(Cluster):
         return figures | {name: value for name, value in result.items() if value and name != "loop"}
 
 
-class Commands(Cluster):
-    """Three nodes of ``harness.worker``. The load calls ``execute`` with a typed command, in the master's process."""
+class Harness(Cluster):
+    """Three nodes of ``harness.worker``. With ``typed``, they execute commands on a state of 100,000 keys. Otherwise they
+    propose bytes. The load runs in the master's process, or in a client of the master."""
+
+    def __init__(self, command: Sequence[str], directory: Path, *, typed: bool, **options: object) -> None:
+        super().__init__(command, directory, **options)
+        self._machine, self._write = (Store, "execute(command)") if typed else (Length, "propose(bytes)")
+        self._sockets = tempfile.TemporaryDirectory()  # the path of a socket must be short
+        self._nodes: dict[int, asyncio.subprocess.Process] = {}
+
+    def _address(self, number: int) -> str:
+        return f"unix:{self._sockets.name}/{number}"
 
     async def start(self) -> None:
-        cluster = addresses()
-        self._nodes = {
-            number: await self.spawn(settings(number, cluster, self.directory / str(number), Store, **self.options))
-            for number in cluster
-        }
+        cluster, machine = addresses(), self._machine
         for number in cluster:
-            await self._result(number, STEP)
-        for number in cluster:
-            await self._call(number, 2 * STEP, probes.wait_ready, timeout=STEP)
+            options = {"kinds": {groups.KIND: machine}, "serve": self._address(number), **self.options}
+            self._nodes[number] = await self.spawn(
+                settings(number, cluster, self.directory / str(number), machine, **options)
+            )
+        for node in self._nodes.values():
+            await self._result(node, STEP)
+        for node in self._nodes.values():
+            await self._call(node, 2 * STEP, probes.wait_ready, timeout=STEP)
+        if machine is Store:
+            await self._call(self._nodes[await self._master()], STEP, fill)
 
-    async def _result(self, number: int, limit: float) -> Any:
+    async def stop(self) -> None:
+        with self._sockets:
+            await super().stop()
+
+    async def _result(self, process: asyncio.subprocess.Process, limit: float) -> Any:
         try:
-            line = await asyncio.wait_for(self._nodes[number].stdout.readline(), limit)
+            line = await asyncio.wait_for(process.stdout.readline(), limit)
         except TimeoutError:
-            raise BenchFailed(f"node {number} has not answered within {limit:.0f} s") from None
+            raise BenchFailed(f"the process {process.pid} has not answered within {limit:.0f} s") from None
         if not line:
-            raise BenchFailed(f"node {number} has ended")
+            raise BenchFailed(f"the process {process.pid} has ended")
         return json.loads(line)
 
-    async def _call(self, number: int, limit: float, function: Callable[..., object], **arguments: object) -> Any:
-        self._nodes[number].stdin.write(request(function, **arguments))
-        return await self._result(number, limit)
+    async def _call(
+        self, process: asyncio.subprocess.Process, limit: float, function: Callable[..., object], **arguments: object
+    ) -> Any:
+        process.stdin.write(request(function, **arguments))
+        return await self._result(process, limit)
 
     async def _master(self) -> int:
         for _ in range(int(STEP / 0.05)):
-            named = {(await self._call(n, STEP, probes.status, names=["master_id"]))["master_id"] for n in self._nodes}
-            if len(named) == 1 and 0 not in named:
+            found = [await self._call(node, STEP, probes.status, names=["master_id"]) for node in self._nodes.values()]
+            named = {status["master_id"] for status in found}
+            if len(named) == 1 and named <= self._nodes.keys():
                 return named.pop()
             await asyncio.sleep(0.05)
         raise BenchFailed(f"no master within {STEP:.0f} s")
 
+    async def _load(
+        self, process: asyncio.subprocess.Process, function: Callable[..., object], load: Load, **arguments: Any
+    ) -> dict[str, float]:
+        call, limit = load.call or self._write, 2 * (arguments["warmup"] + arguments["seconds"]) + STEP
+        result = await self._call(
+            process, limit, function, call=call, clients=load.clients, size=load.size, **arguments
+        )
+        errors = result.pop("errors")
+        result["refused"] = errors.pop(
+            "Overloaded", 0
+        )  # as in `paxos bench`, they are repeated, and add nothing to the rate
+        if errors:
+            raise BenchFailed(f"calls of {call} have failed: {errors}")
+        return result
+
     async def window(self, load: Load, seconds: float, warmup: float) -> dict[str, float]:
         master = await self._master()
+        caller = self._nodes[master]
+        if load.groups:
+            await self._call(caller, 4 * STEP, groups.make, count=load.groups)
+            for node in self._nodes.values():
+                await self._call(node, 2 * STEP, groups.wait_ready, count=load.groups, timeout=STEP)
+            # The first call in a group takes longer, and the warm-up may be too short for the first calls of all groups.
+            await self._load(caller, run, load, seconds=0, warmup=0, groups=groups.names(load.groups))
+        if load.remote:
+            caller = await self.spawn(client_settings(self._address(master)))
+            await self._result(caller, STEP)
         before, _ = self.usage()
-        arguments = {"clients": load.clients, "size": load.size, "seconds": seconds, "warmup": warmup}
-        result = await self._call(master, warmup + seconds + STEP, run, call="execute(command)", **arguments)
+        result = await self._load(caller, run, load, seconds=seconds, warmup=warmup, groups=groups.names(load.groups))
         after, memory = self.usage()
-        if errors := result.pop("errors"):
-            raise BenchFailed(f"calls of execute have failed: {errors}")
         # The processor time includes the warm-up, so the values must include it, too.
         cpu = (after - before) / result.pop("all_values") * 100_000
         return result | {"cpu_s": cpu, "memory_mb": memory}
+
+    async def long_run(self, load: Load, seconds: float, warmup: float) -> dict[str, float]:
+        """The memory at the start and at the end is the median of a tenth of the run."""
+        master = self._nodes[await self._master()]
+        running = asyncio.create_task(self._load(master, run_long, load, seconds=seconds, warmup=warmup))
+        memory = []
+        try:
+            while not running.done():
+                await asyncio.wait([running], timeout=1)
+                # A mirror may end while it is looked at.
+                with contextlib.suppress(BenchFailed):
+                    memory.append(self.usage()[1])
+        finally:
+            running.cancel()
+        result, tenth = running.result(), len(memory) // 10 + 1
+        return result | {"first_mb": median(memory[:tenth]), "last_mb": median(memory[-tenth:]), "most_mb": max(memory)}
 
 
 class RedisPort(Cluster):

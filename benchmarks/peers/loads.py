@@ -13,6 +13,12 @@ class Load:
     clients: int
     size: int = 100
     pipeline: int = 0
+    call: str = ""
+    """The call, as ``harness.load.caller`` names it, if it is not the write of the system."""
+    remote: bool = False
+    """Whether the callers use a client in another process."""
+    groups: int = 0
+    """The number of named groups that share the callers. 0: they use the first group."""
 
 
 LOADS = {
@@ -23,10 +29,21 @@ LOADS = {
     "1k": Load("100 calls under way, 1 KiB", 100, 1 << 10),
     "16k": Load("100 calls under way, 16 KiB", 100, 16 << 10),
     "256k": Load("16 calls under way, 256 KiB", 16, 256 << 10),
+    "read": Load("1,000 linearizable typed reads under way", 1000, call="read(query)"),
+    "client": Load("1,000 calls under way at a client in another process", 1000, remote=True),
+    "key": Load("1,000 calls with keys under way", 1000, call="execute(command, key)"),
+    "threads": Load("16 threads, 100 bytes", 16),
+    "groups1": Load("1,000 calls under way in 1 named group", 1000, groups=1),
+    "groups100": Load("1,000 calls under way in 100 groups", 1000, groups=100),
+    "groups1000": Load("1,000 calls under way in 1,000 groups", 1000, groups=1000),
+    "long": Load("1,000 calls under way for minutes, with checkpoints", 1000),
     "set1": Load("SET, 1 connection", 1, pipeline=1),
     "set50": Load("SET, 50 connections", 50, pipeline=1),
     "set50x16": Load("SET, 50 connections, 16 in a pipeline", 50, pipeline=16),
 }
 SETS = tuple(name for name, load in LOADS.items() if load.pipeline)
-CALLS = tuple(name for name in LOADS if name not in SETS)
-SMALL = tuple(name for name in CALLS if LOADS[name].size == 100)
+SMALL = ("1", "10", "100", "1000")
+CALLS = (*SMALL, "1k", "16k", "256k")
+GROUPS = tuple(name for name, load in LOADS.items() if load.groups)
+#: This load runs only once, after all rounds, on a cluster of its own.
+LONG = "long"

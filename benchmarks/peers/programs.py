@@ -71,7 +71,7 @@ def library(checkout: Path) -> Program:
     return _python(checkout, f"{generator}; runpy.run_module('paxos.cli.bench_worker', run_name='__main__')")
 
 
-def commands(checkout: Path) -> Program:
+def harness(checkout: Path) -> Program:
     """The nodes of the benchmarks, which can also call ``execute``."""
     return _python(
         checkout, f"sys.path.append({str(HERE.parent)!r}); runpy.run_module('harness.worker', run_name='__main__')"

@@ -19,7 +19,7 @@ from paxos.cli.bench import BenchFailed
 from paxos.cli.processes import cancel_on_sigterm
 
 from .clusters import NODES
-from .loads import LOADS
+from .loads import LOADS, LONG
 from .programs import Missing
 from .results import Measured, Results
 from .systems import System
@@ -29,12 +29,13 @@ console = Console(stderr=True, markup=False, highlight=False, soft_wrap=True)
 
 @dataclass
 class Run:
-    """A run of ``windows`` rounds. The results go to ``file`` after each round."""
+    """A run of ``windows`` rounds. The results go to ``file`` after each round. The long run of ``long`` seconds follows."""
 
     systems: dict[str, System]
     windows: int
     seconds: float
     warmup: float
+    long: float
     data: Path
     file: Path
 
@@ -64,22 +65,26 @@ class Run:
     async def _rounds(self) -> None:
         cancel_on_sigterm()
         # Systems that get the same loads run next to each other, because the speed of a machine drifts.
-        order = sorted(self._commands, key=lambda name: LOADS[self.systems[name].loads[0]].pipeline)
+        loads = {name: [load for load in self.systems[name].loads if load != LONG] for name in self._commands}
+        order = sorted(filter(loads.get, loads), key=lambda name: LOADS[loads[name][0]].pipeline)
         # The bar has no thread that draws during a window.
         with Progress(console=console, auto_refresh=False, transient=True, speed_estimate_period=600) as progress:
-            bar = progress.add_task("", total=self.windows * sum(len(self.systems[name].loads) for name in order))
+            bar = progress.add_task("", total=self.windows * sum(map(len, loads.values())))
             for number in range(1, self.windows + 1):
                 self._floor()
                 for name in order:
                     progress.update(bar, description=f"round {number}: {name}", refresh=True)
-                    with tempfile.TemporaryDirectory(prefix="paxos-peers-", dir=self.data) as directory:
-                        await self._measure_system(name, Path(directory).resolve())
-                    self._settle()
-                    progress.advance(bar, len(self.systems[name].loads))
+                    await self._measure_system(name, loads[name])
+                    progress.advance(bar, len(loads[name]))
                 order.reverse()
                 self._results.rounds = number
                 self._results.save(self.file)
                 console.print(f"Round {number} of {self.windows} is in {self.file}.")
+        for name in self._commands:
+            if LONG in self.systems[name].loads:
+                console.print(f"The long run of {name} takes {self.long:g} s.")
+                await self._measure_system(name, [LONG])
+                self._results.save(self.file)
 
     def _settle(self) -> None:
         """Makes the deletion of the logs durable. Otherwise the next system would pay for it."""
@@ -95,15 +100,21 @@ class Run:
         self._results.write_ms.append(floor["floor_write_ms"])
         self._results.round_trip_ms.append(floor["floor_rtt_ms"])
 
-    async def _measure_system(self, name: str, directory: Path) -> None:
+    async def _measure_system(self, name: str, loads: list[str]) -> None:
         """Starts a new cluster, and measures one window of each load."""
+        with tempfile.TemporaryDirectory(prefix="paxos-peers-", dir=self.data) as directory:
+            await self._measure_cluster(name, loads, Path(directory).resolve())
+        self._settle()
+
+    async def _measure_cluster(self, name: str, loads: list[str], directory: Path) -> None:
         cluster = self.systems[name].cluster(self._commands[name], directory)
         step = "its start"
         try:
             await cluster.start()
-            for load in self.systems[name].loads:
+            for load in loads:
                 step = f"the load {load}"
-                window = await cluster.window(LOADS[load], self.seconds, self.warmup)
+                measure, seconds = (cluster.long_run, self.long) if load == LONG else (cluster.window, self.seconds)
+                window = await measure(LOADS[load], seconds, self.warmup)
                 rounded = {figure: round(value, 4) for figure, value in window.items()}
                 self._results.systems[name].windows.setdefault(load, []).append(rounded)
         except (BenchFailed, OSError) as error:

@@ -8,8 +8,8 @@ from functools import partial
 from pathlib import Path
 
 from . import programs
-from .clusters import Cluster, Commands, Embedded, Redis, Service
-from .loads import CALLS, SETS, SMALL
+from .clusters import Cluster, Embedded, Harness, Redis, Service
+from .loads import CALLS, GROUPS, LONG, SETS, SMALL
 
 
 @dataclass(frozen=True)
@@ -19,7 +19,7 @@ class System:
     cluster: Callable[..., Cluster]
     loads: tuple[str, ...]
     column: str = ""
-    """The column in the table of goals. Peers have none, and neither has ``execute``."""
+    """The column in the table of goals. Peers have none, and neither have the systems of the harness."""
 
 
 def ours(name: str, checkout: Path, options: Mapping[str, object]) -> dict[str, System]:
@@ -27,7 +27,14 @@ def ours(name: str, checkout: Path, options: Mapping[str, object]) -> dict[str, 
     prefix = f"{name}-" if name else ""
     settings = "".join(f", {key}={value}" for key, value in options.items())
     title = f"this library{settings}" if options or not name else name
-    systems = {}
+
+    def harness(call: str, loads: tuple[str, ...], **more: bool) -> System:
+        return System(
+            f"{title}, {call}", partial(programs.harness, checkout), partial(Harness, **more, **options), loads
+        )
+
+    typed = (*SMALL, "read", "client", "key", *GROUPS, LONG)
+    systems = {f"{prefix}execute": harness("execute(command), asyncio", typed, typed=True)}
     for loop in ("asyncio", "uvloop"):
         column = prefix + loop
         cluster = partial(Embedded, loop=loop, more=options)
@@ -39,9 +46,9 @@ def ours(name: str, checkout: Path, options: Mapping[str, object]) -> dict[str, 
             systems[f"{prefix}serve-{loop}"] = System(
                 f"{name or 'paxos'} serve, {loop}", program, Service, SETS, column
             )
-    # The goals are those of propose, so this system has no column.
-    program, cluster = partial(programs.commands, checkout), partial(Commands, **options)
-    systems[f"{prefix}execute"] = System(f"{title}, execute(command), asyncio", program, cluster, SMALL)
+    systems[f"{prefix}threads-execute"] = harness("execute(command), threads", ("threads",), typed=True, threads=True)
+    systems[f"{prefix}threads"] = harness("propose(bytes), threads", ("threads",), typed=False, threads=True)
+    systems[f"{prefix}groups"] = harness("propose(bytes), named groups", GROUPS, typed=False)
     return systems
 
 
@@ -54,3 +61,8 @@ PEERS = {
     "pysyncobj": System("PySyncObj, no sync", programs.pysyncobj, Embedded, SMALL),
     "redis": System("Redis, one server", programs.redis, Redis, SETS),
 }
+
+
+def in_order(systems: Mapping[str, System]) -> dict[str, System]:
+    """The tables begin with the call that most programs make, and with the fastest peer beside it."""
+    return {name: systems[name] for name in ("execute", "dragonboat", *systems)}

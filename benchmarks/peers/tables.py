@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 import re
 
-from .loads import LOADS
+from .loads import LOADS, LONG
 from .results import Measured, Results, median
 
 TIMES = "\N{MULTIPLICATION SIGN}"
@@ -18,6 +18,27 @@ RATIOS = (
     ("set50", "redis", 0.8),
     ("set50x16", "redis", 0.8),
 )
+#: The goals for the calls that programs make. Each has a title, a system with its load, the same for the yardstick, and the least
+#: ratio of their rates. None: there is no goal.
+CALL_RATIOS = (
+    ("`execute`, 100 under way", ("execute", "100"), ("asyncio", "100"), 0.5),
+    ("`execute`, 1,000 under way", ("execute", "1000"), ("asyncio", "1000"), 0.5),
+    ("`execute`, 100 under way", ("execute", "100"), ("dragonboat", "100"), None),
+    ("`execute`, 1,000 under way", ("execute", "1000"), ("dragonboat", "1000"), None),
+    ("`execute` with keys", ("execute", "key"), ("execute", "1000"), 0.6),
+    ("`execute` at a client", ("execute", "client"), ("execute", "1000"), 0.4),
+    ("`execute` from 16 threads", ("threads-execute", "threads"), ("threads", "threads"), 0.8),
+    ("linearizable typed reads", ("execute", "read"), ("asyncio", "1000"), 0.7),
+    ("`propose(bytes)` in 100 groups", ("groups", "groups100"), ("groups", "groups1"), 0.7),
+    ("`propose(bytes)` in 1,000 groups", ("groups", "groups1000"), ("groups", "groups1"), 0.4),
+    ("`execute` in 100 groups", ("execute", "groups100"), ("execute", "groups1"), 0.7),
+    ("`execute` in 1,000 groups", ("execute", "groups1000"), ("execute", "groups1"), 0.4),
+)
+#: The systems and loads whose p50 is compared, and the largest ratio.
+ONE_CALL = (("execute", "1"), ("asyncio", "1"), 1.15)
+#: All systems, each with a load, that the table of calls needs.
+CALL_WINDOWS = {*ONE_CALL[:2], *(window for row in CALL_RATIOS for window in row[1:3])}
+YARDSTICKS = {"asyncio": "`propose(bytes)`", "threads": "`propose(bytes)`", "execute": "`execute`"}
 
 
 def number(value: float) -> str:
@@ -64,12 +85,47 @@ def goals(results: Results) -> str:
     return table(rows, texts=2)
 
 
+def calls(results: Results) -> str:
+    def figure(system: str, load: str, name: str = "values_per_s") -> float:
+        return results.systems.get(system, Measured("", "")).median(load, name) or math.nan
+
+    ours, theirs = (figure(*window, "p50_ms") for window in ONE_CALL[:2])
+    most = ONE_CALL[2]
+    rows = [["load", "measured", "compared with", "goal", "ratio"]]
+    rows.append([
+        "`execute`, 1 under way, p50", f"{number(ours)} ms", f"`propose(bytes)`: {number(theirs)} ms", f"≤ {most} {TIMES}",
+        verdict(f"{ours / theirs:.2f} {TIMES}", most - ours / theirs),
+    ])  # fmt: skip
+    for title, own, (system, load), goal in CALL_RATIOS:
+        ours, theirs = figure(*own), figure(system, load)
+        yardstick = "one group" if LOADS[load].groups else YARDSTICKS.get(system, system)
+        ratio = f"{ours / theirs:.2f} {TIMES}".replace("nan", "-")
+        judged = ("", ratio) if goal is None else (f"≥ {goal} {TIMES}", verdict(ratio, ours / theirs - goal))
+        rows.append([title, f"{number(ours)}/s", f"{yardstick}: {number(theirs)}/s", *judged])
+    return table(rows, texts=4)
+
+
+def long(results: Results) -> str:
+    runs = [(system.title, run) for system in results.systems.values() for run in system.windows.get(LONG, [])]
+    rows = [
+        ["a long run", "s", "checkpoints", "median second", "worst second", "longest call: ms", "MB: start, end, most"]
+    ]
+    for title, run in runs:
+        share = run["worst_per_s"] / (run["values_per_s"] or math.nan)
+        rows.append([
+            title, f"{run['seconds']:g}", f"{run['checkpoints']:g}", number(run["values_per_s"]),
+            f"{number(run['worst_per_s'])} = {share:.2f} {TIMES}", number(run["max_ms"]),
+            ", ".join(number(run[name]) for name in ("first_mb", "last_mb", "most_mb")),
+        ])  # fmt: skip
+    return table(rows) if runs else "These results have no long run."
+
+
 def details(results: Results) -> str:
     parts = []
     for name, load in LOADS.items():
         rows = [[load.title, "values/s", "slowest", "fastest", "p50 ms", "p99 ms", "processor s", "MB"]]
         for system in results.systems.values():
-            if rates := system.all(name):
+            if name != LONG and (rates := system.all(name)):
                 others = [system.median(name, figure) for figure in ("p50_ms", "p99_ms", "cpu_s", "memory_mb")]
                 rows.append([system.title, *map(number, [median(rates), min(rates), max(rates), *others])])
         if rows[1:]:
@@ -108,7 +164,7 @@ def versions(results: Results) -> str:
 
 def fill(document: str, results: Results) -> str:
     """Replaces the text between ``<!-- peers: NAME -->`` and ``<!-- end -->`` by what the function NAME returns."""
-    parts = {part.__name__: part for part in (goals, details, summary, conditions, versions)}
+    parts = {part.__name__: part for part in (goals, calls, long, details, summary, conditions, versions)}
     return re.sub(
         r"(<!-- peers: (\w+) -->).*?(<!-- end -->)",
         lambda found: f"{found[1]}\n\n{parts[found[2]](results)}\n\n{found[3]}",
