@@ -30,6 +30,7 @@ ROWS = {
     "apply": ("propose", "follower", ()),
     "execute: send and settle": ("execute", "master", ()),
     "execute: apply": ("execute", "follower", ()),
+    "typed read": ("read", "master", ()),
 }
 
 

@@ -1,4 +1,4 @@
-"""The program whose instructions are counted. Tasks call ``propose`` or ``execute`` at the master of three nodes.
+"""The program whose instructions are counted. Tasks call ``propose``, ``execute`` or ``read`` at the master of three nodes.
 
 The cluster is simulated. It has no threads and no real clock, so the load of the machine cannot change what it does.
 
@@ -31,7 +31,7 @@ LOADS = {1: 300, 1000: 5000}
 #: The native threads of all nodes, the event loop of the master, and that of one other node.
 SIDES = ("native", "master", "follower")
 #: The sides that are counted for each call. The native threads do the same work for all calls.
-CALLS = {"propose": SIDES, "execute": SIDES[1:]}
+CALLS = {"propose": SIDES, "execute": SIDES[1:], "read": ("master",)}
 
 Counted = Callable[[Callable[[], Any]], Any]
 
@@ -52,6 +52,10 @@ class Store(paxos.Replicated):
         self.items[key] = value
         return b"done"
 
+    @paxos.query
+    def get(self, key: int) -> bytes:
+        return self.items.get(key, VALUE)
+
 
 async def load(
     node: paxos.Node, call: str, callers: int, counting: AbstractContextManager[object], end: Callable[[], object]
@@ -67,7 +71,11 @@ async def load(
         for key in range(calls):
             assert await node.execute(Store.put(key, VALUE)) == b"done"
 
-    caller = {"propose": propose, "execute": execute}[call]
+    async def read(calls: int) -> None:
+        for key in range(calls):
+            assert await node.read(Store.get(key)) == VALUE
+
+    caller = {"propose": propose, "execute": execute, "read": read}[call]
     others = [asyncio.create_task(caller(2 * rounds + 1)) for _ in range(callers - 1)]
     await asyncio.sleep(0)  # so this task is the last caller of each round
     await caller(rounds)
