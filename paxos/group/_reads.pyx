@@ -13,7 +13,7 @@ from paxos.tasks.completion import complete_raised, complete_with, nanoseconds
 
 cdef tuple CONSISTENCIES = ("linearizable", "lease", "stale")
 MAX_WAITING = 65536
-ANSWERED_AT_ONCE = 2048
+ANSWERED_AT_ONCE = 512
 
 cdef object NO_READS = deque()      # in place of empty queues, because most groups have no reads; it always stays empty
 cdef object FAILED = object()

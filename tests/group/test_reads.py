@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+import contextlib
 import itertools
 from collections.abc import Callable, Sequence
 from typing import Any, cast
@@ -14,7 +16,7 @@ from paxos.checkpoints.manifest import Manifest
 from paxos.engine._node_engine import GroupEngine
 from paxos.engine.events import ReadAnswer
 from paxos.errors import PaxosError
-from paxos.group._reads import MAX_WAITING
+from paxos.group._reads import ANSWERED_AT_ONCE, MAX_WAITING
 from paxos.group.group import Group
 from paxos.group.reads import Reads
 from paxos.testing.cluster import MS
@@ -583,3 +585,31 @@ def test_a_read_needs_one_round_trip_even_on_slow_links(at_the_master: bool) -> 
         assert cluster.now - begun < (1 if at_the_master else 2) * 2 * 60 * MS + 40 * MS
     finally:
         cluster.close()
+
+
+# ---- many reads ----
+
+
+def test_a_burst_is_answered_in_parts_and_each_part_wakes_its_tasks_in_order() -> None:
+    async def story() -> None:
+        world, loop = World(), asyncio.get_running_loop()
+        world.read("first")
+        woken: list[int] = []
+
+        async def read(number: int) -> None:
+            query = KeyError(number) if number == 3 else number
+            world.reads.submit(future := loop.create_future(), (query,), True, 0, "linearizable", None, 5.0)
+            with contextlib.suppress(KeyError):
+                assert await future == (number, 0)
+            woken.append(number)
+
+        tasks = [asyncio.create_task(read(number)) for number in range(ANSWERED_AT_ONCE + 10)]
+        await asyncio.sleep(0)
+        world.readable(0)
+        world.readable(0)
+        assert (world.reads.answered, world.engine.pokes) == (1 + ANSWERED_AT_ONCE, 1)
+        world.reads.answer()
+        await asyncio.gather(*tasks)
+        assert woken == list(range(len(tasks))), "also the task of a failed read keeps its place"
+
+    asyncio.run(story(), debug=False)
