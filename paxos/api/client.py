@@ -7,9 +7,9 @@ import contextlib
 import os
 import threading
 import weakref
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Callable, Sequence
 from types import TracebackType
-from typing import Any, Self
+from typing import Self
 
 from paxos.api.group import FirstGroup, SyncFirstGroup
 from paxos.api.opening import Opening
@@ -33,7 +33,7 @@ class _InLoop:
     def __init__(self, link: Link) -> None:
         self._link = link
         self.begin: Callable[..., None] = link.begin
-        self.start: Callable[..., None] = link.start
+        self.post: Callable[..., None] = link.post
 
     def __del__(self) -> None:
         if not self._link.closed:
@@ -179,8 +179,8 @@ class _ClientThread:
     def begin(self, call: Call) -> None:
         (self._made or self._make()).begin(call)
 
-    def start(self, done: Completion, call: Callable[[Link], Coroutine[Any, Any, object]]) -> None:
-        (self._made or self._make()).start(done, call)
+    def post(self, begin: Callable[..., None], done: Completion, /, *arguments: object) -> None:
+        (self._made or self._make()).post(begin, done, *arguments)
 
     def refuse_own_thread(self) -> None:
         """Raises RuntimeError on the thread of the link."""

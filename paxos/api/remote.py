@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import io
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Callable, Sequence
 from typing import Any, ClassVar, Final, Protocol
 
 import msgspec
@@ -12,13 +12,12 @@ from paxos.errors import PartialOutcome, ValueTooLarge
 from paxos.machine.choice import class_names
 from paxos.machine.commands import Command, Query, method_for
 from paxos.members.membership import Members, MembershipChange
-from paxos.remote.calling import execute_many, execute_one
-from paxos.remote.executing import execute
-from paxos.remote.link import Call, Link, Target
+from paxos.remote import calling
+from paxos.remote.link import Call, Target
 from paxos.remote.replies import LARGEST
 from paxos.status import Master, NodeStatus
 from paxos.system.group_table import checked_name
-from paxos.system.keys import Outcome, checked_key, required_key
+from paxos.system.keys import Outcome, required_key
 from paxos.tasks.completion import Completion, Then, ThenEach
 from paxos.tasks.subscriptions import NextChange
 
@@ -43,8 +42,8 @@ class Connection(Protocol):
     def begin(self, call: Call) -> None:
         """Sends a call."""
 
-    def start(self, done: Completion, call: Callable[[Link], Coroutine[Any, Any, object]]) -> None:
-        """Runs a coroutine in the event loop of the link. ``done`` gets its result."""
+    def post(self, begin: Callable[..., None], done: Completion, /, *arguments: object) -> None:
+        """Calls ``begin(link, done, *arguments)`` in the event loop of the link."""
 
     def refuse_own_thread(self) -> None:
         """Raises RuntimeError on the thread of the link, if it has one."""
@@ -78,9 +77,16 @@ def _form(value: object) -> Callable[[Any], object]:
     return method_for(value, None).result if isinstance(value, Command | Query) else lambda result: result
 
 
+def _machine(machine: int | None) -> int | str:
+    """The word for the id of a state machine."""
+    if machine is not None and not isinstance(machine, int):
+        raise TypeError(f"machine={machine!r} must be the id of a state machine, or None")
+    return "" if machine is None else int(machine)
+
+
 def _receiver(machine: int | None, values: Sequence[object]) -> tuple[int | str, str]:
     """The words by which the node finds and checks the state machine: its id if it is known, and the classes of the calls."""
-    return "" if machine is None else machine, " ".join(sorted(class_names(values)))
+    return _machine(machine), " ".join(sorted(class_names(values)))
 
 
 def _sized(values: Sequence[bytes]) -> Sequence[bytes]:
@@ -101,7 +107,7 @@ class RemoteGroup:
     def __init__(self, connection: Connection, name: str) -> None:
         self._connection = connection
         self._target = Target(name)
-        self._begin = connection.begin
+        self._begin, self._post = connection.begin, connection.post
 
     def refuse_own_thread(self) -> None:
         self._connection.refuse_own_thread()
@@ -111,26 +117,29 @@ class RemoteGroup:
     def execute(
         self, done: Completion, value: _Value, key: str | bytes | None, timeout: float, machine: int | None
     ) -> None:
-        done, (data,) = Then(done, _form(value)), _sized((_encoded(value, "execute()"),))
-        checked, words = checked_key(key), (*_receiver(machine, [value]), data)
-        if checked is None:
-            self._connection.start(done, lambda link: execute_one(link, self._target, timeout, words))
+        if isinstance(value, Command | Query):
+            method = value.method if type(value) is Command else method_for(value, None)
+            data, form, owner = value.data, method.result, method.owner
         else:
-            self._connection.start(done, lambda link: execute(link, self._target, checked, timeout, words))
+            data, form, owner = _encoded(value, "execute()"), None, None
+        if len(data) > LARGEST:
+            _sized((data,))
+        key = None if key is None else required_key(key)
+        self._post(calling.execute, done, self._target, data, key, form, owner, timeout, _machine(machine))
 
     def execute_many(self, done: Completion, values: Sequence[_Value], timeout: float, machine: int | None) -> None:
         values = list(values)  # the checks would use up an iterator
-        data = [_sized((_encoded(value, "execute_many()"),))[0] for value in values]
-        done, words = Then(ThenEach(done, [_form(value) for value in values]), _outcomes), _receiver(machine, values)
-        self._connection.start(done, lambda link: execute_many(link, self._target, timeout, words, data))
+        data = [_encoded(value, "execute_many()") for value in values]
+        _sized([max(data, key=len, default=b"")])
+        done = ThenEach(done, [_form(value) for value in values])
+        self._post(calling.execute_many, done, self._target, data, timeout, _receiver(machine, values))
 
     def abandon(self, done: Completion, key: str | bytes, timeout: float) -> None:
-        done, checked = Then(done, lambda reply: Outcome(*reply)), required_key(key)
-        self._connection.start(done, lambda link: execute(link, self._target, checked, timeout, (), "ABANDON"))
+        self._post(calling.abandon, Then(done, lambda reply: Outcome(*reply)), self._target, required_key(key), timeout)
 
     def propose(self, done: Completion, value: _Value, timeout: float, machine: int | None) -> None:
         if type(value) is bytes and len(value) <= LARGEST:  # the fast path
-            words = "" if machine is None else machine, "", value
+            words = _machine(machine), "", value
         else:
             (data,) = _sized((_encoded(value, "propose()"),))
             done, words = Then(done, _form(value)), (*_receiver(machine, [value]), data)
@@ -159,8 +168,12 @@ class RemoteGroup:
     ) -> None:
         staleness = "" if max_staleness is None else max_staleness
         words: tuple[Any, ...]
-        if single and type(query := queries[0]) is bytes and len(query) <= LARGEST:  # the fast path
-            words = "" if machine is None else machine, "", consistency, staleness, 1, query
+        if single and type(query := queries[0]) is Query and len(query.data) <= LARGEST:
+            options = consistency, staleness, timeout, _machine(machine)
+            self._post(calling.read, done, self._target, query.data, query.method.result, query.method.owner, *options)
+            return
+        if single and type(query) is bytes and len(query) <= LARGEST:  # the fast path
+            words = _machine(machine), "", consistency, staleness, 1, query
             self._begin(Call(done, self._target, "READ", timeout, words, False))
             return
         for query in queries:

@@ -38,7 +38,6 @@ class FastSender:
     - ``send(batch)`` makes all attempts of a batch that has keys, or whose first attempt needs more than the usual work.
     - ``resume(batch, ticket, expiry, proposed_at)`` returns the completion for a first attempt that has not brought all results.
     - ``fail(batch, error)`` ends the calls of a batch.
-    - ``raised(completion, error)`` ends a call whose form has raised an exception.
     """
 
     def __init__(
@@ -111,5 +110,7 @@ class Collector:
     def close(self) -> None:
         """Call this after the group was closed. The group then refuses the open batch."""
 
-def deliver(completions: list[Completion], forms: list[_Form], results: list[object], sender: FastSender) -> None:
-    """Gives each completion its result. If its form raises an exception, calls ``sender.raised`` instead."""
+def deliver(
+    completions: list[Completion], forms: list[_Form], results: list[object], gather: Callable[[bool], object] | None
+) -> None:
+    """Gives each completion its result, or the exception that its form raises. ``gather`` is that of the engine."""

@@ -13,9 +13,11 @@ from paxos.engine._receiver cimport Callers
 from paxos.engine._timeline cimport Timeline
 from paxos.engine._wakeups cimport Wakeups, complete, complete_in_row
 
+from paxos.alarm import ends_process
 from paxos.errors import PaxosError
 from paxos.machine import commands
 from paxos.system import answers, callers
+from paxos.tasks.completion import complete_raised
 
 cdef object Command = commands.Command
 cdef object DONE = answers.Verdict.DONE
@@ -210,7 +212,7 @@ cdef class Together:
 
     cpdef set_result(self, list results):
         self.collector.alone = len(results) == 1
-        deliver(self.completions, self.forms, results, self.sender)
+        deliver(self.completions, self.forms, results, self.sender.proposals.gather)
 
     def set_exception(self, error, /):
         self.sender.fail(self, error)
@@ -308,17 +310,18 @@ cdef class Collector:
 
 
 @cython.boundscheck(True)
-cpdef deliver(list completions, list forms, list results, FastSender sender):
+cpdef deliver(list completions, list forms, list results, gather):
     cdef Wakeups wakeups = None
     cdef Py_ssize_t i
-    gather = (<FastSender?>sender).proposals.gather
     for i in range(len(completions)):
         result, form = results[i], forms[i]
         if form is not None:
             try:
                 result = form(result)
             except BaseException as error:
-                sender.raised(completions[i], error)
+                if ends_process(error):
+                    raise
+                complete_raised(completions[i], error)
                 wakeups = None      # later tasks must wake after this one
                 continue
         if len(completions) == 1:

@@ -11,12 +11,11 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, Final
 
-from paxos.alarm import ends_process
 from paxos.errors import Fenced, NotAvailable, OutcomeUnknown, PartialOutcome, PaxosError, ResultNotKept, ValueTooLarge
 from paxos.group._batches import FastSender, Together, deliver
 from paxos.group.group import Group
-from paxos.group.numbers import MOST_BYTES, MOST_VALUES, Ticket
-from paxos.node.executing import MARGIN, Timing
+from paxos.group.numbers import LONGEST, MARGIN, MOST_BYTES, MOST_VALUES, Ticket
+from paxos.node.executing import Timing
 from paxos.node.runtime import NodeRuntime
 from paxos.system.answers import Answer, Verdict
 from paxos.system.records import Calls
@@ -24,18 +23,16 @@ from paxos.tasks.completion import (
     Completion,
     Sequel,
     complete,
-    complete_raised,
     complete_with,
+    copied,
     cuts,
     nanoseconds,
 )
 
-__all__ = ["Sender", "Sending", "checked", "copied", "execute", "execute_many", "limits"]
+__all__ = ["Sender", "Sending", "checked", "execute", "execute_many", "limits"]
 
 #: The bytes that the record adds to a batch.
 HEAD: Final = Calls.LAYOUT.size
-#: A batch expires after at most this many ns, so that the group forgets a caller that has died.
-LONGEST: Final = 3600 * 10**9
 
 _Form = Callable[[Any], object] | None
 
@@ -196,20 +193,7 @@ class Sender(FastSender):
             elif isinstance(outcome := outcomes[index], PaxosError):
                 complete_with(completion, outcome)
             else:
-                deliver([completion], [batch.forms[index]], [outcome], self)
-
-    def raised(self, completion: Completion, error: BaseException) -> None:
-        if ends_process(error):
-            raise error
-        complete_raised(completion, error)
-
-
-def copied(error: BaseException) -> BaseException:
-    """Each caller gets its own exception, because raising it changes its traceback."""
-    copy = type(error).__new__(type(error), *error.args)
-    vars(copy).update(vars(error))
-    copy.__cause__ = error.__cause__
-    return copy
+                deliver([completion], [batch.forms[index]], [outcome], None)
 
 
 def execute(

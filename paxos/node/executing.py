@@ -6,6 +6,7 @@ from typing import Final, NamedTuple
 
 from paxos.errors import ConfigError, DiskFull, NotAvailable, OutcomeUnknown, Overloaded
 from paxos.group.group import Group
+from paxos.group.numbers import MARGIN
 from paxos.node.runtime import NodeRuntime
 from paxos.system.answers import Answer
 from paxos.system.records import EMPTY, KeyLimit, Lifetime, ResetTime
@@ -16,8 +17,6 @@ __all__ = ["Term", "Timing", "reset_time", "set_key_lifetime", "set_key_limit"]
 #: Seconds until the second attempt, and the longest time between later ones.
 FIRST_AGAIN: Final = 0.005
 AGAIN: Final = 0.25
-#: A record expires this many ns after the time limit of its call, because a chosen value may be late.
-MARGIN: Final = 10 * 10**9
 YEAR: Final = 365 * 86400
 MOST_KEYS: Final = 10**9
 

@@ -25,13 +25,13 @@ from paxos.machine._fingerprints import key_bytes, key_checksum
 from paxos.machine.fingerprints import Request, fingerprints
 from paxos.machine.replicated import misfits, why_refused
 from paxos.machine.statemachine import StateMachine
-from paxos.node.calling import Sender, Sending, checked, copied, limits
+from paxos.node.calling import Sender, Sending, checked, limits
 from paxos.node.executing import Term, Timing
 from paxos.node.runtime import NodeRuntime
 from paxos.system.answers import Answer, Verdict
 from paxos.system.keys import Outcome, required_key
 from paxos.system.records import AbandonKey, KeyedCalls
-from paxos.tasks.completion import Completion, complete, complete_with, in_doubt, nanoseconds
+from paxos.tasks.completion import Completion, complete, complete_with, copied, in_doubt, nanoseconds
 
 __all__ = ["Abandoning", "execute", "execute_keyed"]
 

@@ -10,9 +10,9 @@ import asyncio
 import os
 import ssl
 from asyncio import _get_running_loop  # asyncio exports it; it returns None outside a loop
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import hiredis
 
@@ -31,12 +31,12 @@ from paxos.logs import logger
 from paxos.remote.addresses import parse_endpoint
 from paxos.remote.home import Home, Identity
 from paxos.remote.login import Login
-from paxos.remote.replies import VERSION, Raised, decode_error
+from paxos.remote.replies import VERSION, Raised, Terms, decode_error
 from paxos.remote.tls import NEEDS_TLS, reason_of
 from paxos.tasks._pending import is_foreign
 from paxos.tasks.completion import Completion, complete, complete_raised, complete_with
 
-__all__ = ["GRACE", "Call", "Link", "Target"]
+__all__ = ["GRACE", "Call", "Heard", "Link", "Target", "Word"]
 
 #: A call waits this number of seconds longer than its time limit, because the node knows best how the call has ended.
 GRACE: Final = 0.5
@@ -45,6 +45,17 @@ _CHECK_PERIOD: Final = 0.05  # seconds between two checks for late calls
 _DIAL: Final = 1.0  # seconds for a connection to one node
 _PAUSE: Final = 0.02, 0.5  # shortest and longest time between two attempts to reach any node
 _NO_TLS: Final = "this port needs TLS: give connect() tls_ca="
+
+#: An argument of a call.
+Word = str | bytes | int | float
+
+
+class Heard(NamedTuple):
+    """The terms that a node has told. The client has asked at the time ``at`` of its loop, after so many ``moves``."""
+
+    terms: Terms
+    at: float
+    moves: int
 
 
 @dataclass(slots=True, eq=False)
@@ -55,11 +66,17 @@ class Target:
     """The name, and perhaps a zero byte and the id. The first group has no name."""
     moves: int = 0
     """The moves of the client at the last call. In a restored cluster, the id may be that of another group."""
+    heard: Heard | None = None
+    """The last terms of the group; see :mod:`paxos.remote.executing`."""
 
     def bind(self, id_: int) -> None:
         """Notes the group that has answered. 0: no group has."""
         if id_ and "\0" not in self.word:
             self.word += f"\0{id_}"
+
+    def hear(self, heard: Heard) -> None:
+        """Notes the terms in a reply."""
+        self.heard = heard
 
     def follow(self, moves: int) -> UnknownGroup | None:
         """Notes the moves of the client. Returns an error instead if the handle names a group of an earlier cluster."""
@@ -80,7 +97,7 @@ class Call:
     group: Target
     name: str
     timeout: float
-    words: tuple[str | bytes | int | float, ...] = field(repr=False)  # they may have a password
+    words: tuple[Word, ...] = field(repr=False)  # they may have a password
     changes: bool
     until: float = 0.0
     tried: int = 0  # number of connections on which the call has failed
@@ -93,6 +110,10 @@ class Call:
             complete_raised(self.completion, outcome.unpacked())
         elif isinstance(outcome, Applied) and not self.changes:  # the answer to a read cannot be sent
             complete_with(self.completion, TypeError(str(outcome)))
+        elif type(outcome) is PaxosError:  # the node has not expected this error, so it may have come at any step
+            error = (OutcomeUnknown if self.changes else NotAvailable)(str(outcome))
+            error.__cause__ = outcome
+            complete_with(self.completion, error)
         else:
             complete_with(self.completion, outcome)
 
@@ -117,6 +138,9 @@ class Link:
         self.numbers = Numbers()
         #: Returns this many random bytes. In a simulated loop, they follow from the seed.
         self.random_bytes: Callable[[int], bytes] = getattr(self.loop, "random_bytes", os.urandom)
+        #: The calls that will share a request, by what they have in common; see :meth:`collect`.
+        self.collected: dict[object, Any] = {}
+        self._senders: list[tuple[Completion, Callable[[], object]]] = []
         self._next = 0  # the address to try next
         self._wire: _Wire | None = None  # the connection for new calls
         self._wires: dict[_Wire, None] = {}  # in order, so that a simulation can be repeated
@@ -125,7 +149,6 @@ class Link:
         self._refusals: dict[str, str] = {}  # the last foreign cluster that was logged, by address
         self._denied: set[str] = set()  # the addresses whose nodes have refused the login at the last attempt
         self._dialling: asyncio.Task[None] | None = None
-        self._tasks: set[asyncio.Task[None]] = set()  # those of `start`
         self._checking = False  # whether `_end_late_calls` will be called
         self.closed = False
 
@@ -151,20 +174,37 @@ class Link:
         else:
             self._wait(call)
 
-    def start(self, done: Completion, call: Callable[[Link], Coroutine[Any, Any, object]]) -> None:
-        """Runs a coroutine that makes calls. ``done`` gets its result. If that is a future, cancelling it ends the calls."""
+    def post(self, begin: Callable[..., None], completion: Completion, *arguments: object) -> None:
+        """Calls ``begin(link, completion, *arguments)``. Raises RuntimeError outside the loop.
 
-        async def run() -> None:
+        If ``begin`` raises an error, ``completion`` receives it.
+        """
+        if _get_running_loop() is not self.loop:
+            self._check_loop()
+        try:
+            begin(self, completion, *arguments)
+        except Exception as error:
+            complete_with(completion, error)
+
+    def collect(self, kind: object, calls: Completion, send: Callable[[], object]) -> None:
+        """Keeps ``calls`` in ``collected`` until the next iteration of the event loop, and then calls ``send``."""
+        if not self._senders:
+            self.loop.call_soon(self._send_collected)
+        self.collected[kind] = calls
+        self._senders.append((calls, send))
+
+    def _send_collected(self) -> None:
+        senders, self._senders, self.collected = self._senders, [], {}
+        for calls, send in senders:
             try:
-                complete(done, await call(self))
+                send()
             except Exception as error:
-                complete_with(done, error)
+                complete_with(calls, error)
 
-        task = self.loop.create_task(run())
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
-        if isinstance(waited := getattr(done, "passes_to", done), asyncio.Future):
-            waited.add_done_callback(lambda _: task.cancel())
+    @property
+    def connected(self) -> bool:
+        """Whether a new call is sent at once."""
+        return self._wire is not None and self._wire.open
 
     def _check_loop(self) -> None:
         """Raises RuntimeError unless the caller runs in the loop of this link, or between two runs of that loop."""
@@ -190,8 +230,8 @@ class Link:
             for number in [number for number, call in wire.calls.items() if now >= call.until + GRACE]:
                 call = wire.calls.pop(number)
                 kind = OutcomeUnknown if call.changes else NotAvailable
+                self._leave(wire)  # perhaps its machine has died; first, because the completion may try again at once
                 call.end(kind(f"the node at {wire.address} has not answered within {call.timeout:g} s"))
-                self._leave(wire)  # perhaps the machine of this node has died
         self._checking = bool(self._waiting or any(wire.calls for wire in self._wires))
         if self._checking:
             self.loop.call_later(_CHECK_PERIOD, self._end_late_calls)
@@ -337,7 +377,7 @@ class Link:
     def when_idle(self, then: Callable[[], object]) -> None:
         """Calls ``then`` as soon as nobody waits for a call."""
         calls = [*self._waiting, *[call for wire in self._wires for call in wire.calls.values()]]
-        if all(call.completion.done() for call in calls):
+        if not self.collected and all(call.completion.done() for call in calls):
             then()
         else:
             self.loop.call_later(_CHECK_PERIOD, self.when_idle, then)
@@ -350,12 +390,11 @@ class Link:
             await asyncio.wait([self._dialling])
         while self._wires:
             await asyncio.sleep(0)
-        if self._tasks:
-            await asyncio.wait(self._tasks)
 
     def end(self) -> None:
         """Ends all connections. Proposals under way end with OutcomeUnknown."""
         self.closed = True
+        self._send_collected()  # `begin` refuses them
         if self._dialling is not None:
             self._dialling.cancel()
         waiting, self._waiting = self._waiting, {}

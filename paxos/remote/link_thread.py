@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
-from functools import partial
 from typing import Any
 
 from paxos.errors import NodeClosed
@@ -28,34 +27,39 @@ class LinkThread:
             self._runner.close()
             raise
         # A closed loop drops its callbacks. So the calls wait here, where the loop or `_refuse` takes each of them once.
-        self._posted: deque[tuple[Callable[[Any], None], Any, Completion]] = deque()
+        self._posted: deque[tuple[Callable[..., None], tuple[Any, ...], Completion]] = deque()
+        self._woken = False  # whether `_take` will be called
         self._closed = False
 
     def begin(self, call: Call) -> None:
         """Sends a call. Its completion receives the result or an error."""
-        self._post(self.link.begin, call, call.completion)
+        self._post(self.link.begin, (call,), call.completion)
 
-    def start(self, done: Completion, call: Callable[[Link], Coroutine[Any, Any, object]]) -> None:
-        """Runs a coroutine on the thread of the link; see :meth:`Link.start`."""
-        self._post(partial(self.link.start, done), call, done)
+    def post(self, begin: Callable[..., None], completion: Completion, *arguments: object) -> None:
+        """Is :meth:`Link.post`."""
+        self._post(self.link.post, (begin, completion, *arguments), completion)
 
-    def _post(self, begin: Callable[[Any], None], argument: Any, completion: Completion) -> None:
-        self._posted.append((begin, argument, completion))
+    def _post(self, begin: Callable[..., None], arguments: tuple[Any, ...], completion: Completion) -> None:
+        self._posted.append((begin, arguments, completion))
         try:
-            self.link.loop.call_soon_threadsafe(self._take)
-        except RuntimeError:
-            if not self._closed:
+            if not self._woken:
+                self._woken = True
+                self.link.loop.call_soon_threadsafe(self._take)
+        except BaseException as error:
+            self._woken = False  # after Ctrl-C, the next call must wake the loop
+            if not (self._closed and isinstance(error, RuntimeError)):
                 raise
         if self._closed:
             self._refuse()
 
     def _take(self) -> None:
-        if not self.link.closed:
+        self._woken = False  # first, so that no call is left behind
+        for _ in range(0 if self.link.closed else len(self._posted)):
             try:
-                begin, argument, _ = self._posted.popleft()
+                begin, arguments, _completion = self._posted.popleft()
             except IndexError:
                 return  # `_refuse` has taken the call
-            begin(argument)
+            begin(*arguments)
 
     def _refuse(self) -> None:
         with suppress(IndexError):

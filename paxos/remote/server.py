@@ -32,27 +32,24 @@ from typing import Any, Final, NamedTuple, cast
 import msgspec
 
 from paxos.config import address_text
-from paxos.errors import AccessDenied, Applied, NodeClosed, OutcomeUnknown, PartialOutcome, PaxosError, ValueTooLarge
+from paxos.errors import AccessDenied, Applied, NodeClosed, PartialOutcome, PaxosError, ValueTooLarge, error_repr
 from paxos.group.group import Group
-from paxos.group.numbers import MOST_VALUES
 from paxos.logs import logger
-from paxos.node.calling import Sending, checked
-from paxos.node.executing import Term, Timing, reset_time
-from paxos.node.keyed import Abandoning, execute_keyed
+from paxos.node.executing import reset_time
 from paxos.node.lookups import Reference
 from paxos.node.runtime import NodeRuntime
 from paxos.remote._requests import ProtocolError, RequestReader
 from paxos.remote.addresses import Endpoint, give_up
-from paxos.remote.calling import NAME
+from paxos.remote.answering import Answering
 from paxos.remote.home import Identity
 from paxos.remote.listener import Listener
 from paxos.remote.operators import COMMANDS, Operator, PublicNode, log_command
-from paxos.remote.replies import LARGEST, VERSION, Outcomes, Raised, encode, final, size_of
+from paxos.remote.replies import LARGEST, VERSION, Outcomes, Raised, encode, final, size_of, unsent
 from paxos.remote.rights import ANY_USER, EVERYBODY, READ, WRITE
 from paxos.remote.strangers import Stranger
 from paxos.remote.tls import Handshakes, Tunnel, reason_of
 from paxos.remote.users import DEFAULT, NOBODY, digest_of
-from paxos.tasks.completion import Completion, complete, complete_raised, complete_with
+from paxos.tasks.completion import Completion, Then, complete_raised
 
 __all__ = ["Server"]
 
@@ -501,6 +498,9 @@ class _Reply:
         return self._ended
 
     def set_result(self, result: object, /) -> None:
+        if type(result) is Outcomes:
+            self._send(result.encode(_RESULT_BYTES - self._connection.held))
+            return
         if type(result) is not bytes:
             result = final(result)
         try:
@@ -511,21 +511,22 @@ class _Reply:
                 result = self._too_large(size)
             data = encode(result)
         except (Applied, RecursionError) as error:
-            data = encode(_unsent(error))
+            data = encode(unsent(error))
         self._send(data)
 
     def _too_large(self, size: int) -> PaxosError:
-        # A result may be a list in which some values were refused, so the error must not say that all were applied.
-        return OutcomeUnknown(
+        return Applied(
             f"the node has a result of {size} bytes, but does not send it: at most {_RESULT_BYTES} bytes may wait for one "
             "client. Have fewer such calls under way, or let them return less"
         )
 
     def set_exception(self, error: BaseException, /) -> None:
         if isinstance(error, PartialOutcome):
-            self.set_result(Outcomes(map(_sendable, error.outcomes)))
-        else:
-            self._send(encode(error))
+            self.set_result(Outcomes.of_partial(error))
+            return
+        if not isinstance(error, PaxosError | TypeError):
+            self._connection.server.warn(f"a call of {self._connection.address} has failed with {error_repr(error)}")
+        self._send(encode(error))
 
     def set_raised(self, error: BaseException, /) -> None:
         self._send(encode(Raised.of(error)))
@@ -574,7 +575,7 @@ def _answer_limit() -> Callable[[Sequence[object]], None]:
 
     def count(answers: Sequence[object]) -> None:
         nonlocal size
-        size += sum(map(size_of, answers))
+        size += size_of(list(answers))
         if size > _RESULT_BYTES:
             raise _large_answers(size)
 
@@ -613,19 +614,6 @@ def _flat(pairs: list[tuple[object, object]]) -> list[object]:
     return [each for pair in pairs for each in pair]
 
 
-def _sendable(outcome: object) -> object:
-    """Returns the outcome, or the error that says why it cannot be sent."""
-    try:
-        encode(outcome)
-    except (Applied, RecursionError) as error:
-        return _unsent(error)
-    return outcome
-
-
-def _unsent(error: Applied | RecursionError) -> Applied:
-    return error if isinstance(error, Applied) else Applied("the node has the result, but it is nested too deeply")
-
-
 # ---- the calls ----
 
 
@@ -643,64 +631,36 @@ def _propose(group: Group, reply: _Reply, timeout: float, machine: bytes, classe
 def _propose_many(group: Group, reply: _Reply, timeout: float, machine: bytes, classes: bytes, *values: bytes) -> None:
     into = _machine(group, machine, classes, values)
     group.proposals.check_commands(values, into)
-    group.proposals.submit_many(reply, values, timeout, into)
+    group.proposals.submit_many(Then(reply, Outcomes.of_results), values, timeout, into)
 
 
-def _term(group: Group, reply: _Reply, timeout: float, length: bytes) -> None:
-    reply.convert_with(list)
-    Timing(reply.runtime, group, reply, timeout, float(length)).attempt()
-
-
-def _checked_term(kept: bytes, expiry: bytes) -> Term:
-    term = Term(int(kept), int(expiry))
-    if not (0 <= term.kept < 1 << 63 and 0 <= term.expiry < 1 << 63):
-        raise PaxosError(f"{term} is no answer of the call TERM")
-    return term
-
-
-def _abandon(group: Group, reply: _Reply, timeout: float, key: bytes, kept: bytes, expiry: bytes) -> None:
-    reply.convert_with(lambda outcome: [outcome.applied, outcome.result])
-    Abandoning(reply.runtime, group, reply, key, timeout, _checked_term(kept, expiry)).attempt()
-
-
-class _One(NamedTuple):
-    """The completion of a batch with one value."""
-
-    reply: _Reply
-
-    def done(self) -> bool:
-        return self.reply.done()
-
-    def set_result(self, results: list[object], /) -> None:
-        complete(self.reply, results[0])
-
-    def set_exception(self, error: BaseException, /) -> None:
-        outcome = error.outcomes[0] if isinstance(error, PartialOutcome) else error
-        if isinstance(outcome, PaxosError) or outcome is error:
-            complete_with(self.reply, outcome)
-        else:
-            complete(self.reply, outcome)
-
-
-def _execute(
-    group: Group, reply: _Reply, timeout: float, key: bytes, kept: bytes, expiry: bytes, machine: bytes, classes: bytes,
-    value: bytes,
-) -> None:  # fmt: skip
-    term = _checked_term(kept, expiry)
-    into = _machine(group, machine, classes, (value,))
-    execute_keyed(reply.runtime, group, _One(reply), [key], [value], timeout, into, term)
+def _term(group: Group, reply: _Reply, timeout: float) -> None:
+    Answering(reply.runtime, group, reply, timeout).term()
 
 
 def _batch(
-    group: Group, reply: _Reply, timeout: float, name: bytes, kept: bytes, expiry: bytes, machine: bytes, classes: bytes,
+    group: Group,
+    reply: _Reply,
+    timeout: float,
+    expiry: bytes,
+    machine: bytes,
+    classes: bytes,
+    name: bytes,
     *values: bytes,
-) -> None:  # fmt: skip
-    if len(name) != NAME.size or not 0 <= int(expiry) < 1 << 63 or not 0 < len(values) <= MOST_VALUES:
-        raise PaxosError(f"a batch needs a name of {NAME.size} bytes, an answer of TERM, and 1 to {MOST_VALUES} values")
-    into, (caller, number, watermark) = _machine(group, machine, classes, values), NAME.unpack(name)
-    group.proposals.check_commands(values, into)  # the client may run other code
-    named = caller, number, watermark, int(expiry)
-    Sending(reply.runtime, group, reply, checked(group, values, into), timeout, into, named).attempt()
+) -> None:
+    into = _machine(group, machine, classes, values)
+    Answering(reply.runtime, group, reply, timeout).batch(int(expiry), into, name, values)
+
+
+def _keyed(
+    group: Group, reply: _Reply, timeout: float, expiry: bytes, machine: bytes, classes: bytes, *words: bytes
+) -> None:
+    into = _machine(group, machine, classes, words)
+    Answering(reply.runtime, group, reply, timeout).keyed(int(expiry), into, words)
+
+
+def _abandon(group: Group, reply: _Reply, timeout: float, expiry: bytes, key: bytes) -> None:
+    Answering(reply.runtime, group, reply, timeout).abandon(int(expiry), key)
 
 
 def _read(
@@ -769,7 +729,7 @@ _CALLS: Final[dict[bytes, _Call]] = {
     b"PROPOSE": _Call(WRITE, _propose),
     b"PROPOSEMANY": _Call(WRITE, _propose_many),
     b"TERM": _Call(WRITE, _term),
-    b"EXECUTE": _Call(WRITE, _execute),
+    b"KEYED": _Call(WRITE, _keyed),
     b"ABANDON": _Call(WRITE, _abandon),
     b"BATCH": _Call(WRITE, _batch),
     b"READ": _Call(READ, _read),

@@ -24,7 +24,7 @@ from paxos.system.answers import EXPIRED, FULL, MALFORMED, Answer, GivenMany, St
 from paxos.system.callers import LEFT_OUT
 from paxos.system.records import AbandonKey, KeyedCalls
 
-__all__ = ["NO_FINGERPRINT", "KeyTable", "Outcome", "checked_key", "required_key"]
+__all__ = ["NO_FINGERPRINT", "KeyTable", "Outcome", "required_key"]
 
 _SETTINGS: Final = struct.Struct("<QQQ")  # lifetime, limit, the latest expiry under an earlier lifetime
 _NEVER: Final = (1 << 64) - 1
@@ -65,11 +65,6 @@ class Outcome:
     - The result has made room for newer results.
     - The state machine stores its state itself, and the node was restarted after the value was applied.
     """
-
-
-def checked_key(key: object) -> bytes | None:
-    """Like :func:`required_key`, but None stays None."""
-    return None if key is None else required_key(key)
 
 
 def required_key(key: object) -> bytes:

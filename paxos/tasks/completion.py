@@ -36,6 +36,7 @@ __all__ = [
     "complete",
     "complete_raised",
     "complete_with",
+    "copied",
     "cuts",
     "fail",
     "in_doubt",
@@ -285,9 +286,15 @@ class Sequel:
         else:
             complete(self._completion, self._outcomes)
 
-    def send_half(self) -> None:
-        """Sends the first half of a batch that was refused. The batch must have several values."""
-        self._ends.append((len(self._outcomes) + self._ends[-1]) // 2)
+    def refuse(self, errors: Sequence[BaseException | None]) -> None:
+        """Ends the call, because the present batch was not proposed. ``errors`` has the error of each bad value in it."""
+        if not self._outcomes:
+            complete_with(self._completion, next(filter(None, errors)))
+            return
+        unsent = NotAvailable("another value of the call was refused, so this value was not executed")
+        self._partial = True
+        self._outcomes += [error or unsent for error in errors]
+        self._outcomes += [unsent] * (len(self._values) - len(self._outcomes))
         self.send_next()
 
     def done(self) -> bool:
@@ -309,6 +316,14 @@ class Sequel:
             self._outcomes += [error] * (self._ends[-1] - len(self._outcomes))
             self._outcomes += [unsent] * (len(self._values) - len(self._outcomes))
             self.send_next()
+
+
+def copied(error: BaseException) -> BaseException:
+    """Each caller gets its own exception, because raising it changes its traceback."""
+    copy = type(error).__new__(type(error), *error.args)
+    vars(copy).update(vars(error))
+    copy.__cause__ = error.__cause__
+    return copy
 
 
 def in_doubt(error: BaseException) -> BaseException:

@@ -13,7 +13,7 @@ import pytest
 
 import paxos
 from banks import Bank
-from fake_node import Fake
+from fake_node import Fake, told
 from nodes import Cluster, Journal, book, run, until
 from paxos.engine._meter import Meter
 from paxos.group.numbers import Numbers
@@ -397,7 +397,7 @@ def test_a_node_with_other_code_does_not_settle_a_call_in_doubt(
     replies = [b"", encode(refusal("Nothing was proposed"))]  # the first attempt loses its connection
 
     async def story() -> None:
-        fake = Fake(tmp_path / "node", lambda words: encode([1, 2]) if words[3] == b"TERM" else replies.pop(0))
+        fake = Fake(tmp_path / "node", lambda words: told() if words[3] == b"TERM" else replies.pop(0))
         async with fake, paxos.connect(fake.address) as client:
             with pytest.raises(paxos.OutcomeUnknown, match="Nothing was proposed"):
                 await client.execute(b"x", key=key)

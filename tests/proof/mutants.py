@@ -10,6 +10,7 @@ from typing import Final
 
 from proof.mutant import Mutant
 from proof.mutants_agreed import AGREED
+from proof.mutants_clients import CLIENTS
 from proof.mutants_groups import GROUPS
 from proof.mutants_mastership import MASTERSHIP
 from proof.mutants_members import MEMBERS
@@ -688,6 +689,7 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     # -- rules 33 and 34: skipped values
     *SKIPS,
     *AGREED,
+    *CLIENTS,
     *STATE,
     *TLS,
     *GROUPS,

@@ -354,9 +354,9 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "new-key-for-each-attempt",
         "39: each attempt of a client has another key",
-        "remote/executing.py:execute",
-        "                continue\n",
-        "                keyed, key = None, key + b'2'\n                continue\n",
+        "remote/executing.py:set_exception",
+        "        self._doubt |= unknown\n",
+        "        self._doubt |= unknown\n        self._completion.keys = [key + b'2' for key in self._completion.keys]\n",
         hunt="test cluster/test_keys.py::test_a_client_goes_on_at_another_node",
     ),
     Mutant(

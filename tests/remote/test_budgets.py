@@ -101,8 +101,11 @@ def test_one_call_cannot_ask_for_more_than_the_budget(threads: bool, tmp_path: P
             with pytest.raises(paxos.ValueTooLarge, match="Read less in one call"):
                 await client.read_many([b"large"] * 1000, timeout=DEADLINE)
             assert Large.reads < 40
-            with pytest.raises(paxos.OutcomeUnknown, match="does not send it"):
-                await client.propose_many([b"x"] * 100, timeout=DEADLINE)
+            for many in (client.propose_many, client.execute_many):
+                with pytest.raises(paxos.PartialOutcome) as raised:
+                    await many([b"x"] * 100, timeout=DEADLINE)
+                assert list(map(type, raised.value.outcomes)) == [bytes] * 19 + [paxos.Applied] * 81
+                assert "does not send it" in str(raised.value.outcomes[-1])
             queries = [b"%d" % number for number in range(40)]
             assert await client.read_many(queries, timeout=DEADLINE) == queries
             assert await client.propose(b"x", timeout=DEADLINE) == LARGE

@@ -13,7 +13,7 @@ import pytest
 
 import paxos
 from backups import SMALL
-from fake_node import Fake, done, hang_up
+from fake_node import Fake, done, hang_up, told
 from handles import submit
 from nodes import DEADLINE, book, until
 from paxos.offline import Recovery, make_cluster, restore
@@ -150,7 +150,7 @@ def test_a_client_waits_until_a_node_shows_where_it_comes_from(identity: Any, wo
 @pytest.mark.parametrize("group", ["", "named"])
 def test_calls_under_way_are_not_repeated_in_a_restored_cluster(group: str, tmp_path: Path) -> None:
     def only_terms(words: list[bytes]) -> bytes | None:
-        return b"*2\r\n:1\r\n:2\r\n" if words[3] == b"TERM" else None
+        return told() if words[3] == b"TERM" else None
 
     async def main() -> None:
         async with (

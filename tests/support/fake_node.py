@@ -10,7 +10,7 @@ from typing import Any
 import hiredis
 
 from nodes import until
-from paxos.remote.replies import encode
+from paxos.remote.replies import Terms, encode
 
 Answer = Callable[[list[bytes]], bytes | None]
 
@@ -67,6 +67,11 @@ class FakeConnection(asyncio.Protocol):
 
 def hang_up(words: list[bytes]) -> bytes:
     return b""
+
+
+def told(*outcomes: object, now: int = 10**12, limit: int = 10**15, refused: bool = False) -> bytes:
+    """Returns the reply to TERM, or to a write with these outcomes."""
+    return encode([Terms(now, limit, 1 << 17, 1024, refused).encode(), *outcomes])
 
 
 def done(words: list[bytes]) -> bytes:

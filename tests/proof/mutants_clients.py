@@ -1,0 +1,92 @@
+"""Mutants of the writes of clients."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from proof.mutant import Mutant
+
+__all__ = ["CLIENTS"]
+
+CLIENTS: Final[tuple[Mutant, ...]] = (
+    Mutant(
+        "client-renames-a-batch",
+        "39: each attempt of a client's batch has a new number",
+        "remote/executing.py:_name",
+        "if self._ticket is None:",
+        "if True:",
+        hunt="test remote/test_batches.py::test_all_attempts_have_one_name_and_one_expiry",
+    ),
+    Mutant(
+        "client-moves-an-expiry",
+        "39: each attempt of a client has a new expiry",
+        "remote/executing.py:set_exception",
+        "            self.attempt()\n",
+        "            self._expiry = None\n            self.attempt()\n",
+        hunt="test remote/test_batches.py::test_all_attempts_have_one_name_and_one_expiry",
+    ),
+    Mutant(
+        "client-renews-in-doubt",
+        "39: a batch that may have been applied begins again",
+        "remote/executing.py:_may_renew",
+        "not self._doubt and ",
+        "",
+        hunt="test remote/test_batches.py::test_a_call_in_doubt_gets_no_new_expiry",
+    ),
+    Mutant(
+        "client-forgets-its-doubt",
+        "39: the refusal of the last attempt stands for all attempts of a client",
+        "remote/executing.py:_told",
+        "if self._doubt",
+        "if False",
+        hunt="test remote/test_batches.py::test_a_key_without_an_outcome_is_sent_again",
+    ),
+    Mutant(
+        "client-outlasts-abandoned-key",
+        "39: a client's call with a key expires after the lifetime of keys",
+        "remote/executing.py:_begin",
+        "min(expiry, terms.limit)",
+        "expiry",
+        hunt="test remote/test_batches.py::test_a_call_with_a_key_expires_within_the_lifetime",
+    ),
+    Mutant(
+        "client-shifts-results",
+        "39: a client takes the results of an earlier attempt for those of a shorter one",
+        "remote/calling.py:_leave_out",
+        "self._places[len(refusals)] = others",
+        "self._places[len(refusals)] = list(range(len(others)))",
+        hunt="test remote/test_batches.py::test_a_value_that_the_next_node_refuses_does_not_shift_the_results",
+    ),
+    Mutant(
+        "client-holds-the-watermark",
+        "39: a cancelled batch of a client stays open for ever",
+        "remote/executing.py:done",
+        "self._close()",
+        "pass",
+        hunt="test remote/test_batches.py::test_a_cancelled_batch_frees_the_watermark",
+    ),
+    Mutant(
+        "any-expiry-of-a-client",
+        "39: a client can make the group keep a caller for ever",
+        "remote/answering.py:_start",
+        " <= term.kept + FURTHEST",
+        "",
+        hunt="test remote/test_batches.py::test_a_node_refuses_an_expiry_that_is_far_away",
+    ),
+    Mutant(
+        "unexpected-error-is-a-refusal",
+        "39: a client takes an unexpected error of its node for a refusal",
+        "remote/link.py:end",
+        "(OutcomeUnknown if self.changes else NotAvailable)",
+        "NotAvailable",
+        hunt="test remote/test_batches.py::test_an_unexpected_error_of_the_node_tells_the_outcome",
+    ),
+    Mutant(
+        "terms-of-an-earlier-cluster",
+        "47: a new write uses the steady time of the cluster that the client has left",
+        "remote/executing.py:_is_current",
+        " or heard.moves != link.home.moves",
+        "",
+        hunt="test remote/test_batches.py::test_the_terms_of_a_cluster_are_not_used_in_a_restored_one",
+    ),
+)
