@@ -30,6 +30,8 @@ ROWS = {
     "apply": ("propose", "follower", ()),
     "execute: send and settle": ("execute", "master", ()),
     "execute: apply": ("execute", "follower", ()),
+    "with a key: send and settle": ("keyed", "master", ()),
+    "with a key: apply": ("keyed", "follower", ()),
     "typed read": ("read", "master", ()),
 }
 

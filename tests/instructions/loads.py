@@ -11,6 +11,7 @@ from __future__ import annotations
 import asyncio
 import ctypes
 import gc
+import itertools
 import json
 import sys
 from collections import Counter
@@ -31,7 +32,7 @@ LOADS = {1: 300, 1000: 5000}
 #: The native threads of all nodes, the event loop of the master, and that of one other node.
 SIDES = ("native", "master", "follower")
 #: The sides that are counted for each call. The native threads do the same work for all calls.
-CALLS = {"propose": SIDES, "execute": SIDES[1:], "read": ("master",)}
+CALLS = {"propose": SIDES, "execute": SIDES[1:], "keyed": SIDES[1:], "read": ("master",)}
 
 Counted = Callable[[Callable[[], Any]], Any]
 
@@ -75,7 +76,12 @@ async def load(
         for key in range(calls):
             assert await node.read(Store.get(key)) == VALUE
 
-    caller = {"propose": propose, "execute": execute, "read": read}[call]
+    async def keyed(calls: int) -> None:
+        for key in range(calls):
+            assert await node.execute(Store.put(key, VALUE), key=f"order-{next(orders)}") == b"done"
+
+    orders = itertools.count()
+    caller = {"propose": propose, "execute": execute, "keyed": keyed, "read": read}[call]
     others = [asyncio.create_task(caller(2 * rounds + 1)) for _ in range(callers - 1)]
     await asyncio.sleep(0)  # so this task is the last caller of each round
     await caller(rounds)
