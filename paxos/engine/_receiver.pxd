@@ -30,6 +30,7 @@ cdef class Receiver:
     cdef public object apply_batch
     cdef public Callers callers
     cdef public object calls
+    cdef public object forget_keys
     cdef Timeline timeline
     cdef Tally tally
     cdef bint typed

@@ -246,6 +246,8 @@ cdef class Receiver:
         cdef int64_t begun = 0 if meter is None else boottime()
         self.applying = True
         try:
+            if self.forget_keys is not None and end != e.value.data + e.value.size:       # the instance has a stamp
+                self.forget_keys(self.timeline.steady)
             values = entries if places is None else self.unwrap(e.value.data, end, entries, places)
             batch = [values[0]] if len(values) == 1 else Batch(values)      # the state machine may change this list
             try:

@@ -111,15 +111,19 @@ cdef class FastSender:
             return False
         # The same times as in `Timing._find_term`.
         cdef int64_t now = self.now(), seen = self.times.steady, length = <int64_t>(batch.timeout * 1e9)
-        cdef int64_t steady = now + <int64_t>offset
-        if steady - seen > <int64_t>self.agreed.keys.lifetime // 2:
+        cdef int64_t steady = now + <int64_t>offset, lifetime = self.agreed.keys.lifetime
+        if steady - seen > lifetime // 2:
             return False
         cdef _Attempt attempt = _Attempt.__new__(_Attempt)
         attempt.batch, attempt.proposed_at, attempt.until = batch, now, now + length
-        attempt.expiry = max(steady, seen, 1) + min(length + self.margin, self.longest)
-        attempt.ticket = self.numbers.next_ticket(None)
-        if attempt.ticket is None:
-            return False
+        attempt.kept = max(steady, seen, 1)
+        if batch.requests is None:
+            attempt.expiry = attempt.kept + min(length + self.margin, self.longest)
+            attempt.ticket = self.numbers.next_ticket(None)
+            if attempt.ticket is None:
+                return False
+        else:
+            attempt.expiry = min(attempt.kept + length + self.margin, seen + lifetime)
         try:
             if not self.hand_over(attempt):
                 attempt.resumed().attempt()
@@ -131,10 +135,13 @@ cdef class FastSender:
         """Is `Proposals.hand_over`. Returns False if another thread has just closed the fast path."""
         cdef Callers proposals = self.proposals
         cdef list values = attempt.batch.values
-        if len(values) == 1:
-            into, chunk = SYSTEM, [attempt.record(0, values[0])]
+        if attempt.ticket is None:
+            chunk = self.keyed_chunk(attempt.batch, attempt.kept, attempt.expiry)
+        elif len(values) == 1:
+            chunk = [attempt.record(0, values[0])]
         else:
-            into, chunk = CALLS, [attempt.record(<uint32_t>len(values), b""), *values]
+            chunk = [attempt.record(<uint32_t>len(values), b""), *values]
+        into = SYSTEM if len(values) == 1 else CALLS
         deadline = <object>attempt.until
         entry = attempt, deadline, None if proposals.meter is None else <object>attempt.proposed_at
         with proposals.lock:
@@ -149,8 +156,8 @@ cdef class _Attempt:
     """The first attempt of a batch, and the completion of its proposal."""
 
     cdef Together batch
-    cdef Ticket ticket
-    cdef int64_t proposed_at, until, expiry
+    cdef Ticket ticket              # None: the calls have keys
+    cdef int64_t proposed_at, until, kept, expiry
 
     cdef bytes record(self, uint32_t count, bytes value):
         cdef CallHead head
@@ -166,7 +173,7 @@ cdef class _Attempt:
         return record
 
     cdef object resumed(self):
-        return self.batch.sender.resume(self.batch, self.ticket, self.expiry, self.proposed_at)
+        return self.batch.sender.resume(self.batch, self.ticket, self.kept, self.expiry, self.proposed_at)
 
     def done(self):
         return False                # a cancelled batch must close its ticket, too
@@ -181,7 +188,8 @@ cdef class _Attempt:
             self.resumed().set_result(answer)
             return
         sender.bounds[sender.group_id] = sender.times.steady - self.proposed_at     # see `Stamps.note_answer`
-        sender.numbers.close(self.ticket)
+        if self.ticket is not None:
+            sender.numbers.close(self.ticket)
         self.batch.set_result(results)
 
     def set_exception(self, error, /):
@@ -200,7 +208,7 @@ cdef class Together:
     cdef Py_ssize_t size            # of the calls in a chunk
 
     cdef int send(self) except -1:
-        if not self.done() and (self.requests is not None or not self.sender.attempt(self)):
+        if not self.done() and not self.sender.attempt(self):
             self.sender.send(self)
         return 0
 

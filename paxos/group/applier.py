@@ -169,6 +169,8 @@ class Applier(Receiver):
             self.since = max(self._last.values())
             system = self.machines.system
             self.calls = None if system.parts else system.callers  # on the general path, a batch lets old parts expire
+            keys = system.agreed.keys
+            self.forget_keys = keys.forget if keys else None  # only the general path adds keys
             self.fast_path = not self.machines.skips.instances
 
     def close_fast_path(self) -> None:

@@ -15,7 +15,7 @@ from paxos.errors import Fenced, NotAvailable, OutcomeUnknown, PartialOutcome, P
 from paxos.group._batches import FastSender, Together, deliver
 from paxos.group.group import Group
 from paxos.group.numbers import LONGEST, MARGIN, MOST_BYTES, MOST_VALUES, Ticket
-from paxos.node.executing import Timing
+from paxos.node.executing import Term, Timing
 from paxos.node.runtime import NodeRuntime
 from paxos.system.answers import Answer, Verdict
 from paxos.system.records import Calls
@@ -86,10 +86,10 @@ class Sending(Timing):
         self._ticket: Ticket | None = None
         self._expiry = 0
 
-    def resume(self, ticket: Ticket, expiry: int, proposed_at: int) -> None:
+    def resume(self, ticket: Ticket | None, term: Term, proposed_at: int) -> None:
         """Takes over a batch whose first attempt was made at ``proposed_at``. The time limit has begun then."""
         self._until -= self._group.engine.now() - proposed_at
-        self._ticket, self._expiry, self._proposed_at = ticket, expiry, proposed_at
+        self._ticket, self._term, self._expiry, self._proposed_at = ticket, term, term.expiry, proposed_at
 
     def done(self) -> bool:
         return False  # a cancelled batch must get its next event, too, so that it closes its ticket
@@ -108,15 +108,17 @@ class Sending(Timing):
                 self._ticket = proposals.numbers.open(self._new_id)
             name = (*proposals.numbers.name(self._ticket), self._expiry)
         values = self._values
-        count, value = (0, values[0]) if len(values) == 1 else (len(values), b"")
-        self._propose(Calls(0, self._machine, count, *name, value).encode(), values)
-
-    def _propose(self, record: bytes, values: list[bytes]) -> None:
-        """Proposes the record of a batch. It contains the value if there is only one."""
         if len(values) == 1:
-            self._group.proposals.submit_record(self, record, self._begin_proposal(), self._machine)
+            self._propose([Calls(0, self._machine, 0, *name, values[0]).encode()])
         else:
-            self._group.proposals.submit_batch(self, [record, *values], self._begin_proposal(), self._machine)
+            self._propose([Calls(0, self._machine, len(values), *name, b"").encode(), *values])
+
+    def _propose(self, chunk: list[bytes]) -> None:
+        """Proposes a record and its values, or a record that contains its only value."""
+        if len(chunk) == 1:
+            self._group.proposals.submit_record(self, chunk[0], self._begin_proposal(), self._machine)
+        else:
+            self._group.proposals.submit_batch(self, chunk, self._begin_proposal(), self._machine)
 
     def _new_id(self) -> bytes:
         unique = f"{self._group.proposals.unique()} {self._expiry}".encode()
@@ -180,9 +182,9 @@ class Sender(FastSender):
     def send(self, batch: Together) -> None:
         self._sending(batch).attempt()
 
-    def resume(self, batch: Together, ticket: Ticket, expiry: int, proposed_at: int) -> Sending:
+    def resume(self, batch: Together, ticket: Ticket | None, kept: int, expiry: int, proposed_at: int) -> Sending:
         sending = self._sending(batch)
-        sending.resume(ticket, expiry, proposed_at)
+        sending.resume(ticket, Term(kept, expiry), proposed_at)
         return sending
 
     def fail(self, batch: Together, error: BaseException) -> None:

@@ -13,10 +13,12 @@ from paxos.errors import (
     InvalidValue,
     KeyReused,
     NotAvailable,
+    OutcomeUnknown,
     Overloaded,
     PartialOutcome,
     PaxosError,
     ResultNotKept,
+    ValueTooLarge,
     VersionRefused,
 )
 from paxos.group._batches import Together
@@ -82,6 +84,22 @@ def _refusal(machine: StateMachine, version: int, value: bytes) -> PaxosError | 
     )
 
 
+def _chunk(
+    group: Group, machine: int, kept: int, expiry: int, requests: list[Request], values: list[bytes]
+) -> list[bytes]:
+    """Returns the record of a batch and its values, or a record that contains its only value."""
+    # The record names one version, because the node knows the schema of no later one. So a command that gets its key always
+    # fits. The key of a command that does not fit is sent all the same: it may have an outcome, or this node may lag.
+    owner = group.proposals.machines[machine].commands_of
+    version = 0 if owner is None else group.agreed.in_force
+    if owner is not None and (wrong := misfits(owner, version, values)):
+        values = [b"" if at in wrong else value for at, value in enumerate(values)]
+    digests = fingerprints(machine, owner, requests)
+    if len(values) == 1:
+        return [KeyedCalls(0, machine, 0, version, kept, expiry, digests + values[0]).encode()]
+    return [KeyedCalls(0, machine, len(values), version, kept, expiry, digests).encode(), *values]
+
+
 class _SendingKeyed(Sending):
     """Proposes calls with keys until each has an outcome. The keys take the place of the name of the batch.
 
@@ -104,42 +122,34 @@ class _SendingKeyed(Sending):
     ) -> None:
         super().__init__(node, group, completion, values, timeout, machine)
         self._requests, self._outcomes, self._callers, self._term = requests, outcomes, callers, term
-        self._sent: Sequence[int] = ()  # the indexes of the calls in the last attempt
-        self._first = True
+        self._sent: Sequence[int] = range(len(values))  # the indexes of the calls in the last attempt
+        self._most = len(values)  # calls in one attempt
 
     def _attempt(self) -> None:
         if self._completion.done():
             return
-        first, self._first = self._first, False
         if self._term is None:
             self._term = self._find_term()
             if self._term is None:
                 return
-        if not first:  # a cancelled call makes no new attempt, because its caller may have abandoned the key long ago
-            self._outcomes |= {at: None for at, caller in enumerate(self._callers) if caller.done()}
+        # A cancelled call makes no new attempt, because its caller may have abandoned the key long ago.
+        for at, caller in enumerate(self._callers):
+            if caller.done():
+                self._outcomes.setdefault(at, OutcomeUnknown("the call was cancelled"))
         requests, values = self._requests, self._values
-        self._sent = range(len(values))
-        if self._outcomes:
-            self._sent = [at for at in self._sent if at not in self._outcomes]
+        if self._outcomes or self._most < len(values):
+            self._sent = [at for at in range(len(values)) if at not in self._outcomes][: self._most]
             requests, values = [requests[at] for at in self._sent], [values[at] for at in self._sent]
-            if not values:
-                self._finish()
-                return
-        # The record names one version, because the node knows the schema of no later one. So a command that gets its key
-        # always fits. The key of a command that does not fit is sent all the same: it may have an outcome, or this node may lag.
-        owner = self._group.proposals.machines[self._machine].commands_of
-        version = 0 if owner is None else self._group.agreed.in_force
-        if owner is not None and (wrong := misfits(owner, version, values)):
-            values = [b"" if at in wrong else value for at, value in enumerate(values)]
-        digests = fingerprints(self._machine, owner, requests)
-        count, rest = (0, digests + values[0]) if len(values) == 1 else (len(values), digests)
-        self._propose(KeyedCalls(0, self._machine, count, version, *self._term, rest).encode(), values)
+        if values:
+            self._propose(_chunk(self._group, self._machine, *self._term, requests, values))
+        else:
+            self._finish()
 
     def _is_proposed(self) -> bool:
         return self._term is not None
 
     def _take(self, answer: Answer) -> None:
-        if answer.verdict is Verdict.DONE and not self._outcomes:
+        if answer.verdict is Verdict.DONE and len(self._sent) == len(self._values):
             complete(self._completion, answer.result)
             return
         machine = self._group.proposals.machines[self._machine]
@@ -151,7 +161,7 @@ class _SendingKeyed(Sending):
             elif (refusal := _refusal(machine, self._group.agreed.in_force, self._values[at])) is not None:
                 self._fail(at, refusal)
         if len(self._outcomes) < len(self._values):
-            self.attempt()  # another version has come into force, and takes the other commands
+            self.attempt()  # some calls had no room, or another version has come into force and takes their commands
         else:
             self._finish()
 
@@ -166,13 +176,16 @@ class _SendingKeyed(Sending):
             complete(self._completion, outcomes)
 
     def end(self, error: BaseException) -> None:
-        if not self._outcomes:
+        if isinstance(error, ValueTooLarge) and len(self._sent) > 1:  # a client does not know the limits of this node
+            self._most = len(self._sent) // 2
+            self.attempt()
+        elif not self._outcomes:
             super().end(error)
-            return
-        for at in range(len(self._values)):
-            if at not in self._outcomes:
-                self._fail(at, copied(error))
-        self._finish()
+        else:
+            for at in range(len(self._values)):
+                if at not in self._outcomes:
+                    self._fail(at, copied(error))
+            self._finish()
 
 
 class _KeyedSender(Sender):
@@ -185,9 +198,12 @@ class _KeyedSender(Sender):
         count = min(count, (largest - KeyedCalls.LAYOUT.size) // KeyedCalls.EACH)  # the record is a value, too
         super().__init__(node, group, (size, count, largest - HEAD, KeyedCalls.EACH))
 
-    def send(self, batch: Together) -> None:
+    def keyed_chunk(self, batch: Together, kept: int, expiry: int) -> list[bytes]:
+        return _chunk(self._group, batch.machine, kept, expiry, batch.requests, batch.values)
+
+    def _sending(self, batch: Together) -> Sending:
         calls = batch.requests, batch.values, batch.timeout, batch.machine
-        _SendingKeyed(self._node, self._group, batch, *calls, {}, batch.completions).attempt()
+        return _SendingKeyed(self._node, self._group, batch, *calls, {}, batch.completions)
 
 
 def execute(

@@ -129,8 +129,8 @@ class Agreed:
 
     @property
     def plain(self) -> bool:
-        """Whether an instance without records and without a new version needs nothing but ``times.take``."""
-        return not self._with_timers and not self.keys and self.known[0] <= self.in_force and not self.unbound
+        """Whether an instance without records and without a new version needs nothing but ``times.take`` and ``keys.forget``."""
+        return not self._with_timers and self.known[0] <= self.in_force and not self.unbound
 
     @property
     def epoch(self) -> int:

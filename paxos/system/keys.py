@@ -128,7 +128,8 @@ class KeyTable:
         count = record.count or 1
         if values is None or len(digests) != _EACH * count or record.machine >= RESERVED:
             return MALFORMED
-        until = max(record.expiry, self._end(time, record.kept))
+        if (until := self._end(time, record.kept)) < record.expiry:
+            until = record.expiry
         refusal = None
         if time > record.expiry:
             refusal = Verdict.EXPIRED
@@ -181,7 +182,8 @@ class KeyTable:
         return answer_of([Verdict.ABANDONED])
 
     def _end(self, time: int, kept: int) -> int:
-        return min(max(time, kept) + self.lifetime, _NEVER)
+        end = (time if time > kept else kept) + self.lifetime  # `max` and `min` would slow down each lone call
+        return end if end < _NEVER else _NEVER
 
     def _outcome(self, key: bytes, state: int, result: bytes) -> object:
         """Returns the result of a key, or a verdict."""

@@ -7,6 +7,7 @@ import contextlib
 from collections.abc import Awaitable
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
@@ -49,7 +50,7 @@ async def outcomes(*calls: Awaitable[object]) -> list[object]:
 
 async def begun(node: paxos.Node, *calls: tuple[Any, str]) -> list[asyncio.Task[Any]]:
     """Returns calls that are under way in one batch."""
-    node._group.proposals.keyed.alone = False
+    node._calls.group.proposals.keyed.alone = False
     tasks = [asyncio.create_task(node.execute(value, key=key)) for value, key in calls]
     await asyncio.sleep(0)
     await asyncio.sleep(0)
@@ -57,7 +58,7 @@ async def begun(node: paxos.Node, *calls: tuple[Any, str]) -> list[asyncio.Task[
 
 
 def lose_answers(node: paxos.Node) -> None:
-    node._group.proposals.end_all(lambda: paxos.OutcomeUnknown("as after a change of the master"))
+    node._calls.group.proposals.end_all(lambda: paxos.OutcomeUnknown("as after a change of the master"))
 
 
 @simulate(Bank, seeds=3, checkpoint_instances=30, batch_bytes=1 << 12)
@@ -80,12 +81,12 @@ async def test_keys_that_share_batches_count_once_under_faults(world: SimCluster
 @simulate(Journal, seeds=1, faults="none", batch_bytes=1 << 16)
 async def test_each_call_of_a_batch_has_its_own_outcome(world: SimCluster) -> None:
     node = world.node(1)
-    await node.set_key_limit(4)
+    await node.admin.set_key_limit(4)
     await node.execute(b"x", key="old")
     await node.abandon("given up")
     calls = [(b"tuple", "a"), (b"x", "old"), (b"y", "old"), (b"bad", "b"), (b"tuple", "a"), (b"x", "given up")]
     tasks = await begun(node, *calls, (b"x", "b"), (b"x", "c"), (b"x", ""), (b"y", "b"))
-    assert len(node._group.proposals.waiting) == 1
+    assert len(node._calls.group.proposals.waiting) == 1
     assert await outcomes(*tasks) == [
         (2,), 1, paxos.KeyReused, paxos.InvalidValue, (2,), paxos.Fenced, 3, paxos.Overloaded, paxos.ConfigError,
         paxos.KeyReused,
@@ -115,7 +116,7 @@ def test_calls_that_need_no_validation_are_checked_one_by_one(tmp_path: Path) ->
 @simulate(Bank, seeds=1, faults="none", batch_bytes=1 << 16)
 async def test_a_full_table_says_nothing_about_an_attempt_in_doubt(world: SimCluster) -> None:
     node = world.node(1)
-    await node.set_key_limit(2)
+    await node.admin.set_key_limit(2)
     await node.execute(Bank.deposit(1), key="a")
     tasks = await begun(node, (Bank.deposit(1), "b"), (Bank.deposit(1), "c"), (Bank.deposit(2), "a"))
     lose_answers(node)
@@ -134,14 +135,41 @@ async def test_a_cancelled_call_makes_no_new_attempt(world: SimCluster) -> None:
     assert not (await node.abandon("a")).applied
 
 
+@simulate(Bank, seeds=1, faults="none")
+async def test_a_first_attempt_expires_within_a_lifetime_after_the_present_time(world: SimCluster) -> None:
+    """Otherwise it could outlast the key that ``abandon`` leaves."""
+    node = world.node(1)
+    await node.admin.set_key_lifetime(60)
+    await node.execute(Bank.deposit(1), key="a")
+    await world.sleep(20)
+    seen = node._calls.group.agreed.times.steady
+    with patch("paxos.node.keyed.KeyedCalls", wraps=KeyedCalls) as record:
+        await node.execute(Bank.deposit(1), key="b", timeout=600)
+    kept, expiry = record.call_args.args[4:6]
+    assert kept + 30 * 10**9 <= expiry <= seen + 60 * 10**9
+
+
+@simulate(Bank, seeds=1, faults="none", check_results=False)
+async def test_other_values_keep_their_fast_path_and_let_keys_expire(world: SimCluster) -> None:
+    node = world.node(1)
+    await node.admin.set_key_lifetime(60)
+    await node.execute(Bank.deposit(1), key="a", timeout=1)
+    for wait, keys in ((50, 1), (20, 0)):
+        await world.sleep(wait)
+        with patch.object(Machines, "apply", side_effect=AssertionError("the general path")):
+            await node.propose(Bank.deposit(1))
+            await world.sleep(0.1)
+        assert [(await each.status()).keys for each in world.nodes] == [keys] * 3
+
+
 async def as_a_client(node: paxos.Node, values: list[bytes]) -> list[object]:
     """Returns the result of each value, or the class of its error."""
     loop = asyncio.get_running_loop()
     term: asyncio.Future[Term] = loop.create_future()
-    Timing(node._runtime, node._group, term, 5, 5).attempt()
+    Timing(node._runtime, node._calls.group, term, 5, 5).attempt()
     reply: asyncio.Future[list[object]] = loop.create_future()
     keys = [b"%d" % number for number in range(len(values))]
-    execute_keyed(node._runtime, node._group, reply, keys, values, 5, 0, await term)
+    execute_keyed(node._runtime, node._calls.group, reply, keys, values, 5, 0, await term)
     with pytest.raises(paxos.PartialOutcome) as raised:
         await reply
     return [type(each) if isinstance(each, Exception) else each for each in raised.value.outcomes]
@@ -153,6 +181,8 @@ async def test_a_value_of_a_client_is_refused_alone(world: SimCluster) -> None:
     assert await as_a_client(node, [b"bad"]) == [paxos.InvalidValue]
     assert await as_a_client(node, [b"bad", b"a", bytes(600), b"b"]) == [paxos.InvalidValue, 1, paxos.ValueTooLarge, 2]
     assert await node.execute(b"b", key="3") == 2
+    too_many = await as_a_client(node, [b"bad", b"a", b"c", b"b", *[b"d"] * 60])
+    assert too_many == [paxos.InvalidValue, 1, 3, 2, *range(4, 64)], "the record of all keys would be too long"
 
 
 @simulate(Bank, seeds=1, faults="none", batch_bytes=1 << 16)
