@@ -70,7 +70,7 @@ def test_async_with_works_with_and_without_await(tmp_path: Path) -> None:
 def test_text_is_refused_with_the_way_out(tmp_path: Path) -> None:
     async def main() -> None:
         async with cluster(tmp_path, 1) as nodes:
-            with pytest.raises(TypeError, match=r"propose\(\) takes bytes, not the str 'text': encode it"):
+            with pytest.raises(TypeError, match=r"a value must be bytes, not the str 'text': encode it"):
                 nodes[1].propose("text")  # type: ignore[call-overload]
 
     asyncio.run(main())

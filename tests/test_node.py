@@ -524,7 +524,7 @@ def test_invalid_reads_are_refused(tmp_path: Path, caplog: pytest.LogCaptureFixt
             with pytest.raises(paxos.ConfigError, match="for consistency='stale' only"):
                 node.read(0, max_staleness=1.0, machine=1)
             with pytest.raises(paxos.ConfigError, match="no state machine 0"):
-                node.read(0)
+                node.read(0, machine=0)
             with pytest.raises(NotImplementedError, match=r"Journal has no read\(\)"):
                 await node.read(0, machine=7, timeout=DEADLINE)
             assert await node.read(None, machine=1, timeout=DEADLINE) == 0

@@ -101,7 +101,7 @@ async def main():
     async with await paxos.Node.open("data", node_id=1, cluster=cluster, state_machine=Counter) as node:
         await node.propose(b"a", timeout=30)
         os.chdir("broken")
-        print("made", await node.checkpoint())
+        print("made", await node.admin.checkpoint())
 
 asyncio.run(main())
 """

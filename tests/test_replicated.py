@@ -124,7 +124,7 @@ def test_commands_for_another_state_machine_are_refused(tmp_path: Path) -> None:
             with pytest.raises(TypeError, match="is a query: give it to read"):
                 nodes[1].propose(Bank.balance("a"))
             with pytest.raises(TypeError, match=r"Bank answers queries such as Bank\.method\(\.\.\.\), not a str"):
-                await nodes[1].read("balance", timeout=DEADLINE)
+                await nodes[1].read("balance", machine=0, timeout=DEADLINE)
 
     asyncio.run(main())
 

@@ -31,7 +31,7 @@ options = dict(node_id=1, cluster={cluster}, state_machine=Bank)
 with paxos.SyncNode.open("data", **options) as node:
     node.execute(Bank.deposit(10))
     {after}
-    node.checkpoint()
+    node.admin.checkpoint()
     assert not node.status().alarms
 with paxos.SyncNode.open("data", **options) as node:
     print(node.execute(Bank.deposit(0)))

@@ -12,7 +12,7 @@ import pytest
 from rich.console import Console
 
 import paxos
-from kv_fakes import FakeNode
+from kv_fakes import FakeNode, FakeStatus
 from paxos.cli.bench import BenchFailed, summarise
 from paxos.cli.bench_load import TIMED, LoadOptions, percentile, run_load
 from paxos.cli.demo import Load, nodes_table
@@ -71,7 +71,10 @@ class EchoNode:
         self.calls = 0
         self.error: Exception | None = None
 
-    def groups(self) -> Sequence[str]:
+    async def status(self) -> FakeStatus:
+        return FakeStatus()
+
+    async def groups(self) -> Sequence[str]:
         return ()
 
     async def propose(self, value: bytes, *, timeout: float = 5.0) -> object:

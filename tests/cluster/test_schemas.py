@@ -166,7 +166,7 @@ def test_the_schema_survives_a_loss_of_power_after_the_first_write(seed: int) ->
 )
 def test_the_state_machines_of_a_group_stay_the_same(old: Any, new: Any, words: str) -> None:
     async def story(world: SimCluster) -> None:
-        await world.node(1).execute(Shop.add(1).data)
+        await world.node(1).execute(Shop.add(1).data, machine=0)
         await world.node(1).admin.checkpoint()
         with pytest.raises(paxos.SchemaDiffers, match=f"{words}.*a new kind"):
             await world.deploy(1, new)
@@ -208,7 +208,7 @@ def test_a_group_goes_on_if_an_upgrade_that_a_recovery_has_lost_is_repeated(
         make_cluster(before, tmp_path / "new", [1])
     with opened(tmp_path / "new" / "1", kinds={"shop": Second}) as node:
         node.read(Shop.get(), timeout=DEADLINE)
-        with pytest.raises(paxos.NotAvailable, match=r"schema of version 2.*call upgrade\(\) again"):
+        with pytest.raises(paxos.NotAvailable, match=r"schema of version 2.*call admin.upgrade\(\) again"):
             node.group("a").read(Shop.get(), timeout=0.3)
         node.admin.upgrade(timeout=DEADLINE)
         assert node.group("a").execute(Shop.add(1), timeout=DEADLINE) == 3

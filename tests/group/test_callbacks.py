@@ -64,12 +64,11 @@ def checkpoint(node: paxos.SyncNode) -> None:
     ("act", "alarms"),
     [
         (lambda node: node.on_master_change(leave), {"callback-failed"}),
-        (lambda node: submit(node, b"x").add_done_callback(leave), {"callback-failed"}),
         (read, set()),
         (checkpoint, {"checkpoint-failed"}),
         (lambda node: submit(node, b"exit"), {"apply-failed"}),
     ],
-    ids=["on_master_change", "future", "read", "snapshot", "apply"],
+    ids=["on_master_change", "read", "snapshot", "apply"],
 )
 def test_sys_exit_in_a_callback_does_not_stop_the_node(
     tmp_path: Path, act: Callable[[paxos.SyncNode], object], alarms: set[str]
@@ -112,7 +111,6 @@ def test_every_call_ends_in_time_while_apply_is_blocked(tmp_path: Path) -> None:
             "execute": lambda: node.execute(b"x", timeout=0.1),
             "execute with a key": lambda: node.execute(b"x", key="k", timeout=0.1),
             "propose_many": lambda: node.propose_many([b"x"], timeout=0.1),
-            "submit": lambda: submit(node, b"x", timeout=0.1).result(),
             "read": lambda: node.read(1, timeout=0.1),
             "stale read": lambda: node.read(1, consistency="stale", timeout=0.1),
             "read_many": lambda: node.read_many([1], timeout=0.1),

@@ -15,7 +15,7 @@ import redis
 from redis.cluster import RedisCluster
 
 import paxos
-from kv_fakes import FakeNode
+from kv_fakes import FakeNode, known
 from kv_wire import Wire, with_server
 from paxos.kv import KvServer, KvStateMachine, Map, commands
 from paxos.kv import values as v
@@ -303,8 +303,8 @@ def test_the_number_of_groups_is_proposed_only_to_a_new_cluster() -> None:
         async def propose(self, value: bytes, *, timeout: float = 5.0) -> object:
             return (await self.propose_many([value]))[0]
 
-        def groups(self) -> list[SimpleNamespace]:
-            return [SimpleNamespace(name=f"keys-{number}") for number in range(1, 5)]
+        def groups(self) -> asyncio.Future[list[SimpleNamespace]]:
+            return known([SimpleNamespace(name=f"keys-{number}") for number in range(1, 5)])
 
         def group(self, name: str) -> str:
             return name

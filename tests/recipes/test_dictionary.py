@@ -164,10 +164,10 @@ def test_counters_add_and_never_overflow(tmp_path: Path) -> None:
             ):
                 await visits.add((1 << 63) - 3)
             assert await visits.total() == 8
-            assert await Counter.on(nodes[1], "other", machine=1).total() == 0
+            assert await Counter.on(nodes[1], "other").total() == 0
             assert await nodes[1].admin.checkpoint()
             with pytest.raises(TypeError, match="the state machine is a Dict"):
-                await Counter.on(nodes[1], "visits").add()
+                await Counter.on(nodes[1], "visits", machine=0).add()
 
     asyncio.run(main())
 

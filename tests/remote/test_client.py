@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import queue
 import subprocess
 import sys
 import threading
@@ -15,9 +16,9 @@ import pytest
 
 import paxos
 from fake_node import Fake, done, hang_up
-from handles import submit
 from nodes import DEADLINE, Journal, book, until
 from paxos.remote.replies import encode
+from paxos.tasks.completion import ThreadFuture
 
 
 class Overdrawn(Exception):
@@ -174,7 +175,7 @@ def test_objects_that_are_no_bytes_are_refused_with_the_way_out(tmp_path: Path) 
                 call()
         with pytest.raises(TypeError, match="is a query: give it to read"):
             client.propose(Bank.balance("a"))  # type: ignore[call-overload]
-        with pytest.raises(TypeError, match="is a command: give it to propose"):
+        with pytest.raises(TypeError, match="is a command: give it to execute"):
             client.read(Bank.deposit("a", 1))  # type: ignore[call-overload]
         with pytest.raises(TypeError, match="the state machine takes bytes"):
             await client.propose(Bank.deposit("a", 1))
@@ -183,7 +184,7 @@ def test_objects_that_are_no_bytes_are_refused_with_the_way_out(tmp_path: Path) 
         with pytest.raises(TypeError, match="timeout='1' must be a number"):
             await client.propose(b"a", timeout="1")  # type: ignore[call-overload]
         with pytest.raises(TypeError, match="an argument has a wrong type"):
-            await client.propose(b"a", machine=None)  # type: ignore[call-overload]
+            await client.propose(b"a", machine=[0])  # type: ignore[call-overload]
         assert await client.read(b"count") == 1
 
     with_node(tmp_path, body)
@@ -483,19 +484,21 @@ def test_threads_share_a_client(tmp_path: Path) -> None:
         assert client.status().node_id == 1
         assert client.execute(Bank.deposit("a", 1), key="k") == 202
         assert client.abandon("k").applied
-        refused: list[BaseException | None] = []
+        refused: queue.SimpleQueue[BaseException] = queue.SimpleQueue()
 
         def inside(_: object) -> None:
-            with pytest.raises(RuntimeError, match="would wait for its own thread") as error:
-                client.status()
-            refused.append(error.value)
+            for call in (client.status, lambda: client.execute(Bank.deposit("a", 1))):
+                with pytest.raises(RuntimeError, match="would wait for its own thread") as error:
+                    call()
+                refused.put(error.value)
 
-        future = submit(client, Bank.deposit("a", 1))
+        future: ThreadFuture[int] = ThreadFuture()
         future.add_done_callback(inside)
-        assert future.result(DEADLINE) == 203
+        client._calls.propose(future, Bank.deposit("a", 1), DEADLINE, None)
+        assert refused.get(timeout=DEADLINE) is not refused.get(timeout=DEADLINE)
+        assert client.read(Bank.balance("a")) == 203
         client.close()
         client.close()
-        assert refused
         with pytest.raises(paxos.NodeClosed, match="this client was closed"):
             client.propose(b"a")
 

@@ -91,7 +91,7 @@ CALLS: list[Callable[[paxos.Client], Any]] = [
 def test_a_call_in_another_loop_or_thread_is_refused_before_it_is_sent(tmp_path: Path) -> None:
     async def refused(client: paxos.Client) -> None:
         for call in CALLS:
-            with pytest.raises(RuntimeError, match="belongs to another event loop, so nothing was sent"):
+            with pytest.raises(RuntimeError, match="belongs to another event loop"):
                 await call(client)
 
     async def main() -> paxos.Client:

@@ -5,9 +5,12 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
+from typing import Any, TypeVar
 
 import paxos
 from paxos.kv import KvStateMachine
+
+T = TypeVar("T")
 
 
 @dataclass
@@ -45,11 +48,19 @@ class FakeStatus:
     alarms: Mapping[str, int] = field(default_factory=lambda: {"log-damaged": 1, "disk-full": 2})
 
 
+def known(fact: T) -> asyncio.Future[T]:
+    """Returns a fact as a node gives it."""
+    future: asyncio.Future[T] = asyncio.get_running_loop().create_future()
+    future.set_result(fact)
+    return future
+
+
 class FakeNode:
     """Each call is one instance. ``error`` is raised instead of applying, and ``hold`` delays outcomes until
     ``release``."""
 
     def __init__(self) -> None:
+        self.admin = self
         self.machine = KvStateMachine()
         self.error: Exception | None = None
         self.calls: list[list[bytes]] = []
@@ -85,11 +96,11 @@ class FakeNode:
     async def read(self, query: bytes, *, consistency: str = "linearizable", timeout: float = 5.0) -> object:
         return (await self.read_many([query], consistency=consistency))[0]
 
-    def groups(self) -> list[object]:
-        return []
+    def groups(self) -> asyncio.Future[list[Any]]:
+        return known([])
 
-    def members(self) -> paxos.Members:
-        return self.table
+    def members(self) -> asyncio.Future[paxos.Members]:
+        return known(self.table)
 
     async def _changed(self, *call: object) -> paxos.Members:
         self.changes.append(call)
@@ -112,8 +123,8 @@ class FakeNode:
     async def move(self, node_id: int, address: str, *, timeout: float = 10.0) -> paxos.Members:
         return await self._changed("move", node_id, address, timeout)
 
-    def status(self) -> FakeStatus:
-        return FakeStatus(chosen=len(self.calls), applied=len(self.calls), commits=sum(map(len, self.calls)))
+    def status(self) -> asyncio.Future[FakeStatus]:
+        return known(FakeStatus(chosen=len(self.calls), applied=len(self.calls), commits=sum(map(len, self.calls))))
 
     async def propose_many(self, values: Sequence[bytes], *, timeout: float = 5.0) -> Sequence[object]:
         self.calls.append(list(values))
