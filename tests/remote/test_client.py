@@ -183,7 +183,7 @@ def test_objects_that_are_no_bytes_are_refused_with_the_way_out(tmp_path: Path) 
             await client.propose(b"dict")
         with pytest.raises(TypeError, match="timeout='1' must be a number"):
             await client.propose(b"a", timeout="1")  # type: ignore[call-overload]
-        with pytest.raises(TypeError, match="an argument has a wrong type"):
+        with pytest.raises(TypeError, match="must be the id of a state machine"):
             await client.propose(b"a", machine=[0])  # type: ignore[call-overload]
         assert await client.read(b"count") == 1
 
