@@ -8,20 +8,25 @@ import enum
 import random
 from collections import Counter, OrderedDict, defaultdict, deque
 from decimal import Decimal
-from hashlib import sha256
+from hashlib import blake2b, sha256
 from typing import Any, NamedTuple
 
 import pydantic
 
 import paxos
+from paxos.machine._fingerprints import key_checksum
 from paxos.machine.fingerprints import fingerprints
 from paxos.testing import SimCluster, simulate
+
+
+def hashed(data: bytes) -> bytes:
+    return blake2b(data, digest_size=16).digest()
 
 
 def fingerprint(machine: int, owner: type | None, value: bytes) -> bytes:
     """Also checks that the other calls of a batch change nothing."""
     alone = fingerprints(machine, owner, [("k", value)])
-    assert alone[:16] == sha256(b"k").digest()[:16]
+    assert alone[:16] == hashed(b"k")
     others = [(b"a", value[:3]), (b"b", b"other(x)\x01"), (b"k", value), (b"k", value)]
     assert fingerprints(machine, owner, list(others))[64:] == 2 * alone
     return alone[16:]
@@ -120,15 +125,24 @@ def test_an_upgrade_that_adds_defaults_changes_no_fingerprint() -> None:
     assert of(other, OldShop) == of(other) != of(calls[0])
 
 
+def test_the_hash_is_blake2b_for_each_length() -> None:
+    class Text(enum.StrEnum):
+        KEY = "\u00e4\ud800"
+
+    class Data(bytes):
+        pass
+
+    data = random.Random(0).randbytes(2200)
+    assert all(key_checksum(data[:size]) == hashed(data[:size]) for size in range(len(data)))
+    assert key_checksum(Text.KEY) == key_checksum(Data(b"\xc3\xa4\xed\xa0\x80")) == hashed(b"\xc3\xa4\xed\xa0\x80")
+
+
 def test_the_fingerprints_have_not_changed() -> None:
-    assert fingerprint(7, None, b"v") == sha256(b"b7 v").digest()[:16]
-    assert of(Shop.take({2: 3, 1: 4}, None)) == sha256(b"c0 \xa4take\xa4what\x8a\x02\x01\x04\x02\x03").digest()[:16]
+    assert fingerprint(7, None, b"v") == hashed(b"b7 v")
+    assert of(Shop.take({2: 3, 1: 4}, None)) == hashed(b"c0 \xa4take\xa4what\x8a\x02\x01\x04\x02\x03")
     form = b"\xff" + sha256(b"\x89\x01\x87\x40" + bytes(64)).digest()
-    assert of(Shop.give([bytes(64)])) == sha256(b"c0 \xa4give\xa4what" + form).digest()[:16]
-    assert (
-        of(Shop.give(Card(number="1")))
-        == sha256(b"c0 \xa4give\xa4what\x8b\xa4Card\xa6number\x86\x011\xfe").digest()[:16]
-    )
+    assert of(Shop.give([bytes(64)])) == hashed(b"c0 \xa4give\xa4what" + form)
+    assert of(Shop.give(Card(number="1"))) == hashed(b"c0 \xa4give\xa4what\x8b\xa4Card\xa6number\x86\x011\xfe")
 
 
 def test_any_bytes_have_a_fingerprint() -> None:
