@@ -5,6 +5,7 @@ Each reply is a list. It begins with the :class:`Terms` for the next writes. The
 
 from __future__ import annotations
 
+import contextlib
 import math
 from collections.abc import Callable, Sequence
 from typing import Final
@@ -12,6 +13,7 @@ from typing import Final
 from paxos.errors import InvalidValue, NotAvailable, PartialOutcome, PaxosError, ValueTooLarge, VersionRefused
 from paxos.group.group import Group
 from paxos.group.numbers import LONGEST, MOST_BYTES, MOST_VALUES
+from paxos.machine.replicated import misfits
 from paxos.node.calling import Sending, checked
 from paxos.node.executing import Term, Timing
 from paxos.node.keyed import Abandoning, execute_keyed
@@ -26,8 +28,6 @@ __all__ = ["Answering"]
 #: It is more than a client asks for, because the nodes and the client only estimate the steady time.
 FURTHEST: Final = 2 * LONGEST
 _HEAD: Final = 128  # bytes that are enough for the record of a batch
-
-_BAD: Final = InvalidValue, ValueTooLarge, VersionRefused
 
 
 class Answering:
@@ -48,7 +48,7 @@ class Answering:
         if len(name) != NAME.size or not 0 < len(values) <= MOST_VALUES:
             raise PaxosError(f"a batch needs a name of {NAME.size} bytes, and 1 to {MOST_VALUES} values")
         caller, number, watermark = NAME.unpack(name)
-        accepted, refusals = self._checked(values, machine)
+        accepted, refusals = self._checked(list(values), machine)
 
         def begin(term: Term, left: float) -> None:
             if refusals:
@@ -60,23 +60,26 @@ class Answering:
 
         self._start(expiry, begin)
 
-    def _checked(self, values: Sequence[bytes], machine: int) -> tuple[list[bytes], dict[int, PaxosError]]:
+    def _checked(self, values: list[bytes], machine: int) -> tuple[list[bytes], dict[int, PaxosError]]:
         """Returns the values to propose, and the errors of the bad ones by their places."""
-        group = self._group
-        # Most batches have no bad value. But `validate` may be slow, so it must not see the values twice.
-        together = len(values) > 1 and not group.proposals.validates(machine)
-        while True:
-            accepted: list[bytes] = []
-            refusals: dict[int, PaxosError] = {}
-            for place, part in enumerate([values] if together else [[value] for value in values]):
-                try:
-                    group.proposals.check_commands(part, machine)  # the client may run other code
-                    accepted += checked(group, part, machine)
-                except _BAD as error:
-                    refusals[place] = error
-            if not (refusals and together):
-                return accepted, refusals
-            together = False
+        group, proposals = self._group, self._group.proposals
+        if (refusal := group.state.refusal(machine)) is not None:
+            raise refusal
+        # Most batches have no bad value, and need no loop in Python.
+        if not proposals.validates(machine):
+            owner = proposals.machines[machine].commands_of
+            if owner is None or not misfits(owner, group.agreed.in_force, values):
+                with contextlib.suppress(ValueTooLarge):  # the loop finds the value
+                    return checked(group, values, machine), {}
+        accepted: list[bytes] = []
+        refusals: dict[int, PaxosError] = {}
+        for place, value in enumerate(values):
+            try:
+                proposals.check_commands((value,), machine)  # the client may run other code
+                accepted += checked(group, (value,), machine)
+            except (InvalidValue, ValueTooLarge, VersionRefused) as error:
+                refusals[place] = error
+        return accepted, refusals
 
     def keyed(self, expiry: int, machine: int, words: Sequence[bytes]) -> None:
         """Executes values with keys. ``words`` are all keys, and then all values."""
