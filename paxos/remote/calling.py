@@ -312,7 +312,7 @@ class _Reads:
         for part in self._callers.parts(MOST_BYTES, count):
             reads = _Reads(self._link, self._group, part, self._until, self._words)
             self._link.begin(
-                Call(reads, self._group, "READ", left, (*self._words, 0, *part.values), False, moves=moves)
+                Call(reads, self._group, "READ", left, (*self._words, 2, *part.values), False, moves=moves)
             )
 
     def done(self) -> bool:

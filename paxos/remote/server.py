@@ -569,14 +569,14 @@ def _large_answers(size: int) -> ValueTooLarge:
     )
 
 
-def _answer_limit() -> Callable[[Sequence[object]], None]:
-    """Returns a function that counts the answers of one read, and raises ValueTooLarge when they are too many bytes."""
+def _answer_limit(most: int) -> Callable[[Sequence[object]], None]:
+    """Returns a function that counts the answers of one read, and raises ValueTooLarge above ``most`` bytes."""
     size = 0
 
     def count(answers: Sequence[object]) -> None:
         nonlocal size
         size += size_of(list(answers))
-        if size > _RESULT_BYTES:
+        if size > most:
             raise _large_answers(size)
 
     return count
@@ -671,13 +671,16 @@ def _read(
     classes: bytes,
     consistency: bytes,
     staleness: bytes,
-    single: bytes,
+    shape: bytes,
     *queries: bytes,
 ) -> None:
     into = _machine(group, machine, classes, queries)
+    # `shape` is 1 for one query, 0 for `read_many`, and 2 for calls that share the request. If the answers to those are large,
+    # the client asks for each alone. They then wait for room.
+    most = _REPLY_BYTES if shape == b"2" else _RESULT_BYTES
     group.reads.submit(
-        reply, queries, single == b"1", into, consistency.decode(), float(staleness) if staleness else None,
-        timeout, reply.here and not group.applier.applying, _answer_limit() if len(queries) > 1 else None,
+        reply, queries, shape == b"1", into, consistency.decode(), float(staleness) if staleness else None,
+        timeout, reply.here and not group.applier.applying, _answer_limit(most) if len(queries) > 1 else None,
     )  # fmt: skip
 
 

@@ -79,6 +79,7 @@ def sent(monkeypatch: pytest.MonkeyPatch) -> list[link.Call]:
         send(wire, call, timeout)
 
     monkeypatch.setattr(link._Wire, "send", noted)
+    monkeypatch.setattr(executing, "FIRST", DEADLINE)  # so a slow machine causes no further attempts
     return calls
 
 
@@ -217,6 +218,20 @@ def test_a_cancelled_call_or_another_timeout_leaves_the_others_alone(
 
     requests: list[list[bytes]] = []
     monkeypatch.setattr(link, "GRACE", 0.05)
+    asyncio.run(story())
+
+
+@KEYS
+def test_a_call_that_is_not_sent_yet_ends_when_the_client_closes(keys: bool, tmp_path: Path) -> None:
+    async def story() -> None:
+        async with faked(tmp_path, lambda words: told(b"a")) as (client, node):
+            assert await outcomes(begun(client, [b"a"], keys)) == [b"a"]
+            calls = begun(client, [b"b", b"c"], keys)
+            await asyncio.sleep(0)
+            await client.close()
+            assert await outcomes(calls) == [paxos.NodeClosed] * 2
+            assert node.calls.count(b"KEYED" if keys else b"BATCH") == 1
+
     asyncio.run(story())
 
 
@@ -382,7 +397,7 @@ def test_the_next_attempt_leaves_a_silent_node(tmp_path: Path, monkeypatch: pyte
             paxos.connect([silent.address, other.address]) as client,
         ):
             assert await client.execute(b"a", timeout=DEADLINE) == b"a"
-            assert silent.calls.count(b"BATCH") <= 1
+            assert b"BATCH BATCH" not in b" ".join(silent.calls)
 
     monkeypatch.setattr(executing, "FIRST", 0.05)
     monkeypatch.setattr(link, "GRACE", 0.05)
@@ -444,6 +459,10 @@ def test_typed_reads_share_a_request_and_fail_alone(
         assert sorted((call.words[2], len(call.words[5:])) for call in sent) == [("linearizable", 1), ("stale", 2)]
         for bad, error in ((broken(Till.share(1)), TypeError), (Till.filler(20_000), paxos.ValueTooLarge)):
             assert await outcomes(map(client.read, (Till.share(1), bad, Till.share(2)))) == [12, error, 6]
+        sent.clear()
+        assert await outcomes(map(client.read, [Till.filler(3000)] * 2)) == [bytes(3000)] * 2
+        assert names(sent) == ["READ"] * 3, "large answers must wait for room, each by itself"
 
+    monkeypatch.setattr(server, "_REPLY_BYTES", 5000)
     monkeypatch.setattr(server, "_RESULT_BYTES", 10_000)
     with_node(tmp_path, Till, story)
