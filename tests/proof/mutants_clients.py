@@ -135,7 +135,7 @@ CLIENTS: Final[tuple[Mutant, ...]] = (
         "remote/link.py:answered",
         "NodeClosed | NotAvailable)",
         "NodeClosed | NotAvailable | OutcomeUnknown)",
-        hunt="clients",
+        hunt="test remote/test_client.py::test_a_proposal_whose_outcome_the_node_does_not_know_is_not_repeated",
     ),
     Mutant(
         "client-waits-for-a-lost-reply",

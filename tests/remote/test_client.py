@@ -340,6 +340,20 @@ def test_a_broken_connection_leaves_the_outcome_of_a_proposal_unknown(tmp_path: 
     asyncio.run(main())
 
 
+def test_a_proposal_whose_outcome_the_node_does_not_know_is_not_repeated(tmp_path: Path) -> None:
+    async def main() -> None:
+        async with (
+            Fake(tmp_path / "1", lambda words: b"-OutcomeUnknown the master has changed\r\n") as first,
+            Fake(tmp_path / "2", done) as second,
+            paxos.connect([first.address, second.address]) as client,
+        ):
+            with pytest.raises(paxos.OutcomeUnknown, match="the master has changed"):
+                await client.propose(b"a", timeout=DEADLINE)
+            assert b"PROPOSE" not in second.calls
+
+    asyncio.run(main())
+
+
 def test_a_read_is_repeated_at_the_next_node(tmp_path: Path) -> None:
     async def main() -> None:
         async with (
