@@ -7,7 +7,7 @@ import ipaddress
 import os
 import re
 import socket
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, fields
 from typing import Any, Final, Literal, TypedDict, TypeVar, Unpack
 
@@ -35,6 +35,7 @@ __all__ = [
     "parse_cluster",
     "reachable_from",
     "unprotected",
+    "voter_ids",
 ]
 
 
@@ -493,6 +494,15 @@ def member_id(node_id: int) -> int:
     if not _is_id(node_id):
         raise ConfigError(f"node id {node_id!r} is not an integer from 1 to {MAX_ID}")
     return node_id
+
+
+def voter_ids(voters: Iterable[int] | None) -> list[int] | None:
+    """Checks the argument ``voters``, and returns it as a list or None. Raises ConfigError if it is not valid."""
+    if voters is None:
+        return None
+    if isinstance(voters, str | bytes) or not isinstance(voters, Iterable):
+        raise ConfigError(f"voters={voters!r:.200}: give a list of node ids, or None for all voters of the cluster")
+    return [member_id(node) for node in voters]
 
 
 def parse_cluster(node_id: int, cluster: Mapping[int, str]) -> dict[int, tuple[str, int]]:

@@ -52,7 +52,9 @@ class Admin(_Admin):
 
     The methods from :meth:`checkpoint` to :meth:`reset_time` concern one group: the first one, or the one whose ``admin`` this
     is. The others concern all groups, and raise ConfigError in the ``admin`` of a named group. At a client, "this node" is
-    the node that the client uses. All timeouts are in seconds.
+    the node that the client uses. So a client with several addresses raises ConfigError for the calls that concern one node:
+    :meth:`checkpoint`, :meth:`skip`, :meth:`transfer`, :meth:`resign`, :meth:`transfer_all` and :meth:`set_lease`. If the
+    connection of a client breaks, a call that changes something raises OutcomeUnknown. All timeouts are in seconds.
     """
 
     # -- one group

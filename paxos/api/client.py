@@ -7,6 +7,7 @@ import contextlib
 import os
 import threading
 import weakref
+from asyncio import _get_running_loop  # asyncio exports it; it returns None outside a loop
 from collections.abc import Callable, Sequence
 from types import TracebackType
 from typing import Self
@@ -22,7 +23,7 @@ from paxos.remote.link import Call, Link, Target
 from paxos.remote.link_thread import LinkThread
 from paxos.remote.login import File, Login
 from paxos.remote.replies import VERSION
-from paxos.tasks.completion import Completion
+from paxos.tasks.completion import Completion, complete_with
 
 __all__ = ["Client", "SyncClient", "connect", "connect_sync"]
 
@@ -40,8 +41,18 @@ class _InLoop:
             with contextlib.suppress(RuntimeError):  # the loop is closed, so asyncio closes the sockets
                 self._link.loop.call_soon_threadsafe(self._link.when_idle, self._link.end)
 
+    def post_from_threads(self) -> Callable[..., None]:
+        def post(begin: Callable[..., None], done: Completion, /, *arguments: object) -> None:
+            try:
+                self._link.loop.call_soon_threadsafe(self._link.post, begin, done, *arguments)
+            except RuntimeError:
+                complete_with(done, NodeClosed("the event loop of this client was closed"))
+
+        return post
+
     def refuse_own_thread(self) -> None:
-        """Does nothing, because the link has no thread."""
+        if _get_running_loop() is self._link.loop:
+            raise RuntimeError("this call would block the event loop that must end it. Make it on another thread")
 
 
 class Client(FirstGroup):
@@ -181,6 +192,9 @@ class _ClientThread:
 
     def post(self, begin: Callable[..., None], done: Completion, /, *arguments: object) -> None:
         (self._made or self._make()).post(begin, done, *arguments)
+
+    def post_from_threads(self) -> Callable[..., None]:
+        return (self._made or self._make()).post  # it takes no lock, so a finalizer may call it
 
     def refuse_own_thread(self) -> None:
         """Raises RuntimeError on the thread of the link."""

@@ -320,13 +320,14 @@ class FirstGroup(Group):
         return Group(calls, self._waiter)
 
     def group(self, name: str) -> Group:
-        """Returns a group that this node holds.
+        """Returns a handle for the group with this name. Raises ConfigError if the name is not valid.
 
         The calls of the returned handle see every ``create_group`` and ``drop_group`` that has returned before, at any node.
         If there is no such group, they end with :exc:`UnknownGroup`. Stale reads, and methods such as ``status``, use only
         what this node knows. A handle never moves on from a dropped group to a new group with the same name.
 
-        :raises NotAvailable: only other nodes hold the group, or its state machine could not be made on this node.
+        The calls end with :exc:`NotAvailable` if only other nodes hold the group, or if its state machine could not be made
+        on this node.
         """
         return self._handle(self._calls.named(name))
 

@@ -27,7 +27,7 @@ from paxos.remote.greenlets import refuse_greenlets
 from paxos.remote.rights import ServeGate
 from paxos.remote.server import Server
 
-__all__ = ["Node", "end_killed"]
+__all__ = ["Node", "end_killed", "server_of"]
 
 
 def _discard(engine: Engine, runtime: NodeRuntime) -> None:
@@ -41,6 +41,11 @@ def _discard(engine: Engine, runtime: NodeRuntime) -> None:
 def end_killed(node: Node) -> None:
     """Ends all waiting calls of a simulated node whose process has ended."""
     node._runtime.close()
+
+
+def server_of(node: Node, endpoint: Endpoint) -> Server:
+    """Returns a server for the clients of a node."""
+    return Server(endpoint, node, node._local, here=True)
 
 
 class Node(FirstGroup, AnyNode):
@@ -121,7 +126,7 @@ class Node(FirstGroup, AnyNode):
                 node = await cls._open(
                     path, node_id, cluster, state_machine, bind, kinds, checked, endpoint.gate.danger
                 )
-                node._server = Server(endpoint, node, node._runtime, here=True)
+                node._server = server_of(node, endpoint)
                 await node._server.start()
             except BaseException:
                 endpoint.close()

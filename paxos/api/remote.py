@@ -3,32 +3,32 @@
 from __future__ import annotations
 
 import io
+import math
 from collections.abc import Callable, Sequence
 from typing import Any, ClassVar, Final, Protocol
 
-import msgspec
-
+from paxos.config import voter_ids
 from paxos.errors import PartialOutcome, ValueTooLarge
-from paxos.machine.choice import class_names
+from paxos.group._reads import check_consistency
+from paxos.machine.choice import class_names, machine_id
 from paxos.machine.commands import Command, Query, method_for
 from paxos.members.membership import Members, MembershipChange
+from paxos.node.local import FIND_GROUP
 from paxos.remote import calling
+from paxos.remote.asking import Watch, ask
+from paxos.remote.backups import FetchedBackup
 from paxos.remote.link import Call, Target
 from paxos.remote.replies import LARGEST
-from paxos.status import Master, NodeStatus
+from paxos.remote.verbs import VERBS
+from paxos.status import Master
 from paxos.system.group_table import checked_name
 from paxos.system.keys import Outcome, required_key
-from paxos.tasks.completion import Completion, Then, ThenEach
+from paxos.tasks.completion import Completion, Then, ThenEach, nanoseconds
 from paxos.tasks.subscriptions import NextChange
 
 __all__ = ["Connection", "RemoteGroup", "RemoteNode"]
 
 _MOST: Final = 90_000  # values in one call
-_FOREVER: Final = 1e7  # seconds
-
-_status: Final = msgspec.json.Decoder(NodeStatus).decode
-_master: Final = msgspec.json.Decoder(Master | None).decode
-_members: Final = msgspec.json.Decoder(Members).decode
 
 _Value = bytes | Command[Any]
 
@@ -45,8 +45,11 @@ class Connection(Protocol):
     def post(self, begin: Callable[..., None], done: Completion, /, *arguments: object) -> None:
         """Calls ``begin(link, done, *arguments)`` in the event loop of the link."""
 
+    def post_from_threads(self) -> Callable[..., None]:
+        """Returns a function like :meth:`post` that every thread may call."""
+
     def refuse_own_thread(self) -> None:
-        """Raises RuntimeError on the thread of the link, if it has one."""
+        """Raises RuntimeError on the thread of the link."""
 
 
 def _outcomes(outcomes: list[object]) -> list[object]:
@@ -79,9 +82,7 @@ def _form(value: object) -> Callable[[Any], object]:
 
 def _machine(machine: int | None) -> int | str:
     """The word for the id of a state machine."""
-    if machine is not None and not isinstance(machine, int):
-        raise TypeError(f"machine={machine!r} must be the id of a state machine, or None")
-    return "" if machine is None else int(machine)
+    return "" if machine is None else machine_id(machine)
 
 
 def _receiver(machine: int | None, values: Sequence[object]) -> tuple[int | str, str]:
@@ -104,9 +105,9 @@ class RemoteGroup:
 
     in_process: ClassVar[bool] = False
 
-    def __init__(self, connection: Connection, name: str) -> None:
+    def __init__(self, connection: Connection, target: Target) -> None:
         self._connection = connection
-        self._target = Target(name)
+        self._target = target
         self._begin, self._post = connection.begin, connection.post
 
     def refuse_own_thread(self) -> None:
@@ -166,7 +167,8 @@ class RemoteGroup:
         timeout: float,
         machine: int | None,
     ) -> None:
-        staleness = "" if max_staleness is None else max_staleness
+        check_consistency(consistency, max_staleness)
+        staleness = "" if max_staleness is None else float(max_staleness)
         words: tuple[Any, ...]
         if single and type(query := queries[0]) is Query and len(query.data) <= LARGEST:
             options = consistency, staleness, timeout, _machine(machine)
@@ -176,6 +178,7 @@ class RemoteGroup:
             words = _machine(machine), "", consistency, staleness, 1, query
             self._begin(Call(done, self._target, "READ", timeout, words, False))
             return
+        queries = tuple(queries)  # the checks would use up an iterator
         for query in queries:
             if isinstance(query, Command):
                 raise TypeError(f"{query!r} is a command: give it to execute(), not to read()")
@@ -192,90 +195,105 @@ class RemoteGroup:
 
     # -- the master, and the state of the node
 
-    def _fact(self, done: Completion, name: str, decode: Callable[[Any], object], timeout: float) -> None:
-        self._begin(Call(Then(done, decode), self._target, name, timeout, (), False))
+    def _ask(self, done: Completion, name: str, timeout: float, /, **arguments: object) -> None:
+        """Begins a call of :mod:`paxos.remote.verbs`."""
+        nanoseconds(timeout)
+        self._post(ask, done, self._target, name, timeout, VERBS[name].encode(arguments))
 
     def wait_ready(self, done: Completion, timeout: float | None) -> None:
-        self._begin(Call(done, self._target, "READY", _FOREVER if timeout is None else timeout, (), False))
+        self._ask(done, "READY", math.inf if timeout is None else timeout)
 
     def status(self, done: Completion, timeout: float) -> None:
-        self._fact(done, "STATUS", _status, timeout)
+        self._ask(done, "STATUS", timeout)
 
     def master(self, done: Completion, timeout: float) -> None:
-        self._fact(done, "MASTER", _master, timeout)
+        self._ask(done, "MASTER", timeout)
 
     def on_master_change(self, call: Callable[[Master | None], object]) -> Callable[[], None]:
-        raise NotImplementedError
+        return Watch(self._target, "NEXTMASTER").on_change(self._post, call)
 
     def masters(self) -> NextChange:
-        raise NotImplementedError
+        return self._changes("NEXTMASTER")
+
+    def _changes(self, name: str) -> NextChange:
+        watch = Watch(self._target, name)
+        return lambda done, known: watch.next_change(self._post, done, known)  # `self` keeps the connection
 
     # -- the calls of `admin`
 
     def checkpoint(self, done: Completion) -> None:
-        raise NotImplementedError
+        self._ask(done, "CHECKPOINT", FIND_GROUP)
 
     def skip(self, done: Completion, instance: int, place: int, checksum: str, timeout: float) -> None:
-        raise NotImplementedError
+        self._ask(done, "SKIP", timeout, instance=instance, place=place, checksum=checksum)
 
     def transfer(self, done: Completion, node_id: int, timeout: float) -> None:
-        raise NotImplementedError
+        self._ask(done, "TRANSFER", timeout, node_id=node_id)
 
     def set_lease(self, done: Completion, seconds: float, timeout: float) -> None:
-        raise NotImplementedError
+        self._ask(done, "SETLEASE", timeout, seconds=seconds)
 
     def set_key_limit(self, done: Completion, keys: int, timeout: float) -> None:
-        raise NotImplementedError
+        self._ask(done, "SETKEYLIMIT", timeout, keys=keys)
 
     def set_key_lifetime(self, done: Completion, seconds: float, timeout: float) -> None:
-        raise NotImplementedError
+        self._ask(done, "SETKEYLIFETIME", timeout, seconds=seconds)
 
     def reset_time(self, done: Completion, timeout: float) -> None:
-        self._begin(Call(done, self._target, "RESETTIME", timeout, (), True))
+        self._ask(done, "RESETTIME", timeout)
 
 
 class RemoteNode(RemoteGroup):
     """The calls of the first group, and those that concern the whole node or cluster."""
 
     def __init__(self, connection: Connection) -> None:
-        super().__init__(connection, "")
+        super().__init__(connection, Target())
 
     def named(self, name: str) -> RemoteGroup:
-        return RemoteGroup(self._connection, checked_name("group", name))
+        return RemoteGroup(self._connection, Target(checked_name("group", name)))
 
     def create_group(
         self, done: Completion, name: str, kind: str, voters: Sequence[int] | None, timeout: float
     ) -> None:
-        raise NotImplementedError
+        def made(id_: int) -> RemoteGroup:
+            target = Target(name, self._target.moves)  # the call has noted its cluster there
+            target.bind(id_)
+            return RemoteGroup(self._connection, target)
+
+        self._ask(Then(done, made), "CREATEGROUP", timeout, name=name, kind=kind, voters=voter_ids(voters))
 
     def groups(self, done: Completion, timeout: float) -> None:
-        raise NotImplementedError
+        self._ask(done, "GROUPS", timeout)
 
     def drop_group(self, done: Completion, name: str, force: bool, timeout: float) -> None:
-        raise NotImplementedError
+        self._ask(done, "DROPGROUP", timeout, name=name, force=bool(force))
 
     def members(self, done: Completion, timeout: float) -> None:
-        self._fact(done, "MEMBERS", _members, timeout)
+        self._ask(done, "MEMBERS", timeout)
 
     # -- the calls of `admin`
 
     def on_members_change(self, call: Callable[[Members], object]) -> Callable[[], None]:
-        raise NotImplementedError
+        return Watch(self._target, "NEXTMEMBERS").on_change(self._post, call)
 
     def memberships(self) -> NextChange:
-        raise NotImplementedError
+        return self._changes("NEXTMEMBERS")
 
     def change_members(self, done: Completion, change: MembershipChange, timeout: float) -> None:
-        raise NotImplementedError
+        self._ask(
+            done, "CHANGEMEMBERS", timeout, kind=change.kind.name, node_id=change.node_id, other=change.other,
+            address=change.address, give_up=sorted(change.given_up),
+        )  # fmt: skip
 
     def set_voters(self, done: Completion, name: str, voters: Sequence[int] | None, timeout: float) -> None:
-        raise NotImplementedError
+        self._ask(done, "SETVOTERS", timeout, name=name, voters=voter_ids(voters))
 
     def upgrade(self, done: Completion, kind: str | None, timeout: float) -> None:
-        raise NotImplementedError
+        self._ask(done, "UPGRADE", timeout, kind=kind)
 
     def transfer_all(self, done: Completion, node_id: int, timeout: float) -> None:
-        raise NotImplementedError
+        self._ask(done, "TRANSFERALL", timeout, node_id=node_id)
 
     def open_backup(self, partial: bool, timeout: float) -> io.RawIOBase:
-        raise NotImplementedError
+        nanoseconds(timeout)
+        return FetchedBackup(self._connection.post_from_threads(), self.refuse_own_thread, partial, timeout)

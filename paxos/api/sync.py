@@ -89,7 +89,7 @@ class SyncNode(SyncFirstGroup, AnyNode):
                 raise
             if endpoint is not None:
                 served = FirstGroup(node._local, OtherLoopWaiter())
-                node._server = Server(endpoint, served, node._runtime, here=False)
+                node._server = Server(endpoint, served, node._local, here=False)
                 node._serving = LoopThread(f"paxos-serve-{node_id}")
                 node._serving.run(node._server.start())
             return node._watched_by(metrics)

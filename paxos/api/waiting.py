@@ -19,7 +19,7 @@ from typing import Any, BinaryIO, Concatenate, Final, ParamSpec, Protocol, TypeV
 from paxos.errors import NotAvailable, OutcomeUnknown, PaxosError
 from paxos.status import BackupInfo
 from paxos.tasks._pending import FutureMaker
-from paxos.tasks.completion import ThreadFuture
+from paxos.tasks.completion import ThreadFuture, nanoseconds
 from paxos.tasks.subscriptions import ENDED, NextChange
 
 __all__ = [
@@ -115,6 +115,8 @@ class _Answer:
     __slots__ = ("_done", "_late", "_outcomes", "_result", "_timeout", "unchecked")
 
     def __init__(self, timeout: float, late: type[PaxosError]) -> None:
+        if timeout != timeout:  # nobody can wait for NaN seconds, so the call must not begin
+            nanoseconds(timeout)
         self._timeout, self._late = timeout, late
         self._done = False
         self._result: object = None

@@ -23,6 +23,13 @@ cdef enum:
     TIMER_SLACK = 50_000_000        # a read may exceed its deadline by this many ns, so that several reads can share a timer
 
 
+cpdef check_consistency(consistency, max_staleness):
+    if consistency != "linearizable" and consistency not in CONSISTENCIES:
+        raise ConfigError(f"consistency={consistency!r}: use one of {', '.join(map(repr, CONSISTENCIES))}")
+    if max_staleness is not None and not (consistency == "stale" and max_staleness >= 0):
+        raise ConfigError(f"max_staleness={max_staleness!r} is a time in seconds, for consistency='stale' only")
+
+
 # Objects from the free list do not count for the garbage collector, which would otherwise run during each burst of reads.
 @cython.final
 @cython.freelist(2048)
@@ -58,12 +65,9 @@ cdef class WaitingReads:
         cdef bint stale = False, held, by_lease = False
         cdef int64_t leased = -1, now
         cdef Read read = Read.__new__(Read)
+        check_consistency(consistency, max_staleness)
         if consistency != "linearizable":
             stale, by_lease = consistency == "stale", consistency == "lease"
-            if not (stale or by_lease):
-                raise ConfigError(f"consistency={consistency!r}: use one of {', '.join(map(repr, CONSISTENCIES))}")
-        if max_staleness is not None and not (stale and max_staleness >= 0):
-            raise ConfigError(f"max_staleness={max_staleness!r} is a time in seconds, for consistency='stale' only")
         now = self._engine.now()
         read.completion, read.queries, read.single, read.machine, read.count = completion, queries, single, machine, count
         if type(timeout) is float and 0 <= <double>timeout < 1e6:

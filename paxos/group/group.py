@@ -5,7 +5,6 @@ Most chosen values never come here: they take the fast path in ``engine/_receive
 
 from __future__ import annotations
 
-import math
 from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
@@ -44,12 +43,12 @@ from paxos.group.skip_vote import Skipping
 from paxos.group.state import GroupState, State, dropped, node_closed
 from paxos.logs import logger
 from paxos.members.known import KnownMembers
-from paxos.members.mastership import Master, Mastership, no_master
+from paxos.members.mastership import Master, Mastership
 from paxos.system.agreed import Agreed
 from paxos.system.answers import Runs
 from paxos.system.records import SKIPS, Seal
 from paxos.tasks.background import Guard
-from paxos.tasks.completion import Completion, complete, complete_with, nanoseconds
+from paxos.tasks.completion import Completion, complete, complete_with
 from paxos.tasks.messages import WITHOUT_STATE
 from paxos.tasks.peers import Peers
 from paxos.tasks.runner import Future, Signal, Tasks
@@ -396,12 +395,8 @@ class Group:
 
     # -- calls of the program
 
-    def ready(self, completion: Completion, timeout: float = math.inf) -> None:
-        """``completion`` gets its result when this node knows a master that has taken over, or when the group has failed.
-
-        After ``timeout`` seconds it gets NotAvailable. A caller that can cancel ``completion`` needs no time limit.
-        """
-        deadline = self.engine.now() + nanoseconds(timeout)
+    def ready(self, completion: Completion) -> None:
+        """``completion`` gets its result when this node knows a master that has taken over, or when the group has failed."""
 
         def is_ready() -> bool:
             return self.mastership.settled or self.state.error is not None
@@ -409,9 +404,7 @@ class Group:
         async def wait() -> None:
             # A task ends only in a step. So it wakes in each second, in case its caller has given up.
             while not is_ready():
-                if (now := self.engine.now()) >= deadline:
-                    raise no_master(timeout, self.engine.node.formed(), self.engine.node.peers())
-                await self._readiness.wait(min(now + 10**9, deadline))
+                await self._readiness.wait(self.engine.now() + 10**9)
 
         if self.applier.thread is not None and is_ready() and not self.closed:  # a task would wait for that thread
             complete(completion, None)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 from paxos.errors import ConfigError, NotAvailable, OutcomeUnknown
 from paxos.group.group import Group
 from paxos.members.mastership import LEASE_MAX, Master, Mastership, ask
@@ -18,8 +20,8 @@ def hand_over(group: Group, node_id: int, completion: Completion) -> None:
     """
     master = _as_master(group, "hand over")
     others = [voter for voter in group.members.present().voters if voter != group.node_id]
-    if node_id and node_id not in others:
-        raise ConfigError(f"node_id={node_id}: the mastership can be handed over to the nodes {others}")
+    if type(node_id) is bool or not isinstance(node_id, int) or node_id not in (0, *others):
+        raise ConfigError(f"node_id={node_id!r}: the mastership can be handed over to the nodes {others}")
     up = group.engine.node.peers()
     if not any(up.get(node) for node in ([node_id] if node_id else others)):
         silent = f"node {node_id} does not answer" if node_id else "no other voter answers"
@@ -31,7 +33,15 @@ def hand_over(group: Group, node_id: int, completion: Completion) -> None:
 
     text = f"node {node_id} has not taken over" if node_id else "no other node has taken over"
     group.mastership.wait(completion, master, taken_over, lambda now: NotAvailable(f"{text}. {ask(now, master)}"))
-    group.engine.transfer(node_id)
+
+    def ask_core(pause: float) -> None:
+        # The core ignores the request until a heartbeat has shown that the other node has caught up, for example after a
+        # checkpoint. New values wait during each attempt, so the pauses grow.
+        if not (completion.done() or group.closed) and group.mastership.now == master:
+            group.engine.transfer(node_id)
+            group.tasks.background.later(pause, partial(ask_core, 2 * pause))
+
+    ask_core(0.05)
 
 
 def set_lease(group: Group, seconds: float, completion: Completion) -> None:

@@ -11,7 +11,14 @@ from paxos.machine.commands import Command, Query
 from paxos.machine.rules import classes_of
 from paxos.machine.statemachine import StateMachine
 
-__all__ = ["Choice", "class_names"]
+__all__ = ["Choice", "class_names", "machine_id"]
+
+
+def machine_id(machine: object) -> int:
+    """Returns the argument ``machine`` as a plain number. Raises TypeError if it is none."""
+    if not isinstance(machine, int):
+        raise TypeError(f"machine={machine!r} must be the id of a state machine, or None")
+    return int(machine)
 
 
 def class_names(values: Iterable[object]) -> set[str]:
@@ -47,7 +54,7 @@ class Choice:
         Raises ConfigError if several state machines could be meant, and TypeError if none has the class.
         """
         if machine is not None:
-            return machine
+            return machine_id(machine)
         if self.only is not None:
             return self.only
         if len(values) != 1 or not isinstance(call := values[0], Command | Query):

@@ -104,12 +104,15 @@ class Balancer:
 
     def transfer_all(self, completion: Completion, node_id: int, timeout: float) -> None:
         """Hands over all masterships of this node; see :meth:`paxos.Admin.transfer_all`. May be called on any thread."""
+        deadline = self._tasks.now() + nanoseconds(timeout)
+        if self._first.closed:
+            raise self._first.state.gone()
         others = [voter for voter in self._first.members.present().voters if voter != self._first.node_id]
-        if node_id and node_id not in others:
-            raise ConfigError(f"node_id={node_id}: the masterships can be handed over to the nodes {others}")
+        if type(node_id) is bool or not isinstance(node_id, int) or node_id not in (0, *others):
+            raise ConfigError(f"node_id={node_id!r}: the masterships can be handed over to the nodes {others}")
         for node in others:
             self._first.peers.send(node, SpareMe())
-        self._tasks.start(self._transfer_all(node_id, self._tasks.now() + nanoseconds(timeout)), completion)
+        self._tasks.start(self._transfer_all(node_id, deadline), completion)
 
     async def _transfer_all(self, to: int, deadline: int) -> None:
         attempts: Counter[Group] = Counter()

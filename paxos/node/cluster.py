@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from typing import Final
 
-from paxos.config import member_id
+from paxos.config import voter_ids
 from paxos.errors import ConfigError, GroupRefused, NotAvailable, OutcomeUnknown, PaxosError, UnknownGroup
 from paxos.group.group import Group
 from paxos.group.state import State
@@ -154,7 +154,7 @@ class Cluster:
             raise ConfigError(
                 f"group {name!r}: this node does not know the kind {kind!r}, only {list(self.kinds)}; add it to kinds="
             )
-        wanted, deadline = None if voters is None else tuple(voters), self._tasks.now() + nanoseconds(timeout)
+        wanted, deadline = voter_ids(voters), self._tasks.now() + nanoseconds(timeout)
         self.steps.expect_groups()
         self._tasks.start(self._create(name, kind, wanted, deadline), completion)
 
@@ -168,7 +168,7 @@ class Cluster:
         """Gives a group other voters. None: all voters of the cluster. ``completion`` gets the group after it has them."""
         checked_name("group", name)
         deadline = self._tasks.now() + nanoseconds(timeout)
-        wanted = None if voters is None else [member_id(node) for node in voters]
+        wanted = voter_ids(voters)
         self._tasks.start(self._set_voters(name, wanted, deadline), completion)
 
     async def _set_voters(self, name: str, voters: list[int] | None, deadline: int) -> GroupInfo:
@@ -202,7 +202,7 @@ class Cluster:
                 f"it still has the voters {list(info.voters)}, and the change goes on: {group_waits_for(info, reached)}"
             )
 
-    async def _create(self, name: str, kind: str, voters: tuple[int, ...] | None, deadline: int) -> GroupRow | None:
+    async def _create(self, name: str, kind: str, voters: list[int] | None, deadline: int) -> GroupRow | None:
         first, table = self._first, self._table
         repeat_until = deadline - min(LAST_ATTEMPT, (deadline - self._tasks.now()) // 2)
         with _about_group(name):
@@ -272,7 +272,7 @@ class Cluster:
             f"is no connection to the nodes {down}"
         )
 
-    def _first_voters(self, name: str, voters: tuple[int, ...] | None) -> list[tuple[int, str]]:
+    def _first_voters(self, name: str, voters: list[int] | None) -> list[tuple[int, str]]:
         """Returns the first members of a new group. Raises ConfigError if they cannot be members."""
         members = self._first.members.present()
         wanted = members.voters if voters is None else voters

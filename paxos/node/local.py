@@ -23,6 +23,7 @@ from paxos.node.executing import reset_time, set_key_lifetime, set_key_limit
 from paxos.node.keyed import Abandoning
 from paxos.node.lookups import Absent, Reference
 from paxos.node.runtime import NodeRuntime
+from paxos.system.group_table import checked_name
 from paxos.system.keys import required_key
 from paxos.system.skip_list import value_id
 from paxos.tasks.completion import Completion, Then, ThenEach, complete, complete_with, nanoseconds
@@ -77,6 +78,16 @@ class LocalGroup:
         if type(group) is Group and group.state.moved_away:
             self._last = group = self._runtime.groups.get(group.name, group.id)
         return group
+
+    @property
+    def runtime(self) -> NodeRuntime:
+        """The node of the group."""
+        return self._runtime
+
+    @property
+    def id(self) -> int:
+        """The id of the group, also if other nodes hold it. 0: the first group, or one that was not found yet."""
+        return self._last.id if self._reference is None else self._reference.id
 
     @property
     def _has_group(self) -> bool:
@@ -209,10 +220,10 @@ class LocalGroup:
         timeout: float,
         machine: int | None,
     ) -> None:
-        group = self._last
+        group, queries = self._last, tuple(queries)  # the choice would use up an iterator
         if self._reference is None and group.state.serves:
             into = group.proposals.choice.only if machine is None else machine
-            if into is not None:
+            if type(into) is int:
                 at_once = self._applying.has_callers and not group.applier.applying
                 group.reads.submit(done, queries, single, into, consistency, max_staleness, timeout, at_once)
                 return
@@ -234,7 +245,6 @@ class LocalGroup:
         done: Completion,
         timeout: float,
     ) -> None:
-        queries = tuple(queries)  # the choice would use up an iterator
         into = group.proposals.choice.of(queries, machine)
         at_once = self._applying.has_callers and not group.applier.applying
         group.reads.submit(done, queries, single, into, consistency, max_staleness, timeout, at_once)
@@ -243,14 +253,15 @@ class LocalGroup:
 
     def wait_ready(self, done: Completion, timeout: float | None) -> None:
         engine, seconds = self._runtime.engine, math.inf if timeout is None else timeout
+        nanoseconds(seconds)
         self._call(done, seconds, lambda group, done, _: group.ready(done))
         self._end_after(done, seconds, lambda: no_master(timeout, engine.formed(), engine.peers()))
 
     def status(self, done: Completion, timeout: float) -> None:
-        done.set_result(self._runtime.status(self.group))
+        _tell(done, self._runtime.status(self.group), timeout)
 
     def master(self, done: Completion, timeout: float) -> None:
-        done.set_result(self.group.mastership.now)
+        _tell(done, self.group.mastership.now, timeout)
 
     def on_master_change(self, call: Callable[[Master | None], object]) -> Callable[[], None]:
         return self.group.mastership.watch(call)
@@ -283,6 +294,7 @@ class LocalGroup:
         self._call(done, FIND_GROUP, lambda group, done, _: group.checkpoint(done))
 
     def skip(self, done: Completion, instance: int, place: int, checksum: str, timeout: float) -> None:
+        nanoseconds(timeout)
         self.group.skip_vote.begin(done, value_id(instance, place, checksum), timeout)
 
     def transfer(self, done: Completion, node_id: int, timeout: float) -> None:
@@ -303,6 +315,11 @@ class LocalGroup:
 
     def reset_time(self, done: Completion, timeout: float) -> None:
         self._call(done, timeout, reset_time)
+
+
+def _tell(done: Completion, fact: object, timeout: float) -> None:
+    nanoseconds(timeout)  # the answer takes no time, but a client would refuse a wrong timeout
+    done.set_result(fact)
 
 
 def _encoded(group: Group, value: _Value, machine: int) -> tuple[bytes, Callable[[Any], object] | None]:
@@ -346,10 +363,14 @@ class LocalNode(LocalGroup):
 
     def named(self, name: str, id_: int = 0) -> LocalGroup:
         """Returns the calls of a group. With ``id_``, they never reach another group with this name."""
-        reference = Reference(name, id_)
+        reference = Reference(checked_name("group", name), id_)
         calls = LocalGroup(self._runtime, self._applying, self._group_for(reference), reference)
         self._named.add(calls)
         return calls
+
+    def of(self, group: Group) -> LocalGroup:
+        """Returns the calls of a group that the caller has found."""
+        return self if group is self._last else LocalGroup(self._runtime, self._applying, group, None)
 
     def _group_for(self, reference: Reference) -> Group:
         """Returns the group for a new handle. If this node cannot tell the group yet, returns an object that takes its place."""
@@ -357,9 +378,7 @@ class LocalNode(LocalGroup):
         try:
             group = groups.find(reference.name, reference.id)
         except (NotAvailable, UnknownGroup):
-            if not reference.id:
-                raise
-            group = None  # `create_group` has succeeded, so only the calls of its handle fail
+            group = None  # only the calls of the handle fail, as at a client
         if group is None:
             return cast("Group", Absent(groups, reference))
         # If chosen instances wait to be applied, one of them may drop the group. The caller then means the next group.
@@ -374,13 +393,13 @@ class LocalNode(LocalGroup):
         self._runtime.cluster.create_group(made, name, kind, voters, timeout)
 
     def groups(self, done: Completion, timeout: float) -> None:
-        done.set_result(self._runtime.groups.infos())
+        _tell(done, self._runtime.groups.infos(), timeout)
 
     def drop_group(self, done: Completion, name: str, force: bool, timeout: float) -> None:
         self._runtime.cluster.drop_group(done, name, timeout, force)
 
     def members(self, done: Completion, timeout: float) -> None:
-        done.set_result(self.group.members.present())
+        _tell(done, self.group.members.present(), timeout)
 
     # -- the calls of `admin`
 

@@ -276,7 +276,7 @@ class Versions:
                     logger.debug("the automatic upgrade will be tried again: %s", error)
 
     async def _upgrade(self, deadline: int, only: str | None = None) -> int:
-        if only is not None and only not in self._all_kinds():
+        if only is not None and not (isinstance(only, str) and only in self._all_kinds()):
             raise ConfigError(f"kind={only!r}: this node knows only the kinds {sorted(self._all_kinds())}")
         try:
             await self._raise_format(deadline)

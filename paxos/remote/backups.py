@@ -1,7 +1,9 @@
-"""The command ``BACKUP``, with which ``paxos backup`` fetches a backup::
+"""The command ``BACKUP``, with which ``paxos backup`` and clients fetch a backup::
 
     BACKUP BEGIN [PARTIAL]      begins a backup, and returns its first bytes
     BACKUP NEXT                 returns the next bytes, and none at the end
+
+A client sends these words in the call BACKUP, after the seconds within which each group must catch up.
 
 The client asks for each part. So a slow client takes no memory of the node. A backup ends with its connection, or
 when the client has stalled.
@@ -11,13 +13,21 @@ from __future__ import annotations
 
 import asyncio
 import io
+import math
+import threading
 from collections.abc import Callable, Sequence
+from concurrent import futures
 from concurrent.futures import ThreadPoolExecutor
-from typing import Final
+from typing import Any, Final
 
-from paxos.errors import BackupFailed, ConfigError
+from typing_extensions import Buffer
 
-__all__ = ["BackupSender"]
+from paxos.errors import BackupFailed, ConfigError, NotAvailable, OutcomeUnknown
+from paxos.node.backup import CATCH_UP
+from paxos.remote.link import Call, Link, Target
+from paxos.tasks.completion import NOBODY, Completion, ThreadFuture, complete
+
+__all__ = ["BackupSender", "FetchedBackup"]
 
 #: Bytes in one reply. Other clients wait while the event loop copies them.
 PART: Final = 1 << 18
@@ -26,9 +36,9 @@ IDLE: Final = 600.0
 
 
 class BackupSender:
-    """Runs ``BACKUP`` for one connection, in its event loop. ``begin(partial)`` returns the stream of a new backup."""
+    """Runs ``BACKUP`` for one connection, in its event loop. ``begin(partial, timeout)`` returns the stream of a new backup."""
 
-    def __init__(self, begin: Callable[[bool], io.RawIOBase]) -> None:
+    def __init__(self, begin: Callable[[bool, float], io.RawIOBase]) -> None:
         self._begin = begin
         # A read may wait minutes for a checkpoint, so it does not take one of the shared threads of the event loop.
         self._under_way: tuple[io.RawIOBase, ThreadPoolExecutor] | None = None
@@ -37,7 +47,7 @@ class BackupSender:
         self._stalled = False
         self._closed = False
 
-    def run(self, words: Sequence[bytes]) -> asyncio.Future[bytes]:
+    def run(self, words: Sequence[bytes], timeout: float = CATCH_UP) -> asyncio.Future[bytes]:
         """Returns the future of the reply. ``words`` follow the name of the command. Raises PaxosError."""
         words = [word.upper() for word in words]
         if self._closed:
@@ -46,7 +56,7 @@ class BackupSender:
             raise BackupFailed("wait for the reply to BACKUP before you send it again")
         if words in ([b"BEGIN"], [b"BEGIN", b"PARTIAL"]):
             self._end()
-            self._under_way = self._begin(len(words) == 2), ThreadPoolExecutor(1, "paxos-backup")
+            self._under_way = self._begin(len(words) == 2, timeout), ThreadPoolExecutor(1, "paxos-backup")
         elif self._stalled:
             raise BackupFailed(
                 f"the node has ended the backup, because the client asked for no data for {IDLE:g} s. Check the disk or "
@@ -80,3 +90,81 @@ class BackupSender:
             (stream, thread), self._under_way = self._under_way, None
             stream.close()
             thread.shutdown(wait=False)
+
+
+class FetchedBackup(io.RawIOBase):
+    """The bytes of a backup at a client; see :meth:`paxos.Admin.open_backup`.
+
+    The backup has a connection of its own. So it delays no calls, and stays at its node when the client goes on at another
+    one. ``post`` is :meth:`Link.post` for any thread. ``close`` may be called on any thread, and ends a read that is waiting.
+    """
+
+    def __init__(
+        self, post: Callable[..., None], refuse_own_thread: Callable[[], None], partial: bool, timeout: float
+    ) -> None:
+        self._post, self._refuse_own_thread, self._timeout = post, refuse_own_thread, timeout
+        self._words = ("BEGIN", "PARTIAL") if partial else ("BEGIN",)
+        self._own: list[Link] = []  # the link of this backup, after the first read
+        self._stop: futures.Future[None] = futures.Future()
+        self._rest: memoryview | None = memoryview(b"")  # None after the last part
+        self._reading = threading.Lock()
+
+    def readable(self) -> bool:
+        """Returns True."""
+        return True
+
+    def readinto(self, buffer: Buffer, /) -> int:
+        """Fills the buffer, and returns the number of bytes. Returns a smaller number only at the end."""
+        self._refuse_own_thread()
+        room, at = memoryview(buffer).cast("B"), 0
+        try:
+            with self._reading:
+                self._check_open()
+                while at < len(room) and self._rest is not None:
+                    rest = self._rest or memoryview(self._fetch())
+                    size = min(len(room) - at, len(rest))
+                    room[at : at + size], self._rest = rest[:size], rest[size:] if rest else None
+                    at += size
+        except BaseException:
+            self.close()
+            raise
+        return at
+
+    def _check_open(self) -> None:
+        if self._stop.done():  # a backup that has failed must not seem to be complete
+            raise BackupFailed("this backup was closed, or has failed: begin another one")
+
+    def _fetch(self) -> bytes:
+        part: ThreadFuture[bytes] = ThreadFuture()
+        words, self._words = self._words, ("NEXT",)
+        self._post(self._ask, part, words)
+        waiting: list[futures.Future[Any]] = [part, self._stop]
+        futures.wait(waiting, return_when=futures.FIRST_COMPLETED)
+        self._check_open()
+        try:
+            return part.result()
+        except (NotAvailable, OutcomeUnknown) as error:
+            raise BackupFailed(f"the backup is incomplete, so begin another one: {error}") from error
+
+    def _ask(self, link: Link, part: Completion, words: tuple[str, ...]) -> None:
+        self._check_open()
+        if not self._own:
+            self._own.append(link.apart())
+        elif not (self._own[0].connected or link.closed):
+            raise NotAvailable("the connection to the node has ended")
+        # Only the first call may go to another node. A checkpoint may take any time.
+        tried = len(link.addresses) if words == ("NEXT",) else 0
+        call = Call(part, Target(), "BACKUP", self._timeout, (self._timeout, *words), True, tried=tried, hold=math.inf)
+        self._own[0].begin(call)
+
+    def close(self) -> None:
+        """Ends the backup. The node may then remove the checkpoint that was being read."""
+        complete(self._stop, None)
+        if not self.closed and self._words == ("NEXT",):
+            self._post(_end_all, NOBODY, self._own)
+        super().close()
+
+
+def _end_all(link: Link, done: Completion, links: list[Link]) -> None:
+    for each in links:
+        each.end()

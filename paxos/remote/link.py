@@ -8,10 +8,11 @@ from __future__ import annotations
 
 import asyncio
 import os
+import socket
 import ssl
 from asyncio import _get_running_loop  # asyncio exports it; it returns None outside a loop
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any, Final, NamedTuple
 
 import hiredis
@@ -44,6 +45,8 @@ _RECEIVED: Final = 1 << 16  # bytes that are received at once
 _CHECK_PERIOD: Final = 0.05  # seconds between two checks for late calls
 _DIAL: Final = 1.0  # seconds for a connection to one node
 _PAUSE: Final = 0.02, 0.5  # shortest and longest time between two attempts to reach any node
+#: A call may have no time limit, so TCP must notice a machine that has died. This takes 10 + 3 * 5 seconds.
+_KEEPALIVE: Final = {socket.TCP_KEEPIDLE: 10, socket.TCP_KEEPINTVL: 5, socket.TCP_KEEPCNT: 3}
 _NO_TLS: Final = "this port needs TLS: give connect() tls_ca="
 
 #: An argument of a call.
@@ -102,6 +105,9 @@ class Call:
     until: float = 0.0
     tried: int = 0  # number of connections on which the call has failed
     moves: int | None = None  # the moves of the client when the call, or an earlier attempt of it, was first sent
+    hold: float = 0.0  # seconds for which a node may keep the call after its time limit
+    watches: bool = False  # whether the call waits for a change; such a call does not keep a dropped client alive
+    refused: bool = False  # whether the last node has answered that it cannot serve the call
 
     def end(self, outcome: object) -> None:
         if not isinstance(outcome, Exception):
@@ -129,8 +135,8 @@ class Link:
         self.home = home
         if isinstance(addresses, str) or not isinstance(addresses, Sequence):
             addresses = [addresses]
-        self._addresses = list(addresses)
-        self._places = [parse_endpoint(address) for address in self._addresses]
+        self.addresses = list(addresses)
+        self._places = [parse_endpoint(address) for address in self.addresses]
         if not self._places:
             raise ConfigError("there is no address: name at least one node")
         self.loop = asyncio.get_running_loop()
@@ -142,6 +148,8 @@ class Link:
         self.collected: dict[object, Any] = {}
         self._senders: list[tuple[Completion, Callable[[], object]]] = []
         self._next = 0  # the address to try next
+        self._aparts: list[Link] = []
+        self._later: dict[Callable[[], object], asyncio.TimerHandle] = {}
         self._wire: _Wire | None = None  # the connection for new calls
         self._wires: dict[_Wire, None] = {}  # in order, so that a simulation can be repeated
         self._waiting: dict[Call, None] = {}  # calls that were not sent, in order
@@ -201,6 +209,24 @@ class Link:
             except Exception as error:
                 complete_with(calls, error)
 
+    def later(self, seconds: float, then: Callable[[], object]) -> None:
+        """Calls ``then`` after some time, or when the link ends."""
+
+        def run() -> None:
+            self._later.pop(run).cancel()
+            then()
+
+        self._later[run] = self.loop.call_later(seconds, run)
+
+    def apart(self) -> Link:
+        """Returns another link, which begins at the present node and ends with this link. Raises NodeClosed."""
+        if self.closed:
+            raise NodeClosed("this client was closed")
+        # If the new link moves to a restored cluster, this one must still make its own move.
+        link = Link(self.addresses[self._next :] + self.addresses[: self._next], replace(self.home), self._login)
+        self._aparts = [*(each for each in self._aparts if not each.closed), link]
+        return link
+
     @property
     def connected(self) -> bool:
         """Whether a new call is sent at once."""
@@ -227,7 +253,7 @@ class Link:
             del self._waiting[call]
             call.end(NotAvailable(f"no node could be reached in time ({self._all_reasons()})"))
         for wire in list(self._wires):
-            for number in [number for number, call in wire.calls.items() if now >= call.until + GRACE]:
+            for number in [number for number, call in wire.calls.items() if now >= call.until + call.hold + GRACE]:
                 call = wire.calls.pop(number)
                 kind = OutcomeUnknown if call.changes else NotAvailable
                 self._leave(wire)  # perhaps its machine has died; first, because the completion may try again at once
@@ -237,7 +263,7 @@ class Link:
             self.loop.call_later(_CHECK_PERIOD, self._end_late_calls)
 
     def _all_reasons(self) -> str:
-        reasons = [f"{address}: {self._reasons.get(address, 'no connection yet')}" for address in self._addresses]
+        reasons = [f"{address}: {self._reasons.get(address, 'no connection yet')}" for address in self.addresses]
         return "; ".join(reasons)
 
     # -- events of connections
@@ -277,6 +303,7 @@ class Link:
             if call.tried < len(self._places) and self.loop.time() < call.until and not self.closed:
                 self._wait(call)
                 return
+            call.refused = not closed
         call.end(result)
 
     def lost(self, wire: _Wire, why: str) -> None:
@@ -317,7 +344,7 @@ class Link:
                                 wire.send(call, max(call.until - self.loop.time(), 0))
                         return
                     self._next = (self._next + 1) % len(self._places)
-                if self._denied.issuperset(self._addresses):  # waiting does not help
+                if self._denied.issuperset(self.addresses):  # waiting does not help
                     waiting, self._waiting = self._waiting, {}
                     for call in waiting:
                         call.end(AccessDenied(f"no node lets this client in ({self._all_reasons()})"))
@@ -329,7 +356,7 @@ class Link:
 
     async def _reach(self, index: int) -> _Wire | None:
         """Returns a connection to a node, or None."""
-        place, address = self._places[index], self._addresses[index]
+        place, address = self._places[index], self.addresses[index]
         wire = _Wire(self, address)
         hello: asyncio.Future[object] = self.loop.create_future()
         self._denied.discard(address)
@@ -339,6 +366,7 @@ class Link:
                     await self.loop.create_unix_connection(lambda: wire, place)
                 else:
                     await self.loop.create_connection(lambda: wire, *place, ssl=self._login.context())
+                    _keep_alive(wire.transport.get_extra_info("socket"))
                     await self._log_in(wire)
                 wire.send(Call(hello, Target(), "HELLO", _DIAL, (VERSION,), True), _DIAL)
                 self.named(wire, Identity.of(await hello))
@@ -372,12 +400,13 @@ class Link:
 
     def sockets(self) -> list[object]:
         """Returns the sockets of all connections."""
-        return [wire.transport.get_extra_info("socket") for wire in self._wires]
+        own = [wire.transport.get_extra_info("socket") for wire in self._wires]
+        return own + [each for link in self._aparts for each in link.sockets()]
 
     def when_idle(self, then: Callable[[], object]) -> None:
         """Calls ``then`` as soon as nobody waits for a call."""
         calls = [*self._waiting, *[call for wire in self._wires for call in wire.calls.values()]]
-        if not self.collected and all(call.completion.done() for call in calls):
+        if not self.collected and all(call.watches or call.completion.done() for call in calls):
             then()
         else:
             self.loop.call_later(_CHECK_PERIOD, self.when_idle, then)
@@ -390,6 +419,8 @@ class Link:
             await asyncio.wait([self._dialling])
         while self._wires:
             await asyncio.sleep(0)
+        for link in self._aparts:
+            await link.close()
 
     def end(self) -> None:
         """Ends all connections. Proposals under way end with OutcomeUnknown."""
@@ -402,6 +433,17 @@ class Link:
             call.end(NodeClosed("this client was closed"))
         for wire in list(self._wires):
             wire.end()
+        for link in self._aparts:
+            link.end()
+        for run in list(self._later):
+            run()
+
+
+def _keep_alive(sock: socket.socket | None) -> None:
+    if sock is not None:  # a simulated connection has no socket
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+        for option, value in _KEEPALIVE.items():
+            sock.setsockopt(socket.IPPROTO_TCP, option, value)
 
 
 class _Wire(asyncio.BufferedProtocol):

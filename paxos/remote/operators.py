@@ -93,7 +93,7 @@ class Operator:
 
     def __init__(self, node: PublicNode, make_map: Callable[[list[tuple[Any, Any]]], object]) -> None:
         self.node = node
-        self.backup = BackupSender(lambda partial: node.admin.open_backup(partial=partial))
+        self.backup = BackupSender(lambda partial, timeout: node.admin.open_backup(partial=partial, timeout=timeout))
         self._make_map = make_map
 
     async def run(self, words: Words, user: User, address: str) -> Any:

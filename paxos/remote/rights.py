@@ -9,20 +9,38 @@ from paxos.remote.access import Gate
 from paxos.remote.operators import COMMANDS
 from paxos.remote.users import Port, Right
 
-__all__ = ["ANY_USER", "EVERYBODY", "READ", "WRITE", "ServeGate"]
+__all__ = [
+    "ANY_USER",
+    "CREATE",
+    "EVERYBODY",
+    "FOR_OPERATORS",
+    "KEYS",
+    "LEASE",
+    "READ",
+    "TRANSFER",
+    "WRITE",
+    "ServeGate",
+]
 
 #: The rights that a call may need, besides the right for a command of an operator. ``EVERYBODY`` includes strangers.
 READ: Final = b"READ"
 WRITE: Final = b"WRITE"
 ANY_USER: Final = b"any user"
 EVERYBODY: Final = b"everybody"
+#: Programs make groups as they make other data, so this right is in ``@write``. A drop deletes all data, and is in ``@admin``.
+CREATE: Final = b"PAXOS.CREATE"
+#: The rights for the calls of ``admin`` that the command line does not have.
+KEYS: Final = b"PAXOS.KEYS"
+LEASE: Final = b"PAXOS.LEASE"
+TRANSFER: Final = b"PAXOS.TRANSFER"
 
 _PORT: Final = Port(
     rights={
         READ: Right("read", keys=True),
         WRITE: Right("write", keys=True),
+        CREATE: Right("write slow", keys=True),
         b"PING": Right("fast connection"),
-        b"ACL|LOAD": Right("admin slow dangerous"),
+        **dict.fromkeys((b"ACL|LOAD", KEYS, LEASE, TRANSFER), Right("admin slow dangerous")),
         **{name: Right(row.categories) for name, row in COMMANDS.items()},
     },
     clients="clients of serve=",
@@ -34,6 +52,8 @@ _PORT: Final = Port(
     commands_page="docs/how-to/other-processes.md",
     waiver="If you trust everybody who reaches it, add insecure=True. ",
 )
+#: The rights in ``@admin``. The node logs each call that needs one of them.
+FOR_OPERATORS: Final = frozenset(name for name, right in _PORT.rights.items() if "admin" in right.categories.split())
 
 
 class ServeGate(Gate):

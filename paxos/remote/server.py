@@ -16,6 +16,8 @@ start again, so its result has a larger budget.
 The first call is HELLO, and its result names the cluster. If the node has no cluster yet, it names the cluster later, in a reply
 with the number 0. That reply comes before all results from the cluster.
 
+:mod:`paxos.remote.verbs` describes the calls that carry no values, and :mod:`paxos.remote.backups` the call BACKUP.
+
 People and the command line send the commands of :mod:`paxos.remote.operators`, and ``AUTH``, ``PING`` and
 ``ACL LOAD``. Each call and each command needs a right of :mod:`paxos.remote.rights`.
 """
@@ -32,23 +34,34 @@ from typing import Any, Final, NamedTuple, cast
 import msgspec
 
 from paxos.config import address_text
-from paxos.errors import AccessDenied, Applied, NodeClosed, PartialOutcome, PaxosError, ValueTooLarge, error_repr
+from paxos.errors import (
+    AccessDenied,
+    Applied,
+    ConfigError,
+    NodeClosed,
+    PartialOutcome,
+    PaxosError,
+    ValueTooLarge,
+    error_repr,
+)
 from paxos.group.group import Group
 from paxos.logs import logger
-from paxos.node.executing import reset_time
+from paxos.node.local import LocalNode
 from paxos.node.lookups import Reference
 from paxos.node.runtime import NodeRuntime
 from paxos.remote._requests import ProtocolError, RequestReader
 from paxos.remote.addresses import Endpoint, give_up
 from paxos.remote.answering import Answering
+from paxos.remote.backups import BackupSender
 from paxos.remote.home import Identity
 from paxos.remote.listener import Listener
 from paxos.remote.operators import COMMANDS, Operator, PublicNode, log_command
 from paxos.remote.replies import LARGEST, VERSION, Outcomes, Raised, encode, final, size_of, unsent
-from paxos.remote.rights import ANY_USER, EVERYBODY, READ, WRITE
+from paxos.remote.rights import ANY_USER, EVERYBODY, FOR_OPERATORS, READ, WRITE
 from paxos.remote.strangers import Stranger
 from paxos.remote.tls import Handshakes, Tunnel, reason_of
 from paxos.remote.users import DEFAULT, NOBODY, digest_of
+from paxos.remote.verbs import VERBS, Scope, Verb
 from paxos.tasks.completion import Completion, Then, complete_raised
 
 __all__ = ["Server"]
@@ -73,9 +86,10 @@ class Server:
     The clients of ``endpoint`` wait until ``start`` is called, in the event loop that will serve them.
     """
 
-    def __init__(self, endpoint: Endpoint, node: PublicNode, runtime: NodeRuntime, here: bool) -> None:
+    def __init__(self, endpoint: Endpoint, node: PublicNode, calls: LocalNode, here: bool) -> None:
         self.node = node
-        self.runtime = runtime
+        self.calls = calls
+        self.runtime = calls.runtime
         self.here = here
         self.connections: set[_Connection] = set()
         self.commands: set[asyncio.Task[None]] = set()  # the commands of operators that are under way
@@ -150,7 +164,7 @@ class _Connection(asyncio.BufferedProtocol):
         self._todo: deque[list[bytes]] = deque()  # calls that have arrived or were put off, and are not under way
         self._taking = False  # whether `_take` will be called soon
         self._reading = True
-        self._operator = Operator(server.node, _flat)
+        self.operator = Operator(server.node, _flat)
         self._operating = False  # whether the command of an operator is under way
         self.user = server.gate.first_user()
         self._digest = b""  # the hash of the password with which the client has logged in
@@ -174,7 +188,7 @@ class _Connection(asyncio.BufferedProtocol):
 
     def connection_lost(self, exc: Exception | None) -> None:
         self.server.connections.discard(self)
-        self._operator.close()
+        self.operator.close()
         self._todo.clear()
         self.server.handshakes.discard(self)
         self._limit_stranger(0)
@@ -343,8 +357,9 @@ class _Connection(asyncio.BufferedProtocol):
             call = _CALLS[words[3]]
             if call.right not in self.user.unchecked and (why := self._denial(call.right)) is not None:
                 raise AccessDenied(why + (": give connect() user= and password=" if self.user is NOBODY else ""))
-            if call.right in COMMANDS:
-                log_command([call.right, b"GROUP", words[2].partition(b"\0")[0]], self.user, self.address)
+            if call.right in FOR_OPERATORS and (words[3], words[6:]) != (b"BACKUP", [b"NEXT"]):
+                group = [b"GROUP", words[2].partition(b"\0")[0]] if words[2] else []
+                log_command([words[3], *group, *words[5:]], self.user, self.address)
             if words[2] and call.right != EVERYBODY:  # a stranger must not learn which groups exist
                 self._call_named(reply, words)
             else:
@@ -402,7 +417,7 @@ class _Connection(asyncio.BufferedProtocol):
                 await self._load_users()
                 data = b"+OK\r\n"
             else:
-                data = encode(await self._operator.run(words, self.user, self.address))
+                data = encode(await self.operator.run(words, self.user, self.address))
         except Exception as error:  # snapshot() of the state machine may raise any exception
             data = b"-ERR " + encode(error).partition(b" ")[2]  # a person does not need the name of the class
         self._operating = False
@@ -471,6 +486,16 @@ class _Reply:
     def runtime(self) -> NodeRuntime:
         """The node that runs the call."""
         return self._connection.server.runtime
+
+    @property
+    def calls(self) -> LocalNode:
+        """The calls of that node."""
+        return self._connection.server.calls
+
+    @property
+    def backup(self) -> BackupSender:
+        """The backup of the connection."""
+        return self._connection.operator.backup
 
     @property
     def here(self) -> bool:
@@ -684,22 +709,25 @@ def _read(
     )  # fmt: skip
 
 
-def _reset_time(group: Group, reply: _Reply, timeout: float) -> None:
-    reply.convert_with(lambda answer: None)
-    reset_time(group, reply, timeout)
+def _verb(verb: Verb) -> _Call:
+    """Returns the call for a row of :mod:`paxos.remote.verbs`."""
+
+    def run(group: Group, reply: _Reply, timeout: float, arguments: bytes) -> None:
+        verb.serve(reply.calls.of(group), reply, timeout, arguments)
+
+    return _Call(verb.right, run)
 
 
-def _ready(group: Group, reply: _Reply, timeout: float) -> None:
-    group.ready(reply, timeout)  # a client cannot cancel its call
+def _backup(group: Group, reply: _Reply, timeout: float, catch_up: bytes, *words: bytes) -> None:
+    def send(part: asyncio.Future[bytes]) -> None:
+        if (error := part.exception()) is None:
+            reply.set_result(part.result())
+        else:
+            reply.set_exception(error)
 
-
-def _facts(get: Callable[[NodeRuntime, Group], object]) -> Callable[..., None]:
-    """A call that returns facts that the node knows, as JSON."""
-
-    def call(group: Group, reply: _Reply, timeout: float) -> None:
-        reply.set_result(msgspec.json.encode(get(reply.runtime, group)))
-
-    return call
+    if group is not reply.runtime.first:
+        raise ConfigError("a backup has all groups, so the call must name none")
+    reply.backup.run(words, float(catch_up)).add_done_callback(send)
 
 
 def _hello(group: Group, reply: _Reply, timeout: float, version: bytes) -> None:
@@ -723,8 +751,10 @@ class _Call(NamedTuple):
     run: Callable[..., None]
 
 
-#: The calls that need no other node.
-_LOCAL: Final = frozenset({b"STATUS", b"MASTER", b"MEMBERS"})
+#: The calls that ask no other node for their group.
+_LOCAL: Final = frozenset(
+    {b"BACKUP", *(name.encode() for name, verb in VERBS.items() if verb.scope is not Scope.GROUP)}
+)
 _CALLS: Final[dict[bytes, _Call]] = {
     b"PING": _Call(EVERYBODY, lambda group, reply, timeout: reply.set_result(None)),
     b"AUTH": _Call(EVERYBODY, _auth),
@@ -736,9 +766,6 @@ _CALLS: Final[dict[bytes, _Call]] = {
     b"ABANDON": _Call(WRITE, _abandon),
     b"BATCH": _Call(WRITE, _batch),
     b"READ": _Call(READ, _read),
-    b"RESETTIME": _Call(b"PAXOS.RESETTIME", _reset_time),
-    b"READY": _Call(ANY_USER, _ready),
-    b"STATUS": _Call(ANY_USER, _facts(NodeRuntime.status)),
-    b"MASTER": _Call(ANY_USER, _facts(lambda node, group: group.mastership.now)),
-    b"MEMBERS": _Call(ANY_USER, _facts(lambda node, group: group.members.present())),
+    b"BACKUP": _Call(b"BACKUP", _backup),
+    **{name.encode(): _verb(verb) for name, verb in VERBS.items()},
 }

@@ -14,6 +14,7 @@ from typing import Any, Final, Protocol, TypeVar
 from paxos.alarm import ends_process
 from paxos.errors import (
     Applied,
+    ConfigError,
     Fenced,
     KeyReused,
     NotAvailable,
@@ -56,6 +57,8 @@ def nanoseconds(timeout: float) -> int:
         return int(min(timeout * 1e9, FOREVER))
     except TypeError:
         raise TypeError(f"timeout={timeout!r} must be a number of seconds") from None
+    except (ValueError, OverflowError):
+        raise ConfigError(f"timeout={timeout!r} must be a number of seconds") from None
 
 
 class Completion(Protocol):

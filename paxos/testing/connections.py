@@ -17,10 +17,9 @@ from dataclasses import dataclass
 from typing import Any, Final, cast
 
 from paxos.api.client import Client, connect
-from paxos.api.node import Node
+from paxos.api.node import Node, server_of
 from paxos.config import Options
 from paxos.errors import PaxosError
-from paxos.node.runtime import NodeRuntime
 from paxos.remote.addresses import Endpoint
 from paxos.remote.rights import ServeGate
 from paxos.remote.server import Server
@@ -54,10 +53,10 @@ class _Port(Endpoint):
 
     make: Callable[[], asyncio.BaseProtocol]
 
-    def __init__(self, node: Node, runtime: NodeRuntime) -> None:
+    def __init__(self, node: Node) -> None:
         self.gate = ServeGate(Options())
         self.ends: dict[_End, None] = {}
-        self._node, self._runtime = node, runtime
+        self._node = node
         self._server: Server | None = None
 
     def listen(
@@ -68,7 +67,7 @@ class _Port(Endpoint):
     async def accept(self) -> asyncio.BaseProtocol:
         """Returns the protocol for a new connection. The first connection starts the server."""
         if self._server is None:
-            self._server = Server(self, self._node, self._runtime, here=True)
+            self._server = server_of(self._node, self)
             await self._server.start()
         return self.make()
 
@@ -204,9 +203,9 @@ class Connections:
 
     # -- the processes of the nodes
 
-    def started(self, id_: int, node: Node, runtime: NodeRuntime) -> None:
+    def started(self, id_: int, node: Node) -> None:
         """Lets a new process take connections."""
-        self._ports[id_] = _Port(node, runtime)
+        self._ports[id_] = _Port(node)
 
     def ended(self, id_: int, end_calls: Callable[[], object], *, killed: bool) -> None:
         """Ends the connections of a process, and calls ``end_calls``. Only a node that was not killed sends the last replies."""

@@ -394,7 +394,7 @@ class SimCluster:
         process = _Process(self, replica, replica.handle)
         self._processes[replica.id] = process
         self._nodes[replica.id] = Node(process, replica.runtime, self.loop)
-        self.connections.started(replica.id, self._nodes[replica.id], replica.runtime)
+        self.connections.started(replica.id, self._nodes[replica.id])
         self.loop.wake()
 
     def _cut_off(self, replica: Replica) -> None:

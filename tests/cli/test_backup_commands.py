@@ -183,7 +183,7 @@ def test_a_stalled_client_loses_its_backup(tmp_path: Path, monkeypatch: pytest.M
 
 def test_each_request_ends_the_idle_time_of_a_backup() -> None:
     async def body() -> None:
-        with closing(BackupSender(lambda partial: io.BytesIO())) as sender:
+        with closing(BackupSender(lambda partial, timeout: io.BytesIO())) as sender:
             await sender.run([b"BEGIN"])
             first = sender._idle
             await sender.run([b"NEXT"])

@@ -292,7 +292,7 @@ def test_a_kind_that_raises_on_one_node_leaves_the_others_alone(tmp_path: Path) 
         await c.start(3)
         await until(lambda: "group-failed" in c.nodes[3].status().result().alarms, "node 3 reports the kind")
         with pytest.raises(paxos.NotAvailable, match=r"group 'a'.*no room"):
-            c.nodes[3].group("a")
+            await c.nodes[3].group("a").status()
         assert await c.nodes[1].group("a").propose(b"1", timeout=DEADLINE) == 4
         broken = False
 
@@ -474,7 +474,8 @@ def test_bad_requests_name_the_group(tmp_path: Path) -> None:
             paxos.NotAvailable, match=r"group 'a' does not run .* no 'sum' on this node.* start this node"
         ):
             await until(
-                lambda: bool(c.nodes[3].groups().result()) and c.nodes[3].group("a") is None, "node 3 knows the group"
+                lambda: bool(c.nodes[3].groups().result()) and c.nodes[3].group("a").status() is None,
+                "node 3 knows the group",
             )
         await until(lambda: c.nodes[1]._runtime.groups.table.kinds[3] == ("journal",), "node 3 has reported its kinds")
         with pytest.raises(paxos.GroupRefused, match=r"group 'b': the nodes \[3\] do not know .* kinds=, and restart"):

@@ -141,7 +141,7 @@ CLIENTS: Final[tuple[Mutant, ...]] = (
         "client-waits-for-a-lost-reply",
         "liveness: a call whose reply is lost never ends",
         "remote/link.py:_end_late_calls",
-        "if now >= call.until + GRACE]",
+        "if now >= call.until + call.hold + GRACE]",
         "if False]",
         hunt="clients",
     ),

@@ -138,6 +138,14 @@ GROUPS: Final[tuple[Mutant, ...]] = (
         hunt="test remote/test_home.py::test_calls_under_way_are_not_repeated_in_a_restored_cluster",
     ),
     Mutant(
+        "operator-follows-a-move",
+        "47: a client sends the call of an operator to a restored cluster that the operator has not seen",
+        "remote/asking.py:ask",
+        "verb.right in FOR_OPERATORS",
+        "False",
+        hunt="test remote/test_admin.py::test_the_call_of_an_operator_does_not_follow_a_move",
+    ),
+    Mutant(
         "late-cluster-not-named",
         "47: a client that has connected before the formation never learns its cluster",
         "remote/server.py:greet",

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import io
 import logging
 import os
 import resource
@@ -82,12 +83,16 @@ def test_each_call_and_command_needs_its_right() -> None:
     """Tries all rows of the tables, so also those that are added later."""
     known = {*rights.ServeGate.port.rights, rights.ANY_USER, rights.EVERYBODY}
     assert {call.right for call in server._CALLS.values()} <= known
-    harmless = {b"HELLO", b"READY", b"STATUS", b"MASTER", b"MEMBERS"}
+    harmless = {b"HELLO", b"READY", b"STATUS", b"MASTER", b"MEMBERS", b"GROUPS", b"NEXTMASTER", b"NEXTMEMBERS"}
+    admin = set(
+        b"BACKUP CHANGEMEMBERS CHECKPOINT DROPGROUP RESETTIME SETKEYLIFETIME SETKEYLIMIT SETLEASE SETVOTERS SKIP TRANSFER "
+        b"TRANSFERALL UPGRADE".split()
+    )
     calls = set(server._CALLS) - {b"PING", b"AUTH"}
-    writes = calls - harmless - {b"READ", b"RESETTIME"}
+    writes = calls - harmless - admin - {b"READ"}
     allowed = {
         "": set(), "keyless": harmless, "reader": harmless | {b"READ"}, "writer": harmless | writes,
-        "app": calls - {b"RESETTIME"}, "operator": harmless | {b"RESETTIME"},
+        "app": calls - admin, "operator": harmless | admin,
     }  # fmt: skip
     with serving(serve_acl_file="acl") as port:
         for user, names in allowed.items():
@@ -225,8 +230,16 @@ def test_operators_log_in_and_leave_a_line(caplog: pytest.LogCaptureFixture, mon
             client.execute(Dict.set("k", 1))
             assert backup("operator") == 0
             client.admin.reset_time(timeout=DEADLINE)
+            client.admin.backup(io.BytesIO(), timeout=DEADLINE)
+            with pytest.raises(paxos.UnknownGroup):
+                client.group("a").admin.set_key_limit(5, timeout=DEADLINE)
     lines = [line.partition("the user ")[2].split() for line in caplog.messages if " asks for " in line]
-    assert [(words[0], words[5]) for words in lines] == [("operator", "'BACKUP"), ("admin", "'PAXOS.RESETTIME")]
+    assert [" ".join([words[0], *words[5:]]) for words in lines] == [
+        "operator 'BACKUP BEGIN'",
+        "admin 'RESETTIME {}'",
+        "admin 'BACKUP 30.0 BEGIN'",
+        """admin 'SETKEYLIMIT GROUP a {"keys":5}'""",
+    ]
     assert lines[0][2].startswith("127.0.0.1:")
 
 
