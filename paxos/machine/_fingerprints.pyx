@@ -30,6 +30,7 @@ SIGMA[:] = [0x0123456789ABCDEFULL, 0xEA489FD61C02B753ULL, 0xB8C052FDAE367194ULL,
             0x6FE9B308C2D714A5ULL, 0xA2847615FB9E3CD0ULL]
 
 
+@cython.overflowcheck(False)
 cdef inline uint64_t _rotated(uint64_t word, int bits) noexcept:
     return (word >> bits) | (word << (64 - bits))
 

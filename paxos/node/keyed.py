@@ -170,7 +170,7 @@ class _SendingKeyed(Sending):
 
     def _finish(self) -> None:
         outcomes = [self._outcomes[at] for at in range(len(self._values))]
-        if any([isinstance(each, BaseException) for each in outcomes]):
+        if any([isinstance(each, PaxosError) for each in outcomes]):
             complete_with(self._completion, PartialOutcome("some values have no result; see .outcomes", outcomes))
         else:
             complete(self._completion, outcomes)
@@ -182,6 +182,7 @@ class _SendingKeyed(Sending):
         elif not self._outcomes:
             super().end(error)
         else:
+            error = error if isinstance(error, PaxosError) else in_doubt(error)  # else it would look like a result
             for at in range(len(self._values)):
                 if at not in self._outcomes:
                     self._fail(at, copied(error))

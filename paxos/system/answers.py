@@ -14,7 +14,6 @@ __all__ = [
     "ACKNOWLEDGED",
     "DONE",
     "EXPIRED",
-    "FENCED",
     "FULL",
     "LOST",
     "MALFORMED",
@@ -87,7 +86,6 @@ class Answer(msgspec.Struct, frozen=True):
 
 
 DONE: Final = Answer(Verdict.DONE)
-FENCED: Final = Answer(Verdict.FENCED)
 EXPIRED: Final = Answer(Verdict.EXPIRED)
 ACKNOWLEDGED: Final = Answer(Verdict.ACKNOWLEDGED)
 FULL: Final = Answer(Verdict.FULL)
@@ -105,14 +103,14 @@ def answer_of(results: list[object]) -> Answer:
 class Given(msgspec.Struct):
     """A value from a record, which a state machine must apply next.
 
-    Later records with the same key in the same instance get the same answer.
+    Later copies of the record in the same instance get the same answer.
     """
 
     machine: int
     run: int
     place: int
     keep: Callable[[object, StateMachine], Answer] | None
-    """Stores the result of a state machine for a key, and returns the answer. None: the result is the answer."""
+    """Stores the result of a state machine for a caller, and returns the answer. None: the result is the answer."""
     answer: object = NOT_KEPT
 
 

@@ -24,7 +24,7 @@ from paxos.system.answers import EXPIRED, FULL, MALFORMED, Answer, GivenMany, St
 from paxos.system.callers import LEFT_OUT
 from paxos.system.records import AbandonKey, KeyedCalls
 
-__all__ = ["NO_FINGERPRINT", "KeyTable", "Outcome", "required_key"]
+__all__ = ["KeyTable", "Outcome", "required_key"]
 
 _SETTINGS: Final = struct.Struct("<QQQ")  # lifetime, limit, the latest expiry under an earlier lifetime
 _NEVER: Final = (1 << 64) - 1

@@ -185,6 +185,13 @@ async def test_a_value_of_a_client_is_refused_alone(world: SimCluster) -> None:
     assert too_many == [paxos.InvalidValue, 1, 3, 2, *range(4, 64)], "the record of all keys would be too long"
 
 
+@simulate(Journal, seeds=1, faults="none")
+async def test_an_unexpected_error_is_never_a_result(world: SimCluster) -> None:
+    with patch("paxos.node.keyed.fingerprints", side_effect=MemoryError):
+        assert await as_a_client(world.node(1), [b"bad", b"a"]) == [paxos.InvalidValue, paxos.OutcomeUnknown]
+    assert await world.node(1).execute(b"a", key="1") == 1
+
+
 @simulate(Bank, seeds=1, faults="none", batch_bytes=1 << 16)
 async def test_a_command_that_does_not_fit_leaves_its_key_unused(world: SimCluster) -> None:
     node = world.node(1)
