@@ -37,8 +37,13 @@ def percentile(ordered: Sequence[float], share: float) -> float:
     return ordered[max(math.ceil(len(ordered) * share), 1) - 1] if ordered else 0.0
 
 
-def caller(group: Any, call: str, size: int, batch: int, options: dict[str, float]) -> Callable[[], Any]:
-    """Returns a function that makes one call. ``call`` is a method and its argument, such as ``execute(command)``."""
+def caller(
+    group: Any, call: str, size: int, batch: int, options: dict[str, float], groups: int = 1
+) -> Callable[[], Any]:
+    """Returns a function that makes one call. ``call`` is a method and its argument, such as ``execute(command)``.
+
+    The state of the node has the same size with any number of ``groups``.
+    """
     name, _, argument = call.removesuffix(")").partition("(")
     method, value = getattr(group, name), b"v" * size
     if argument == "bytes":
@@ -46,11 +51,11 @@ def caller(group: Any, call: str, size: int, batch: int, options: dict[str, floa
     # Not at the top, so that loads of bytes also run with a checkout that has no typed commands.
     from .store import KEYS, Store
 
-    numbers, prefix = itertools.count(), os.urandom(8).hex()
+    numbers, prefix, keys = itertools.count(), os.urandom(8).hex(), KEYS // groups
     return {
-        "command": lambda: method(Store.put(next(numbers) % KEYS, value), **options),
-        "command, key": lambda: method(Store.put((n := next(numbers)) % KEYS, value), key=f"{prefix}{n}", **options),
-        "query": lambda: method(Store.get(next(numbers) % KEYS), **options),
+        "command": lambda: method(Store.put(next(numbers) % keys, value), **options),
+        "command, key": lambda: method(Store.put((n := next(numbers)) % keys, value), key=f"{prefix}{n}", **options),
+        "query": lambda: method(Store.get(next(numbers) % keys), **options),
     }[argument]
 
 
@@ -142,7 +147,7 @@ async def run(
     warm-up and the calls that ended after the window. So it matches the growth of the counters of the nodes.
     """
     used = [node.group(name) for name in await led_first(node, groups)] if groups else [node]
-    calls = [caller(group, call, size, batch, options) for group in used]
+    calls = [caller(group, call, size, batch, options, len(used)) for group in used]
     load = Clients([calls[number % len(calls)] for number in range(clients)])
     if isinstance(node, paxos.SyncNode):
         with ThreadPoolExecutor(clients) as pool:

@@ -17,11 +17,12 @@ from paxos.alarm import ends_process
 from paxos.errors import PaxosError
 from paxos.machine import commands
 from paxos.system import answers, callers
-from paxos.tasks.completion import complete_raised
+from paxos.tasks.completion import complete_raised, nanoseconds
 
 cdef object Command = commands.Command
 cdef object DONE = answers.Verdict.DONE
 cdef object UNCHECKED = object()        # the owner of no command
+cdef object MOST_SECONDS = nanoseconds(float("inf")) / 1e9
 cdef uint64_t WINDOW = callers.WINDOW
 
 cdef enum:
@@ -107,7 +108,7 @@ cdef class FastSender:
         """Makes the first attempt. Returns False, and does nothing, if it needs more than the usual work."""
         cdef Callers proposals = self.proposals
         offset = self.bounds.get(self.group_id)
-        if offset is None or not 0 <= batch.timeout < 1e8 or batch.size + <Py_ssize_t>sizeof(CallHead) > proposals.batch_limit:
+        if offset is None or batch.timeout < 0 or batch.size + <Py_ssize_t>sizeof(CallHead) > proposals.batch_limit:
             return False
         # The same times as in `Timing._find_term`.
         cdef int64_t now = self.now(), seen = self.times.steady, length = <int64_t>(batch.timeout * 1e9)
@@ -255,8 +256,9 @@ cdef class Collector:
             method = value.method
             form, owner, value = method.result, method.owner, value.data
         if (type(value) is not bytes or len(value) > sender.largest or sender.owners.get(machine, UNCHECKED) is not owner
-                or not -1e8 < timeout < 1e8):
+                or not timeout >= 0):
             return False
+        timeout = min(timeout, MOST_SECONDS)
         request = None if key is None else (key, value)
         if not self.join(completion, value, form, request, timeout, machine):
             if not sender.state.serves:

@@ -23,7 +23,7 @@ from __future__ import annotations
 import enum
 from collections import Counter
 from collections.abc import Callable, Collection, Mapping
-from functools import partial
+from functools import lru_cache, partial
 from typing import Final
 
 from paxos.alarm import Alarms
@@ -76,9 +76,14 @@ def decide(own: int, answers: Mapping[int, int], voters: Collection[int], votes:
     return Verdict.OPEN if count + members - counted.total() >= majority else Verdict.NOBODY
 
 
+@lru_cache(maxsize=256)  # each busy group asks several times in a second, and most groups have the same members
+def _voters(membership: bytes) -> frozenset[int]:
+    return Table.decode(membership).voters
+
+
 def electorate(engine: GroupEngine) -> tuple[frozenset[int], bool]:
     """Returns the other voters of a group, and whether this node votes."""
-    own, all_ = engine.node.node_id, Table.decode(engine.membership()).voters
+    own, all_ = engine.node.node_id, _voters(engine.membership())
     return all_ - {own}, own in all_
 
 

@@ -73,14 +73,18 @@ class Decoder:
 
     def apply(
         self,
-        machine: object,
-        calls: Iterable[bytes],
         encode: Callable[[object, bool], bytes],
-        refused: Callable[[Malformed], bytes],
+        refused: Callable[[Any, Malformed], bytes],
         raised: Callable[[BaseException], bytes],
         unsendable: Callable[[object, Unstorable], bytes],
+        root: object,
+        machine: object,
+        calls: Iterable[bytes],
     ) -> list[bytes]:
-        """Runs commands, and returns their outcomes. An exception that a command does not declare ends the call."""
+        """Runs commands in ``machine``, and returns their outcomes. An exception that a command does not declare ends the call.
+
+        ``refused`` gets ``root``: the object of the newest version.
+        """
 
 @final
 class Answerer:

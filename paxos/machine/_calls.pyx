@@ -152,7 +152,7 @@ cdef class Decoder:
         cdef Plan plan = self.plan_for(call)
         return plan, self.arguments(plan, call)
 
-    def apply(self, machine, calls, encode, refused, raised, unsendable):
+    def apply(self, encode, refused, raised, unsendable, root, machine, calls):
         cdef list outcomes = [], values
         cdef Plan plan
         for call in calls:
@@ -160,7 +160,7 @@ cdef class Decoder:
                 plan = self.plan_for(<bytes?>call)
                 values = self.arguments(plan, <bytes>call)
             except Malformed as error:
-                outcomes.append(refused(error))
+                outcomes.append(refused(root, error))
                 continue
             values.insert(0, machine)
             try:

@@ -9,6 +9,7 @@ import sys
 import weakref
 from collections import deque
 from collections.abc import Sequence
+from functools import partial
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
@@ -104,16 +105,12 @@ class Replicated(StateMachine):
     def apply_batch(self, instance: int, values: Sequence[bytes]) -> Sequence[object]:
         if not values:
             return []
+        running = _running.get(id(self))
+        if running is not None and running.state.rules.older is None:  # the usual case
+            running.changed = True
+            return running.apply(self, self, values)
         machine = serving(self, changes=True)
-        rules = rules_of(type(machine))
-        return rules.commands.apply(
-            machine,
-            values,
-            rules.results.encode_result,
-            lambda error: outcomes.refused(_not_in_force(self, error, "Nothing was changed")),
-            lambda error: outcomes.raised(error, rules.results),
-            lambda result, error: outcomes.of_command(result, error, rules.results),
-        )
+        return _running_of(machine).apply(self, machine, values)
 
     def refuse(self, value: bytes) -> Span:
         """Raises an error if no version of this class takes a value. Otherwise returns the versions that take it."""
@@ -181,10 +178,13 @@ class Replicated(StateMachine):
 class _Running:
     """The library's own data for one state machine. It is kept apart, because the attributes are the state."""
 
-    __slots__ = ("answerer", "changed", "class_values", "new", "old", "state")
+    __slots__ = ("answerer", "apply", "changed", "class_values", "new", "old", "state")
 
     def __init__(self, state: State, new: bytes) -> None:
         self.state = state
+        table = state.rules.results
+        raised, unsendable = partial(outcomes.raised, table=table), partial(outcomes.of_command, table=table)
+        self.apply = partial(state.rules.commands.apply, table.encode_result, _unknown_command, raised, unsendable)
         self.answerer = Answerer(state.rules.queries, state.rules.results, _check_query, _unknown_query)
         #: The bytes of the new object, with which a conversion begins. Empty if the class has no older one.
         self.new = new
@@ -371,6 +371,10 @@ def _check_query(root: Replicated, query: object) -> None:
         raise TypeError(f"{name} answers queries such as {name}.method(...), not a {type(query).__name__}")
     if not takes_calls_of(type(root), query.method.owner):
         raise TypeError(f"{query!r} was asked, but the state machine is a {name}")
+
+
+def _unknown_command(root: Replicated, error: Malformed) -> bytes:
+    return outcomes.refused(_not_in_force(root, error, "Nothing was changed"))
 
 
 def _unknown_query(root: Replicated, error: Malformed) -> bytes:

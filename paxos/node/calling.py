@@ -86,7 +86,7 @@ class Sending(Timing):
         self._ticket: Ticket | None = None
         self._expiry = 0
 
-    def resume(self, ticket: Ticket | None, term: Term, proposed_at: int) -> None:
+    def take_over(self, ticket: Ticket | None, term: Term, proposed_at: int) -> None:
         """Takes over a batch whose first attempt was made at ``proposed_at``. The time limit has begun then."""
         self._until -= self._group.engine.now() - proposed_at
         self._ticket, self._term, self._expiry, self._proposed_at = ticket, term, term.expiry, proposed_at
@@ -184,7 +184,7 @@ class Sender(FastSender):
 
     def resume(self, batch: Together, ticket: Ticket | None, kept: int, expiry: int, proposed_at: int) -> Sending:
         sending = self._sending(batch)
-        sending.resume(ticket, Term(kept, expiry), proposed_at)
+        sending.take_over(ticket, Term(kept, expiry), proposed_at)
         return sending
 
     def fail(self, batch: Together, error: BaseException) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import io
+import math
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
@@ -345,9 +346,10 @@ def test_a_value_that_is_too_large_fails_alone(tmp_path: Path) -> None:
 
 
 @simulate(Echo, seeds=1, faults="none", batch_bytes=1 << 16)
-async def test_a_time_limit_in_the_past_counts_as_zero(world: SimCluster) -> None:
+async def test_a_time_limit_may_be_infinite_or_in_the_past(world: SimCluster) -> None:
     node = world.node(1)
     await node.execute(b"a")
+    assert await asyncio.gather(*[node.execute(b"a", timeout=math.inf) for _ in range(3)]) == [b"a"] * 3
     calls = [node.execute(b"a", key=key, timeout=-1e6) for key in (None, None, None, "key")]
     for outcome in await asyncio.wait_for(asyncio.gather(*calls, return_exceptions=True), 20):
         assert outcome == b"a" or isinstance(outcome, paxos.NotAvailable | paxos.OutcomeUnknown)

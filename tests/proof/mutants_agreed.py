@@ -432,6 +432,14 @@ AGREED: Final[tuple[Mutant, ...]] = (
         hunt="test cluster/test_callers.py::test_a_batch_in_doubt_is_repeated_under_its_name",
     ),
     Mutant(
+        "resumed-batch-gets-a-new-number",
+        "39: the second attempt of a batch has another number than the first one, which compiled code has made",
+        "node/calling.py:take_over",
+        "= ticket, term,",
+        "= None, term,",
+        hunt="test cluster/test_callers.py::test_a_batch_in_doubt_is_repeated_under_its_name",
+    ),
+    Mutant(
         "skip-misses-a-batch",
         "33: a skipped value in a batch is applied",
         "system/callers.py:take",
