@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import io
+import itertools
 import math
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -186,6 +187,30 @@ async def test_a_batch_in_doubt_is_repeated_under_its_name(world: SimCluster) ->
     node._calls.group.proposals.end_all(lambda: paxos.OutcomeUnknown("as after a change of the master"))
     assert await calls == [1, [2, 3]]
     assert await node.execute(Bank.deposit(0)) == 3
+
+
+@simulate(Echo, seeds=1, faults="none", batch_bytes=1 << 16, check_results=False)
+async def test_a_first_attempt_has_the_same_record_on_both_paths(world: SimCluster) -> None:
+    node = world.node(1)
+    proposals, applier = node._calls.group.proposals, node._calls.group.applier
+    await node.execute(b"a")
+    limit, table = proposals.batch_limit, applier.machines.system.callers
+    for values, timeout in itertools.product(([b"a"], [b"a", b"b"]), (1, 30.0, math.inf)):
+        calls: list[asyncio.Future[Any]] = []
+        applier.calls = spy = MagicMock(wraps=table)
+        for fast in (True, False):  # both at the same simulated time
+            proposals.batch_limit, proposals.collector.alone = limit if fast else -1, False
+            with patch("paxos.node.calling.Calls", wraps=Calls) as made_in_python:
+                for value in values:
+                    calls.append(asyncio.get_running_loop().create_future())
+                    node._calls.execute(calls[-1], value, None, timeout, None)
+                proposals.collector.send()
+            assert made_in_python.called != fast
+        proposals.batch_limit = limit
+        assert await asyncio.gather(*calls) == values * 2
+        compiled, general = (call.args[0] for call in spy.enter.call_args_list)
+        *head, number, watermark, expiry = Calls.LAYOUT.unpack_from(compiled)
+        assert general == Calls.LAYOUT.pack(*head, number + 1, watermark, expiry) + compiled[Calls.LAYOUT.size :]
 
 
 @simulate(Echo, seeds=1, faults="none", batch_values=4, batch_bytes=1 << 16)
