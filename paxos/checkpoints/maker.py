@@ -44,7 +44,7 @@ SMALL_IN_MEMORY = 2 << 20
 #: So the node first tries to take the snapshot into memory.
 LONG_LOG = 32 << 20
 #: It gives up after this many seconds of processor time, or this many bytes.
-PAUSE = 0.025
+PAUSE = 0.05
 MOST_HELD = 32 << 20
 #: Objects of these types are no state, and lead to the whole program.
 _NO_STATE: Final = (type, ModuleType, FunctionType, BuiltinFunctionType, MethodType, logging.Logger)
@@ -207,6 +207,7 @@ class Maker:
     def _tries_memory(self, newest: Manifest | None) -> bool:
         return (
             self._rate is None  # only the mirror keeps this limit
+            and not self._engine.alone  # no other node checks the results and the state, so the mirror must
             and self._engine.node.log_used() >= LONG_LOG
             and (newest is None or sum(entry.plain for entry in newest.entries) <= self._holdable)
             and can_be_held(self._applied.by_id)

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
-from unittest.mock import Mock
+from unittest.mock import Mock, patch
 
 import msgspec
 import pytest
@@ -70,6 +70,8 @@ def test_only_a_large_state_needs_a_mirror(shape: str) -> None:
 
 # ---- a copy in memory in place of the mirror ----
 
+TRIES_MEMORY = Maker._tries_memory
+
 
 class Shelf(paxos.Replicated):
     items: dict[int, bytes]
@@ -86,6 +88,10 @@ class Shelf(paxos.Replicated):
         return [value.count(key) for key, value in self.items.items()]
 
 
+class OwnThread(Shelf):
+    own_thread = True
+
+
 class OwnSnapshot(Shelf):
     def snapshot(self, writer: paxos.SnapshotWriter) -> None:
         super().snapshot(writer)
@@ -93,7 +99,10 @@ class OwnSnapshot(Shelf):
 
 @pytest.fixture
 def makers(monkeypatch: pytest.MonkeyPatch) -> list[str]:
-    """Every log counts as long. The list names each attempt in memory, and each mirror. No child process starts."""
+    """Every log counts as long, and no node as alone. The list names each attempt in memory, and each mirror.
+
+    No child process starts.
+    """
     found: list[str] = []
     take = Held.take
 
@@ -105,6 +114,11 @@ def makers(monkeypatch: pytest.MonkeyPatch) -> list[str]:
         found.append("mirror")
         self._make_here(cut, done)
 
+    def tries_memory(self: Maker, newest: Any) -> bool:
+        with patch.object(self, "_engine", Mock(alone=False, node=self._engine.node)):
+            return TRIES_MEMORY(self, newest)
+
+    monkeypatch.setattr(Maker, "_tries_memory", tries_memory)
     monkeypatch.setattr(maker_module, "LONG_LOG", 0)
     monkeypatch.setattr(maker_module, "PAUSE", math.inf)
     monkeypatch.setattr(Held, "take", noted)
@@ -131,8 +145,11 @@ def checkpoints(path: Path, sizes: list[int], kind: type[Shelf] = Shelf, **optio
     asyncio.run(story())
 
 
-def test_a_long_log_needs_no_mirror_if_the_snapshot_is_quick(tmp_path: Path, makers: list[str]) -> None:
-    checkpoints(tmp_path, [3 << 20, 100])
+@pytest.mark.parametrize("kind", [Shelf, OwnThread])
+def test_a_long_log_needs_no_mirror_if_the_snapshot_is_quick(
+    tmp_path: Path, makers: list[str], kind: type[Shelf]
+) -> None:
+    checkpoints(tmp_path, [3 << 20, 100], kind)
     assert makers == ["memory", "memory"]
 
 
@@ -145,12 +162,14 @@ def test_a_slow_or_large_snapshot_is_left_to_the_mirror_and_not_tried_again(
     assert makers == ["memory", "mirror", "mirror"]
 
 
-@pytest.mark.parametrize("why", ["own snapshot", "rate", "short log"])
+@pytest.mark.parametrize("why", ["own snapshot", "rate", "short log", "alone"])
 def test_some_snapshots_are_never_taken_into_memory(
     tmp_path: Path, makers: list[str], monkeypatch: pytest.MonkeyPatch, why: str
 ) -> None:
     if why == "short log":
         monkeypatch.setattr(maker_module, "LONG_LOG", 1 << 30)
+    if why == "alone":
+        monkeypatch.setattr(Maker, "_tries_memory", TRIES_MEMORY)
     checkpoints(
         tmp_path, [3 << 20], OwnSnapshot if why == "own snapshot" else Shelf, checkpoint_rate=(why == "rate") << 30
     )
