@@ -164,10 +164,11 @@ class Group:
     def propose_many(
         self, values: Sequence[Command[Any] | bytes], *, timeout: float = 5.0, machine: int | None = None
     ) -> Pending[list[Any]]:
-        """Proposes values of one state machine in order, and gives one result for each; see :meth:`propose`.
+        """Proposes values of one state machine, and gives one result for each; see :meth:`propose`.
 
-        Values that do not fit into one instance are spread over several instances. Other proposals may come between
-        these instances. A client sends up to 64 MiB in one call.
+        Values that fit into one instance are applied in order. More values are spread over several instances. Other proposals
+        may come between these instances, and a change of the master may swap them. :meth:`execute_many` always keeps the order.
+        A client sends up to 64 MiB in one call.
 
         :raises PartialOutcome: some values have no result. ``outcomes`` has the result or the error of each value.
         """

@@ -128,9 +128,10 @@ class Attempts:
         self._length *= 2 if late else 1
         moved = self._moves not in (None, self._link.home.moves)
         unexpected = type(error.__cause__) is PaxosError  # the next attempt would meet the same fault
+        broken = isinstance(error.__cause__, ConnectionError)  # no node has refused the call
         if now >= self._until or moved or unexpected:
             self._end(error)
-        elif unknown or (late and isinstance(error, NotAvailable | Overloaded)):
+        elif unknown or broken or (late and isinstance(error, NotAvailable | Overloaded)):
             self.attempt()
         elif isinstance(error, NotAvailable | ValueTooLarge) and self._may_renew():
             self._close()

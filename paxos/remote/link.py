@@ -316,7 +316,9 @@ class Link:
             call.tried += 1
             if call.changes or self.closed or call.tried > len(self._places):
                 kind = OutcomeUnknown if call.changes else NotAvailable
-                call.end(kind(f"the connection to the node at {wire.address} has ended during the call: {why}"))
+                error = kind(f"the connection to the node at {wire.address} has ended during the call: {why}")
+                error.__cause__ = ConnectionError(why)
+                call.end(error)
             else:
                 self._wait(call)
 

@@ -466,3 +466,17 @@ def test_typed_reads_share_a_request_and_fail_alone(
     monkeypatch.setattr(server, "_REPLY_BYTES", 5000)
     monkeypatch.setattr(server, "_RESULT_BYTES", 10_000)
     with_node(tmp_path, Till, story)
+
+
+def test_a_write_goes_on_however_often_the_call_for_its_terms_is_cut_off(tmp_path: Path) -> None:
+    broken = iter(range(5))
+
+    def cut_off(words: list[bytes]) -> bytes | None:
+        return b"" if words[3] == b"TERM" and next(broken, None) is not None else answer(words)
+
+    async def story() -> None:
+        async with Fake(tmp_path / "1", cut_off) as node, paxos.connect(node.address) as client:
+            assert await client.execute(b"a", timeout=DEADLINE) == b"a"
+            assert node.calls.count(b"TERM") == 6
+
+    asyncio.run(story())
