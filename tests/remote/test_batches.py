@@ -472,7 +472,9 @@ def test_a_write_goes_on_however_often_the_call_for_its_terms_is_cut_off(tmp_pat
     broken = iter(range(5))
 
     def cut_off(words: list[bytes]) -> bytes | None:
-        return b"" if words[3] == b"TERM" and next(broken, None) is not None else answer(words)
+        if words[3] != b"TERM":
+            return told(b"a")
+        return told() if next(broken, None) is None else b""
 
     async def story() -> None:
         async with Fake(tmp_path / "1", cut_off) as node, paxos.connect(node.address) as client:
