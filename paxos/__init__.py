@@ -1,8 +1,8 @@
 """A library that replicates the state of your service over several machines, with Multi-Paxos.
 
 All nodes apply the same values in the same order. The library acknowledges a value only after it is on the disks of a
-majority. Define your service as a :class:`StateMachine`. Run it with :class:`Node` (asyncio) or :class:`SyncNode`
-(threads).
+majority. Define your service as a :class:`Replicated`. Run it with :class:`Node` (asyncio) or :class:`SyncNode`
+(threads). Write with ``execute``, and read with ``read``. Other processes use :func:`connect` or :func:`connect_sync`.
 
 The package loads each public name at its first use, so ``import paxos`` is fast.
 """

@@ -302,7 +302,7 @@ class Group:
 
         To end these calls, call the function that this method returns. ``call`` must not block. With asyncio it runs in the
         event loop, and otherwise on a thread of the library. If it raises an exception, a node raises the alarm
-        ``callback-failed``, and a client logs the exception. Both continue.
+        ``callback-failed``, and a client logs the exception. Both continue. ``call`` must not be an ``async def``.
         """
         return self._calls.on_master_change(call)
 

@@ -27,7 +27,7 @@ R_co = TypeVar("R_co", covariant=True)
 
 
 class Command(Generic[R_co]):
-    """A call of a command, ready to be proposed: ``node.propose(Bank.transfer("alice", "bob", 10))``."""
+    """A call of a command, ready for ``node.execute(Bank.transfer("alice", "bob", 10))``."""
 
     __slots__ = ("data", "method")
 

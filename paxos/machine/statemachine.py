@@ -171,7 +171,7 @@ class StateMachine:
 
     def apply(self, instance: int, value: bytes) -> object:
         """Applies one value of an instance, and returns its result. If the value was proposed at this node, the caller
-        of ``propose`` gets the result."""
+        of ``execute`` gets the result."""
         raise NotImplementedError(f"{type(self).__name__} must define apply() or apply_batch()")
 
     def apply_batch(self, instance: int, values: Sequence[bytes]) -> Sequence[object]:
