@@ -193,6 +193,8 @@ class ThreadApplier(Applier):
         def returned(result: T | None, error: BaseException | None) -> None:
             self.applying = False
             if self.state.closed:
+                # The checksum may have the results of an instance that `applied` will never count. No replay would match it.
+                self.machines.results.void()
                 return
             try:
                 done(result, error)

@@ -419,6 +419,26 @@ def test_close_waits_only_for_a_while_for_a_slow_apply(tmp_path: Path, caplog: p
     gate.open.set()
 
 
+def test_an_apply_that_returns_while_the_node_closes_is_no_divergence(tmp_path: Path) -> None:
+    gate = Gate()
+    given: Any = {"node_id": 1, "cluster": book(1), "state_machine": gated(gate), "mirror": False}
+
+    async def main() -> None:
+        async with paxos.Node.open(tmp_path / "1", **given) as node:
+            await node.execute(b"first", timeout=DEADLINE)
+            call = node.propose(b"stop", timeout=DEADLINE)
+            await stopped(node)
+            node._runtime.refuse_calls()  # the first step of close(), which a SyncNode takes on another thread
+            gate.open.set()
+            await until(lambda: not node._calls.group.applier.applying, "apply returns")
+        with pytest.raises(paxos.OutcomeUnknown):
+            await call
+        async with paxos.Node.open(tmp_path / "1", **given) as node:
+            assert await node.read(None, timeout=DEADLINE) == [b"first", b"stop"]
+
+    asyncio.run(main())
+
+
 def test_execute_ends_in_time_during_a_slow_apply(tmp_path: Path) -> None:
     gate = Gate()
 
