@@ -162,6 +162,7 @@ class _Connection(asyncio.BufferedProtocol):
         self._reader = RequestReader(LARGEST)
         self.owes_cluster = False  # whether the client has heard that the node has no cluster
         self._todo: deque[list[bytes]] = deque()  # calls that have arrived or were put off, and are not under way
+        self.gone = False  # whether the connection has ended
         self._taking = False  # whether `_take` will be called soon
         self._reading = True
         self.operator = Operator(server.node, _flat)
@@ -187,6 +188,7 @@ class _Connection(asyncio.BufferedProtocol):
         self._limit_stranger(0)
 
     def connection_lost(self, exc: Exception | None) -> None:
+        self.gone = True
         self.server.connections.discard(self)
         self.operator.close()
         self._todo.clear()
@@ -350,11 +352,12 @@ class _Connection(asyncio.BufferedProtocol):
             self._start_command(words)
             return
         cost = sum(map(len, words)) + 64 * len(words) + _EACH_CALL
-        reply = _Read(self, words, cost) if words[3] == b"READ" else _Reply(self, words[1], cost)
+        call = _CALLS[words[3]]
+        kind = _Ordinary if call.right in (WRITE, ANY_USER) else _Reply
+        reply = _Read(self, words, cost) if words[3] == b"READ" else kind(self, words[1], cost)
         with self._lock:
             self._asked += cost
         try:
-            call = _CALLS[words[3]]
             if call.right not in self.user.unchecked and (why := self._denial(call.right)) is not None:
                 raise AccessDenied(why + (": give connect() user= and password=" if self.user is NOBODY else ""))
             if call.right in FOR_OPERATORS and (words[3], words[6:]) != (b"BACKUP", [b"NEXT"]):
@@ -565,6 +568,18 @@ class _Reply:
             self._connection.answer(b"*2\r\n:%b\r\n%b" % (self._number, data), cost)
         else:
             self._connection.answer(b"*3\r\n:%b\r\n%b:%d\r\n" % (self._number, data, self._reference.id), cost)
+
+
+class _Ordinary(_Reply):
+    """Stands for the future of a call that is cancelled when its connection ends. A call of an operator goes on.
+
+    Otherwise each new connection could leave calls without a time limit behind, as much as its budget allows.
+    """
+
+    __slots__ = ()
+
+    def done(self) -> bool:
+        return self._ended or self._connection.gone
 
 
 class _Read(_Reply):

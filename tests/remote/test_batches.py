@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import gc
+import math
 import os
 import threading
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
@@ -20,6 +22,8 @@ from nodes import DEADLINE, book, until
 from paxos.remote import executing, link, server
 from paxos.remote.home import Identity
 from paxos.remote.replies import NAME, encode
+from paxos.tasks.completion import ThreadFuture
+from paxos.testing import SimCluster
 
 HOUR = 3600 * 10**9
 KEYS = pytest.mark.parametrize("keys", [False, True], ids=["no keys", "keys"])
@@ -482,3 +486,35 @@ def test_a_write_goes_on_however_often_the_call_for_its_terms_is_cut_off(tmp_pat
             assert node.calls.count(b"TERM") == 6
 
     asyncio.run(story())
+
+
+@pytest.mark.parametrize("name", ["BATCH", "KEYED", "READY"])
+@pytest.mark.parametrize("group", ["", "g"])
+def test_a_node_gives_up_the_calls_of_a_client_that_has_gone(name: str, group: str) -> None:
+    """Otherwise each new connection could leave calls behind, as much as its budget allows."""
+
+    def replies() -> int:
+        gc.collect()
+        return sum(isinstance(each, server._Reply) for each in gc.get_objects())
+
+    async def story() -> None:
+        await sim.node(1).create_group("g", kind="g")
+        client: Any = await sim.connect(1)
+        handle = client.group(group) if group else client
+        await handle.execute(b"first")
+        sim.partition([1], [2, 3])
+        await sim.sleep(5)
+        before, target = replies(), handle._calls._target
+        head = target.heard.terms.now + HOUR, "", ""
+        for number in range(30):
+            words = {"BATCH": (*head, NAME.pack(bytes(16), number, 0), b"x"), "KEYED": (*head, number, b"x")}
+            call = link.Call(ThreadFuture(), target, name, math.inf, words.get(name, (b"{}",)), True)
+            client._calls._connection.begin(call)
+        await sim.sleep(1)
+        assert replies() == before + 30
+        await client.close()
+        await sim.sleep(3)
+        assert replies() <= before + 4  # the engine still has these
+
+    with SimCluster(Picky, kinds={"g": Picky}, max_pending=4) as sim:
+        sim.run(story())
