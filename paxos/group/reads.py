@@ -33,6 +33,8 @@ if TYPE_CHECKING:
 __all__ = ["GRACE", "Reads"]
 
 GRACE = 2.0  # seconds after a crash for which stale reads wait for a master; see `Applier.unproven`
+#: Cancelled reads are forgotten after at most this many ns. Without a time limit, they would take room until a master returns.
+LOOK = 10 * 10**9
 
 
 class Reads(WaitingReads):
@@ -102,20 +104,28 @@ class Reads(WaitingReads):
 
     def _expire_at(self, deadline: int) -> None:
         """Sets the timer. The caller must hold the lock."""
-        self._timer_at = deadline
-        self._background.later(max(deadline - self._engine.now(), 0) / 1e9, lambda: self._expire(deadline))
+        now = self._engine.now()
+        self._timer_at = at = min(deadline, now + LOOK)
+        self._background.later(max(at - now, 0) / 1e9, lambda: self._expire(at))
+
+    def _behind(self) -> list[Read]:
+        """Returns the reads that wait for the master, or for chosen values. The caller must hold the lock."""
+        return [*self._new, *self._asked, *(read for _, _, reads in self._ready for read in reads)]
 
     def _expire(self, timer: int) -> None:
-        """Ends the reads whose deadline has passed, and sets the timer for the next deadline."""
+        """Ends the reads whose deadline has passed, forgets cancelled ones, and sets the timer for the next deadline."""
         if timer != self._timer_at:
             return  # another timer has replaced this one, and handles all reads
         now = self._engine.now()
         self.end_late(now)
         late: list[Read] = []
+        with self._lock:
+            waiting = self._behind()
+        cancelled = {read for read in waiting if read.completion.done()}  # `done` of a client's read may send replies
 
         def living(reads: list[Read]) -> list[Read]:
-            late.extend(read for read in reads if read.deadline <= now)
-            return [read for read in reads if read.deadline > now]
+            late.extend(read for read in reads if read.deadline <= now or read in cancelled)
+            return [read for read in reads if read.deadline > now and read not in cancelled]
 
         with self._lock:
             self._new, asked = living(self._new), living(self._asked)
@@ -128,7 +138,7 @@ class Reads(WaitingReads):
             ready = [(at, index, deque(living(list(reads)))) for at, index, reads in self._ready]
             self._ready = deque(entry for entry in ready if entry[2])
             self._waiting -= len(late)
-            left = [*self._now, *self._new, *self._asked, *(read for _, _, reads in self._ready for read in reads)]
+            left = [*self._now, *self._behind()]
             self._timer_at = None
             if left:
                 self._expire_at(min(read.deadline for read in left))

@@ -488,7 +488,7 @@ def test_a_write_goes_on_however_often_the_call_for_its_terms_is_cut_off(tmp_pat
     asyncio.run(story())
 
 
-@pytest.mark.parametrize("name", ["BATCH", "KEYED", "READY"])
+@pytest.mark.parametrize("name", ["BATCH", "KEYED", "READ", "READY"])
 @pytest.mark.parametrize("group", ["", "g"])
 def test_a_node_gives_up_the_calls_of_a_client_that_has_gone(name: str, group: str) -> None:
     """Otherwise each new connection could leave calls behind, as much as its budget allows."""
@@ -507,13 +507,17 @@ def test_a_node_gives_up_the_calls_of_a_client_that_has_gone(name: str, group: s
         before, target = replies(), handle._calls._target
         head = target.heard.terms.now + HOUR, "", ""
         for number in range(30):
-            words = {"BATCH": (*head, NAME.pack(bytes(16), number, 0), b"x"), "KEYED": (*head, number, b"x")}
+            words: dict[str, Any] = {
+                "BATCH": (*head, NAME.pack(bytes(16), number, 0), b"x"),
+                "KEYED": (*head, number, b"x"),
+            }
+            words["READ"] = "", "", "linearizable", "", 1, b"x"
             call = link.Call(ThreadFuture(), target, name, math.inf, words.get(name, (b"{}",)), True)
             client._calls._connection.begin(call)
         await sim.sleep(1)
         assert replies() == before + 30
         await client.close()
-        await sim.sleep(3)
+        await sim.sleep(12)
         assert replies() <= before + 4  # the engine still has these
 
     with SimCluster(Picky, kinds={"g": Picky}, max_pending=4) as sim:
