@@ -4,12 +4,17 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+import math
+from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
 import paxos
-from nodes import DEADLINE
+from nodes import DEADLINE, book
+from paxos.api.waiting import GRACE, ThreadWaiter
 from paxos.recipes import Counter
 from paxos.testing import SimCluster
 from ports import free_port
@@ -82,3 +87,66 @@ def test_the_admin_of_a_named_group_refuses_calls_for_all_groups() -> None:
 
     with SimCluster(kinds={"counter": Counter}) as sim:
         sim.run(main(sim))
+
+
+def test_common_mistakes_get_the_same_advice_at_a_node_and_at_a_client() -> None:
+    async def later(_: object) -> None: ...
+
+    async def main(sim: SimCluster) -> None:
+        await sim.node(1).create_group("shop", kind="counter")
+        for first in (sim.node(1), await sim.connect(1)):
+            shop, add = first.group("shop"), Counter.add("a", 1)
+            for call, words in [
+                (partial(shop.execute, Counter.add), "call the method on the class"),
+                (partial(shop.propose, None), "call the method on the class"),
+                (partial(shop.execute_many, [add, 5]), "call the method on the class"),
+                (partial(shop.read, add), "give it to execute"),
+                (partial(shop.propose, add, timeout=None), "must be a number of seconds"),
+                (partial(first.execute, add), r"without state_machine=.*node.group\(name\)"),
+                (partial(shop.on_master_change, later), "must be a plain function"),
+                (partial(first.admin.on_members_change, None), "must be a plain function"),
+            ]:
+                with pytest.raises(TypeError, match=words):
+                    await call()
+            await shop.execute(bytearray(add.data))
+        assert await shop.execute(add) == 3
+
+    with SimCluster(kinds={"counter": Counter}, nodes=1) as sim:
+        sim.run(main(sim))
+
+
+def test_a_new_group_makes_a_checkpoint_at_once() -> None:
+    async def main(sim: SimCluster) -> None:
+        for number in range(5):
+            assert await (await sim.node(1).create_group(str(number), kind="counter")).admin.checkpoint() > 0
+
+    with SimCluster(kinds={"counter": Counter}) as sim:
+        sim.run(main(sim))
+
+
+def test_ctrl_c_before_the_question_to_the_master_holds_up_no_later_read(tmp_path: Path) -> None:
+    def interrupted() -> Iterator[int]:
+        raise KeyboardInterrupt
+        yield
+
+    with paxos.SyncNode.open(tmp_path, node_id=1, cluster=book(1), state_machine=Counter) as node:
+        node.wait_ready(DEADLINE)
+        reads = node._calls.group.reads
+        tokens, reads._tokens = reads._tokens, interrupted()
+        with pytest.raises(KeyboardInterrupt):
+            node.read_many([], timeout=math.inf)
+        reads._tokens = tokens
+        assert node.read_many([], timeout=DEADLINE) == []
+
+
+def test_a_thread_whose_time_is_over_still_waits_for_the_node() -> None:
+    answer = ThreadWaiter(lambda: None).expect(-60.0)
+    answer._outcomes = Mock(**{"get.return_value": (None, None)})
+    answer.wait()
+    answer._outcomes.get.assert_called_once_with(True, GRACE)
+
+
+def test_help_shows_the_results_that_threads_get() -> None:
+    methods = paxos.SyncNode.members, paxos.SyncNode.masters, paxos.SyncNode.create_group
+    shown = [inspect.signature(method).return_annotation for method in methods]
+    assert shown == ["Members", "Iterator[Master | None]", "SyncGroup"]

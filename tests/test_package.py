@@ -33,7 +33,8 @@ def test_importing_the_package_loads_none_of_its_modules() -> None:
 
 
 def test_a_client_does_not_load_the_engine() -> None:
-    assert not {name for name in loaded_by("import paxos; paxos.connect") if name.startswith("paxos.engine")}
+    loaded = {name for name in loaded_by("import paxos; paxos.connect") if name.startswith("paxos.engine.")}
+    assert loaded == {"paxos.engine._wakeups"}  # it only wakes tasks
 
 
 def test_the_pytest_plugin_loads_only_itself_and_its_settings() -> None:

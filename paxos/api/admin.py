@@ -13,6 +13,7 @@ from paxos.api.waiting import Waiter, blocking, blocking_iterator, changes, unch
 from paxos.errors import ConfigError, NotAvailable
 from paxos.members.membership import ChangeKind, Members, MembershipChange
 from paxos.status import BackupInfo, GroupInfo, Master
+from paxos.tasks.subscriptions import checked_callback
 
 __all__ = ["Admin", "SyncAdmin"]
 
@@ -252,7 +253,7 @@ class Admin(_Admin):
 
     def on_members_change(self, call: Callable[[Members], object]) -> Callable[[], None]:
         """Calls ``call`` with the new members each time this node learns of a change; see :meth:`Group.on_master_change`."""
-        return self._node.on_members_change(call)
+        return self._node.on_members_change(checked_callback(call))
 
     # -- all groups
 

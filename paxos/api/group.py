@@ -16,6 +16,7 @@ from paxos.members.membership import Members
 from paxos.status import GroupInfo, Master, NodeStatus
 from paxos.system.keys import Outcome
 from paxos.tasks._pending import Pending, pending
+from paxos.tasks.subscriptions import checked_callback
 
 __all__ = ["FirstGroup", "Group", "SyncFirstGroup", "SyncGroup"]
 
@@ -70,7 +71,7 @@ class Group:
 
         When the call returns, the value is on the disks of a majority, and applied on this node. The call tries again after
         a change of the master. A client also continues at its next node. Calls that begin together share one write to the
-        log. Cancelling a call does not take its value back.
+        log. Their order is not defined; :meth:`execute_many` keeps an order. Cancelling a call does not take its value back.
 
         If a command raises an exception that it declares, this call raises it. asyncio cannot pass on ``StopIteration``,
         ``GeneratorExit`` and ``CancelledError``. For these it raises a RuntimeError that names the exception, and has it in
@@ -302,9 +303,11 @@ class Group:
 
         To end these calls, call the function that this method returns. ``call`` must not block. With asyncio it runs in the
         event loop, and otherwise on a thread of the library. If it raises an exception, a node raises the alarm
-        ``callback-failed``, and a client logs the exception. Both continue. ``call`` must not be an ``async def``.
+        ``callback-failed``, and a client logs the exception. Both continue.
+
+        :raises TypeError: ``call`` is an ``async def`` function. Use :meth:`masters` in its place.
         """
-        return self._calls.on_master_change(call)
+        return self._calls.on_master_change(checked_callback(call))
 
 
 class FirstGroup(Group):

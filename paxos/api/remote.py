@@ -11,9 +11,8 @@ from paxos.config import voter_ids
 from paxos.errors import PartialOutcome, ValueTooLarge
 from paxos.group._reads import check_consistency
 from paxos.machine.choice import class_names, machine_id
-from paxos.machine.commands import Command, Query, method_for
+from paxos.machine.commands import Command, Query, method_for, value_bytes
 from paxos.members.membership import Members, MembershipChange
-from paxos.node.local import FIND_GROUP
 from paxos.remote import calling
 from paxos.remote.asking import Watch, ask
 from paxos.remote.backups import FetchedBackup
@@ -21,7 +20,7 @@ from paxos.remote.link import Call, Target
 from paxos.remote.replies import LARGEST
 from paxos.remote.verbs import VERBS
 from paxos.status import Master
-from paxos.system.group_table import checked_name
+from paxos.system.group_table import FIND_GROUP, checked_name
 from paxos.system.keys import Outcome, required_key
 from paxos.tasks.completion import Completion, Then, ThenEach, nanoseconds
 from paxos.tasks.subscriptions import NextChange
@@ -61,18 +60,21 @@ def _outcomes(outcomes: list[object]) -> list[object]:
     return outcomes
 
 
-def _encoded(value: object, what: str) -> bytes:
-    """Returns the bytes of a value. Raises TypeError if the value cannot be sent to another process."""
-    if type(value) is bytes:
-        return value
-    if isinstance(value, Command | Query):
-        return value.data
-    if isinstance(value, bytearray | memoryview | bytes):
-        return bytes(value)
-    raise TypeError(
-        f"{what} of a client takes bytes or a call of a paxos.Replicated, not {value!r:.80}: nothing else is sent to "
-        "another process"
-    )
+def _encoded(value: object) -> bytes:
+    """Returns the bytes of a value or a command."""
+    return value.data if isinstance(value, Command | Query) else value_bytes(value)
+
+
+def _query_bytes(query: object) -> bytes:
+    """Returns the bytes of a query. Raises TypeError if it cannot be sent to another process."""
+    if isinstance(query, Command):
+        raise TypeError(f"{query!r} is a command: give it to execute(), not to read()")
+    if not isinstance(query, Query | bytes | bytearray | memoryview):
+        raise TypeError(
+            f"read() of a client takes bytes or a query of a paxos.Replicated, not {query!r:.80}: nothing else is sent to "
+            "another process"
+        )
+    return _encoded(query)
 
 
 def _form(value: object) -> Callable[[Any], object]:
@@ -122,7 +124,7 @@ class RemoteGroup:
             method = value.method if type(value) is Command else method_for(value, None)
             data, form, owner = value.data, method.result, method.owner
         else:
-            data, form, owner = _encoded(value, "execute()"), None, None
+            data, form, owner = _encoded(value), None, None
         if len(data) > LARGEST:
             _sized((data,))
         key = None if key is None else required_key(key)
@@ -130,7 +132,7 @@ class RemoteGroup:
 
     def execute_many(self, done: Completion, values: Sequence[_Value], timeout: float, machine: int | None) -> None:
         values = list(values)  # the checks would use up an iterator
-        data = [_encoded(value, "execute_many()") for value in values]
+        data = [_encoded(value) for value in values]
         _sized([max(data, key=len, default=b"")])
         done = ThenEach(done, [_form(value) for value in values])
         self._post(calling.execute_many, done, self._target, data, timeout, _receiver(machine, values))
@@ -142,14 +144,14 @@ class RemoteGroup:
         if type(value) is bytes and len(value) <= LARGEST:  # the fast path
             words = _machine(machine), "", value
         else:
-            (data,) = _sized((_encoded(value, "propose()"),))
+            (data,) = _sized((_encoded(value),))
             done, words = Then(done, _form(value)), (*_receiver(machine, [value]), data)
         self._begin(Call(done, self._target, "PROPOSE", timeout, words, True))
 
     def propose_many(self, done: Completion, values: Sequence[_Value], timeout: float, machine: int | None) -> None:
         values = list(values)  # the checks would use up an iterator
         machine_word, classes = _receiver(machine, values)
-        data = [_encoded(value, "propose_many()") for value in values]
+        data = [_encoded(value) for value in values]
         if classes:
             done = ThenEach(done, [_form(value) for value in values])
         words: tuple[Any, ...] = machine_word, classes, *_sized(data)
@@ -179,10 +181,7 @@ class RemoteGroup:
             self._begin(Call(done, self._target, "READ", timeout, words, False))
             return
         queries = tuple(queries)  # the checks would use up an iterator
-        for query in queries:
-            if isinstance(query, Command):
-                raise TypeError(f"{query!r} is a command: give it to execute(), not to read()")
-        data = _sized([_encoded(query, "read()") for query in queries])
+        data = _sized([_query_bytes(query) for query in queries])
         forms = [query.method.result if isinstance(query, Query) else None for query in queries]
 
         def formed(results: Any) -> object:

@@ -8,10 +8,12 @@ from __future__ import annotations
 
 import asyncio
 import functools
+import inspect
 import io
 import math
 import os
 import queue
+import re
 import threading
 from collections.abc import AsyncIterator, Awaitable, Callable, Generator, Iterator
 from typing import Any, BinaryIO, Concatenate, Final, ParamSpec, Protocol, TypeVar
@@ -86,7 +88,7 @@ class _FromThread(ThreadFuture[Any]):
     async def _wait(self) -> Any:
         ended = asyncio.wrap_future(self)
         try:
-            await asyncio.wait([ended], timeout=min(self._timeout + GRACE, threading.TIMEOUT_MAX))
+            await asyncio.wait([ended], timeout=min(max(self._timeout, 0) + GRACE, threading.TIMEOUT_MAX))
             if not ended.done():
                 raise self._late(STUCK)
             return ended.result()
@@ -142,7 +144,7 @@ class _Answer:
         if self.unchecked is not None and not self._done:
             self.unchecked()
         try:
-            seconds = min(max(self._timeout + GRACE, 0), threading.TIMEOUT_MAX / 2)
+            seconds = min(max(self._timeout, 0) + GRACE, threading.TIMEOUT_MAX / 2)
             self._result, error = self._outcomes.get(True, seconds)
         except queue.Empty:
             raise self._late(STUCK) from None
@@ -167,6 +169,8 @@ class ThreadWaiter:
 
     def expect(self, timeout: float, late: type[PaxosError] = OutcomeUnknown, /) -> _Answer:
         self._refuse_own_thread()
+        if type(timeout) is not float:
+            nanoseconds(timeout)  # a wrong timeout must fail before the call begins
         return _Answer(timeout, late)
 
     def expect_fact(self, timeout: float, /) -> _Answer:
@@ -205,6 +209,10 @@ def _describe(derived: Any, method: Any) -> None:
     """Gives a method for threads the name, the signature and the docstring of the method for asyncio."""
     functools.update_wrapper(derived, method)
     derived.__qualname__ = f"Sync{method.__qualname__}"
+    result = re.sub(r"^Pending\[(.*)\]$", r"\1", method.__annotations__["return"]).removeprefix("Async")
+    derived.__signature__ = inspect.signature(method).replace(
+        return_annotation="SyncGroup" if result == "Group" else result
+    )
 
 
 def blocking(method: Callable[Concatenate[Any, P], Awaitable[T]]) -> Callable[Concatenate[Any, P], T]:

@@ -13,24 +13,6 @@ __test__: dict[str, str]
 #: Makes the result of a command from its bytes, or raises its exception. None: the result stays as it is.
 _Form: TypeAlias = Callable[[Any], object] | None
 
-@final
-class Ticket:
-    """The name of a batch, which all its attempts share."""
-
-@final
-class Numbers:
-    """Gives each batch of a caller a name that no other batch has. All methods may be called on any thread."""
-
-    def open(self, new_id: Callable[[], bytes]) -> Ticket:
-        """Returns the ticket for a new batch. ``new_id()`` returns 16 bytes that no caller has had.
-
-        If one slow batch has filled the window, later batches continue under a new id. So no batch waits for another one.
-        """
-    def name(self, ticket: Ticket) -> tuple[bytes, int, int]:
-        """Returns the id of the caller, the number and the watermark for the next attempt of an open batch."""
-    def close(self, ticket: Ticket) -> None:
-        """Call this when a batch makes no more attempts. The group may then drop its results."""
-
 @disjoint_base
 class FastSender:
     """Makes the first attempts of the batches of one group. A subclass does all other work, in these methods:
@@ -111,8 +93,3 @@ class Collector:
         """Sends the open batch, if there is one."""
     def close(self) -> None:
         """Call this after the group was closed. The group then refuses the open batch."""
-
-def deliver(
-    completions: list[Completion], forms: list[_Form], results: list[object], gather: Callable[[bool], object] | None
-) -> None:
-    """Gives each completion its result, or the exception that its form raises. ``gather`` is that of the engine."""

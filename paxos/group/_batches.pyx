@@ -11,77 +11,20 @@ from libc.string cimport memcpy
 from paxos.engine._call_head cimport CALLS, CALLS_KIND, SYSTEM, CallHead
 from paxos.engine._receiver cimport Callers
 from paxos.engine._timeline cimport Timeline
-from paxos.engine._wakeups cimport Wakeups, complete, complete_in_row
+from paxos.group._caller cimport Numbers, Series, Ticket, deliver
 
-from paxos.alarm import ends_process
 from paxos.errors import PaxosError
 from paxos.machine import commands
-from paxos.system import answers, callers
-from paxos.tasks.completion import complete_raised, nanoseconds
+from paxos.system import answers
+from paxos.tasks.completion import nanoseconds
 
 cdef object Command = commands.Command
 cdef object DONE = answers.Verdict.DONE
 cdef object UNCHECKED = object()        # the owner of no command
 cdef object MOST_SECONDS = nanoseconds(float("inf")) / 1e9
-cdef uint64_t WINDOW = callers.WINDOW
 
 cdef enum:
     LONGEST_KEY = 1024              # see system/keys.py
-
-
-@cython.final
-cdef class _Series:
-    """The batches under one id."""
-
-    cdef bytes id
-    cdef uint64_t next, watermark
-    cdef set closed                 # the numbers above the watermark that make no more attempts
-
-
-@cython.final
-@cython.no_gc
-cdef class Ticket:
-    """See the stub _batches.pyi."""
-
-    cdef _Series series
-    cdef uint64_t number
-
-
-@cython.final
-cdef class Numbers:
-    """See the stub _batches.pyi."""
-
-    cdef _Series series
-
-    cdef Ticket next_ticket(self, bytes new_id):
-        """Without `new_id`, returns None if the batch needs a new id."""
-        cdef Ticket ticket = Ticket.__new__(Ticket)
-        cdef _Series series = self.series
-        if new_id is not None:
-            series = _Series.__new__(_Series)
-            series.id, series.closed = new_id, set()
-            self.series = series
-        elif series is None or series.next - series.watermark >= WINDOW:
-            return None
-        ticket.series, ticket.number = series, series.next
-        series.next += 1
-        return ticket
-
-    def open(self, new_id):
-        return self.next_ticket(None) or self.next_ticket(<bytes?>new_id())
-
-    def name(self, Ticket ticket not None):
-        return ticket.series.id, ticket.number, ticket.series.watermark
-
-    cpdef close(self, Ticket ticket):
-        cdef _Series series = (<Ticket?>ticket).series
-        if ticket.number > series.watermark:
-            series.closed.add(ticket.number)
-        elif ticket.number == series.watermark:
-            series.watermark += 1
-            while series.closed and series.watermark in series.closed:
-                series.closed.remove(series.watermark)
-                series.watermark += 1
 
 
 cdef class FastSender:
@@ -162,7 +105,7 @@ cdef class _Attempt:
 
     cdef bytes record(self, uint32_t count, bytes value):
         cdef CallHead head
-        cdef _Series series = self.ticket.series
+        cdef Series series = self.ticket.series
         if len(series.id) != sizeof(head.caller):
             raise ValueError(f"the id of a caller must have {sizeof(head.caller)} bytes, but it is {series.id!r}")
         head.kind, head.skipped, head.machine, head.count = CALLS_KIND, 0, <uint32_t>self.batch.machine, count
@@ -317,24 +260,3 @@ cdef class Collector:
     def close(self):
         self.sender = None
         self.send()
-
-
-@cython.boundscheck(True)
-cpdef deliver(list completions, list forms, list results, gather):
-    cdef Wakeups wakeups = None
-    cdef Py_ssize_t i
-    for i in range(len(completions)):
-        result, form = results[i], forms[i]
-        if form is not None:
-            try:
-                result = form(result)
-            except BaseException as error:
-                if ends_process(error):
-                    raise
-                complete_raised(completions[i], error)
-                wakeups = None      # later tasks must wake after this one
-                continue
-        if len(completions) == 1:
-            complete(completions[i], result)
-        else:
-            wakeups = complete_in_row(wakeups, completions[i], result, gather)

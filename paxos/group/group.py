@@ -55,6 +55,8 @@ from paxos.tasks.runner import Future, Signal, Tasks
 
 __all__ = ["Group", "Notify"]
 
+#: A checkpoint of a new group waits this many ns for the first instance.
+FIRST_STATE = 5 * 10**9
 
 #: Tells the owner of a group that the group has handled events. The owner may then read the state machines.
 Notify = Callable[["Group"], object]
@@ -430,6 +432,10 @@ class Group:
             ended.set_result(None)
 
         async def make() -> None:
+            # A named group may be new. It has no state until its first master has taken over.
+            until = self.engine.now() + FIRST_STATE
+            while self.name and self.applied < 0 and self.state.serves and (now := self.engine.now()) < until:
+                await self._readiness.wait(min(now + FIRST_STATE // 100, until))
             self.checkpoints.make(done)
             await ended
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from paxos.group._batches import Numbers, Ticket
+from paxos.group._caller import Numbers, Ticket
 
 __all__ = ["LONGEST", "MARGIN", "MOST_BYTES", "MOST_VALUES", "Numbers", "Ticket"]
 

@@ -75,10 +75,13 @@ class Reads(WaitingReads):
 
     def _ask(self) -> None:
         """Asks the master for a read index. The caller must hold the lock."""
-        self._asked, self._new = self._new, []
         self._asked_at = self._engine.now()
         self._token = next(self._tokens)
         self._engine.ask_read(self._token)
+        self._asked, self._new = (
+            self._new,
+            [],
+        )  # last, or after Ctrl-C all reads would wait for a question that was never sent
 
     def again(self) -> None:
         """Repeats the question to the master. Call this when the cluster is formed: no node could answer earlier."""

@@ -7,7 +7,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from paxos.codec.caching import cached
 from paxos.codec.classes import plain_name
 from paxos.errors import ConfigError
-from paxos.machine.commands import Command, Query
+from paxos.machine.commands import Command, Query, wrong_machine
 from paxos.machine.rules import classes_of
 from paxos.machine.statemachine import StateMachine
 
@@ -71,15 +71,15 @@ class Choice:
             owner = there.commands_of
             for name in names:
                 if owner is None or name not in _taken_by(owner):
-                    what = "takes bytes" if owner is None else f"is a {owner.__name__}"
-                    raise TypeError(f"this is a call of {name}, but the state machine {what}. Nothing was proposed")
+                    raise wrong_machine(f"this call of {name}", there)
         return machine
 
     def _find(self, names: Collection[str], any_values: bool) -> int:
         if not names:
             if any_values:
                 raise ConfigError(
-                    f"this group has several state machines, so bytes need machine=. It has {self._listed()}"
+                    f"this group has several state machines, so bytes need machine=. It has {self._listed()}. A command or query "
+                    "needs none: call its method on the class, as in Bank.deposit('alice', 1)"
                 )
             return next(iter(self._machines))
         owners = {id_: each.commands_of for id_, each in self._machines.items() if each.commands_of is not None}
@@ -93,9 +93,8 @@ class Choice:
             raise ConfigError(
                 f"the state machines {takers} of this group all take calls of {calls}: name one with machine="
             )
-        raise TypeError(
-            f"no state machine of this group takes calls of {calls}. It has {self._listed()}. Nothing was proposed"
-        )
+        hint = ". All values of one call go to one state machine" if len(names) > 1 else ""
+        raise TypeError(f"no state machine of this group takes calls of {calls}. It has {self._listed()}{hint}")
 
     def _listed(self) -> str:
         return ", ".join(

@@ -16,9 +16,9 @@ from paxos.errors import InvalidValue
 from paxos.machine._calls import ANSWERING, MethodOrMaker, Query
 from paxos.machine.methods import Declaration, Method
 from paxos.machine.rules import classes_of, rules_of
-from paxos.machine.statemachine import StateMachine
+from paxos.machine.statemachine import NoMachine, StateMachine
 
-__all__ = ["Command", "Query", "command", "method_for", "query", "takes_calls_of"]
+__all__ = ["Command", "Query", "command", "method_for", "query", "takes_calls_of", "value_bytes", "wrong_machine"]
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -119,17 +119,37 @@ def takes_calls_of(owner: type, caller: type) -> bool:
     return any(issubclass(own, other) for own in classes_of(owner) for other in classes_of(caller))
 
 
+def wrong_machine(call: str, machine: StateMachine) -> TypeError:
+    """Returns the error for a command or query that a state machine does not take."""
+    owner = machine.commands_of
+    why = f"the state machine {'takes bytes' if owner is None else f'is a {owner.__name__}'}"
+    if isinstance(getattr(machine, "__wrapped__", machine), NoMachine):  # the simulator wraps state machines
+        why = NoMachine.WHY
+    return TypeError(f"{call} has done nothing, because {why}")
+
+
+def value_bytes(value: object) -> bytes:
+    """Returns a value that is no command as bytes. Raises TypeError if it is no value."""
+    if isinstance(value, bytes | bytearray | memoryview):
+        return bytes(value)
+    if isinstance(value, str):
+        raise TypeError(f"a value must be bytes, not the str {value[:40]!r}: encode it, or use a paxos.Replicated")
+    raise TypeError(
+        f"a value must be bytes or a command, not {value!r:.80}. To get a command, call the method on the class of your "
+        "paxos.Replicated, as in Bank.deposit('alice', 1)"
+    )
+
+
 def method_for(call: Command[Any] | Query[Any], machine: StateMachine | None) -> Method:
     """Returns the method of a command. Raises an error if the state machine does not take this command."""
     if not isinstance(call, Command):
-        raise TypeError(f"{call!r} is a query: give it to read(), not to propose()")
+        raise TypeError(f"{call!r} is a query: give it to read(), not to execute() or propose()")
     method = call.method
     if machine is None or machine.commands_of is method.owner:
         return method  # without a state machine, the group refuses the call
     owner = machine.commands_of
     if owner is None or not takes_calls_of(owner, method.owner):
-        what = "takes bytes" if owner is None else f"is a {owner.__name__}"
-        raise TypeError(f"{call!r} was proposed, but the state machine {what}. Nothing was proposed")
+        raise wrong_machine(repr(call), machine)
     machine.refuse(call.data)
     return method
 

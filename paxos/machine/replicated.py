@@ -20,7 +20,7 @@ from paxos.codec.errors import Malformed, Unavailable, Unknown
 from paxos.errors import ConfigError, InvalidValue, VersionRefused
 from paxos.machine import outcomes
 from paxos.machine._calls import Answerer
-from paxos.machine.commands import Query, takes_calls_of
+from paxos.machine.commands import Command, Query, takes_calls_of
 from paxos.machine.context import attach, read_without_node
 from paxos.machine.conversion import convert, rehearse
 from paxos.machine.inspection import Span
@@ -135,7 +135,9 @@ class Replicated(StateMachine):
                 f"the call of {name_in(value)} does not fit the code of {name} on this node: {errors[0]}. The caller may run "
                 "the code of another version. Nothing was proposed"
             )
-        raise InvalidValue(f"{value[:40]!r} is no command of {name}: {errors[0]}. Propose {name}.method(...)")
+        raise InvalidValue(
+            f"{value[:40]!r} is no command of {name}: {errors[0]}. Make a command with {name}.method(...)"
+        )
 
     def read(self, query: Any) -> object:
         return self.read_batch((query,))[0]
@@ -367,6 +369,8 @@ def _misfit(rules: Rules, value: bytes) -> Exception | None:
 
 def _check_query(root: Replicated, query: object) -> None:
     name = type(root).__name__
+    if isinstance(query, Command):
+        raise TypeError(f"{query!r} is a command: give it to execute(), not to read()")
     if not isinstance(query, Query):
         raise TypeError(f"{name} answers queries such as {name}.method(...), not a {type(query).__name__}")
     if not takes_calls_of(type(root), query.method.owner):

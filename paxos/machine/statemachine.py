@@ -16,6 +16,7 @@ from paxos.machine.inspection import NEWEST, Span, annotated_names, known_versio
 __all__ = [
     "RESERVED",
     "Consistency",
+    "NoMachine",
     "SnapshotReader",
     "SnapshotWriter",
     "StateMachine",
@@ -351,3 +352,29 @@ def make_machines(factory: StateMachineFactory) -> dict[int, StateMachine]:
         names = " and ".join(kind.__name__ for kind in own)
         raise ConfigError(f"the state machines of a group share one version, so give {names} the same `versions`")
     return machines
+
+
+class NoMachine(StateMachine):
+    """Takes the place of a state machine: in the first group if the program uses only other groups, and in a group whose
+    kind has raised an exception."""
+
+    WHY: Final = (
+        "the node was opened without state_machine=. Make the call in a group, as in node.group(name).execute(...)"
+    )
+
+    def validate(self, value: bytes) -> None:
+        """Refuses every value."""
+        raise ConfigError(self.WHY)
+
+    def apply(self, instance: int, value: bytes) -> None:
+        """Ignores the value. Another node may have a state machine by mistake."""
+
+    def read(self, query: Any) -> None:
+        """Refuses every query."""
+        raise ConfigError(self.WHY)
+
+    def snapshot(self, writer: SnapshotWriter) -> None:
+        """Writes nothing."""
+
+    def restore(self, reader: SnapshotReader) -> None:
+        """Reads nothing."""

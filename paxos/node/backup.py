@@ -18,7 +18,7 @@ from typing import Any, Final, TypeVar
 import msgspec
 from typing_extensions import Buffer
 
-from paxos.checkpoints.backup_format import END, MAGIC, BackupHead, Framer, GroupHead
+from paxos.checkpoints.backup_format import CATCH_UP, END, MAGIC, BackupHead, Framer, GroupHead
 from paxos.checkpoints.files import MANIFEST, file_name, read_manifest
 from paxos.checkpoints.manifest import Manifest
 from paxos.checkpoints.snapshot import table_in
@@ -38,13 +38,11 @@ from paxos.group.state import dropped
 from paxos.node.groups import Groups
 from paxos.system.group_table import GroupRow
 
-__all__ = ["CATCH_UP", "BackupStream"]
+__all__ = ["BackupStream"]
 
 T = TypeVar("T")
 Wait = Callable[[list[Future[Any]]], None]
 
-#: Seconds within which a group must find its master and catch up, by default.
-CATCH_UP: Final = 30.0
 _PARTIAL: Final = (
     "Use a node that has all groups. Or make partial backups at several nodes (--partial, partial=True), and restore "
     "them together"

@@ -12,7 +12,8 @@ from functools import partial
 from typing import Any, Final
 
 from paxos.errors import Fenced, NotAvailable, OutcomeUnknown, PartialOutcome, PaxosError, ResultNotKept, ValueTooLarge
-from paxos.group._batches import FastSender, Together, deliver
+from paxos.group._batches import FastSender, Together
+from paxos.group._caller import deliver
 from paxos.group.group import Group
 from paxos.group.numbers import LONGEST, MARGIN, MOST_BYTES, MOST_VALUES, Ticket
 from paxos.node.executing import Term, Timing

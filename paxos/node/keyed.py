@@ -283,4 +283,4 @@ class Abandoning(Timing):
         else:
             (outcome,) = answer.result
             applied = outcome is not Verdict.FENCED and outcome is not Verdict.ABANDONED
-            complete(self._completion, Outcome(applied, outcome if type(outcome) is bytes else None))
+            complete(self._completion, Outcome(applied))

@@ -8,30 +8,17 @@ from collections.abc import Mapping
 from paxos.errors import ConfigError
 from paxos.logs import logger
 from paxos.machine.inspection import known_versions
-from paxos.machine.statemachine import SnapshotReader, SnapshotWriter, StateMachine, StateMachineFactory, make_machines
+from paxos.machine.statemachine import (
+    NoMachine,
+    StateMachine,
+    StateMachineFactory,
+    make_machines,
+)
 from paxos.system.agreed import FIRST
 from paxos.system.group_table import checked_name
 from paxos.system.schemas import BYTES, Code, code_of
 
-__all__ = ["Kinds", "NoMachine"]
-
-
-class NoMachine(StateMachine):
-    """Takes the place of a state machine: in the first group if the program uses only other groups, and in a group whose
-    kind has raised an exception."""
-
-    def validate(self, value: bytes) -> None:
-        """Refuses every value."""
-        raise ConfigError("this node has no state_machine=: propose in a group, see create_group()")
-
-    def apply(self, instance: int, value: bytes) -> None:
-        """Ignores the value. Another node may have a state machine by mistake."""
-
-    def snapshot(self, writer: SnapshotWriter) -> None:
-        """Writes nothing."""
-
-    def restore(self, reader: SnapshotReader) -> None:
-        """Reads nothing."""
+__all__ = ["Kinds"]
 
 
 def _classes(factory: object) -> list[type[StateMachine] | None]:

@@ -14,7 +14,7 @@ from paxos.engine._receiver import plain_size
 from paxos.errors import NodeClosed, NotAvailable, PaxosError, UnknownGroup
 from paxos.group.group import Group
 from paxos.group.master_calls import hand_over, set_lease
-from paxos.machine.commands import Command, Query, method_for
+from paxos.machine.commands import Command, Query, method_for, value_bytes
 from paxos.members.mastership import Master, lease_not_chosen, no_master, not_taken_over
 from paxos.members.membership import Members, MembershipChange
 from paxos.node import calling, keyed
@@ -23,7 +23,7 @@ from paxos.node.executing import reset_time, set_key_lifetime, set_key_limit
 from paxos.node.keyed import Abandoning
 from paxos.node.lookups import Absent, Reference
 from paxos.node.runtime import NodeRuntime
-from paxos.system.group_table import checked_name
+from paxos.system.group_table import FIND_GROUP, checked_name
 from paxos.system.keys import required_key
 from paxos.system.skip_list import value_id
 from paxos.tasks.completion import Completion, Then, ThenEach, complete, complete_with, nanoseconds
@@ -32,8 +32,6 @@ from paxos.tasks.subscriptions import ENDED, NextChange
 __all__ = ["ELSEWHERE", "Applying", "LocalGroup", "LocalNode"]
 
 _CALLS: Final = (Command, Query)
-#: A call without a time limit waits this many seconds for the first group, if this node does not know its group yet.
-FIND_GROUP: Final = 10.0
 
 _Value = bytes | Command[Any]
 
@@ -326,10 +324,9 @@ def _encoded(group: Group, value: _Value, machine: int) -> tuple[bytes, Callable
     """Checks a value or a command. Returns its bytes, and the function that decodes its result, if it needs one."""
     if isinstance(value, _CALLS):
         return value.data, method_for(value, group.proposals.machines.get(machine)).result
-    if isinstance(value, str):
-        raise TypeError(f"a value must be bytes, not the str {value[:40]!r}: encode it, or use a paxos.Replicated")
-    group.proposals.check_commands((value,), machine)  # refuses bytes that are no command
-    return value, None
+    data = value_bytes(value)
+    group.proposals.check_commands((data,), machine)  # refuses bytes that are no command
+    return data, None
 
 
 def _all_encoded(

@@ -92,8 +92,8 @@ class Answering:
         )
 
     def abandon(self, expiry: int, key: bytes) -> None:
-        """Settles a key. The reply has whether its value was applied, and the result."""
-        known = Then(self, lambda outcome: [outcome.applied, outcome.result])
+        """Settles a key. The reply has whether its value was applied."""
+        known = Then(self, lambda outcome: [outcome.applied])
         self._start(expiry, lambda term, left: Abandoning(self._node, self._group, known, key, left, term).attempt())
 
     def _start(self, expiry: int, begin: Callable[[Term, float], object]) -> None:

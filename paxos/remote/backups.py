@@ -22,8 +22,8 @@ from typing import Any, Final
 
 from typing_extensions import Buffer
 
+from paxos.checkpoints.backup_format import CATCH_UP
 from paxos.errors import BackupFailed, ConfigError, NotAvailable, OutcomeUnknown
-from paxos.node.backup import CATCH_UP
 from paxos.remote.link import Call, Link, Target
 from paxos.tasks.completion import NOBODY, Completion, ThreadFuture, complete
 

@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from paxos.codec.classes import plain_name
 from paxos.errors import NotAvailable, OutcomeUnknown, PartialOutcome, Refused, ValueTooLarge
-from paxos.group._batches import deliver
+from paxos.group._caller import deliver
 from paxos.group.numbers import MOST_BYTES
 from paxos.remote.executing import Attempts
 from paxos.remote.link import Call, Heard, Link, Target, Word
@@ -264,7 +264,7 @@ class _Step(_Many):
 
 
 def abandon(link: Link, completion: Completion, group: Target, key: bytes, timeout: float) -> None:
-    """Begins a call of ``abandon``. ``completion`` gets a list: whether a value was applied, and its result."""
+    """Begins a call of ``abandon``. ``completion`` gets a list with one item: whether a value was applied."""
     _Abandon(link, group, completion, _until(link, timeout), key).attempt()
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections import deque
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
@@ -15,6 +16,13 @@ from paxos.tasks.completion import Completion, complete_with
 __all__ = ["LinkThread"]
 
 
+async def _end_tasks() -> None:
+    tasks = asyncio.all_tasks() - {asyncio.current_task()}
+    for task in tasks:
+        task.cancel()
+    await asyncio.gather(*tasks, return_exceptions=True)
+
+
 class LinkThread:
     """Runs the link that ``connecting`` returns. Its methods may be called on any thread, also beside ``close``."""
 
@@ -24,6 +32,7 @@ class LinkThread:
         try:
             self.link = self._runner.run(connecting)
         except BaseException:
+            self._runner.run(_end_tasks())  # after Ctrl-C, `connecting` still runs
             self._runner.close()
             raise
         # A closed loop drops its callbacks. So the calls wait here, where the loop or `_refuse` takes each of them once.

@@ -12,17 +12,20 @@ from collections.abc import Callable
 from concurrent.futures import Future
 from dataclasses import dataclass, field
 from functools import cached_property, partial
-from typing import Any, Final, Literal
+from operator import methodcaller
+from typing import TYPE_CHECKING, Any, Final, Literal
 
 import msgspec
 
 from paxos.errors import ConfigError, PaxosError
 from paxos.members.membership import ChangeKind, Members, MembershipChange
-from paxos.node.local import LocalGroup, LocalNode
 from paxos.remote.rights import ANY_USER, CREATE, KEYS, LEASE, TRANSFER
 from paxos.status import GroupInfo, Master, NodeStatus
 from paxos.tasks.completion import Completion, Then, complete, complete_raised, complete_with
 from paxos.tasks.subscriptions import ENDED, NextChange
+
+if TYPE_CHECKING:  # clients use this module, too, and must not load the engine
+    from paxos.node.local import LocalGroup, LocalNode
 
 __all__ = ["HOLD", "VERBS", "Effect", "Scope", "Verb"]
 
@@ -82,7 +85,7 @@ class Verb:
 
     def serve(self, calls: LocalGroup, reply: Completion, timeout: float, data: bytes) -> None:
         """Begins the call at a node. ``data`` is what :meth:`encode` has returned. Raises the errors that are certain at once."""
-        if self.scope is Scope.NODE and not isinstance(calls, LocalNode):
+        if self.scope is Scope.NODE and not hasattr(calls, "named"):
             raise ConfigError("this call concerns all groups, so it must name none")
         try:
             arguments = msgspec.structs.asdict(msgspec.json.decode(data, type=self._struct))
@@ -100,6 +103,11 @@ class _Encoding(Then):
 
     def set_exception(self, error: BaseException, /) -> None:
         (complete_with if isinstance(error, PaxosError) else complete_raised)(self.passes_to, error)
+
+
+def _method(name: str) -> Callable[..., object]:
+    """Returns a function that calls a method of the node's backend."""
+    return lambda calls, done, **arguments: getattr(calls, name)(done, **arguments)
 
 
 def _create_group(calls: LocalNode, done: Completion, **arguments: Any) -> None:
@@ -143,30 +151,30 @@ _CHANGE: Final = {
 _VOTERS: Final = list[int] | None
 
 VERBS: Final[dict[str, Verb]] = {
-    "READY": Verb(LocalGroup.wait_ready, ANY_USER, _GROUP),
-    "STATUS": Verb(LocalGroup.status, ANY_USER, _KNOWN, result=NodeStatus),
-    "MASTER": Verb(LocalGroup.master, ANY_USER, _KNOWN, result=Master | None),
-    "MEMBERS": Verb(LocalNode.members, ANY_USER, _NODE, result=Members),
-    "GROUPS": Verb(LocalNode.groups, ANY_USER, _NODE, result=list[GroupInfo]),
-    "NEXTMASTER": _watch(LocalGroup.masters, _GROUP, Master | None),
-    "NEXTMEMBERS": _watch(LocalNode.memberships, _NODE, Members),
+    "READY": Verb(_method("wait_ready"), ANY_USER, _GROUP),
+    "STATUS": Verb(_method("status"), ANY_USER, _KNOWN, result=NodeStatus),
+    "MASTER": Verb(_method("master"), ANY_USER, _KNOWN, result=Master | None),
+    "MEMBERS": Verb(_method("members"), ANY_USER, _NODE, result=Members),
+    "GROUPS": Verb(_method("groups"), ANY_USER, _NODE, result=list[GroupInfo]),
+    "NEXTMASTER": _watch(methodcaller("masters"), _GROUP, Master | None),
+    "NEXTMEMBERS": _watch(methodcaller("memberships"), _NODE, Members),
     "CREATEGROUP": Verb(
         _create_group, CREATE, _NODE, Effect.CLUSTER, {"name": str, "kind": str, "voters": _VOTERS}, int
     ),
-    "DROPGROUP": Verb(LocalNode.drop_group, b"PAXOS.DROP", _NODE, Effect.CLUSTER, {"name": str, "force": bool}),
+    "DROPGROUP": Verb(_method("drop_group"), b"PAXOS.DROP", _NODE, Effect.CLUSTER, {"name": str, "force": bool}),
     "CHANGEMEMBERS": Verb(_change_members, b"PAXOS.MEMBER", _NODE, Effect.CLUSTER, _CHANGE, Members),
     "SETVOTERS": Verb(
-        LocalNode.set_voters, b"PAXOS.MEMBER", _NODE, Effect.CLUSTER, {"name": str, "voters": _VOTERS}, GroupInfo
+        _method("set_voters"), b"PAXOS.MEMBER", _NODE, Effect.CLUSTER, {"name": str, "voters": _VOTERS}, GroupInfo
     ),
-    "UPGRADE": Verb(LocalNode.upgrade, b"PAXOS.UPGRADE", _NODE, Effect.CLUSTER, {"kind": str | None}, int),
-    "SETKEYLIMIT": Verb(LocalGroup.set_key_limit, KEYS, _GROUP, Effect.CLUSTER, {"keys": int}),
-    "SETKEYLIFETIME": Verb(LocalGroup.set_key_lifetime, KEYS, _GROUP, Effect.CLUSTER, {"seconds": float}),
-    "RESETTIME": Verb(LocalGroup.reset_time, b"PAXOS.RESETTIME", _GROUP, Effect.CLUSTER),
+    "UPGRADE": Verb(_method("upgrade"), b"PAXOS.UPGRADE", _NODE, Effect.CLUSTER, {"kind": str | None}, int),
+    "SETKEYLIMIT": Verb(_method("set_key_limit"), KEYS, _GROUP, Effect.CLUSTER, {"keys": int}),
+    "SETKEYLIFETIME": Verb(_method("set_key_lifetime"), KEYS, _GROUP, Effect.CLUSTER, {"seconds": float}),
+    "RESETTIME": Verb(_method("reset_time"), b"PAXOS.RESETTIME", _GROUP, Effect.CLUSTER),
     "CHECKPOINT": Verb(
         lambda calls, done, timeout: calls.checkpoint(done), b"PAXOS.CHECKPOINT", _GROUP, Effect.NODE, {}, int, math.inf
     ),
-    "SKIP": Verb(LocalGroup.skip, b"PAXOS.SKIP", _KNOWN, Effect.NODE, {"instance": int, "place": int, "checksum": str}),
-    "TRANSFER": Verb(LocalGroup.transfer, TRANSFER, _GROUP, Effect.NODE, {"node_id": int}, Master),
-    "TRANSFERALL": Verb(LocalNode.transfer_all, TRANSFER, _NODE, Effect.NODE, {"node_id": int}),
-    "SETLEASE": Verb(LocalGroup.set_lease, LEASE, _GROUP, Effect.NODE, {"seconds": float}),
+    "SKIP": Verb(_method("skip"), b"PAXOS.SKIP", _KNOWN, Effect.NODE, {"instance": int, "place": int, "checksum": str}),
+    "TRANSFER": Verb(_method("transfer"), TRANSFER, _GROUP, Effect.NODE, {"node_id": int}, Master),
+    "TRANSFERALL": Verb(_method("transfer_all"), TRANSFER, _NODE, Effect.NODE, {"node_id": int}),
+    "SETLEASE": Verb(_method("set_lease"), LEASE, _GROUP, Effect.NODE, {"seconds": float}),
 }

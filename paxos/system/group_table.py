@@ -24,6 +24,7 @@ from paxos.members.membership import MAX_NAME, VOTER, Row, Table
 from paxos.system import records as r
 
 __all__ = [
+    "FIND_GROUP",
     "MAX_NAME",
     "GroupAnswer",
     "GroupRow",
@@ -34,6 +35,8 @@ __all__ = [
     "group_of_file",
 ]
 
+#: A call without a time limit waits this many seconds for the table, if its node does not know its group yet.
+FIND_GROUP: Final = 10.0
 #: The version of the snapshot.
 VERSION: Final = 3
 #: The largest number of groups of a cluster.

@@ -50,21 +50,13 @@ _Asked = dict[bytes, object]
 
 @dataclass(frozen=True, slots=True)
 class Outcome:
-    """What ``abandon`` returns: the final outcome of a key. Attempts that are still under way cannot change it."""
+    """What ``abandon`` returns: the final outcome of a key. Attempts that are still under way cannot change it.
+
+    To get the result of a value that was applied, repeat ``execute`` with the key.
+    """
 
     applied: bool
     """True: the value was applied exactly once. False: it was not applied, and it never will be."""
-    result: bytes | None
-    """The value that ``apply`` returned. It is None if the value was not applied.
-
-    The result of a typed command is encoded. To get it decoded, repeat ``execute`` with the key.
-    It is also None for one of these reasons:
-
-    - The result had more than 4096 bytes.
-    - The result was not of type ``bytes``.
-    - The result has made room for newer results.
-    - The state machine stores its state itself, and the node was restarted after the value was applied.
-    """
 
 
 def required_key(key: object) -> bytes:

@@ -12,6 +12,8 @@ import asyncio
 import os
 from types import GenericAlias
 
+from paxos.tasks.completion import nanoseconds
+
 cdef extern from "Python.h":
     void Py_SET_TYPE(PyObject *, PyTypeObject *)
     unsigned long PyThread_get_thread_ident()
@@ -122,13 +124,15 @@ cdef class FutureMaker:
             self.keywords = {"loop": loop}
 
     def __call__(self, timeout, late=None, /):
+        if type(timeout) is not float:
+            nanoseconds(timeout)    # a wrong timeout must fail before the call begins
         # To ask for the running loop costs a system call in Python 3.11. The loops of asyncio note the thread that runs them.
         thread = self.loop._thread_id if self.names_thread else None
         if thread is None or <unsigned long>thread != PyThread_get_thread_ident():
             if is_foreign(self.loop) and os.getpid() == self.process:       # in a forked child, the call has a better error
                 raise RuntimeError(
-                    "this node or client belongs to another event loop, so the call has done nothing. Use "
-                    "asyncio.run_coroutine_threadsafe(), or call paxos.connect() in each loop, or share a SyncNode or SyncClient"
+                    "this node or client belongs to another event loop, so the call has done nothing. Await it in an `async def` "
+                    "function, and give that to asyncio.run_coroutine_threadsafe(). Or use a SyncNode or a SyncClient"
                 )
         return self.loop.create_future() if self.keywords is None else PyObject_Call(Future, (), self.keywords)
 

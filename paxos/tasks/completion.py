@@ -54,7 +54,7 @@ FOREVER = 10**17  # a time in ns that is longer than any time limit, but easily 
 def nanoseconds(timeout: float) -> int:
     """A time limit in s, which may be infinite, as the ns that the engine takes."""
     try:
-        return int(min(timeout * 1e9, FOREVER))
+        return int(max(min(timeout * 1e9, FOREVER), -FOREVER))
     except TypeError:
         raise TypeError(f"timeout={timeout!r} must be a number of seconds") from None
     except (ValueError, OverflowError):
@@ -312,7 +312,7 @@ class Sequel:
         self._partial = True
         if isinstance(error, PartialOutcome):
             self.set_result(error.outcomes)
-        elif not self._outcomes and (len(self._ends) == 1 or isinstance(error, Refused)):
+        elif not self._outcomes and (len(self._ends) == 1 or isinstance(error, Refused | ConfigError | TypeError)):
             complete_with(self._completion, error)  # it is the outcome of all values
         else:
             unsent = NotAvailable("an earlier value of the call has no outcome, so this value was not executed")

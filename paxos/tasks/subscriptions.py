@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import inspect
 from collections.abc import Callable
 from typing import Final, Generic, TypeAlias, TypeVar
 
 from paxos.alarm import Alarms
 from paxos.tasks.completion import Completion
 
-__all__ = ["ENDED", "NextChange", "Subscriptions"]
+__all__ = ["ENDED", "NextChange", "Subscriptions", "checked_callback"]
 
 T = TypeVar("T")
 
@@ -17,6 +18,16 @@ ENDED: Final = object()
 #: ``next_change(done, known)`` gives ``done`` the value of a thing as soon as it differs from ``known``, or ``ENDED``. It
 #: returns a function, which the caller calls when it waits no longer.
 NextChange: TypeAlias = Callable[[Completion, object], Callable[[], None]]
+
+
+def checked_callback(call: Callable[[T], object]) -> Callable[[T], object]:
+    """Returns a callback of the user. Raises TypeError if a call of it would not run its code."""
+    if not callable(call) or inspect.iscoroutinefunction(call):
+        raise TypeError(
+            f"a callback must be a plain function, not {call!r:.80}. For async code, use `async for` with masters() or "
+            "admin.memberships()"
+        )
+    return call
 
 
 class Subscriptions(Generic[T]):

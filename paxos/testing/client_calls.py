@@ -147,8 +147,8 @@ class Notes:
     """What the callers of one group have asked, and what they were told."""
 
     requests: list[Request] = field(default_factory=list)
-    abandoned: list[tuple[str, bool, bytes | None]] = field(default_factory=list)
-    """The answers of ``abandon``: the key, whether its value was applied, and the result."""
+    abandoned: list[tuple[str, bool]] = field(default_factory=list)
+    """The answers of ``abandon``: the key, and whether its value was applied."""
     length: int = 0
     """The largest length of the journal that any answer has shown."""
 
@@ -195,12 +195,10 @@ def _judge_keys(notes: Notes, places: dict[int, int]) -> None:
             continue
         if (other := applied.setdefault(request.key, request)) is not request:
             raise Violation(f"two values with one key were applied: {other} and {request}")
-    for key, said, result in notes.abandoned:
+    for key, said in notes.abandoned:
         found = applied.get(key)
         if said != (found is not None):
             raise Violation(f"abandon({key!r}) has answered applied={said}, but the group has applied {found}")
-        if found is not None and result is not None and _place_in(result, found) != places[found.number]:
-            raise Violation(f"abandon({key!r}) has the result {result!r:.80}, which is not that of {found}")
 
 
 def judge(notes: Notes, entries: Sequence[int]) -> None:
@@ -523,9 +521,7 @@ class ClientCalls:
         except (Refused, OutcomeUnknown):
             return
         self.hits["keys abandoned too late" if outcome.applied else "keys abandoned"] += 1
-        self._notes[group].abandoned.append(
-            (request.key, outcome.applied, None if self._is_typed(group) else outcome.result)
-        )
+        self._notes[group].abandoned.append((request.key, outcome.applied))
 
     async def _entries(self, caller: _Caller, group: str, place: int, timeout: float) -> list[int]:
         """Reads the entries from a place on. Checks that the read shows all that any caller has seen."""

@@ -29,6 +29,7 @@ from paxos.machine.inspection import Span
 from paxos.machine.outcomes import compared
 from paxos.machine.statemachine import (
     Consistency,
+    NoMachine,
     SnapshotReader,
     SnapshotWriter,
     StateMachine,
@@ -38,7 +39,7 @@ from paxos.machine.statemachine import (
 from paxos.members.mastership import Master
 from paxos.node.assemble import assemble
 from paxos.node.groups import Groups
-from paxos.node.kinds import Kinds, NoMachine
+from paxos.node.kinds import Kinds
 from paxos.node.platform import Platform
 from paxos.node.runtime import NodeRuntime
 from paxos.system.group_table import GroupRow

@@ -115,7 +115,7 @@ class KeyClient(Client):
 
     def _settled(self, found: Outcome) -> None:
         if found.applied:
-            self._known(found.result)
+            self._known(None)
             return
         if self.dice.random() < 0.5 and self.key is not None:
             self._echo(self.key, self.value)  # this copy must not be applied

@@ -40,8 +40,8 @@ from paxos.errors import (
 from paxos.machine.commands import Command
 from paxos.machine.inspection import known_versions
 from paxos.machine.replicated import serving
-from paxos.machine.statemachine import StateMachine, StateMachineFactory, make_machines
-from paxos.node.kinds import Kinds, NoMachine
+from paxos.machine.statemachine import NoMachine, StateMachine, StateMachineFactory, make_machines
+from paxos.node.kinds import Kinds
 from paxos.testing.cluster import MS, SECOND, Cluster, Diverged, Factory, Machines, Replica, Violation, quiet
 from paxos.testing.connections import Connections
 from paxos.testing.faults import GROUPS, KINDS, Fault, Faults, draw

@@ -59,7 +59,7 @@ def test_copies_of_a_proposal_at_all_nodes_are_applied_once(tmp_path: Path, mach
                     *(nodes[i % 3 + 1].execute(b"%d" % turn, key=key, timeout=DEADLINE) for i in range(6))
                 )
                 assert results == [b"%d %d" % (turn, turn)] * 6
-                assert await nodes[2].abandon(key, timeout=DEADLINE) == paxos.Outcome(True, b"%d %d" % (turn, turn))
+                assert await nodes[2].abandon(key, timeout=DEADLINE) == paxos.Outcome(applied=True)
             await level(nodes)
 
     asyncio.run(main())
@@ -93,7 +93,7 @@ def test_a_key_stays_valid_after_a_restart_of_all_nodes(tmp_path: Path, how: str
     async def before() -> None:
         async with cluster(tmp_path, machine=kind, addresses=addresses, **options) as nodes:
             assert await nodes[2].execute(b"a", key="done", timeout=DEADLINE) == b"0 a"
-            assert await nodes[3].abandon("void", timeout=DEADLINE) == paxos.Outcome(False, None)
+            assert await nodes[3].abandon("void", timeout=DEADLINE) == paxos.Outcome(applied=False)
             await level(nodes)
             if how != "log":
                 for node in nodes.values():
@@ -103,7 +103,7 @@ def test_a_key_stays_valid_after_a_restart_of_all_nodes(tmp_path: Path, how: str
         async with cluster(tmp_path, machine=kind, addresses=addresses, **options) as nodes:
             for node in nodes.values():
                 assert await node.execute(b"a", key="done", timeout=DEADLINE) == b"0 a"
-                assert await node.abandon("done", timeout=DEADLINE) == paxos.Outcome(True, b"0 a")
+                assert await node.abandon("done", timeout=DEADLINE) == paxos.Outcome(applied=True)
                 with pytest.raises(paxos.Fenced):
                     await node.execute(b"late", key="void", timeout=DEADLINE)
             assert await nodes[1].propose(b"b", timeout=DEADLINE) == b"1 b"
@@ -150,7 +150,7 @@ def test_abandon_fences_a_late_proposal(tmp_path: Path, machine: type[Counted]) 
     async def main() -> None:
         async with cluster(tmp_path, machine=machine) as nodes:
             asked = [await nodes[i].abandon("k", timeout=DEADLINE) for i in nodes]
-            assert asked == [paxos.Outcome(False, None)] * 3
+            assert asked == [paxos.Outcome(applied=False)] * 3
             for node in nodes.values():
                 with pytest.raises(paxos.Fenced, match="this key was abandoned"):
                     await node.execute(b"late", key="k", timeout=DEADLINE)
@@ -206,7 +206,7 @@ def test_a_durable_state_machine_is_not_called_again_for_a_key(tmp_path: Path) -
         async with cluster(tmp_path, 1, machine=Durable) as nodes:
             with pytest.raises(paxos.ResultNotKept, match="known only to other nodes"):
                 await nodes[1].execute(b"a", key="k")
-            assert await nodes[1].abandon("k") == paxos.Outcome(True, None)
+            assert await nodes[1].abandon("k") == paxos.Outcome(applied=True)
             assert [await nodes[1].execute(b"b", key="new") for _ in range(2)] == [b"b"] * 2
 
     asyncio.run(before())

@@ -48,7 +48,7 @@ def test_nodes_work_at_instances_above_32_bits(tmp_path: Path) -> None:
         await c.level()
         assert (await c.nodes[3].status()).first_kept > instance
         assert c.of(3).values[0] == b"once"
-        assert await c.nodes[3].abandon("k", timeout=DEADLINE) == paxos.Outcome(True, answer)
+        assert await c.nodes[3].abandon("k", timeout=DEADLINE) == paxos.Outcome(applied=True)
 
     run(tmp_path, story)
 

@@ -106,7 +106,7 @@ async def test_abandon_settles_a_call_that_is_under_way(world: SimCluster) -> No
     await one.execute(Bank.deposit(1), key="done")
     world.partition([1], [2, 3])
     call = asyncio.create_task(one.execute(Bank.deposit(1), key="given up"))
-    assert await two.abandon("given up") == await two.abandon(b"given up") == paxos.Outcome(False, None)
+    assert await two.abandon("given up") == await two.abandon(b"given up") == paxos.Outcome(applied=False)
     world.heal()
     with pytest.raises(paxos.Fenced, match="key 'given up': this key was abandoned"):
         await call
@@ -138,7 +138,7 @@ class Echo(paxos.StateMachine):
 
 def test_clients_abandon_keys(tmp_path: Path) -> None:
     socket = f"unix:{tmp_path}/node.sock"
-    applied, never = paxos.Outcome(True, b"result"), paxos.Outcome(False, None)
+    applied, never = paxos.Outcome(applied=True), paxos.Outcome(applied=False)
 
     async def story() -> None:
         async with paxos.connect(socket) as client:
@@ -215,7 +215,7 @@ def test_threads_results_and_skipped_values(tmp_path: Path, size: int) -> None:
         with pytest.raises(paxos.ResultNotKept):
             node.execute(b"tuple", key="b")
         node.admin.set_key_limit(1000)
-        assert (node.abandon("b"), node.abandon("d")) == (paxos.Outcome(True, None), paxos.Outcome(False, None))
+        assert (node.abandon("b"), node.abandon("d")) == (paxos.Outcome(applied=True), paxos.Outcome(applied=False))
         with pytest.raises(paxos.StateMachineFailed):
             node.execute(b"poison" + bytes(size), key="c")
         node.admin.skip(alarms[0].instance, alarms[0].place, alarms[0].checksum)  # type: ignore[arg-type]

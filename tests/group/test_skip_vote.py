@@ -298,7 +298,7 @@ def test_the_key_of_a_skipped_value_is_never_applied(tmp_path: Path) -> None:
         alarm = nodes.alarms[2][0]
         await nodes.nodes[2].admin.skip(alarm.instance, alarm.place, alarm.checksum, timeout=DEADLINE)
         await nodes.restart(machine=Cured)
-        assert await nodes.nodes[3].abandon("k", timeout=DEADLINE) == paxos.Outcome(applied=False, result=None)
+        assert await nodes.nodes[3].abandon("k", timeout=DEADLINE) == paxos.Outcome(applied=False)
         with pytest.raises(paxos.Fenced):
             await nodes.nodes[1].execute(POISON, key="k", timeout=DEADLINE)
         await nodes.agree()

@@ -418,7 +418,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "watermark-passes-an-open-batch",
         "39: a caller acknowledges a batch that it still repeats",
-        "group/_batches.pyx:close",
+        "group/_caller.pyx:close",
         "series.closed.add(ticket.number)",
         "series.watermark = ticket.number + 1",
         hunt="test cluster/test_callers.py::test_a_straggler_holds_the_watermark_but_no_other_batch",

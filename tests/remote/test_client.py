@@ -107,8 +107,8 @@ def test_keys_of_a_client_apply_a_value_once(tmp_path: Path) -> None:
     async def body(client: paxos.Client, node: paxos.Node) -> None:
         assert [await client.execute(b"a", key="first") for _ in range(2)] == [b"a", b"a"]
         assert await node.read(b"count") == 1
-        assert await client.abandon("first") == paxos.Outcome(True, b"a")
-        assert await client.abandon("second") == paxos.Outcome(False, None)
+        assert await client.abandon("first") == paxos.Outcome(applied=True)
+        assert await client.abandon("second") == paxos.Outcome(applied=False)
         with pytest.raises(paxos.Fenced):
             await client.execute(b"b", key="second")
 
@@ -132,7 +132,9 @@ def test_typed_commands_and_queries_work_from_other_processes(tmp_path: Path) ->
             lambda: client.propose_many([Bank.deposit("a", 1), Other.deposit("a", 1)]),
             lambda: client.read(Other.balance("a")),
         ):
-            with pytest.raises(TypeError, match="this is a call of Other, but the state machine is a Bank"):
+            with pytest.raises(
+                TypeError, match="this call of Other has done nothing, because the state machine is a Bank"
+            ):
                 await call()
         assert (await node.status()).commits == 7  # one has the schema
 
@@ -171,7 +173,7 @@ def test_objects_that_are_no_bytes_are_refused_with_the_way_out(tmp_path: Path) 
             lambda: client.propose_many([anything]),
             lambda: client.read(anything),
         ):
-            with pytest.raises(TypeError, match=r"takes bytes or a call of a paxos\.Replicated, not {'a': 1}"):
+            with pytest.raises(TypeError, match=r"bytes or a (command|query of a paxos\.Replicated), not {'a': 1}"):
                 call()
         with pytest.raises(TypeError, match="is a query: give it to read"):
             client.propose(Bank.balance("a"))  # type: ignore[call-overload]

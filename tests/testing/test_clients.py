@@ -113,9 +113,8 @@ KEYED = replace(ONE, key="k", outcomes=[OutcomeUnknown()])
         (Notes([replace(ONE, least=1)]), [1], "began after 1 entries"),
         (Notes([replace(ONE, after=TWO), TWO]), [1, 2], "another order"),
         (Notes([KEYED, replace(TWO, key="k")]), [1, 2], "two values with one key"),
-        (Notes([KEYED], [("k", False, None)]), [1], "applied=False"),
-        (Notes([KEYED], [("k", True, None)]), [], "applied=True"),
-        (Notes([KEYED], [("k", True, b"1 5")]), [1], "has the result"),
+        (Notes([KEYED], [("k", False)]), [1], "applied=False"),
+        (Notes([KEYED], [("k", True)]), [], "applied=True"),
     ],
 )
 def test_the_judge_finds_each_broken_promise(notes: Notes, entries: list[int], words: str) -> None:

@@ -392,7 +392,7 @@ def test_a_test_sees_the_state_and_the_values_of_a_tenant() -> None:
             cluster.machine(1)
         with pytest.raises(paxos.ConfigError, match="no state machine 1"):
             cluster.machine(1, 1, group="shop")
-        with pytest.raises(paxos.InvalidValue, match=r"^NoMachine\.validate"):
+        with pytest.raises(paxos.InvalidValue, match="without state_machine="):
             await cluster.propose(b"1")
 
     with SimCluster(kinds={"last": Last}) as cluster:
