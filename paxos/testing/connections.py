@@ -187,7 +187,12 @@ class Connections:
         self._places: dict[str, tuple[_Client, int]] = {}
         self._clients: list[Client] = []  # the garbage collector would close them at a time that no seed decides
         self._watchers: list[Callable[[bytes], object]] = []
-        loop.simulate_clients(self._connect, random.Random(f"ids of clients {seed}").randbytes)
+        self._ids = random.Random(f"ids of clients {seed}")
+        loop.simulate_clients(self._connect, self._ids.randbytes)
+
+    def follow(self, earlier: Connections) -> None:
+        """Gives new clients other ids than those of an ``earlier`` simulation with the same seed, as chance would."""
+        self._ids.setstate(earlier._ids.getstate())
 
     async def new_client(self, nodes: Sequence[int], breaks: float, timeout: float) -> Client:
         """Connects a client that knows these nodes. Each write has a fault with the chance ``breaks``."""

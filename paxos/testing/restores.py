@@ -111,6 +111,7 @@ def _restore(
     kept = {group: n for group, n in acknowledged.items() if group in service.groups and group not in made.lost_groups}
     schedule = [replace(fault, target=min(fault.target, 4)) for fault in old.schedule if fault.kind in AGAIN]
     with ServiceCluster(old.seed, 4, count, old.seconds, schedule, disks) as sim:
+        sim.connections.follow(old.connections)  # the backup has the results for the ids of the old clients
         for replica in sim.cluster.replicas:
             replica.set_wall_clock(old.cluster.now - sim.cluster.now)
         try:
