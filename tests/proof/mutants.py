@@ -331,6 +331,7 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
         "log/_recovery.pyx:_judge",
         "        if k.durable > place:\n",
         "        if False:\n",
+        1500,
     ),
     Mutant(
         "segment-renamed-without-directory-sync",
