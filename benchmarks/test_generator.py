@@ -10,6 +10,7 @@ import statistics
 import time
 import tracemalloc
 from collections.abc import Callable
+from types import SimpleNamespace
 
 import pytest
 
@@ -27,7 +28,10 @@ class StandIn:
         self._loop = asyncio.get_running_loop()
         self._waiting: list[asyncio.Future[int]] = []
 
-    def groups(self) -> tuple[()]:
+    async def status(self) -> SimpleNamespace:
+        return SimpleNamespace(node_id=1)
+
+    async def groups(self) -> tuple[()]:
         return ()
 
     def propose(self, value: bytes) -> asyncio.Future[int]:
