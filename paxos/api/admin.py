@@ -19,7 +19,7 @@ __all__ = ["Admin", "SyncAdmin"]
 
 
 class _Admin:
-    """What the two public classes share. ``node`` is None for a named group."""
+    """The base of the two public classes. ``node`` is None for a named group."""
 
     def __init__(self, group: GroupCalls, node: NodeCalls | None, waiter: Waiter) -> None:
         self._group = group

@@ -1,4 +1,4 @@
-"""What the public classes need from a group, whether its node is in this process or in another one.
+"""The protocols of the backends. The public classes use them for a node in this process, and for one in another process.
 
 :mod:`paxos.node.local` and :mod:`paxos.api.remote` implement these protocols. Each method begins a call, and never waits.
 ``done`` later gets the result or the error. A method may also raise an error that is certain at once. The meaning of a

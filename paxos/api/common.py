@@ -1,4 +1,4 @@
-"""What :class:`paxos.Node` and :class:`paxos.SyncNode` share besides their calls: metrics, and the care for a fork."""
+"""The base of :class:`paxos.Node` and :class:`paxos.SyncNode`. It starts their metrics, and handles a fork."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What every caller of ``execute`` needs, also a client: numbers for its batches, and the delivery of their results."""
+"""Numbers the batches of ``execute``, and delivers their results. Nodes and clients both use this module."""
 
 from collections.abc import Callable
 from typing import Any, TypeAlias, final

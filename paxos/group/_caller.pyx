@@ -1,5 +1,5 @@
 # cython: language_level=3
-"""What every caller of ``execute`` needs, also a client: numbers for its batches, and the delivery of their results."""
+"""Numbers the batches of ``execute``, and delivers their results. Nodes and clients both use this module."""
 cimport cython
 from libc.stdint cimport uint64_t
 from paxos.engine._wakeups cimport Wakeups, complete, complete_in_row

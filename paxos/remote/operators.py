@@ -68,7 +68,7 @@ Words: TypeAlias = Sequence[bytes]
 
 
 class PublicGroup(Protocol):
-    """What the commands use of a :class:`paxos.Group` in this process."""
+    """The part of a :class:`paxos.Group` in this process that the commands use."""
 
     @property
     def admin(self) -> Any: ...
@@ -76,7 +76,7 @@ class PublicGroup(Protocol):
 
 
 class PublicNode(PublicGroup, Protocol):
-    """What the commands use of a :class:`paxos.Node`."""
+    """The part of a :class:`paxos.Node` that the commands use."""
 
     def group(self, name: str) -> PublicGroup: ...
     def groups(self) -> Pending[list[GroupInfo]]: ...

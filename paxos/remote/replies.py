@@ -51,7 +51,7 @@ _SHORT: Final = 256  # a result of this many bytes takes no more room than an er
 
 
 class Terms(NamedTuple):
-    """What a client must know of a group for its next writes. Times are steady times in ns."""
+    """The times and limits of a group, which a client needs for its next writes. Times are steady times in ns."""
 
     now: int
     """The steady time has not passed this."""

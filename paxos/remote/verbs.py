@@ -34,7 +34,7 @@ HOLD: Final = 5.0
 
 
 class Scope(enum.Enum):
-    """What a call is about."""
+    """The subject of a call."""
 
     NODE = enum.auto()
     """The whole node or cluster. The call names no group."""
@@ -45,7 +45,7 @@ class Scope(enum.Enum):
 
 
 class Effect(enum.Enum):
-    """What a call changes. It decides where a client may send the call."""
+    """The effect of a call. It decides where a client may send the call."""
 
     NONE = enum.auto()
     """Nothing, so the client may repeat the call at any node."""

@@ -15,7 +15,7 @@ WINDOW: Final[int]
 class Batch:
     """A batch that was applied, or is applied in the present instance."""
 
-    #: What a second copy gets until the batch has its results, or None.
+    #: The answer to a second copy until the batch has its results, or None.
     given: Any
     @property
     def kept(self) -> list[Any] | None:

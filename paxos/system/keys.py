@@ -50,7 +50,7 @@ _Asked = dict[bytes, object]
 
 @dataclass(frozen=True, slots=True)
 class Outcome:
-    """What ``abandon`` returns: the final outcome of a key. Attempts that are still under way cannot change it.
+    """The final outcome of a key, as ``abandon`` returns it. Attempts that are still under way cannot change it.
 
     To get the result of a value that was applied, repeat ``execute`` with the key.
     """

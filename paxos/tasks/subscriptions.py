@@ -13,7 +13,7 @@ __all__ = ["ENDED", "NextChange", "Subscriptions", "checked_callback"]
 
 T = TypeVar("T")
 
-#: What a caller gets in place of the next change, if there will be none.
+#: A caller gets this object in place of the next change, if there will be none.
 ENDED: Final = object()
 #: ``next_change(done, known)`` gives ``done`` the value of a thing as soon as it differs from ``known``, or ``ENDED``. It
 #: returns a function, which the caller calls when it waits no longer.

@@ -144,7 +144,7 @@ class Request:
 
 @dataclass(slots=True)
 class Notes:
-    """What the callers of one group have asked, and what they were told."""
+    """The requests of the callers of one group, and the answers to them."""
 
     requests: list[Request] = field(default_factory=list)
     abandoned: list[tuple[str, bool]] = field(default_factory=list)
