@@ -30,7 +30,8 @@ cdef class Receiver:
     cdef public object apply_batch
     cdef public Callers callers
     cdef public object calls
-    cdef public object forget_keys
+    cdef public object after_stamp
+    cdef public object after_values
     cdef Timeline timeline
     cdef Tally tally
     cdef bint typed

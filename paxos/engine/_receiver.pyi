@@ -79,8 +79,10 @@ class Receiver:
     callers: Callers
     #: The table of callers, with the methods ``enter`` and ``leave``. None: batches of ``execute`` take the general path.
     calls: Any
-    #: Gets the steady time of each instance with a stamp. None: the group has no keys.
-    forget_keys: Callable[[int], object] | None
+    #: Gets the steady time of each instance with a stamp, before its values. None: the group has no keys and no timer.
+    after_stamp: Callable[[int], object] | None
+    #: Is called after the values of each instance. None: the group has no timer.
+    after_values: Callable[[], object] | None
     def timed(self, apply: Callable[[int, _R], _T], instance: int, runs: _R) -> _T:
         """Returns ``apply(instance, runs)``, and tells the meter how long it took."""
     def raised(self, instance: int, values: list[bytes], place: int | None, error: BaseException) -> None:

@@ -4,7 +4,7 @@
 In a node with many groups, most instances have one value. So the cost of an instance counts more than that of a value.
 Most instances have only values for the only state machine of their group, plain or in batches of ``execute``, and nothing
 else happens in the group. A Receiver applies such an instance at once: without an event object, and without a call of Python
-code of this library.
+code of this library, unless the group has keys or a timer.
 All other events take the general path, through Group.handle.
 """
 
@@ -246,8 +246,8 @@ cdef class Receiver:
         cdef int64_t begun = 0 if meter is None else boottime()
         self.applying = True
         try:
-            if self.forget_keys is not None and end != e.value.data + e.value.size:       # the instance has a stamp
-                self.forget_keys(self.timeline.steady)
+            if self.after_stamp is not None and end != e.value.data + e.value.size:       # the instance has a stamp
+                self.after_stamp(self.timeline.steady)
             values = entries if places is None else self.unwrap(e.value.data, end, entries, places)
             batch = [values[0]] if len(values) == 1 else Batch(values)      # the state machine may change this list
             try:
@@ -261,6 +261,8 @@ cdef class Receiver:
                 raise TypeError(f"{name}.apply_batch returned {len(results)} results for {len(values)} values of "
                                 f"instance {e.instance}")
             self.tally.add(e.instance, self.machine, results, self.typed)
+            if self.after_values is not None:
+                self.after_values()
             if places is not None:
                 answers = self.calls.leave(results)
         except BaseException as error:

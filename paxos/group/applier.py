@@ -169,8 +169,11 @@ class Applier(Receiver):
             self.since = max(self._last.values())
             system = self.machines.system
             self.calls = None if system.parts else system.callers  # on the general path, a batch lets old parts expire
-            keys = system.agreed.keys
-            self.forget_keys = keys.forget if keys else None  # only the general path adds keys
+            agreed = system.agreed
+            if agreed.has_timers:
+                self.after_stamp, self.after_values = agreed.pass_time, agreed.plan_wake
+            else:
+                self.after_stamp = agreed.keys.forget if agreed.keys else None  # only the general path adds keys
             self.fast_path = not self.machines.skips.instances
 
     def close_fast_path(self) -> None:

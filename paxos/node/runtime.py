@@ -154,6 +154,10 @@ class NodeRuntime:
                 self._written |= applied
                 if events or engine.poked or self._versions.starting:
                     self._queue(events)
+            if with_timers := self._versions.stamps.with_timers:
+                for id_ in applied:  # the fast path brings no event, but it may have set a timer
+                    if (timed := with_timers.get(id_)) is not None:
+                        timed.guard(self._versions.notice, timed)
         if self._unhandled:
             self._handle_events()
         if (now := engine.now()) >= self._check_at and not self.first.closed:

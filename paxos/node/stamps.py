@@ -75,11 +75,13 @@ class Stamps:
         self._seen: dict[int, _Seen] = {}
         #: The steady time is at most this number plus the clock of the node. group/_batches.pyx uses and sets it, too.
         self.bounds: dict[int, int] = {}
+        #: The groups whose state machines have ``wake_at``.
+        self.with_timers: dict[int, Group] = {}
         self._ahead: dict[int, None] = {}  # the groups whose agreed time has raised the alarm
 
     def forget(self, group: Group) -> None:
         """Call this when a group is closed."""
-        for table in (self._told, self._timers, self._seen, self.bounds, self._ahead):
+        for table in (self._told, self._timers, self._seen, self.bounds, self.with_timers, self._ahead):
             table.pop(group.id, None)
 
     # -- the wall clock
@@ -141,6 +143,8 @@ class Stamps:
         if stamps != self._told.get(group.id, NO_VERSION):
             self._told[group.id] = stamps
             group.engine.set_stamps(*stamps)
+        if agreed.has_timers:
+            self.with_timers[group.id] = group
         if agreed.due is None:
             self._seen.pop(group.id, None)
         elif (seen := self._seen.get(group.id)) is None or seen.steady != agreed.times.steady:

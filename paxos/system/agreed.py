@@ -129,8 +129,13 @@ class Agreed:
 
     @property
     def plain(self) -> bool:
-        """Whether an instance without records and without a new version needs nothing but ``times.take`` and ``keys.forget``."""
-        return not self._with_timers and self.known[0] <= self.in_force and not self.unbound
+        """Whether an instance without records or a new version needs only ``times.take``, ``pass_time`` and ``plan_wake``."""
+        return self.known[0] <= self.in_force and not self.unbound
+
+    @property
+    def has_timers(self) -> bool:
+        """Whether a state machine has ``wake_at``."""
+        return bool(self._with_timers)
 
     @property
     def epoch(self) -> int:
@@ -176,7 +181,12 @@ class Agreed:
         if (version := self.times.take(instance, stamp)) and FIRST not in self.schemas.bound:
             self._next, self.news = max(self.in_force, version), True
             self._put_in_force()
-        self.keys.forget(self.times.steady)
+        self.pass_time(self.times.steady)
+
+    def pass_time(self, steady: int) -> None:
+        """Forgets old keys, and wakes the state machines whose time has come. Call this after a stamp, with its time in ns."""
+        self._instance = self._context.instance  # the fast path does not call `begin`
+        self.keys.forget(steady)
         for id_, machine in self._with_timers.items():
             if self._applies(id_) and not self.unbound and _wake_at(machine) <= self._context.steady:
                 self.check_values([id_])
@@ -249,9 +259,17 @@ class Agreed:
             self._resets_time = False
             self.times.reset_time()
         if self._with_timers:
-            times = [at for at in map(_wake_at, self._with_timers.values()) if at < _NEVER]
-            self.due = int(max(min(times), 0) * 1e9) if times else None
-            self.news = True
+            self.plan_wake()
+
+    def plan_wake(self) -> None:
+        """Sets ``due``. Call this after each instance of a group with timers."""
+        first = _NEVER
+        for machine in self._with_timers.values():
+            if (at := _wake_at(machine)) < first:
+                first = at
+        due = int(max(first, 0) * 1e9) if first < _NEVER else None
+        if due != self.due:
+            self.due, self.news = due, True
 
     # -- the rows of the first group
 

@@ -8,6 +8,7 @@ import operator
 import time
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
@@ -15,6 +16,7 @@ import paxos
 from handles import leads
 from nodes import DEADLINE, Cluster, run
 from paxos.recipes import Counter, Lock
+from paxos.system.machines import Machines
 from paxos.testing import SimCluster, simulate
 from paxos.testing.cluster import EPOCH
 
@@ -73,6 +75,29 @@ async def test_all_nodes_and_replays_see_the_same_times(world: SimCluster) -> No
         with contextlib.suppress(paxos.PaxosError):
             await world.propose(Timer.note(world.random.choice([None, 0.05])).data, timeout=1)
         await world.sleep(0.04)
+
+
+@pytest.mark.parametrize("named", [False, True])
+def test_a_timer_keeps_the_fast_path_and_fires_in_time(sim_cluster: Any, named: bool) -> None:
+    world = sim_cluster(Timer, kinds={"timer": Timer}, check_results=False)
+
+    async def story() -> None:
+        group = await world.node(1).create_group("g", kind="timer") if named else world.node(1)
+        await group.execute(Timer.note(3000))
+        await world.sleep(1)
+        with patch.object(Machines, "apply", side_effect=AssertionError("the general path")):
+            await group.execute(Timer.note(0))
+            await group.execute(Timer.note())  # this instance wakes the state machine, before the master's timer does
+            assert len((await group.read(Timer.state()))[2]) == 1
+            await world.sleep(1)
+            await group.execute(Timer.note(5))
+            await world.sleep(4)
+        await world.sleep(1.1)  # no event has told the nodes of this timer
+        late = (await group.read(Timer.state()))[2]
+        assert len(late) == 2
+        assert 0 <= late[1] < 0.05
+
+    world.run(story())
 
 
 @pytest.mark.parametrize("ahead", [3600, -3600])
