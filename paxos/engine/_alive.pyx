@@ -4,7 +4,7 @@
 The first group notices such a failure by itself, because its master sends frequent heartbeats. The masters of the other
 groups send few heartbeats, and none while their group sleeps (protocol/_sleep). Instead, each node with such groups
 sends ALIVE to all other nodes. If a node falls silent, the others treat this like a lost connection: each group that it
-has led elects a new master.
+has led elects a new master. And a sleeping master that no longer hears a majority wakes, so that it steps down.
 
 ALIVE only says that the process lives, and not that it still leads a certain group. If another node has taken over a
 group, that node sends heartbeats, and these heartbeats end the sleep of the group.
@@ -36,7 +36,8 @@ from paxos.protocol._codec cimport crc32c, out_free
 from paxos.protocol._election cimport election_deaf
 from paxos.protocol._formation cimport formation_admits
 from paxos.protocol._membership cimport membership_place
-from paxos.protocol._types cimport Alive, EFFECT_SEND, Effect, FRAME_ALIVE, HEARTBEAT_MAX, NOWHERE, Outbox, bit
+from paxos.protocol._replica cimport ROLE_MASTER
+from paxos.protocol._types cimport Alive, EFFECT_SEND, Effect, FRAME_ALIVE, HEARTBEAT_MAX, NOWHERE, Outbox, bit, is_quorum
 
 cdef int64_t WALL_EVERY = 1000000000    # ns between two ALIVE frames of a node with only one group
 
@@ -84,6 +85,19 @@ cdef void alive_heard(Host *h, const Frame *frame) noexcept nogil:
                 busy_wake(h, h.groups[i])
 
 
+cdef void _check_majority(Host *h, Group *g) noexcept nogil:
+    """Reports the silent members to a sleeping master, if the others are no majority. It would not notice that it is cut off."""
+    cdef uint32_t i, silent = 0
+    for i in range(g.replica.members.count):
+        if i != g.replica.self and g.places[i] != NOWHERE and h.alive[g.places[i]] == 0:
+            silent |= bit(i)
+    if not is_quorum(&g.replica.members, g.replica.chosen, ~(silent | g.replica.down)):
+        for i in range(g.replica.members.count):
+            if silent & bit(i):
+                replica_peer(g.replica, h.now, i, False)
+                execute_effects(h, &g.replica.out, g)
+
+
 cdef void _lost(Host *h, uint32_t index) noexcept nogil:
     cdef uint32_t i, place
     cdef Group *g
@@ -93,6 +107,8 @@ cdef void _lost(Host *h, uint32_t index) noexcept nogil:
         if place != NOWHERE and g.replica.master == h.formation.members.members[index].node:
             replica_peer(g.replica, h.now, place, False)
             execute_effects(h, &g.replica.out, g)
+        elif place != NOWHERE and g.replica.asleep and g.replica.role == ROLE_MASTER:
+            _check_majority(h, g)
 
 
 cdef void alive_check(Host *h) noexcept nogil:
