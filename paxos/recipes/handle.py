@@ -1,17 +1,34 @@
-"""The base class of recipes that call their state machine, at a node or at a client."""
+"""The base class of recipes that call their state machine: at a node or at a client, with asyncio or with threads."""
 
 from __future__ import annotations
 
-from typing import Annotated, Final, TypeAlias, TypeVar
+import math
+from typing import Annotated, Any, Final, TypeAlias, TypeVar, cast
 
 import msgspec
 
-from paxos import Command, Consistency, Group, NotAvailable, OutcomeUnknown, Overloaded, Query
+from paxos import (
+    Command,
+    Consistency,
+    Event,
+    Group,
+    NotAvailable,
+    OutcomeUnknown,
+    Overloaded,
+    Query,
+    Replicated,
+    Subscription,
+    SyncGroup,
+    SyncSubscription,
+)
+from paxos.recipes.waiting import runner_for
 
-__all__ = ["POLL_PERIOD", "TEMPORARY_ERRORS", "Handle", "Seconds"]
+__all__ = ["POLL_PERIOD", "TEMPORARY_ERRORS", "AnyGroup", "AnySubscription", "Handle", "Seconds"]
 
 R = TypeVar("R")
 
+AnyGroup: TypeAlias = Group | SyncGroup
+AnySubscription: TypeAlias = Subscription | SyncSubscription
 Seconds: TypeAlias = Annotated[float, msgspec.Meta(ge=0.1, le=365 * 86400)]
 #: Seconds between two reads of the state, while a recipe waits for a change.
 POLL_PERIOD: Final = 0.05
@@ -20,20 +37,34 @@ TEMPORARY_ERRORS: Final = NotAvailable, OutcomeUnknown, Overloaded
 
 
 class Handle:
-    """Makes calls of the state machine ``machine`` at ``node``. Each call may take ``timeout`` seconds."""
+    """Makes calls of the state machine ``machine`` in ``group``. Each call may take ``timeout`` seconds.
 
-    def __init__(self, node: Group, machine: int | None, timeout: float) -> None:
-        if not isinstance(node, Group):
-            raise TypeError(
-                f"on() takes a paxos.Node, a client of paxos.connect() or a group of these, not {node!r:.80}. With threads, "
-                "give the commands and queries of the class to execute() and read()"
-            )
-        self._node = node
+    Its coroutines also serve threads; see :mod:`paxos.recipes.waiting`.
+    """
+
+    def __init__(self, group: AnyGroup, machine: int | None, timeout: float) -> None:
+        self._runner = runner_for(group)
+        self._group = group
         self._machine = machine
         self._timeout = timeout
 
-    async def _execute(self, call: Command[R], key: str | None = None) -> R:
-        return await self._node.execute(call, key=key, timeout=self._timeout, machine=self._machine)
+    async def _execute(self, call: Command[R], key: str | bytes | None = None) -> R:
+        called = self._group.execute(call, key=key, timeout=self._timeout, machine=self._machine)
+        return cast("R", await self._runner.result(called))
 
     async def _read(self, call: Query[R], consistency: Consistency = "linearizable") -> R:
-        return await self._node.read(call, consistency=consistency, timeout=self._timeout, machine=self._machine)
+        called = self._group.read(call, consistency=consistency, timeout=self._timeout, machine=self._machine)
+        return cast("R", await self._runner.result(called))
+
+    async def _read_with_cursor(self, call: Query[R]) -> tuple[R, str]:
+        called: Any = self._group.read(call, timeout=self._timeout, machine=self._machine, with_cursor=True)
+        return cast("tuple[R, str]", await self._runner.result(called))
+
+    def _subscribe(self, kind: type[Replicated], prefix: str, after: str) -> AnySubscription:
+        """Subscribes to the events of the state machine, which is a ``kind``. With threads, this waits for a node."""
+        machine = kind if self._machine is None else self._machine
+        return self._group.events(prefix, after=after, timeout=self._timeout, machine=machine)
+
+    async def _next_event(self, events: AnySubscription, seconds: float = math.inf) -> Event | None:
+        """Returns the next event. None: ``seconds`` are over, or another task or thread has closed the subscription."""
+        return cast("Event | None", await self._runner.result(events.get(seconds)))

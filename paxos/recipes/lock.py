@@ -170,7 +170,7 @@ class AsyncLock(Handle):
         self._lease = lease
 
     def _user(self) -> object:
-        return asyncio.current_task(), self._node, self._machine, self._name
+        return asyncio.current_task(), self._group, self._machine, self._name
 
     async def __aenter__(self) -> int:
         if self._user() in _blocks:

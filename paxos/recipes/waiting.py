@@ -1,0 +1,142 @@
+"""How a recipe waits: in an event loop, or on a thread. Nothing else differs between its classes for the two.
+
+A recipe is written once, as coroutines that await only a :class:`Runner`. The runner for threads blocks in place of
+suspending. So :func:`finish` can run such a coroutine to its end on the thread of the caller, without an event loop.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import functools
+import inspect
+import math
+import threading
+import time
+from collections.abc import Callable, Coroutine
+from typing import Any, Concatenate, Final, ParamSpec, Protocol, TypeVar, cast
+
+from paxos import Group, SyncGroup
+
+__all__ = ["Flag", "Runner", "blocking", "finish", "runner_for"]
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+_tasks: Final[set[asyncio.Task[None]]] = set()  # an event loop refers to its tasks only weakly
+
+
+class Flag(Protocol):
+    """Is an ``asyncio.Event`` or a ``threading.Event``, with one way to wait."""
+
+    def set(self) -> None: ...
+    def clear(self) -> None: ...
+    def is_set(self) -> bool: ...
+    async def wait_for(self, seconds: float = math.inf) -> bool:
+        """Waits until the flag is set, but at most ``seconds``. Returns whether it is set."""
+
+
+class Runner(Protocol):
+    """The event loop or the threads of a caller."""
+
+    def now(self) -> float:
+        """Returns the time of a clock that never goes back, in seconds."""
+
+    async def result(self, called: Any) -> Any:
+        """Takes what a method of a group or of a subscription has returned, and returns the result of that call."""
+
+    async def sleep(self, seconds: float) -> None: ...
+    def flag(self) -> Flag: ...
+    def spawn(self, work: Coroutine[Any, Any, None], name: str) -> None:
+        """Runs a coroutine beside the caller, in a task or on a daemon thread. It must end by itself, for example on a flag."""
+
+
+class _LoopFlag(asyncio.Event):
+    async def wait_for(self, seconds: float = math.inf) -> bool:
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(None if seconds == math.inf else seconds):
+                await self.wait()
+        return self.is_set()
+
+
+class _InLoop:
+    def now(self) -> float:
+        return asyncio.get_running_loop().time()
+
+    async def result(self, called: Any) -> Any:
+        return await called
+
+    async def sleep(self, seconds: float) -> None:
+        await asyncio.sleep(seconds)
+
+    def flag(self) -> Flag:
+        return _LoopFlag()
+
+    def spawn(self, work: Coroutine[Any, Any, None], name: str) -> None:
+        task = asyncio.get_running_loop().create_task(work, name=name)
+        _tasks.add(task)
+        task.add_done_callback(_tasks.discard)
+
+
+class _ThreadFlag:
+    def __init__(self) -> None:
+        self._event = threading.Event()  # no subclass, because gevent may replace the class later
+
+    def set(self) -> None:
+        self._event.set()
+
+    def clear(self) -> None:
+        self._event.clear()
+
+    def is_set(self) -> bool:
+        return self._event.is_set()
+
+    async def wait_for(self, seconds: float = math.inf) -> bool:
+        return self._event.wait(None if seconds == math.inf else seconds)
+
+
+class _OnThreads:
+    def now(self) -> float:
+        return time.monotonic()
+
+    async def result(self, called: Any) -> Any:
+        return called
+
+    async def sleep(self, seconds: float) -> None:
+        time.sleep(max(seconds, 0))
+
+    def flag(self) -> Flag:
+        return _ThreadFlag()
+
+    def spawn(self, work: Coroutine[Any, Any, None], name: str) -> None:
+        threading.Thread(target=finish, args=(work,), name=name, daemon=True).start()
+
+
+def runner_for(group: Group | SyncGroup) -> Runner:
+    """Returns the runner for the callers of a group. Raises TypeError if it is no group."""
+    if isinstance(group, Group):
+        return _InLoop()
+    if isinstance(group, SyncGroup):
+        return _OnThreads()
+    raise TypeError(f"a recipe takes a node, a client or one of their groups, not {group!r:.80}")
+
+
+def finish(work: Coroutine[Any, Any, T]) -> T:
+    """Runs a coroutine to its end on this thread. It may await only the runner for threads."""
+    try:
+        awaited = work.send(None)
+    except StopIteration as end:
+        return cast("T", end.value)
+    work.close()
+    raise RuntimeError(f"a recipe for threads has awaited {awaited!r:.80}, which needs an event loop")
+
+
+def blocking(method: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]]) -> Callable[Concatenate[Any, P], T]:
+    """Derives a method for threads from the method for asyncio."""
+
+    @functools.wraps(method)
+    def derived(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> T:
+        return finish(method(self, *args, **kwargs))
+
+    derived.__signature__ = inspect.signature(method)  # type: ignore[attr-defined]
+    return derived
