@@ -21,10 +21,11 @@ if TYPE_CHECKING:
     from paxos.api.client import Client, SyncClient, connect, connect_sync
     from paxos.api.group import Group, SyncGroup
     from paxos.api.node import Node
+    from paxos.api.subscription import Event, Subscription, SyncSubscription
     from paxos.api.sync import SyncNode
     from paxos.codec.classes import Transient
     from paxos.codec.ordered_set import FrozenOrderedSet, OrderedSet
-    from paxos.config import Options, parse_address
+    from paxos.config import Options
     from paxos.errors import *
     from paxos.machine.commands import Command, Query, command, query
     from paxos.machine.context import Context
@@ -63,11 +64,15 @@ __all__ = [
     "DirectoryInUse",
     "DiskFull",
     "Diverged",
+    "Event",
+    "EventRefused",
+    "EventsLost",
     "Fenced",
     "FrozenOrderedSet",
     "Group",
     "GroupInfo",
     "GroupRefused",
+    "InvalidCursor",
     "InvalidValue",
     "KeyReused",
     "Master",
@@ -96,10 +101,12 @@ __all__ = [
     "StateMachine",
     "StateMachineFailed",
     "StorageError",
+    "Subscription",
     "SyncAdmin",
     "SyncClient",
     "SyncGroup",
     "SyncNode",
+    "SyncSubscription",
     "Transient",
     "UnknownGroup",
     "UnknownVersion",
@@ -109,7 +116,6 @@ __all__ = [
     "command",
     "connect",
     "connect_sync",
-    "parse_address",
     "query",
 ]
 
@@ -129,6 +135,7 @@ _MODULES = (
     "members.membership",
     "system.keys",
     "api.admin",
+    "api.subscription",
     "api.group",
     "api.client",
     "api.node",

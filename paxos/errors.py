@@ -24,8 +24,11 @@ __all__ = [
     "DirectoryInUse",
     "DiskFull",
     "Diverged",
+    "EventRefused",
+    "EventsLost",
     "Fenced",
     "GroupRefused",
+    "InvalidCursor",
     "InvalidValue",
     "KeyReused",
     "MembershipRefused",
@@ -172,6 +175,20 @@ class ResultNotKept(Applied):
     """
 
 
+class EventRefused(Applied):
+    """A command has run to its end, but one of its events was too large, or had a class that is not declared.
+
+    The subscribers of its topic get :exc:`EventsLost` in its place. The nodes continue.
+    """
+
+
+class EventsLost(PaxosError):
+    """A subscriber cannot get all its events: it is too late, its cursor is of another epoch, or an event was refused.
+
+    Read the state again with ``with_cursor=True``, and subscribe after the cursor of that read.
+    """
+
+
 class PartialOutcome(PaxosError):
     """``execute_many`` or ``propose_many`` has no result for some of its values.
 
@@ -187,6 +204,10 @@ class PartialOutcome(PaxosError):
 class ConfigError(PaxosError, ValueError):
     """An option, an argument or a combination of them is not usable. The message names the problem, and says what to
     do."""
+
+
+class InvalidCursor(ConfigError):
+    """A cursor is garbled, or belongs to another group."""
 
 
 class UnknownVersion(ConfigError):

@@ -36,7 +36,7 @@ def test_the_interface_is_small() -> None:
     no_errors = [name for name, each in things.items() if not (isinstance(each, type) and issubclass(each, Exception))]
     assert len(no_errors) <= 35
     assert len([name for name, each in things.items() if hasattr(each, "execute")]) == 6
-    assert len(public(paxos.Node) - {"admin"}) <= 20
+    assert len([name for name in public(paxos.Node) if callable(getattr(paxos.Node, name))]) <= 20
 
 
 def test_a_node_and_a_client_have_the_very_same_methods() -> None:

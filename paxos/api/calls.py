@@ -15,6 +15,7 @@ from paxos.machine.commands import Command
 from paxos.members.membership import Members, MembershipChange
 from paxos.status import Master
 from paxos.tasks.completion import Completion
+from paxos.tasks.feeds import Feed
 from paxos.tasks.subscriptions import NextChange
 
 __all__ = ["GroupCalls", "NodeCalls"]
@@ -53,8 +54,12 @@ class GroupCalls(Protocol):
         max_staleness: float | None,
         timeout: float,
         machine: int | None,
+        with_cursor: bool,
     ) -> None:
         """With ``single``, the result is the answer to the only query. Otherwise it is a list."""
+
+    def subscribe(self, feed: Feed) -> None:
+        """Attaches a feed to its source. The feed gets the later errors."""
 
     def wait_ready(self, done: Completion, timeout: float | None) -> None: ...
     def status(self, done: Completion, timeout: float) -> None: ...

@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import math
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
-from typing import Any, Concatenate, ParamSpec, Protocol, TypeVar, cast, overload
+from typing import Any, Concatenate, Literal, ParamSpec, Protocol, TypeVar, cast, overload
 
 from paxos.api.admin import Admin, SyncAdmin
 from paxos.api.calls import GroupCalls, NodeCalls
-from paxos.api.waiting import ThreadWaiter, Waiter, blocking, blocking_iterator, changes, unchanged
+from paxos.api.subscription import Subscription, SyncSubscription
+from paxos.api.waiting import ThreadWaiter, Waiter, blocking, blocking_iterator, changes, then_blocking, unchanged
 from paxos.errors import NotAvailable
 from paxos.machine.commands import Command, Query
+from paxos.machine.replicated import Replicated
 from paxos.machine.statemachine import Consistency
 from paxos.members.membership import Members
 from paxos.status import GroupInfo, Master, NodeStatus
@@ -33,6 +35,8 @@ class Group:
     Call the methods in the event loop that has opened the node or connected the client. Elsewhere they raise RuntimeError.
     All timeouts are in seconds.
     """
+
+    _subscription = Subscription
 
     def __init__(self, calls: GroupCalls, waiter: Waiter) -> None:
         self._calls = calls
@@ -188,7 +192,19 @@ class Group:
         max_staleness: float | None = None,
         timeout: float = 5.0,
         machine: int | None = None,
+        with_cursor: Literal[False] = False,
     ) -> Pending[R]: ...
+    @overload
+    def read(
+        self,
+        query: Query[R],
+        *,
+        consistency: Consistency = "linearizable",
+        max_staleness: float | None = None,
+        timeout: float = 5.0,
+        machine: int | None = None,
+        with_cursor: Literal[True],
+    ) -> Pending[tuple[R, str]]: ...
     @overload
     def read(
         self,
@@ -198,7 +214,9 @@ class Group:
         max_staleness: float | None = None,
         timeout: float = 5.0,
         machine: int | None = None,
+        with_cursor: Literal[False] = False,
     ) -> Pending[Any]: ...
+    @overload
     def read(
         self,
         query: Any,
@@ -207,6 +225,17 @@ class Group:
         max_staleness: float | None = None,
         timeout: float = 5.0,
         machine: int | None = None,
+        with_cursor: Literal[True],
+    ) -> Pending[tuple[Any, str]]: ...
+    def read(
+        self,
+        query: Any,
+        *,
+        consistency: Consistency = "linearizable",
+        max_staleness: float | None = None,
+        timeout: float = 5.0,
+        machine: int | None = None,
+        with_cursor: bool = False,
     ) -> Pending[Any]:
         """Answers a query from the state machine of this node. With asyncio, the read begins at once, as for :meth:`propose`.
 
@@ -230,6 +259,8 @@ class Group:
         :param max_staleness: the largest age of the state in seconds, for ``"stale"`` only. None: any age.
         :param timeout: the time after which the call ends with ``NotAvailable``.
         :param machine: the id of the state machine; see :meth:`execute`.
+        :param with_cursor: give a pair: the answer, and the cursor of its state. :meth:`events` after this cursor has exactly
+            the events that the answer does not show.
         :raises NotAvailable: the read was not confirmed in time, or this node has not caught up. Or the state machine of
             this node has failed, or the node was removed from the cluster.
         :raises ConfigError: ``consistency``, ``max_staleness`` or ``machine`` is not valid.
@@ -237,9 +268,10 @@ class Group:
         :raises NodeClosed: the node or the client was closed.
         """
         done = self._expect(timeout, NotAvailable)
-        self._calls.read(done, (query,), True, consistency, max_staleness, timeout, machine)
+        self._calls.read(done, (query,), True, consistency, max_staleness, timeout, machine, with_cursor)
         return pending(done)
 
+    @overload
     def read_many(
         self,
         queries: Sequence[Any],
@@ -248,11 +280,66 @@ class Group:
         max_staleness: float | None = None,
         timeout: float = 5.0,
         machine: int | None = None,
-    ) -> Pending[list[Any]]:
+        with_cursor: Literal[False] = False,
+    ) -> Pending[list[Any]]: ...
+    @overload
+    def read_many(
+        self,
+        queries: Sequence[Any],
+        *,
+        consistency: Consistency = "linearizable",
+        max_staleness: float | None = None,
+        timeout: float = 5.0,
+        machine: int | None = None,
+        with_cursor: Literal[True],
+    ) -> Pending[tuple[list[Any], str]]: ...
+    def read_many(
+        self,
+        queries: Sequence[Any],
+        *,
+        consistency: Consistency = "linearizable",
+        max_staleness: float | None = None,
+        timeout: float = 5.0,
+        machine: int | None = None,
+        with_cursor: bool = False,
+    ) -> Pending[Any]:
         """Answers several queries of one state machine from the same state. For the parameters and errors, see :meth:`read`."""
         done = self._expect(timeout, NotAvailable)
-        self._calls.read(done, queries, False, consistency, max_staleness, timeout, machine)
+        self._calls.read(done, queries, False, consistency, max_staleness, timeout, machine, with_cursor)
         return pending(done)
+
+    # -- events
+
+    def events(
+        self,
+        prefix: str = "",
+        *,
+        after: str | None = None,
+        timeout: float = 5.0,
+        machine: int | type[Replicated] | None = None,
+    ) -> Subscription:
+        """Subscribes to the events whose topics begin with ``prefix``; see :meth:`Replicated.emit`.
+
+        The subscription gives each event once, in the order of the log, or it raises an error. It never leaves an event out
+        in silence. A client moves to its next node by itself. A waiting subscriber causes no write, and a slow one delays
+        nobody: about 1 MiB of events wait for it, and it gets the later ones from those that the group keeps.
+
+        With threads, this method waits until the subscription has begun. With asyncio, ``async with`` does so. The errors below
+        come from that wait, or from the wait for an event.
+
+        :param after: a cursor of this group, from any node: that of an :class:`Event`, of a subscription, or of a read with
+            ``with_cursor=True``. None: the subscription has the events of all commands that begin after it has begun. At a
+            node, it also has those of the node's own commands that begin after this call. It may have a few earlier events.
+        :param timeout: the time for which the subscription may be without a node that has a master. ``math.inf``: it waits for
+            ever. A quiet topic is no reason for an error.
+        :param machine: the id or the class of a state machine, to get only its events. None: those of all in the group.
+        :raises EventsLost: the group no longer has the next event, or the cursor is of another epoch, or an event was refused.
+        :raises InvalidCursor: the cursor is garbled, or belongs to another group.
+        :raises NotAvailable: the node is cut off, or its state machine has failed. You may go on, or use another node.
+        :raises UnknownGroup: the group was dropped.
+        :raises NodeClosed: the node or the client was closed.
+        """
+        return self._subscription(self._calls, self._waiter, prefix, after, timeout, machine)
 
     # -- the master, and the state of the node
 
@@ -407,11 +494,76 @@ class _WriteMany(Protocol[P]):
     def __call__(self, values: Sequence[Command[Any] | bytes], /, *args: P.args, **options: P.kwargs) -> list[Any]: ...
 
 
-class _Read(Protocol[P]):
+class _Read(Protocol):
     @overload
-    def __call__(self, query: Query[R], /, *args: P.args, **options: P.kwargs) -> R: ...
+    def __call__(
+        self,
+        query: Query[R],
+        *,
+        consistency: Consistency = "linearizable",
+        max_staleness: float | None = None,
+        timeout: float = 5.0,
+        machine: int | None = None,
+        with_cursor: Literal[False] = False,
+    ) -> R: ...
     @overload
-    def __call__(self, query: object, /, *args: P.args, **options: P.kwargs) -> Any: ...
+    def __call__(
+        self,
+        query: Query[R],
+        *,
+        consistency: Consistency = "linearizable",
+        max_staleness: float | None = None,
+        timeout: float = 5.0,
+        machine: int | None = None,
+        with_cursor: Literal[True],
+    ) -> tuple[R, str]: ...
+    @overload
+    def __call__(
+        self,
+        query: object,
+        *,
+        consistency: Consistency = "linearizable",
+        max_staleness: float | None = None,
+        timeout: float = 5.0,
+        machine: int | None = None,
+        with_cursor: Literal[False] = False,
+    ) -> Any: ...
+    @overload
+    def __call__(
+        self,
+        query: object,
+        *,
+        consistency: Consistency = "linearizable",
+        max_staleness: float | None = None,
+        timeout: float = 5.0,
+        machine: int | None = None,
+        with_cursor: Literal[True],
+    ) -> tuple[Any, str]: ...
+
+
+class _ReadMany(Protocol):
+    @overload
+    def __call__(
+        self,
+        queries: Sequence[Any],
+        *,
+        consistency: Consistency = "linearizable",
+        max_staleness: float | None = None,
+        timeout: float = 5.0,
+        machine: int | None = None,
+        with_cursor: Literal[False] = False,
+    ) -> list[Any]: ...
+    @overload
+    def __call__(
+        self,
+        queries: Sequence[Any],
+        *,
+        consistency: Consistency = "linearizable",
+        max_staleness: float | None = None,
+        timeout: float = 5.0,
+        machine: int | None = None,
+        with_cursor: Literal[True],
+    ) -> tuple[list[Any], str]: ...
 
 
 def _write(method: Callable[Concatenate[Any, Any, P], Awaitable[Any]]) -> _Write[P]:
@@ -422,8 +574,8 @@ def _write_many(method: Callable[Concatenate[Any, Any, P], Awaitable[Any]]) -> _
     return cast("_WriteMany[P]", blocking(method))
 
 
-def _read(method: Callable[Concatenate[Any, Any, P], Awaitable[Any]]) -> _Read[P]:
-    return cast("_Read[P]", blocking(method))
+def _subscribe(method: Callable[Concatenate[Any, P], Subscription]) -> Callable[Concatenate[Any, P], SyncSubscription]:
+    return cast("Callable[Concatenate[Any, P], SyncSubscription]", then_blocking(method, Subscription.__aenter__))
 
 
 def _of_threads(method: Callable[Concatenate[Any, P], Group]) -> Callable[Concatenate[Any, P], SyncGroup]:
@@ -436,6 +588,8 @@ class SyncGroup:
     You may call them on any thread, except on those of the library. There, a method that would have to wait raises
     RuntimeError. So do not call such methods in ``apply`` or in a callback.
     """
+
+    _subscription = SyncSubscription
 
     def __init__(self, calls: GroupCalls) -> None:
         self._calls = calls
@@ -457,8 +611,9 @@ class SyncGroup:
     abandon = blocking(Group.abandon)
     propose = _write(Group.propose)
     propose_many = _write_many(Group.propose_many)
-    read = _read(Group.read)
-    read_many = blocking(Group.read_many)
+    read = cast("_Read", blocking(Group.read))
+    read_many = cast("_ReadMany", blocking(Group.read_many))
+    events = _subscribe(Group.events)
     wait_ready = blocking(Group.wait_ready)
     status = blocking(Group.status)
     master = blocking(Group.master)

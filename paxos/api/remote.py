@@ -18,11 +18,13 @@ from paxos.remote.asking import Watch, ask
 from paxos.remote.backups import FetchedBackup
 from paxos.remote.link import Call, Target
 from paxos.remote.replies import LARGEST
+from paxos.remote.subscribing import subscribe
 from paxos.remote.verbs import VERBS
 from paxos.status import Master
 from paxos.system.group_table import FIND_GROUP, checked_name
 from paxos.system.keys import Outcome, required_key
 from paxos.tasks.completion import Completion, Then, ThenEach, nanoseconds
+from paxos.tasks.feeds import Attaching, Feed
 from paxos.tasks.subscriptions import NextChange
 
 __all__ = ["Connection", "RemoteGroup", "RemoteNode"]
@@ -168,15 +170,17 @@ class RemoteGroup:
         max_staleness: float | None,
         timeout: float,
         machine: int | None,
+        with_cursor: bool,
     ) -> None:
         check_consistency(consistency, max_staleness)
         staleness = "" if max_staleness is None else float(max_staleness)
         words: tuple[Any, ...]
-        if single and type(query := queries[0]) is Query and len(query.data) <= LARGEST:
+        plain = single and not with_cursor
+        if plain and type(query := queries[0]) is Query and len(query.data) <= LARGEST:
             options = consistency, staleness, timeout, _machine(machine)
             self._post(calling.read, done, self._target, query.data, query.method.result, query.method.owner, *options)
             return
-        if single and type(query) is bytes and len(query) <= LARGEST:  # the fast path
+        if plain and type(query) is bytes and len(query) <= LARGEST:  # the fast path
             words = _machine(machine), "", consistency, staleness, 1, query
             self._begin(Call(done, self._target, "READ", timeout, words, False))
             return
@@ -189,8 +193,16 @@ class RemoteGroup:
             answers = [result if form is None else form(result) for form, result in pairs]
             return answers[0] if single else answers
 
+        if with_cursor:
+            words = *_receiver(machine, queries), consistency, staleness, 3, *data
+            done = Then(done, lambda pair: (formed(pair[0][0] if single else pair[0]), pair[1].decode()))
+            self._begin(Call(done, self._target, "READ", timeout, words, False))
+            return
         words = *_receiver(machine, queries), consistency, staleness, int(single), *data
         self._begin(Call(Then(done, formed), self._target, "READ", timeout, words, False))
+
+    def subscribe(self, feed: Feed) -> None:
+        self._post(subscribe, Attaching(feed), self._target, feed)
 
     # -- the master, and the state of the node
 

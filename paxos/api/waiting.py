@@ -7,6 +7,7 @@ completion. :func:`blocking` derives the method for threads: it runs the same co
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import functools
 import inspect
 import io
@@ -15,13 +16,14 @@ import os
 import queue
 import re
 import threading
+import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Generator, Iterator
 from typing import Any, BinaryIO, Concatenate, Final, ParamSpec, Protocol, TypeVar
 
 from paxos.errors import NotAvailable, OutcomeUnknown, PaxosError
 from paxos.status import BackupInfo
 from paxos.tasks._pending import FutureMaker
-from paxos.tasks.completion import ThreadFuture, nanoseconds
+from paxos.tasks.completion import ThreadFuture, complete, nanoseconds
 from paxos.tasks.subscriptions import ENDED, NextChange
 
 __all__ = [
@@ -32,6 +34,7 @@ __all__ = [
     "blocking",
     "blocking_iterator",
     "changes",
+    "then_blocking",
     "unchanged",
 ]
 
@@ -58,6 +61,15 @@ class Waiter(Protocol):
     def expect_fact(self, timeout: float, /) -> Any:
         """Like ``expect``, for a call that changes nothing, and that a node in this process answers at once on any thread."""
 
+    def expect_within(self, seconds: float, /) -> Any:
+        """Returns a completion that gets the result None after ``seconds``. Call its ``cancel`` when the wait has ended."""
+
+    def check(self) -> None:
+        """Raises RuntimeError if the caller could not wait here."""
+
+    def now(self) -> float:
+        """Returns the time of the caller's clock, in seconds."""
+
     async def save(self, open_: Callable[[], io.RawIOBase], to: str | os.PathLike[str] | BinaryIO) -> BackupInfo:
         """Opens a backup, copies it, and closes it."""
 
@@ -71,6 +83,19 @@ class LoopWaiter:
 
     def expect_fact(self, timeout: float, /) -> asyncio.Future[Any]:
         return self._loop.create_future()
+
+    def expect_within(self, seconds: float, /) -> asyncio.Future[Any]:
+        done: asyncio.Future[Any] = self.expect(seconds)
+        if seconds < math.inf:
+            timer = self._loop.call_later(seconds, complete, done, None)
+            done.add_done_callback(lambda _: timer.cancel())
+        return done
+
+    def check(self) -> None:
+        self.expect(0.0)
+
+    def now(self) -> float:
+        return self._loop.time()
 
     async def save(self, open_: Callable[[], io.RawIOBase], to: str | os.PathLike[str] | BinaryIO) -> BackupInfo:
         from paxos.checkpoints.backup_file import save_apart  # most clients need not load the formats of files
@@ -161,6 +186,19 @@ class _Answer:
     __iter__ = __await__
 
 
+class _Pause(_Answer):
+    """An answer whose wait ends without an error when the time is over."""
+
+    __slots__ = ()
+
+    def wait(self) -> None:
+        with contextlib.suppress(queue.Empty):
+            self._outcomes.get(True, min(self._timeout, threading.TIMEOUT_MAX / 2))
+
+    def cancel(self) -> None:
+        self._done = True
+
+
 class ThreadWaiter:
     """Lets threads wait. ``refuse_own_thread`` raises RuntimeError on a thread that must not."""
 
@@ -177,6 +215,15 @@ class ThreadWaiter:
         answer = _Answer(timeout, NotAvailable)
         answer.unchecked = self._refuse_own_thread
         return answer
+
+    def expect_within(self, seconds: float, /) -> _Answer:
+        self._refuse_own_thread()
+        return _Pause(seconds, NotAvailable)
+
+    def check(self) -> None:
+        self._refuse_own_thread()
+
+    now = staticmethod(time.monotonic)
 
     async def save(self, open_: Callable[[], io.RawIOBase], to: str | os.PathLike[str] | BinaryIO) -> BackupInfo:
         from paxos.checkpoints.backup_file import save_backup  # most clients need not load the formats of files
@@ -211,7 +258,7 @@ def _describe(derived: Any, method: Any) -> None:
     derived.__qualname__ = f"Sync{method.__qualname__}"
     result = re.sub(r"^Pending\[(.*)\]$", r"\1", method.__annotations__["return"]).removeprefix("Async")
     derived.__signature__ = inspect.signature(method).replace(
-        return_annotation="SyncGroup" if result == "Group" else result
+        return_annotation=f"Sync{result}" if result in ("Group", "Subscription") else result
     )
 
 
@@ -234,6 +281,18 @@ def blocking_iterator(method: Callable[[Any], AsyncIterator[T]]) -> Callable[[An
 
     def derived(self: Any, /) -> Iterator[T]:
         return each(method(self))
+
+    _describe(derived, method)
+    return derived
+
+
+def then_blocking(
+    method: Callable[Concatenate[Any, P], T], begun: Callable[[T], Awaitable[T]]
+) -> Callable[Concatenate[Any, P], T]:
+    """Is :func:`blocking` for a method that only begins something. Threads also wait for ``begun`` of its result."""
+
+    def derived(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> T:
+        return _finish(begun(method(self, *args, **kwargs)))
 
     _describe(derived, method)
     return derived

@@ -18,9 +18,8 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-from paxos import parse_address
 from paxos.cli.params import parse_nodes, parsed
-from paxos.config import AUTHORITIES, CERTIFICATE, KEY, SECRET_BYTES, address_text, member_id
+from paxos.config import AUTHORITIES, CERTIFICATE, KEY, SECRET_BYTES, address_text, member_id, parse_address
 from paxos.errors import ConfigError
 
 AUTHORITY_KEY: Final = "ca.key"

@@ -12,10 +12,10 @@ from typing import Final
 
 import click
 
-from paxos import parse_address
 from paxos.cli.params import parsed
 from paxos.cli.resp_client import ReplyError, RequestFailed, RespClient, connect, request
 from paxos.cli.target import Target, login_options
+from paxos.config import parse_address
 from paxos.errors import listed
 
 #: Number of keys that are copied at the same time, each with its own connections.

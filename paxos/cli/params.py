@@ -8,8 +8,8 @@ from typing import Any
 
 import click
 
-from paxos import ConfigError, parse_address
-from paxos.config import BOUNDS, DEFAULTS, MAX_ID
+from paxos import ConfigError
+from paxos.config import BOUNDS, DEFAULTS, MAX_ID, parse_address
 
 
 def parse_cluster(text: str) -> dict[int, str]:

@@ -18,11 +18,10 @@ from typing import Any, Final, TypeVar
 import click
 
 import paxos
-from paxos import parse_address
 from paxos.children import open_standard_streams
 from paxos.cli.output import Output
 from paxos.cli.params import check_address, node_id, parse_cluster, parse_nodes, parsed, window_option
-from paxos.config import DEFAULTS, address_text, own_name_known, reachable_from
+from paxos.config import DEFAULTS, address_text, own_name_known, parse_address, reachable_from
 from paxos.kv import Access, KvServer, KvStateMachine, offer_memory
 from paxos.kv.cluster import offer_address
 from paxos.kv.groups import KIND, key_groups, number_of_groups, wait_for_masters
@@ -69,7 +68,7 @@ class ServeOptions:
 
 def same_port(options: ServeOptions) -> bool:
     """Returns whether clients and other nodes would connect to the same address."""
-    host, port = paxos.parse_address(options.bind or options.cluster[options.node_id])
+    host, port = parse_address(options.bind or options.cluster[options.node_id])
     other, resp = options.resp
     return port == resp and (host == other or "nowhere" in (reachable_from(host), reachable_from(other)))
 
@@ -273,7 +272,7 @@ async def _serve(
 
     host, port = options.resp
     if reachable_from(host) == "nowhere":  # clients use the name that the other nodes use
-        host, _ = paxos.parse_address(options.cluster[options.node_id])
+        host, _ = parse_address(options.cluster[options.node_id])
     lease = (options.lease or 0.25) if options.reads == "lease" else 0.0
     tasks = [asyncio.create_task(work) for work in (_watch(node, options), offer())]
     tasks += [asyncio.create_task(_set_lease(group, lease)) for group in groups]

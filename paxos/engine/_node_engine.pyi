@@ -302,6 +302,8 @@ class GroupEngine:
 
         Never raises: all are 0 if the group was dropped. This method is cheap enough to call it for each of many thousand groups.
         """
+    def submitted(self) -> int:
+        """Returns the number of proposals that this process has given to the group. Never raises."""
     def status(self) -> EngineStatus:
         """Returns the whole state of this group and its node. The methods for single facts are much cheaper.
 

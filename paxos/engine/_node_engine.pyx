@@ -759,6 +759,10 @@ cdef class GroupEngine:
         size = q.pending_bytes
         return s.group.heard_chosen, chunks, size
 
+    def submitted(self):
+        cdef const GroupQueue *q = queues_group(&self.host.queues, self.id)
+        return 0 if q == NULL else q.next_seq - 1
+
     def status(self):
         cdef Status s
         cdef const GroupStatus *g = &s.group

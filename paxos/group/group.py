@@ -36,6 +36,7 @@ from paxos.group.checks import Checks
 from paxos.group.divergence import Divergence
 from paxos.group.last_resort import LastResort
 from paxos.group.proposals import LATE, Proposals
+from paxos.group.publisher import Publisher
 from paxos.group.reads import Reads
 from paxos.group.replay import Replay
 from paxos.group.rescue import Rescue
@@ -92,6 +93,7 @@ class Group:
     last_resort: LastResort
     rescue: Rescue
     replay: Replay
+    publisher: Publisher
     #: The events that the engine has delivered, but that are not handled yet.
     _events: deque[Event] = field(default_factory=deque, init=False)
     #: Notified when a master has taken over, or the group has failed.
@@ -381,6 +383,7 @@ class Group:
             self.proposals.end_all(lambda: OutcomeUnknown(f"{dropped(self.name)} while the proposal was under way"))
         if cause in (State.FAILED, State.OUTSIDE, State.SEALED):
             self.reads.end()
+            self.publisher.end()
 
     def _follow_failure(self) -> None:
         """Tells the parts that work for a failed group. The group may have failed on the thread that opens the node."""
@@ -462,6 +465,7 @@ class Group:
         self._events.clear()
         self.proposals.close()
         self.reads.end()
+        self.publisher.end()
         if gone is not node_closed:  # the node runs on, so nobody else wakes those who wait for the next master
             self.mastership.heard(0, False)
         self.mastership.end()

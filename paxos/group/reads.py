@@ -103,6 +103,10 @@ class Reads(WaitingReads):
             if self._new:
                 self._ask()
 
+    def index(self) -> int:
+        """Returns the read index of the linearizable read that is being answered."""
+        return self._ready[0][1]
+
     # -- time limits
 
     def _expire_at(self, deadline: int) -> None:

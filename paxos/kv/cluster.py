@@ -14,8 +14,8 @@ import asyncio
 import logging
 from typing import TYPE_CHECKING, Final, cast
 
-from paxos import NodeClosed, PaxosError, parse_address
-from paxos.config import address_text
+from paxos import NodeClosed, PaxosError
+from paxos.config import address_text, parse_address
 from paxos.kv import values as v
 from paxos.kv.replies import Map, Reply
 from paxos.kv.session import Service

@@ -63,6 +63,15 @@ class Plan:
     def run(self) -> Callable[..., object]:
         """Takes the state machine, and a value for each of ``names``."""
 
+@final
+class Emitting:
+    """What ``emit`` and the caller of a command tell each other."""
+
+    allowed: bool
+    """Whether a command or ``wake`` runs now."""
+    refusal: bytes | None
+    """The outcome for the present command, if one of its events was refused."""
+
 @disjoint_base
 class Decoder:
     """Decodes calls. Any thread may use it. A subclass defines ``new_plan(head)`` and ``refusal(plan, misfit)``."""
@@ -77,6 +86,7 @@ class Decoder:
         refused: Callable[[Any, Malformed], bytes],
         raised: Callable[[BaseException], bytes],
         unsendable: Callable[[object, Unstorable], bytes],
+        emitting: Emitting,
         root: object,
         machine: object,
         calls: Iterable[bytes],

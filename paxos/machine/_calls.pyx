@@ -115,6 +115,14 @@ cdef class Plan:
         self.head, self.method, self.wanted, self.names, self.shapes, self.run = head, method, wanted, names, shapes, run
 
 
+@cython.final
+cdef class Emitting:
+    """See the stub _calls.pyi."""
+
+    cdef public bint allowed
+    cdef public bytes refusal
+
+
 cdef class Decoder:
     """See the stub _calls.pyi."""
 
@@ -152,7 +160,14 @@ cdef class Decoder:
         cdef Plan plan = self.plan_for(call)
         return plan, self.arguments(plan, call)
 
-    def apply(self, encode, refused, raised, unsendable, root, machine, calls):
+    def apply(self, encode, refused, raised, unsendable, Emitting emitting not None, root, machine, calls):
+        emitting.allowed = True
+        try:
+            return self.outcomes(encode, refused, raised, unsendable, emitting, root, machine, calls)
+        finally:
+            emitting.allowed = False
+
+    cdef list outcomes(self, encode, refused, raised, unsendable, Emitting emitting, root, machine, calls):
         cdef list outcomes = [], values
         cdef Plan plan
         for call in calls:
@@ -163,10 +178,14 @@ cdef class Decoder:
                 outcomes.append(refused(root, error))
                 continue
             values.insert(0, machine)
+            emitting.refusal = None
             try:
                 result = plan.run(*values)
             except plan.method.raises as error:
                 outcomes.append(raised(error))
+                continue
+            if emitting.refusal is not None:
+                outcomes.append(emitting.refusal)
                 continue
             try:
                 outcomes.append(encode(result, True))

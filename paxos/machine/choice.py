@@ -74,6 +74,15 @@ class Choice:
                     raise wrong_machine(f"this call of {name}", there)
         return machine
 
+    def of_subscriber(self, machine: int | type | None, names: Collection[str] = ()) -> int | None:
+        """Returns the id of the state machine whose events a subscriber wants. None: it wants those of all.
+
+        A client sends ``names`` in place of a class.
+        """
+        if isinstance(machine, type):
+            return self.of_client([_name(machine)], True, None)
+        return self.of_client(names, True, machine) if names else machine
+
     def _find(self, names: Collection[str], any_values: bool) -> int:
         if not names:
             if any_values:

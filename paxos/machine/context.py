@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import weakref
-from typing import Final
+from typing import Any, Final
 
 from paxos.machine.inspection import known_versions
 
@@ -20,7 +20,7 @@ class Context:
     changes them. In a unit test without a node, set them yourself: ``seats.paxos.steady = 100.0``.
     """
 
-    __slots__ = ("epoch", "instance", "now", "steady", "version")
+    __slots__ = ("emitted", "epoch", "instance", "now", "steady", "version")
 
     instance: int
     """The number of the present instance; -1 before the first one. Several values may share an instance, and a number may come
@@ -37,12 +37,16 @@ class Context:
     epoch: int
     """A number below 2**41 that rises when the group is restored, recovered, or made again after a drop. It follows the wall
     clock in milliseconds, so two restores of one backup differ. The first group of a new cluster has the epoch 0."""
+    emitted: list[tuple[str, Any]]
+    """For unit tests: the topic and a copy of each event that a state machine without a node has emitted. With a node, the
+    subscribers get the events, and this list stays empty."""
 
     def __init__(self, version: int = 1, epoch: int = 0) -> None:
         self.instance = -1
         self.now = self.steady = 0.0
         self.version = version
         self.epoch = epoch
+        self.emitted = []
 
     def next_number(self, last: int) -> int:
         """Returns the number after ``last``, for a fencing token, an id or a cursor. Keep it as the next ``last``.

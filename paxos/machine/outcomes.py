@@ -18,11 +18,21 @@ from paxos.codec.classes import plain_name, slots_in
 from paxos.codec.errors import Malformed, Unavailable, Unknown, Unstorable
 from paxos.codec.table import Table
 from paxos.codec.texts import path_to
-from paxos.errors import Applied, VersionRefused, error_text
+from paxos.errors import Applied, EventRefused, VersionRefused, error_text
 
-__all__ = ["compared", "decoded", "of_command", "of_query", "raised", "raised_by_query", "refused"]
+__all__ = [
+    "compared",
+    "decoded",
+    "event_refused",
+    "of_command",
+    "of_event",
+    "of_query",
+    "raised",
+    "raised_by_query",
+    "refused",
+]
 
-_VALUE, _RAISED, _REFUSED, _UNSENDABLE = b"v", b"e", b"r", b"u"
+_VALUE, _RAISED, _REFUSED, _UNSENDABLE, _EVENT_REFUSED = b"v", b"e", b"r", b"u", b"n"
 _HEAD: Final = 6  # bytes
 _GROUPS: Final = 8  # levels of exception groups
 _LARGEST_ERROR: Final = 1 << 20  # bytes; the exception of a query may have the whole state in it
@@ -50,6 +60,11 @@ def compared(outcome: Any) -> Any:
 def refused(why: str) -> bytes:
     """Returns the outcome of a command that does not fit the version in force."""
     return _outcome(_REFUSED, "", why.encode("utf-8", "replace"))
+
+
+def event_refused(why: str) -> bytes:
+    """Returns the outcome of a command that has run, but could not emit an event."""
+    return _outcome(_EVENT_REFUSED, "", why.encode("utf-8", "replace"))
 
 
 def of_command(result: object, error: Unstorable, table: Table) -> bytes:
@@ -151,6 +166,14 @@ def decoded(data: bytes, what: str, tables: Sequence[Table], declared: Sequence[
         raise (TypeError if declared is None else Applied)(f"{what} has run, but {why}") from None
 
 
+def of_event(data: bytes, tables: Sequence[Table]) -> Any:
+    """Returns the value of an event, which is encoded like a result. Raises TypeError if it cannot be read."""
+    try:
+        return _value(data, _HEAD if data[:1] == SUMMED else 0, tables, "the event")
+    except _NoResult as why:
+        raise TypeError(str(why)) from None
+
+
 def _decoded(data: bytes, what: str, tables: Sequence[Table], declared: Sequence[type[BaseException]] | None) -> Any:
     if data[:1] != SUMMED:
         return _value(data, 0, tables)
@@ -169,17 +192,19 @@ def _decoded(data: bytes, what: str, tables: Sequence[Table], declared: Sequence
     text = data[_HEAD:].decode("utf-8", "replace")
     if letter == _REFUSED:
         raise VersionRefused(f"{what} {text}")
+    if letter == _EVENT_REFUSED:
+        raise EventRefused(f"{what} has run to its end, but {text}")
     raise _NoResult(text)
 
 
-def _value(data: bytes, start: int, tables: Sequence[Table]) -> Any:
+def _value(data: bytes, start: int, tables: Sequence[Table], what: str = "its result") -> Any:
     for index, table in enumerate(tables):
         try:
             return table.decode_result(data, start)
         except (Malformed, Unavailable) as error:
             if not isinstance(error, Unknown) or index == len(tables) - 1:
                 advice = ". Run the code of the cluster's version here" * isinstance(error, Unknown)
-                raise _NoResult(f"this process cannot read its result: {error}{advice}") from None
+                raise _NoResult(f"this process cannot read {what}: {error}{advice}") from None
     raise AssertionError("there is no table")
 
 

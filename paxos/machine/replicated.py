@@ -11,25 +11,28 @@ from collections import deque
 from collections.abc import Sequence
 from functools import partial
 from types import MappingProxyType
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, ClassVar, Final, TypeVar
 
 from paxos.codec._checksum import Walk
 from paxos.codec.caching import cached
 from paxos.codec.classes import describe
 from paxos.codec.errors import Malformed, Unavailable, Unknown
-from paxos.errors import ConfigError, InvalidValue, VersionRefused
+from paxos.codec.texts import brief
+from paxos.errors import ConfigError, EventRefused, InvalidValue, VersionRefused
+from paxos.logs import logger
 from paxos.machine import outcomes
-from paxos.machine._calls import Answerer
+from paxos.machine._calls import ANSWERING, Answerer, Emitting
 from paxos.machine.commands import Command, Query, takes_calls_of
 from paxos.machine.context import attach, read_without_node
 from paxos.machine.conversion import convert, rehearse
+from paxos.machine.events import LONGEST_TOPIC, Record, Unfit, encoded, event_value, topic_bytes
 from paxos.machine.inspection import Span
 from paxos.machine.methods import Declaration, name_in
 from paxos.machine.rules import CONVERT, Rules, rules_of
 from paxos.machine.state import State, state_of
 from paxos.machine.statemachine import SnapshotReader, SnapshotWriter, StateMachine, read_exactly
 
-__all__ = ["Replicated", "misfits", "serving", "states_of", "why_refused"]
+__all__ = ["Replicated", "emit_into", "misfits", "serving", "states_of", "wake", "why_refused"]
 
 M = TypeVar("M", bound=StateMachine)
 
@@ -67,6 +70,10 @@ class Replicated(StateMachine):
     calls this method on a new object, which already has the attributes whose annotations are the same in both classes.
     """
 
+    emits: ClassVar[Any] = ()
+    """The classes of the events that :meth:`emit` takes, as in ``emits = Booked | Cancelled``. They belong to the schema. A class
+    also has the events of its bases."""
+
     if not TYPE_CHECKING:
         # A subclass may also be a pydantic model. Pydantic would take its commands for fields without annotations.
         model_config = MappingProxyType({"ignored_types": (Declaration,)})
@@ -85,6 +92,34 @@ class Replicated(StateMachine):
                 raise TypeError(
                     f"{cls.__name__}.{name}: every paxos.Replicated has a method {name}(). Use another name"
                 )
+
+    def emit(self, topic: str, event: object) -> None:
+        """Tells the subscribers of a topic about a change; see :meth:`Group.events`. Call it in a command or in ``wake``.
+
+        The subscribers get a copy of ``event``, after the instance has been applied. As with changes of the state, they also
+        get it if the command raises an exception afterwards. Without a node, the event goes to ``self.paxos.emitted``.
+
+        A bad event does not interrupt the command, which would leave half of a change. The command runs to its end. Its caller
+        then gets :exc:`EventRefused`, and the subscribers of the topic get :exc:`EventsLost`.
+
+        :param topic: text of up to 8 KiB, such as ``f"seats/{seat}"``. Subscribers name its beginning.
+        :param event: an object of a class in :attr:`emits`, of up to 256 KiB.
+        :raises TypeError: neither a command nor ``wake`` runs now.
+        :raises EventRefused: the event is bad, and this object has no node.
+        """
+        running = _running.get(id(self))
+        if running is None or running.record is None:
+            _emit_without_node(self, topic, event)
+            return
+        if not running.emitting.allowed:
+            raise _not_in_command(self, event)
+        try:
+            name, data = encoded(running.state.rules, topic, event)
+        except Unfit as why:
+            name, data = _beginning(topic), b""
+            if running.emitting.refusal is None:
+                running.emitting.refusal = outcomes.event_refused(_why_refused(event, why))
+        running.record(name, data)
 
     def after_restore(self) -> None:
         """Sets the :data:`Transient` attributes again, for example an index. Override it if you have such attributes.
@@ -180,13 +215,18 @@ class Replicated(StateMachine):
 class _Running:
     """The library's own data for one state machine. It is kept apart, because the attributes are the state."""
 
-    __slots__ = ("answerer", "apply", "changed", "class_values", "new", "old", "state")
+    __slots__ = ("answerer", "apply", "changed", "class_values", "emitting", "new", "old", "record", "state")
 
     def __init__(self, state: State, new: bytes) -> None:
         self.state = state
         table = state.rules.results
         raised, unsendable = partial(outcomes.raised, table=table), partial(outcomes.of_command, table=table)
-        self.apply = partial(state.rules.commands.apply, table.encode_result, _unknown_command, raised, unsendable)
+        self.emitting = Emitting()
+        #: Takes the events. None: no node has this object.
+        self.record: Record | None = None
+        self.apply = partial(
+            state.rules.commands.apply, table.encode_result, _unknown_command, raised, unsendable, self.emitting
+        )
         self.answerer = Answerer(state.rules.queries, state.rules.results, _check_query, _unknown_query)
         #: The bytes of the new object, with which a conversion begins. Empty if the class has no older one.
         self.new = new
@@ -207,6 +247,10 @@ def _start(machine: Replicated, new: Replicated, *, newest: bool) -> _Running:
     if not state.rules.commands.methods:
         raise TypeError(f"{kind.__name__} has no commands: mark the methods that change its state with @paxos.command")
     _check_transients(new)
+    if state.rules.events and kind.last_applied is not StateMachine.last_applied:
+        raise TypeError(
+            f"{kind.__name__} has last_applied(), so a replay would not bring its events back. Remove that method"
+        )
     written = io.BytesIO()
     if state.rules.older is not None:
         state.write(new, written)
@@ -247,6 +291,66 @@ def _needs_no_arguments(kind: type) -> bool:
     return True
 
 
+# -- events
+
+
+def emit_into(machine: StateMachine, record: Record) -> None:
+    """Makes a state machine give its events to ``record``."""
+    if isinstance(machine, Replicated):
+        running = _running_of(machine)
+        running.record = record
+        if running.old is not None:
+            emit_into(running.old, record)
+
+
+def wake(root: StateMachine) -> None:
+    """Calls ``wake`` of the object that serves the version in force."""
+    machine = serving(root, changes=True)
+    if not isinstance(machine, Replicated):
+        machine.wake()
+        return
+    emitting = _running_of(machine).emitting
+    emitting.allowed, emitting.refusal = True, None
+    try:
+        machine.wake()
+    finally:
+        emitting.allowed = False
+    if emitting.refusal is not None:
+        try:
+            outcomes.decoded(emitting.refusal, f"{type(machine).__name__}.wake", (), ())
+        except EventRefused as error:  # no caller can get it
+            logger.error("%s", error)
+
+
+def _why_refused(event: object, why: Unfit) -> str:
+    return f"its event {brief(event)} was not emitted, because it {why}"
+
+
+def _beginning(topic: object) -> bytes:
+    """Returns as much of a bad topic as any prefix can have."""
+    if not isinstance(topic, str):
+        return b""
+    return topic_bytes(topic[:LONGEST_TOPIC])
+
+
+def _not_in_command(machine: Replicated, event: object) -> TypeError:
+    query = ANSWERING.get(id(machine))
+    who = f"code outside the commands of {type(machine).__name__}" if query is None else f"the query {query.what}"
+    return TypeError(
+        f"{who} emits {brief(event)}. All nodes must have the same events, so only a command or wake() may call emit()"
+    )
+
+
+def _emit_without_node(machine: Replicated, topic: str, event: object) -> None:
+    if id(machine) in ANSWERING:
+        raise _not_in_command(machine, event)
+    try:
+        _, data = encoded(rules_of(type(machine)), topic, event)
+    except Unfit as why:
+        raise EventRefused(f"{type(machine).__name__} has called emit(), but {_why_refused(event, why)}") from None
+    machine.paxos.emitted.append((topic, event_value(type(machine), data)))
+
+
 # -- older versions
 
 
@@ -279,6 +383,8 @@ def _rehearse(machine: Replicated, running: _Running, older: Rules) -> None:
             object.__setattr__(trial, name, value.copy() if isinstance(value, dict | list | set) else value)
     running.state.read(trial, io.BytesIO(running.new))
     rehearse(old, _running_of(old).state, trial, running.state)
+    if read_without_node(trial) and trial.paxos.emitted:
+        raise _not_in_command(trial, trial.paxos.emitted[0][1])
     _rehearsed.add(running.state)
 
 
@@ -309,6 +415,7 @@ def serving(machine: M, *, changes: bool = False) -> M:
             if running.old is None:
                 running.old = _new_old(rules.older)
                 attach(running.old, context)
+                _running_of(running.old).record = running.record
             return serving(running.old, changes=changes)  # type: ignore[return-value]
         if running.old is not None:
             _take_over(machine, running, serving(running.old))

@@ -4,8 +4,11 @@ from __future__ import annotations
 
 import contextlib
 import inspect
+import types
 from collections.abc import Collection, Iterator
 from typing import Any, Final, get_args
+
+import typing_extensions
 
 from paxos.codec._shapes import Shape
 from paxos.codec.annotations import Annotations, Place
@@ -22,7 +25,7 @@ __all__ = ["CONVERT", "Rules", "classes_of", "rules_of", "subclasses", "unnamed_
 #: The name of the method that converts the state of the older class.
 CONVERT: Final = "upgrade_from"
 #: Attributes that configure a state machine.
-_SETTINGS: Final = frozenset({"own_thread", "commands_of"})
+_SETTINGS: Final = frozenset({"own_thread", "commands_of", "emits"})
 
 
 class Rules:
@@ -48,6 +51,8 @@ class Rules:
         self.hints, self.attributes = self._state(self.logged)
         commands = {name: each for name, each in declarations.items() if not each.is_query}
         signatures = {name: Signature(owner, name, each, self.logged) for name, each in commands.items()}
+        #: The classes of the events, with their annotations.
+        self.events = {kind: self.logged.shape(kind, Place(f"{owner.__name__}.emits", False)) for kind in _emits(owner)}
         # Whether a command fits must depend only on the schema. So its table has no other classes.
         arguments = Table(self.logged.classes, self.logged.fields)
 
@@ -113,6 +118,21 @@ def _all(lowest: int, highest: int) -> tuple[object, ...]:
     """Returns the ways to write some versions."""
     versions = range(lowest, highest + 1)
     return versions, tuple(versions), list(versions)
+
+
+def _emits(owner: type) -> Iterator[type]:
+    """Yields the classes of the events that a class and its bases declare."""
+    for base in owner.__mro__[::-1]:
+        declared = vars(base).get("emits", ())
+        if isinstance(declared, types.UnionType):
+            declared = get_args(declared)
+        for kind in declared if isinstance(declared, tuple) else (declared,):
+            if not isinstance(kind, type) or kind in (object, Any) or typing_extensions.is_typeddict(kind):
+                raise TypeError(
+                    f"{base.__name__}.emits must name the classes of the events, as in `emits = Booked | Cancelled`, but it "
+                    f"has {kind!r:.80}. A dataclass is a good class for an event"
+                )
+            yield kind
 
 
 def _older_rules(owner: type) -> Rules | None:

@@ -1,4 +1,4 @@
-"""The schema of a state machine: its commands, parameters, results and state, down to the fields of nested types.
+"""The schema of a state machine: its commands, parameters, results, events and state, down to the fields of nested types.
 
 Queries and declared exceptions are no part of it, because neither the log nor a checkpoint depends on them.
 """
@@ -58,6 +58,7 @@ def _places(state: State) -> Iterator[tuple[str, str]]:
         for each in method.signature.parameters.values():
             default = "" if each.required else f" = {exact(each.default)}"
             yield f"command {name}{_PART}parameter {each.name}", each.shape.text + default
+    yield from ((f"event {shape.text}", "an event") for shape in rules.events.values())
     yield from ((f"alias {name}", text) for name, text in state.logged.aliases.items())
     for kind, name in names_for({**state.logged.classes, **state.logged.fields}).items():
         yield from _class_places(f"class {name}", kind, state.logged)

@@ -19,6 +19,7 @@ from paxos.group.large_values import Budget
 from paxos.group.last_resort import LastResort
 from paxos.group.own_thread import ThreadApplier
 from paxos.group.proposals import Proposals
+from paxos.group.publisher import Publisher
 from paxos.group.reads import Reads
 from paxos.group.replay import Replay
 from paxos.group.rescue import Rescue
@@ -170,4 +171,5 @@ class _GroupBuilder:
             id_, kind, engine, state, alarms, guard, tasks, upkeep, peers, proposals, applier, reads, mastership, members,
             checkpoints, divergence, Checks(engine, peers, applier, proposals), skip_vote, last_resort,
             Rescue(engine, tasks, applier, checkpoints), Replay(engine, applier, checkpoints),
+            Publisher(engine, applier, reads, mastership, proposals.choice, tasks.background),
         )  # fmt: skip

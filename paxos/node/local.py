@@ -27,6 +27,7 @@ from paxos.system.group_table import FIND_GROUP, checked_name
 from paxos.system.keys import required_key
 from paxos.system.skip_list import value_id
 from paxos.tasks.completion import Completion, Then, ThenEach, complete, complete_with, nanoseconds
+from paxos.tasks.feeds import Attaching, Feed
 from paxos.tasks.subscriptions import ENDED, NextChange
 
 __all__ = ["ELSEWHERE", "Applying", "LocalGroup", "LocalNode"]
@@ -217,15 +218,16 @@ class LocalGroup:
         max_staleness: float | None,
         timeout: float,
         machine: int | None,
+        with_cursor: bool,
     ) -> None:
         group, queries = self._last, tuple(queries)  # the choice would use up an iterator
-        if self._reference is None and group.state.serves:
+        if self._reference is None and group.state.serves and not with_cursor:
             into = group.proposals.choice.only if machine is None else machine
             if type(into) is int:
                 at_once = self._applying.has_callers and not group.applier.applying
                 group.reads.submit(done, queries, single, into, consistency, max_staleness, timeout, at_once)
                 return
-        begin = partial(self._read, queries, single, consistency, max_staleness, machine)
+        begin = partial(self._read, queries, single, consistency, max_staleness, machine, with_cursor)
         if self._reference is not None and consistency == "stale" and max_staleness is None:  # it needs no other node
             self._reference.bind(self.group.id)
             begin(self.group, done, timeout)
@@ -239,13 +241,22 @@ class LocalGroup:
         consistency: str,
         max_staleness: float | None,
         machine: int | None,
+        with_cursor: bool,
         group: Group,
         done: Completion,
         timeout: float,
     ) -> None:
         into = group.proposals.choice.of(queries, machine)
+        if with_cursor:  # a read ends before the next instance is applied
+            done = Then(done, lambda answer: (answer, group.publisher.cursor()))
         at_once = self._applying.has_callers and not group.applier.applying
         group.reads.submit(done, queries, single, into, consistency, max_staleness, timeout, at_once)
+
+    def subscribe(self, feed: Feed) -> None:
+        def begin(group: Group, done: Completion, left: float) -> None:
+            group.publisher.attach(feed, done, left, group.publisher.arrival())
+
+        self._call(Attaching(feed), feed.timeout, begin)
 
     # -- the master, and the state of the node
 

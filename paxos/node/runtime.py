@@ -212,6 +212,8 @@ class NodeRuntime:
             self._unhandled += late or [(0, None)]
         self._handle_events()
         if not self.first.closed:
+            for group in [group for group in self.groups.running.values() if group.publisher.feeds]:
+                group.guard(group.publisher.check)
             self._versions.stamps.check_clocks(self._active | self._written)
             self._key_alarms.check(self._active | self._written)
             self._turns.start_timed()

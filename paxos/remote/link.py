@@ -7,6 +7,7 @@ cluster (rule 47). All objects belong to one event loop.
 from __future__ import annotations
 
 import asyncio
+import itertools
 import os
 import socket
 import ssl
@@ -72,6 +73,16 @@ class Target:
     heard: Heard | None = None
     """The last terms of the group; see :mod:`paxos.remote.executing`."""
 
+    @property
+    def bound(self) -> bool:
+        """Whether the calls name the id of the group."""
+        return "\0" in self.word
+
+    def adopt(self, other: Target) -> None:
+        """Notes the group that has answered another handle with this name."""
+        if other.bound and not self.bound:
+            self.word, self.moves = other.word, other.moves
+
     def bind(self, id_: int) -> None:
         """Notes the group that has answered. 0: no group has."""
         if id_ and "\0" not in self.word:
@@ -108,6 +119,8 @@ class Call:
     hold: float = 0.0  # seconds for which a node may keep the call after its time limit
     watches: bool = False  # whether the call waits for a change; such a call does not keep a dropped client alive
     refused: bool = False  # whether the last node has answered that it cannot serve the call
+    follows: Call | None = None  # an earlier call; this one makes sense only on the connection that has answered it
+    wire: _Wire | None = None  # the last connection on which a call that watches was sent
 
     def end(self, outcome: object) -> None:
         if not isinstance(outcome, Exception):
@@ -146,6 +159,9 @@ class Link:
         self.random_bytes: Callable[[int], bytes] = getattr(self.loop, "random_bytes", os.urandom)
         #: The calls that will share a request, by what they have in common; see :meth:`collect`.
         self.collected: dict[object, Any] = {}
+        #: The channels of :mod:`paxos.remote.subscribing` by their groups, and the numbers for new ones.
+        self.channels: dict[tuple[str, int], Any] = {}
+        self.channel_ids = itertools.count()
         self._senders: list[tuple[Completion, Callable[[], object]]] = []
         self._next = 0  # the address to try next
         self._aparts: list[Link] = []
@@ -177,10 +193,18 @@ class Link:
         if not self._checking:
             self._checking = True
             self.loop.call_later(_CHECK_PERIOD, self._end_late_calls)
-        if self._wire is not None:
+        if call.follows is not None:
+            self._send_after(call, call.follows.wire)
+        elif self._wire is not None:
             self._wire.send(call, call.timeout)
         else:
             self._wait(call)
+
+    def _send_after(self, call: Call, wire: _Wire | None) -> None:
+        if wire is not None and wire.open:
+            wire.send(call, call.timeout)
+        else:
+            call.end(NotAvailable("the connection to the node has ended"))
 
     def post(self, begin: Callable[..., None], completion: Completion, *arguments: object) -> None:
         """Calls ``begin(link, completion, *arguments)``. Raises RuntimeError outside the loop.
@@ -300,7 +324,7 @@ class Link:
             if closed or len(self._places) > 1:
                 self._leave(wire)
             call.tried += not closed
-            if call.tried < len(self._places) and self.loop.time() < call.until and not self.closed:
+            if call.tried < len(self._places) and self.loop.time() < call.until and not (self.closed or call.follows):
                 self._wait(call)
                 return
             call.refused = not closed
@@ -314,7 +338,7 @@ class Link:
         self._wires.pop(wire, None)
         for call in calls:
             call.tried += 1
-            if call.changes or self.closed or call.tried > len(self._places):
+            if call.changes or call.follows or self.closed or call.tried > len(self._places):
                 kind = OutcomeUnknown if call.changes else NotAvailable
                 error = kind(f"the connection to the node at {wire.address} has ended during the call: {why}")
                 error.__cause__ = ConnectionError(why)
@@ -503,6 +527,8 @@ class _Wire(asyncio.BufferedProtocol):
                 self._link.loop.call_soon(self._flush)
             self._out.append(data)
         self.calls[self._number] = call
+        if call.watches:
+            call.wire = self
 
     def _flush(self) -> None:
         out, self._out = self._out, []

@@ -16,7 +16,8 @@ start again, so its result has a larger budget.
 The first call is HELLO, and its result names the cluster. If the node has no cluster yet, it names the cluster later, in a reply
 with the number 0. That reply comes before all results from the cluster.
 
-:mod:`paxos.remote.verbs` describes the calls that carry no values, and :mod:`paxos.remote.backups` the call BACKUP.
+:mod:`paxos.remote.verbs` describes the calls that carry no values, :mod:`paxos.remote.backups` the call BACKUP, and
+:mod:`paxos.remote.channels` the call EVENTS.
 
 People and the command line send the commands of :mod:`paxos.remote.operators`, and ``AUTH``, ``PING`` and
 ``ACL LOAD``. Each call and each command needs a right of :mod:`paxos.remote.rights`.
@@ -56,6 +57,7 @@ from paxos.remote.backups import BackupSender
 from paxos.remote.home import Identity
 from paxos.remote.listener import Listener
 from paxos.remote.operators import COMMANDS, Operator, PublicNode, log_command
+from paxos.remote.publishing import Channels
 from paxos.remote.replies import LARGEST, VERSION, Outcomes, Raised, encode, final, size_of, unsent
 from paxos.remote.rights import ANY_USER, EVERYBODY, FOR_OPERATORS, READ, WRITE
 from paxos.remote.strangers import Stranger
@@ -166,6 +168,7 @@ class _Connection(asyncio.BufferedProtocol):
         self._taking = False  # whether `_take` will be called soon
         self._reading = True
         self.operator = Operator(server.node, _flat)
+        self.channels = Channels(server.runtime.tasks.background, server.here)
         self._operating = False  # whether the command of an operator is under way
         self.user = server.gate.first_user()
         self._digest = b""  # the hash of the password with which the client has logged in
@@ -191,6 +194,7 @@ class _Connection(asyncio.BufferedProtocol):
         self.gone = True
         self.server.connections.discard(self)
         self.operator.close()
+        self.channels.close()
         self._todo.clear()
         self.server.handshakes.discard(self)
         self._limit_stranger(0)
@@ -501,6 +505,11 @@ class _Reply:
         return self._connection.operator.backup
 
     @property
+    def channels(self) -> Channels:
+        """The subscriptions of the connection."""
+        return self._connection.channels
+
+    @property
     def here(self) -> bool:
         """Whether this is the applying thread of the node."""
         return self._connection.server.here
@@ -716,12 +725,17 @@ def _read(
 ) -> None:
     into = _machine(group, machine, classes, queries)
     # `shape` is 1 for one query, 0 for `read_many`, and 2 for calls that share the request. If the answers to those are large,
-    # the client asks for each alone. They then wait for room.
+    # the client asks for each alone. They then wait for room. 3 is like 0, but the cursor follows the answers.
     most = _REPLY_BYTES if shape == b"2" else _RESULT_BYTES
+    done = Then(reply, lambda answers: [final(answers), group.publisher.cursor().encode()]) if shape == b"3" else reply
     group.reads.submit(
-        reply, queries, shape == b"1", into, consistency.decode(), float(staleness) if staleness else None,
+        done, queries, shape == b"1", into, consistency.decode(), float(staleness) if staleness else None,
         timeout, reply.here and not group.applier.applying, _answer_limit(most) if len(queries) > 1 else None,
     )  # fmt: skip
+
+
+def _events(group: Group, reply: _Reply, timeout: float, request: bytes) -> None:
+    reply.channels.call(group, reply, request)
 
 
 def _verb(verb: Verb) -> _Call:
@@ -781,6 +795,7 @@ _CALLS: Final[dict[bytes, _Call]] = {
     b"ABANDON": _Call(WRITE, _abandon),
     b"BATCH": _Call(WRITE, _batch),
     b"READ": _Call(READ, _read),
+    b"EVENTS": _Call(READ, _events),
     b"BACKUP": _Call(b"BACKUP", _backup),
     **{name.encode(): _verb(verb) for name, verb in VERBS.items()},
 }

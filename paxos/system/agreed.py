@@ -19,7 +19,7 @@ from paxos.engine._timeline import SAVED_BYTES, Timeline
 from paxos.errors import SchemaDiffers, UnknownVersion, kind_title, listed
 from paxos.machine.context import Context, attach
 from paxos.machine.inspection import UNVERSIONED, Span, known_versions, span_text
-from paxos.machine.replicated import serving
+from paxos.machine.replicated import serving, wake
 from paxos.machine.rules import classes_of
 from paxos.machine.statemachine import StateMachine
 from paxos.system.answers import Answer, GivenMany, Runs, Step
@@ -89,8 +89,8 @@ class Agreed:
     """
 
     def __init__(self, machines: Mapping[int, StateMachine], last: Mapping[int, int], *, first: bool = False) -> None:
-        # The simulator wraps state machines, to check their results.
-        bare = {id_: getattr(machine, "__wrapped__", machine) for id_, machine in machines.items()}
+        # The simulator wraps state machines, to check their results. The order of the ids is the order of their events.
+        bare = {id_: getattr(machines[id_], "__wrapped__", machines[id_]) for id_ in sorted(machines)}
         self.classes: dict[int, type] = {id_: type(machine) for id_, machine in bare.items()}
         #: The versions that the code of this process knows.
         self.known = known_versions(self.classes)
@@ -136,6 +136,11 @@ class Agreed:
     def has_timers(self) -> bool:
         """Whether a state machine has ``wake_at``."""
         return bool(self._with_timers)
+
+    @property
+    def context(self) -> Context:
+        """The facts that the state machines read from ``self.paxos``."""
+        return self._context
 
     @property
     def epoch(self) -> int:
@@ -190,7 +195,7 @@ class Agreed:
         for id_, machine in self._with_timers.items():
             if self._applies(id_) and not self.unbound and _wake_at(machine) <= self._context.steady:
                 self.check_values([id_])
-                serving(machine, changes=True).wake()
+                wake(machine)
 
     def _put_in_force(self) -> None:
         self.in_force = self._next

@@ -158,7 +158,7 @@ class Machines:
 
     def _apply_runs(self, instance: int, runs: Runs) -> list[Sequence[object]]:
         """Calls ``apply_batch`` once per state machine. Returns the results for each entry of ``runs``."""
-        values: dict[int, list[bytes]] = {id_: [] for id_ in self._machines}
+        values: dict[int, list[bytes]] = {id_: [] for id_ in sorted(self._machines)}  # the order of their events
         spans = []
         for id_, run in runs:
             if id_ not in values and id_ != SKIPS:

@@ -9,14 +9,17 @@ from __future__ import annotations
 import contextlib
 import struct
 from collections.abc import Mapping, Sequence
+from functools import partial
 from typing import Final
 
 from paxos.errors import UnknownVersion
+from paxos.machine.replicated import emit_into
 from paxos.machine.statemachine import RESERVED, SnapshotReader, SnapshotWriter, StateMachine, read_exactly
 from paxos.system import records as r
 from paxos.system.agreed import Agreed, is_stamp
 from paxos.system.answers import DONE, LOST, MALFORMED, TAKEN, Answer, Given, GivenMany, Runs, Step
 from paxos.system.callers import CallerTable
+from paxos.system.event_log import EventLog
 from paxos.system.group_table import GroupTable
 from paxos.system.parts import PartTable
 from paxos.system.results import Results
@@ -25,7 +28,7 @@ from paxos.system.skip_list import ValueId
 __all__ = ["SystemMachine"]
 
 #: The version of the snapshot.
-VERSION: Final = 4
+VERSION: Final = 5
 _VERSION: Final = struct.Struct("<I")
 _COUNT: Final = struct.Struct("<I")
 _SKIPPED: Final = struct.Struct("<QIIQ")  # instance, place, checksum, instance of the record
@@ -47,6 +50,9 @@ class SystemMachine(StateMachine):
     ) -> None:
         self.agreed = Agreed(machines, last, first=table is not None)
         self.results = results or Results(machines)
+        self.events = EventLog(self.agreed.context, self.results.tally)
+        for id_, machine in machines.items():  # the simulator wraps state machines
+            emit_into(getattr(machine, "__wrapped__", machine), partial(self.events.add, id_))
         self.callers = CallerTable()
         self.parts = PartTable()
         self.table = table
@@ -164,6 +170,7 @@ class SystemMachine(StateMachine):
         self.callers.snapshot(writer.write)
         self.parts.snapshot(writer.write)
         self.results.snapshot(writer.write)
+        self.events.snapshot(writer.write)
 
     def restore(self, reader: SnapshotReader) -> None:
         """Restores what :meth:`snapshot` has written. Raises ValueError if the data is not valid."""
@@ -182,4 +189,5 @@ class SystemMachine(StateMachine):
         self.callers = CallerTable.restored(take)
         self.parts = PartTable.restored(take)
         self.results.restore(take)
+        self.events.restore(take)
         self.torn = False

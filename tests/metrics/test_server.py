@@ -17,6 +17,7 @@ import pytest
 import paxos
 import shim
 from nodes import DEADLINE, Journal, book, until
+from paxos.config import parse_address
 from paxos.metrics.server import MAX_CONNECTIONS, MAX_REQUEST
 from process_cluster import wait_until
 from scraping import figure, get
@@ -70,7 +71,7 @@ def test_a_blocked_event_loop_is_reported(tmp_path: Path, at: str) -> None:
 
 def test_an_open_that_fails_leaves_nothing(tmp_path: Path, at: str) -> None:
     with (
-        socket.create_server(paxos.parse_address(at)),
+        socket.create_server(parse_address(at)),
         pytest.raises(paxos.ConfigError, match=f"{at}: the port is in use"),
     ):
         paxos.SyncNode.open(tmp_path / "data", **arguments(at))
@@ -87,7 +88,7 @@ def test_strangers_take_little_and_lock_nobody_out(tmp_path: Path, at: str, monk
     with ExitStack() as stack, paxos.SyncNode.open(tmp_path, **arguments(at)) as node:
 
         def connect() -> socket.socket:
-            return stack.enter_context(socket.create_connection(paxos.parse_address(at), DEADLINE))
+            return stack.enter_context(socket.create_connection(parse_address(at), DEADLINE))
 
         silent = [connect() for _ in range(2 * MAX_CONNECTIONS)]
         assert get(at, "/healthz") == OK
@@ -143,7 +144,7 @@ def test_paxos_serve_reports_a_disk_that_hangs(tmp_path: Path, at: str, shim_lib
         try:
             wait_until(lambda: get(at, "/readyz") == OK, "the node is ready")
             hang.touch()
-            with socket.create_connection(paxos.parse_address(resp)) as client:
+            with socket.create_connection(parse_address(resp)) as client:
                 client.sendall(b"*3\r\n$3\r\nSET\r\n$1\r\na\r\n$1\r\nb\r\n")
                 wait_until(lambda: "check the disk" in get(at, "/healthz")[1], "the node is stuck")
             assert figure(at, "healthy") == 0

@@ -1,0 +1,240 @@
+"""Events, and the subscriptions that give them, for asyncio and for threads."""
+
+from __future__ import annotations
+
+import contextlib
+import math
+import os
+from collections.abc import Callable
+from types import TracebackType
+from typing import Any, Final, Self
+
+from paxos.api.calls import GroupCalls
+from paxos.api.waiting import Waiter, blocking
+from paxos.errors import ConfigError, EventsLost, NodeClosed
+from paxos.machine.choice import machine_id
+from paxos.machine.events import LONGEST_TOPIC, event_value, topic_bytes, topic_text
+from paxos.machine.replicated import Replicated
+from paxos.tasks.completion import nanoseconds
+from paxos.tasks.cursors import cursor_text
+from paxos.tasks.feeds import Entry, Feed
+
+__all__ = ["Event", "Subscription", "SyncSubscription"]
+
+_UNREAD: Final = object()
+
+
+class Event:
+    """An event that a state machine has emitted; see :meth:`Replicated.emit`. All nodes give the same events."""
+
+    __slots__ = ("_class_of", "_entry", "_origin", "_value")
+
+    def __init__(self, entry: Entry, origin: str, class_of: Callable[[int], type]) -> None:
+        self._entry, self._origin, self._class_of = entry, origin, class_of
+        self._value = _UNREAD
+
+    @property
+    def topic(self) -> str:
+        """The topic that was given to ``emit``."""
+        return topic_text(self._entry[3])
+
+    @property
+    def value(self) -> Any:
+        """A copy of the object that was given to ``emit``. Each subscriber has its own copy.
+
+        :raises TypeError: this process has not imported the class of the state machine, or its code is too old for the event.
+        """
+        if self._value is _UNREAD:
+            self._value = event_value(self._class_of(self._entry[2]), self._entry[4])
+        return self._value
+
+    @property
+    def cursor(self) -> str:
+        """The place after this event, for ``after`` of :meth:`Group.events`. It is ASCII text of at most 45 characters."""
+        return cursor_text(self._origin, self._entry[0])
+
+    def __repr__(self) -> str:
+        try:
+            value = repr(self.value)
+        except TypeError:
+            value = "<unknown>"
+        return f"Event(topic={self.topic!r}, value={value}, cursor={self.cursor!r})"
+
+
+class _AnySubscription:
+    """What the classes for asyncio and for threads share. The arguments are those of :meth:`Group.events`."""
+
+    def __init__(
+        self,
+        calls: GroupCalls,
+        waiter: Waiter,
+        prefix: str,
+        after: str | None,
+        timeout: float,
+        machine: int | type[Replicated] | None,
+    ) -> None:
+        if not isinstance(prefix, str):
+            raise TypeError(f"events() takes the beginning of the topics as a str, not {prefix!r:.80}")
+        if len(topic_bytes(prefix)) > LONGEST_TOPIC:
+            raise ConfigError(
+                f"the prefix {prefix!r:.80} is longer than any topic: the limit is {LONGEST_TOPIC:,} bytes"
+            )
+        if nanoseconds(timeout) <= 0:
+            raise ConfigError(f"timeout={timeout!r} must be a number of seconds above 0")
+        if machine is not None and not (isinstance(machine, type) and issubclass(machine, Replicated)):
+            machine = machine_id(machine)
+        self._calls, self._waiter = calls, waiter
+        self._process = os.getpid()
+        self._last_cursor: str | None = None
+        self._feed = Feed(topic_bytes(prefix), machine, after, timeout)
+        waiter.check()
+        self._attach()
+
+    def __del__(self) -> None:
+        with contextlib.suppress(AttributeError):  # the constructor has refused an argument
+            self._feed.closed = True
+
+    def _attach(self) -> None:
+        self._feed.attached = True
+        try:
+            self._calls.subscribe(self._feed)
+        except Exception as error:
+            self._feed.detach(error)
+
+    async def _change(self, seconds: float, since_start: bool = True) -> None:
+        """Waits at most ``seconds`` for a change of the feed. Raises the error of its source."""
+        feed = self._feed
+        if self._process != os.getpid():
+            raise NodeClosed("this subscription belongs to the parent process. Subscribe again, after its cursor")
+        done = self._waiter.expect_within(seconds)
+        feed.waiters.append(done)  # first, so that no change is missed
+        try:
+            attached = feed.attached  # before the events, because the source adds these before it detaches the feed
+            if feed.entries or feed.closed or (feed.started and not since_start):
+                return
+            if not attached:
+                if feed.error is not None:
+                    raise self._take_error()
+                self._attach()
+            await done
+        finally:
+            done.cancel()
+            with contextlib.suppress(ValueError):
+                feed.waiters.remove(done)
+
+    def _take_error(self) -> BaseException:
+        error, self._feed.error = self._feed.error, None
+        assert error is not None
+        return error
+
+    async def _started(self) -> Self:
+        while not (self._feed.started or self._feed.closed):
+            await self._change(math.inf, False)
+        return self
+
+    def _event(self, entry: Entry) -> Event:
+        feed = self._feed
+        if not entry[4]:
+            raise EventsLost(
+                f"an event of the topic {topic_text(entry[3])!r:.200} was refused, because it was too large or its class was "
+                "not declared. The state has changed nevertheless, so read it again. This subscription goes on after that "
+                f"event, at the cursor {cursor_text(feed.origin, entry[0])!r}"
+            )
+        machine = feed.machine
+        return Event(entry, feed.origin, (lambda _: machine) if isinstance(machine, type) else feed.class_of)
+
+    @property
+    def cursor(self) -> str | None:
+        """The place before the next event, for ``after`` of :meth:`Group.events`.
+
+        It also advances while only other topics get events. At a client it may then be a few seconds old. It is None only
+        until a subscription without ``after`` has begun.
+        """
+        return self._last_cursor if self._feed.closed else self._feed.cursor()
+
+    def close(self) -> None:
+        """Ends the subscription and its iterations. It also ends when nothing refers to it any more."""
+        feed = self._feed
+        if not feed.closed:
+            self._last_cursor, feed.closed = feed.cursor(), True
+            feed.wake()
+
+
+class Subscription(_AnySubscription):
+    """The events of some topics, for asyncio: ``async for event in subscription``. :meth:`Group.events` returns it.
+
+    ``async with`` waits until the subscription has begun, and closes it at the end. Use it in the event loop of its group.
+
+    A cancelled wait loses no event, so ``asyncio.timeout`` is safe. Neither does an error: the next wait tries again.
+    """
+
+    async def get(self, timeout: float | None = None) -> Event | None:
+        """Returns the next event. Returns None after ``timeout`` seconds without one, or if the subscription is closed.
+
+        For the errors, see :meth:`Group.events`.
+        """
+        feed = self._feed
+        left = math.inf if timeout is None else nanoseconds(timeout) / 1e9
+        until = self._waiter.now() + left
+        while not feed.closed:
+            if (entry := feed.take()) is not None:
+                return self._event(entry)
+            if left < 0:
+                break
+            await self._change(left)
+            if (left := until - self._waiter.now()) <= 0:
+                left = -1
+        return None
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> Event:
+        feed = self._feed
+        while not feed.closed:
+            if feed.entries and (entry := feed.take()) is not None:
+                return self._event(entry)
+            await self._change(math.inf)
+        raise StopAsyncIteration
+
+    async def __aenter__(self) -> Self:
+        try:
+            return await self._started()
+        except BaseException:
+            self.close()
+            raise
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        self.close()
+
+    async def aclose(self) -> None:
+        """Is :meth:`close`, for ``contextlib.aclosing``."""
+        self.close()
+
+
+class SyncSubscription(_AnySubscription):
+    """The events of some topics, for threads: ``for event in subscription``. :meth:`SyncGroup.events` returns it.
+
+    ``with`` closes it at the end. Only one thread at a time may take events, but any thread may call :meth:`close`. An error
+    loses no event: the next wait tries again.
+    """
+
+    get = blocking(Subscription.get)
+
+    def __iter__(self) -> Self:
+        return self
+
+    def __next__(self) -> Event:
+        if (event := self.get()) is None:
+            raise StopIteration
+        return event
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        self.close()

@@ -1,0 +1,124 @@
+"""The events of a typed state machine: their classes, and their bytes."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable, Sequence
+from typing import Final, TypeAlias
+
+from paxos.codec.caching import cached
+from paxos.codec.classes import plain_name
+from paxos.codec.errors import Unstorable
+from paxos.codec.table import Table
+from paxos.codec.texts import brief, path_to
+from paxos.machine import outcomes
+from paxos.machine.rules import Rules, classes_of, rules_of, subclasses
+from paxos.machine.statemachine import StateMachine
+
+__all__ = [
+    "LARGEST_EVENT",
+    "LONGEST_TOPIC",
+    "ClassNames",
+    "Record",
+    "Unfit",
+    "encoded",
+    "event_value",
+    "loaded_class",
+    "names_of",
+    "topic_bytes",
+    "topic_text",
+]
+
+#: The most bytes in the value of an event, and in its topic.
+LARGEST_EVENT: Final = 256 << 10
+LONGEST_TOPIC: Final = 8 << 10
+
+#: ``record(topic, data)`` adds an event to the log of a group. Empty data stands for an event that was refused.
+Record: TypeAlias = Callable[[bytes, bytes], None]
+#: The module and the name of a class of state machines, and then those of its bases.
+ClassNames: TypeAlias = Sequence[tuple[str, str]]
+
+_SCRIPT: Final = "__main__", "__mp_main__"
+
+
+class Unfit(Exception):
+    """An event cannot be emitted. The text continues a sentence about it."""
+
+
+def topic_bytes(topic: str) -> bytes:
+    """Returns a topic or a prefix in bytes. A caller may put any text into a topic, even one that is not valid Unicode."""
+    return topic.encode("utf-8", "surrogatepass")
+
+
+def topic_text(topic: bytes) -> str:
+    """Reverses :func:`topic_bytes`."""
+    return topic.decode("utf-8", "surrogatepass")
+
+
+def encoded(rules: Rules, topic: object, event: object) -> tuple[bytes, bytes]:
+    """Returns the bytes of a topic and of an event. Raises Unfit."""
+    if not isinstance(topic, str):
+        raise Unfit(f"has the topic {brief(topic)}, which is no str")
+    name = topic_bytes(topic)
+    if len(name) > LONGEST_TOPIC:
+        raise Unfit(f"has the topic {brief(topic)} of {len(name):,} bytes, but the limit is {LONGEST_TOPIC:,}")
+    if type(event) not in rules.events:
+        wanted = " | ".join(["None" if each is type(None) else each.__name__ for each in (*rules.events, type(event))])
+        raise Unfit(
+            f"has a class that is not declared. Write `emits = {wanted}` into the body of {rules.owner.__name__}"
+        )
+    try:
+        data = rules.results.encode_result(event, True)
+    except Unstorable as error:
+        raise Unfit(f"cannot be stored: event{path_to(error.value, event)} {error}") from None
+    if len(data) > LARGEST_EVENT:
+        raise Unfit(
+            f"has {len(data):,} bytes, but the limit is {LARGEST_EVENT:,}. Emit a key, and let the subscribers read the rest"
+        )
+    return name, data
+
+
+def event_value(owner: type, data: bytes) -> object:
+    """Returns the value of an event of a class, or of one of its old classes. Raises TypeError if it cannot be read."""
+    return outcomes.of_event(data, _tables(owner))
+
+
+@cached
+def _tables(owner: type) -> list[Table]:
+    return [each.results for each in rules_of(owner).chain]
+
+
+def names_of(owner: type) -> ClassNames:
+    """Returns the names by which a client finds a class, for :func:`loaded_class`."""
+    bases = dict.fromkeys(base for kind in classes_of(owner) for base in kind.__mro__ if "emits" in dir(base))
+    return [(base.__module__, plain_name(base)) for base in bases]
+
+
+def loaded_class(names: ClassNames) -> type:
+    """Returns the first of these classes that this process has loaded. It imports nothing. Raises TypeError.
+
+    Calls know a class by its name alone. So the module only decides between classes of one name.
+    """
+    loaded: list[type] = [
+        kind for kind in dict.fromkeys(subclasses(StateMachine)) if getattr(kind, "commands_of", None) is kind
+    ]
+    for module, name in names:
+        named = [kind for kind in loaded if plain_name(kind) == name]
+        near = [kind for kind in named if kind.__module__ == module]
+        near = near or [kind for kind in named if module in _SCRIPT or kind.__module__ in _SCRIPT]
+        named = near or named
+        # A module that was loaded again, or a decorator that adds slots, leaves the first class behind.
+        named = [kind for kind in named if getattr(sys.modules.get(kind.__module__), kind.__name__, 0) is kind] or named
+        newest = [kind for kind in named if not any(kind in _older(other) for other in named)]
+        if len(newest) == 1:
+            return newest[0]
+        if newest:
+            raise TypeError(f"this process has several classes {name}. Give the right one to events() as machine=")
+    raise TypeError(
+        f"this process has not loaded the class {names[0][1] if names else 'of the state machine'}, which declares the "
+        "event. Import it"
+    )
+
+
+def _older(kind: type) -> list[type]:
+    return classes_of(kind)[1:]
