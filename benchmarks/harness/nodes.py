@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import copy
 import json
 import os
 import select
@@ -62,6 +63,13 @@ class Member:
         self._process = subprocess.Popen(
             self._command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=self._environment, start_new_session=True
         )
+
+    def client(self, address: str) -> Member:
+        """Starts a process that has a client of the node at ``address``, in place of a node."""
+        other = copy.copy(self)
+        other._command = [*self._command[:-1], worker.client_settings(address)]
+        other.start()
+        return other
 
     def start(self) -> None:
         """Starts the process, and waits until the node is ready."""
