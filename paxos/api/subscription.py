@@ -101,8 +101,8 @@ class _AnySubscription:
         except Exception as error:
             self._feed.detach(error)
 
-    async def _change(self, seconds: float, since_start: bool = True) -> None:
-        """Waits at most ``seconds`` for a change of the feed. Raises the error of its source."""
+    async def _change(self, seconds: float, *, for_start: bool = False) -> None:
+        """Waits at most ``seconds`` for an event, or for the start. May return earlier. Raises the error of the source."""
         feed = self._feed
         if self._process != os.getpid():
             raise NodeClosed("this subscription belongs to the parent process. Subscribe again, after its cursor")
@@ -110,7 +110,7 @@ class _AnySubscription:
         feed.waiters.append(done)  # first, so that no change is missed
         try:
             attached = feed.attached  # before the events, because the source adds these before it detaches the feed
-            if feed.entries or feed.closed or (feed.started and not since_start):
+            if feed.entries or feed.closed or (for_start and feed.started):
                 return
             if not attached:
                 if feed.error is not None:
@@ -118,9 +118,10 @@ class _AnySubscription:
                 self._attach()
             await done
         finally:
-            done.cancel()
-            with contextlib.suppress(ValueError):
-                feed.waiters.remove(done)
+            if done in feed.waiters:  # otherwise the source has ended the wait
+                done.cancel()
+                with contextlib.suppress(ValueError):
+                    feed.waiters.remove(done)
 
     def _take_error(self) -> BaseException:
         error, self._feed.error = self._feed.error, None
@@ -129,7 +130,7 @@ class _AnySubscription:
 
     async def _started(self) -> Self:
         while not (self._feed.started or self._feed.closed):
-            await self._change(math.inf, False)
+            await self._change(math.inf, for_start=True)
         return self
 
     def _event(self, entry: Entry) -> Event:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import OrderedDict
 from collections.abc import Callable
 from functools import partial
 from typing import Final
@@ -104,7 +105,7 @@ class _Channel:
         self._owner, self._id = owner, id_
         self.group = group
         self._feeds: dict[int, _RemoteFeed] = {}
-        self._changed: dict[_RemoteFeed, None] = {}  # in order, so that each feed gets its turn
+        self._changed: OrderedDict[_RemoteFeed, None] = OrderedDict()  # in order, so that each feed gets its turn
         self._reply: Completion | None = None  # of the call that waits
         self._held_until = 0  # ns
         self._error: BaseException | None = None  # for the next call
@@ -204,9 +205,8 @@ class _Channel:
         news, size = News(), 0
         places: dict[int, int] = {}  # the index of each event, by its number
         while self._changed and size < _RESULT_BYTES and self._error is None:
-            feed = next(iter(self._changed))
-            del self._changed[feed]
-            entries: list[Entry] = [*iter(feed.take, None)] if feed.entries else []
+            feed, _ = self._changed.popitem(last=False)
+            entries = feed.take_all()
             for entry in entries:
                 if entry[0] not in places:
                     places[entry[0]] = len(news.entries)

@@ -29,7 +29,10 @@ ROOM: Final = 1 << 20
 
 def size_of(entries: Sequence[Entry]) -> int:
     """Returns the bytes that events count."""
-    return sum([len(entry[3]) + len(entry[4]) for entry in entries]) + EACH_EVENT * len(entries)
+    size = 0
+    for entry in entries:  # most lists have one event, and for these `sum` takes three times as long
+        size += len(entry[3]) + len(entry[4]) + EACH_EVENT
+    return size
 
 
 class Source(Protocol):
@@ -135,6 +138,13 @@ class Feed:
             return None
         self._taken += len(entry[3]) + len(entry[4]) + EACH_EVENT
         return entry
+
+    def take_all(self) -> list[Entry]:
+        """Returns all waiting events. Call this on the thread of the source."""
+        entries = [*self.entries]
+        self.entries.clear()
+        self._taken = self._put
+        return entries
 
     def cursor(self) -> str | None:
         """Returns the cursor before the next event that ``take`` gives. None: the source has not told it yet."""
