@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
+import time
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection
 from contextlib import closing
@@ -26,6 +27,8 @@ _PIECE: Final = 1 << 16
 _ELEMENTS: Final = 1000
 #: Time limit for a command, in seconds. KEYS may take long.
 _WITHIN: Final = 60.0
+#: Seconds by which the clocks of the two services and of this command may differ. The alarm `clock-wrong` has this limit, too.
+_SKEW: Final = 5
 #: A function that handles one key, with the clients of the old and the new service.
 _Do = Callable[[RespClient, RespClient, bytes], Awaitable[None]]
 
@@ -36,9 +39,9 @@ async def run(old: Target, new: Target) -> None:
     Raises :class:`RequestFailed` if the new service was not empty, or if a key differs afterwards because a client has
     written to it meanwhile.
     """
-    before = await _state(old)
+    count, before = await _state(old)
     there = (await request(new, "DBSIZE"))[1]
-    if there and not before[0]:
+    if there and not count:
         raise RequestFailed(
             f"the old service {old} has no keys, but the new one {new} has {there}. Are the two "
             "addresses swapped? The old service comes first"
@@ -46,12 +49,17 @@ async def run(old: Target, new: Target) -> None:
     if there:  # never advise to delete them, because they may be the only copy
         raise RequestFailed(f"{new} has {there} keys already. Start a new, empty service, and give its address")
     keys = await _keys(old)
-    await _each(old, new, keys, _copy, "copied")
-    after = await _state(old)
+    deadlines: dict[bytes, int] = {}
+    await _each(old, new, keys, partial(_copy, deadlines), "copied")
+    _, after = await _state(old)
     if after != before or (await request(new, "DBSIZE"))[1] != len(keys):
-        # Perhaps only the master has changed. So find out whether a client has written.
+        # Perhaps keys have expired, or a node has restarted. So find out whether a client has written.
         differ = await _differences(old, new)
-        if differ or await _state(old) != after:
+        soon = (time.time() + _SKEW) * 1000
+        differ = [
+            key for key in differ if deadlines.get(key, soon) >= soon
+        ]  # the others may expire while they are compared
+        if differ or (await _state(old))[1] != after:
             named = ": " + listed([repr(key[:100]) for key in differ]) if differ else ""
             raise RequestFailed(
                 f"clients have written while the keys were copied, and {len(differ)} keys differ{named}. Stop all "
@@ -85,13 +93,11 @@ async def _each(old: Target, new: Target, keys: Collection[bytes], do: _Do, done
         ) from failures[0]
 
 
-async def _state(at: Target) -> tuple[object, ...]:
-    """Returns numbers that change with each write to a service."""
+async def _state(at: Target) -> tuple[int, list[bytes]]:
+    """Returns the number of keys of a service, and lines that change with each write, but not when a key expires."""
     count = (await request(at, "DBSIZE"))[1]  # afterwards, this node has applied all writes
-    fields, text = await request(at, "INFO", "groups")
-    lines = [line.split(b",") for line in text.splitlines() if b":" in line]
-    groups = [field for line in lines for field in line if field.startswith(b"chosen=")]
-    return count, *(groups or [fields["paxos_chosen"]])
+    _, text = await request(at, "INFO", "server", "stats")
+    return count, [line for line in text.splitlines() if line.startswith((b"process_id:", b"applied_writes:"))]
 
 
 async def _keys(at: Target, prefix: bytes = b"") -> list[bytes]:
@@ -155,7 +161,8 @@ async def _parts(client: RespClient, key: bytes) -> AsyncIterator[bytes | list[b
         yield found
 
 
-async def _copy(source: RespClient, target: RespClient, key: bytes) -> None:
+async def _copy(deadlines: dict[bytes, int], source: RespClient, target: RespClient, key: bytes) -> None:
+    """Copies a key with its deadline, and notes this deadline in ms since 1970."""
     written = 0
     async for part in _parts(source, key):
         if isinstance(part, bytes):
@@ -173,6 +180,10 @@ async def _copy(source: RespClient, target: RespClient, key: bytes) -> None:
             written += taken
             await _write(target, written, "RPUSH", key, *part[:taken])
             part = part[taken:]
+    # The deadline comes last. If the key has expired between two parts, the reply is -2, and this date removes the copy.
+    if (deadline := await source.call("PEXPIRETIME", key, timeout=_WITHIN)) != -1:
+        deadlines[key] = deadline
+        await target.call("PEXPIREAT", key, str(deadline), timeout=_WITHIN)
 
 
 async def _compare(differ: list[bytes], source: RespClient, target: RespClient, key: bytes) -> None:
@@ -181,13 +192,13 @@ async def _compare(differ: list[bytes], source: RespClient, target: RespClient, 
         differ.append(key)
 
 
-async def _checksum(client: RespClient, key: bytes) -> tuple[type, bytes]:
-    """Returns the type of a value, and a checksum of all its bytes."""
+async def _checksum(client: RespClient, key: bytes) -> tuple[bytes, int, bytes]:
+    """Returns the type and the deadline of a key, and a checksum of all bytes of its value."""
     found = hashlib.sha256()
     async for part in _parts(client, key):
         for piece in [part] if isinstance(part, bytes) else [b"%d:%b" % (len(one), one) for one in part]:
             found.update(piece)
-    return type(part), found.digest()
+    return await client.call("TYPE", key), await client.call("PEXPIRETIME", key), found.digest()
 
 
 @click.command(
@@ -205,6 +216,6 @@ def command(old: Target, new: Target) -> None:
     """Copy all keys of a running key-value service to a new one, for example to one with another number of groups.
 
     OLD and NEW are the addresses of one node of each service, as in its --resp. Stop all clients first. NEW must have no
-    keys. If a client writes to OLD meanwhile, the command fails and names the keys that differ.
+    keys. If a client writes to OLD meanwhile, the command fails and names the keys that differ. Keys keep their deadlines.
     """
     asyncio.run(run(old, new))

@@ -59,7 +59,9 @@ class Receiver:
     Only the applying thread may change the fields.
     """
 
-    def __init__(self, callers: Callers, timeline: Timeline, tally: Tally, typed: bool) -> None:
+    def __init__(
+        self, callers: Callers, timeline: Timeline, tally: Tally, typed: bool, after_values: Callable[[], object] | None
+    ) -> None:
         """``tally`` gets all results. ``typed`` says whether the first state machine takes commands."""
     #: Whether the next chosen instance may take the fast path. False while something else has to happen first.
     fast_path: bool

@@ -182,7 +182,8 @@ cdef class Callers:
 cdef class Receiver:
     """See the stub _receiver.pyi."""
 
-    def __init__(self, Callers callers not None, Timeline timeline not None, Tally tally not None, bint typed):
+    def __init__(self, Callers callers not None, Timeline timeline not None, Tally tally not None, bint typed, after_values):
+        self.after_values = after_values
         self.tally = tally
         self.typed = typed
         self.timeline = timeline

@@ -64,7 +64,9 @@ class Applier(Receiver):
         alarms: Alarms,
     ) -> None:
         typed = proposals.machines[proposals.machine].commands_of is not None
-        super().__init__(proposals, machines.agreed.times, machines.results.tally, typed)
+        agreed = machines.agreed
+        after_values = agreed.plan_wake if agreed.has_timers else None
+        super().__init__(proposals, agreed.times, machines.results.tally, typed, after_values)
         self._engine = engine
         self.state = state
         self.machines = machines
@@ -171,7 +173,7 @@ class Applier(Receiver):
             self.calls = None if system.parts else system.callers  # on the general path, a batch lets old parts expire
             agreed = system.agreed
             if agreed.has_timers:
-                self.after_stamp, self.after_values = agreed.pass_time, agreed.plan_wake
+                self.after_stamp = agreed.pass_time
             else:
                 self.after_stamp = agreed.keys.forget if agreed.keys else None  # only the general path adds keys
             self.fast_path = not self.machines.skips.instances

@@ -26,12 +26,18 @@ def apply_sets(
     commands: Iterator[bytes],
     results: list[object],
     data: dict[bytes, Value],
+    deadlines: dict[bytes, int],
     used: int,
     limit: int,
+    added: Callable[[bytes], None],
     changed: Callable[[bytes], None] | None,
 ) -> tuple[bytes | None, int]:
     """Applies commands while they are SET without options, and while the ``used`` bytes are below the ``limit``.
 
-    Appends their replies to ``results``, and calls ``changed`` with each key. Returns the first command that it has not
-    applied, or None after the last one. Also returns the bytes that are used now.
+    Stops at a key that has one of the ``deadlines``. Appends the replies to ``results``. Calls ``added`` with each new key, and
+    ``changed`` with each key. Returns the first command that it has not applied, or None after the last one. Also returns the
+    bytes that are used now.
     """
+
+def read_gets(queries: Sequence[object], data: dict[bytes, Value], deadlines: dict[bytes, int]) -> list[object] | None:
+    """Returns the replies if each query is a GET, and its key is missing or has plain bytes without a deadline. Else None."""

@@ -123,7 +123,8 @@ cdef Py_ssize_t key_size(bytes command) noexcept:
     return <Py_ssize_t>size
 
 
-def apply_sets(commands, list results not None, dict data not None, Py_ssize_t used, uint64_t limit, changed):
+def apply_sets(commands, list results not None, dict data not None, dict deadlines not None, Py_ssize_t used,
+               uint64_t limit, added, changed):
     cdef Py_ssize_t size
     cdef const char *p
     cdef bytes key, new
@@ -134,12 +135,31 @@ def apply_sets(commands, list results not None, dict data not None, Py_ssize_t u
         p = PyBytes_AS_STRING(command) + SET_HEAD
         key = PyBytes_FromStringAndSize(p, size)
         old = data.get(key)
-        if old is not None and type(old) is not bytes:
+        if old is not None and (type(old) is not bytes or (deadlines and key in deadlines)):
             return command, used
         new = PyBytes_FromStringAndSize(p + size, len(<bytes>command) - SET_HEAD - size)
         data[key] = new
         used += len(new) + (KEY + size if old is None else -len(<bytes>old))
+        if old is None:
+            added(key)
         if changed is not None:
             changed(key)
         results.append(OK)
     return None, used
+
+
+def read_gets(queries, dict data not None, dict deadlines not None):
+    cdef list results = []
+    cdef const char *p
+    for query in queries:
+        if type(query) is not bytes or len(<bytes>query) < GET_HEAD:
+            return None
+        p = PyBytes_AS_STRING(query)
+        if p[0] != VERSION or p[1] != OP_GET:
+            return None
+        key = PyBytes_FromStringAndSize(p + GET_HEAD, len(<bytes>query) - GET_HEAD)
+        found = data.get(key)
+        if found is not None and (type(found) is not bytes or (deadlines and key in deadlines)):
+            return None
+        results.append(found)
+    return results

@@ -16,6 +16,7 @@ from __future__ import annotations
 
 import fnmatch
 import re
+import time
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Final, Literal, TypeAlias
@@ -23,8 +24,10 @@ from typing import Final, Literal, TypeAlias
 from paxos.kv import cluster
 from paxos.kv import values as v
 from paxos.kv.groups import CROSS_SLOT, KIND, one_slot, slot_of
-from paxos.kv.info import REDIS_VERSION, wanted_sections
+from paxos.kv.info import REDIS_VERSION, WITH_USAGE, wanted_sections
+from paxos.kv.lacking import LACKING
 from paxos.kv.machine import NOT_AN_INTEGER, parse_int64
+from paxos.kv.patterns import MAX_PATTERN
 from paxos.kv.replies import OK, PONG, ErrorReply, Local, Map, Reply, Status
 from paxos.kv.session import Multi, Service, Session, Work
 from paxos.kv.transactions import NEVER, Transaction
@@ -47,6 +50,8 @@ class Command:
     handler: Handler
     last_key: int = 0
     """The index of the last word that is a key. The keys begin with word 1. 0: there are no keys. -1: the last word."""
+    key_step: int = 1
+    """The distance between two words that are keys."""
     after_multi: Literal["queued", "runs", "refused"] = "queued"
     """The treatment of the command in a transaction. A command whose handler returns :class:`Work` is always refused."""
     for_everybody: bool = False
@@ -56,6 +61,10 @@ class Command:
 
 _ANY: Final = 1 << 30
 _MAX_WATCHED: Final = 1000
+#: ``SCAN`` looks at about this many keys at most, whatever its ``COUNT`` is.
+_MAX_SCANNED: Final = 1000
+#: The options for a deadline: from when their number counts, and its unit in ms.
+_TIMES: Final = {b"EX": (v.AFTER, 1000), b"PX": (v.AFTER, 1), b"EXAT": (v.AT, 1000), b"PXAT": (v.AT, 1)}
 
 SYNTAX_ERROR: Final = Local(ErrorReply("ERR syntax error"))
 BAD_INTEGER: Final = Local(NOT_AN_INTEGER)
@@ -158,7 +167,7 @@ def _keep(session: Session, multi: Multi, words: Words) -> Entry:
     size = 64 + sum(map(len, words)) + 4 * len(words)
     if not isinstance(entry, bytes | Local):
         entry = Local(ErrorReply(f"ERR {words[0][:64].decode('latin-1')} is not allowed inside a transaction"))
-    elif isinstance(entry, bytes) and entry[1] in v.ALL_KEYS and session.server.spread:
+    elif isinstance(entry, bytes) and (entry[1] in v.ALL_KEYS or entry[1] == v.OP_SCAN) and session.server.spread:
         entry = Local(
             ErrorReply(
                 f"ERR {name.decode()} is not allowed inside a transaction, because the keys are in several groups"
@@ -205,7 +214,7 @@ def _discard(session: Session, words: Words) -> Local:
 
 def _watch(session: Session, words: Words) -> Local | Work:
     watched = session.watched
-    names = [name for name in dict.fromkeys(map(v.watched_name, words[1:])) if name not in watched]
+    names = {name: key for key in words[1:] if (name := v.watched_name(key)) not in watched}
     if len(names) + len(watched) > _MAX_WATCHED:
         return Local(ErrorReply(f"ERR a transaction can watch at most {_MAX_WATCHED} keys"))
     group = 0
@@ -220,7 +229,7 @@ def _watch(session: Session, words: Words) -> Local | Work:
 
     async def work() -> Reply:
         if names:
-            versions = await session.server.log(v.encode_many(v.OP_WATCH, names), group)
+            versions = await session.server.log(v.encode_many(v.OP_WATCH, [*names.values()]), group)
             if not isinstance(versions, list):
                 return versions
             watched.update({name: number for name, number in zip(names, versions, strict=True) if type(number) is int})
@@ -248,13 +257,19 @@ def _http(session: Session, words: Words) -> Local:
 def _unknown(words: Words) -> Local:
     # Like Redis, quote the words of the command in the error. Long words are shortened.
     name = words[0][:128].decode("utf-8", "backslashreplace")
+    if words[0].upper() in LACKING:  # client libraries look for the first words
+        return Local(
+            ErrorReply(f"ERR unknown command '{name}': Redis has it, but this service does not. See COMMAND LIST")
+        )
     shown = " ".join(f"'{word[:64].decode('utf-8', 'backslashreplace')}'" for word in words[1:5])
     return Local(ErrorReply(f"ERR unknown command '{name}', with args beginning with: {shown}"))
 
 
 def _unknown_subcommand(session: Session, words: Words) -> Local:
     sub = words[1][:128].decode("utf-8", "backslashreplace")
-    return Local(ErrorReply(f"ERR unknown subcommand '{sub}'. Try {words[0].decode().upper()} HELP."))
+    name = words[0].upper()
+    known = b", ".join(COMMANDS[name].subcommands).decode()
+    return Local(ErrorReply(f"ERR unknown subcommand '{sub}'. In this service, {name.decode()} has only {known}"))
 
 
 def _wrong_arity(name: bytes) -> Local:
@@ -292,18 +307,121 @@ def _many(operation: int) -> Handler:
 
 
 def _set(session: Session, words: Words) -> bytes | Local:
-    flags = 0
-    for word in words[3:]:
-        option = _SET_OPTIONS.get(word.upper())
-        if option is None:
+    found = _options(words, 3, _SET_OPTIONS)
+    return found if isinstance(found, Local) else v.encode_set(words[1], words[2], *found)
+
+
+_SET_OPTIONS: Final = {b"NX": v.SET_NX, b"XX": v.SET_XX, b"GET": v.SET_GET, b"KEEPTTL": v.SET_KEEPTTL}
+
+
+def _options(words: Words, start: int, known: Mapping[bytes, int]) -> tuple[int, int] | Local:
+    """Returns the flags and the milliseconds for the options of ``SET`` or ``GETEX``, which begin at the word ``start``."""
+    flags, number = 0, None
+    timed = b""  # the option that concerns the deadline. It may be repeated, but it excludes the others
+    rest = iter(words[start:])
+    for word in rest:
+        option = word.upper()
+        if option in _TIMES:
+            if (number := next(rest, None)) is None:
+                return SYNTAX_ERROR
+        elif option in known:
+            flags |= known[option]
+        else:
             return SYNTAX_ERROR
-        flags |= option
+        if option in _TIMES or option in (b"KEEPTTL", b"PERSIST"):
+            if timed not in (b"", option):
+                return SYNTAX_ERROR
+            timed = option
     if flags & v.SET_NX and flags & v.SET_XX:
         return SYNTAX_ERROR
-    return v.encode_set(words[1], words[2], flags)
+    if number is None:
+        return flags, 0
+    ms = _milliseconds(words[0], timed, number, least=1)
+    return ms if isinstance(ms, Local) else (flags | _TIMES[timed][0], ms)
 
 
-_SET_OPTIONS: Final = {b"NX": v.SET_NX, b"XX": v.SET_XX, b"GET": v.SET_GET}
+def _milliseconds(name: bytes, option: bytes, word: bytes, least: int) -> int | Local:
+    """Returns the number after one of the options ``_TIMES`` in ms, or the error of the command ``name``."""
+    if (number := parse_int64(word)) is None:
+        return BAD_INTEGER
+    start, unit = _TIMES[option]
+    # This clock only refuses a deadline that would overflow. The deadline itself comes from the agreed time.
+    if not least <= number * unit <= v.INT64_MAX - (time.time_ns() // 10**6 if start == v.AFTER else 0):
+        return Local(ErrorReply(f"ERR invalid expire time in '{name.decode().lower()}' command"))
+    return number * unit
+
+
+def _setex(option: bytes) -> Handler:
+    def handler(session: Session, words: Words) -> bytes | Local:
+        ms = _milliseconds(words[0], option, words[2], least=1)
+        return ms if isinstance(ms, Local) else v.encode_set(words[1], words[3], v.AFTER, ms)
+
+    return handler
+
+
+def _setnx(session: Session, words: Words) -> bytes:
+    return v.encode_set(words[1], words[2], v.SET_NX | v.SET_COUNT)
+
+
+def _mset(session: Session, words: Words) -> bytes | Local:
+    if len(words) % 2 == 0:
+        return _wrong_arity(words[0])
+    if session.server.spread and not one_slot(words[1::2]):
+        return Local(CROSS_SLOT)
+    return v.encode_many(v.OP_MSET, words[1:])
+
+
+def _getex(session: Session, words: Words) -> bytes | Local:
+    if len(words) == 2:
+        return v.encode_key(v.OP_GET, words[1])
+    found = _options(words, 2, {b"PERSIST": 0})
+    return found if isinstance(found, Local) else v.encode_timed(v.OP_GETEX, words[1], *found)
+
+
+def _expire(option: bytes) -> Handler:
+    def handler(session: Session, words: Words) -> bytes | Local:
+        flags = 0
+        for word in words[3:]:
+            if word.upper() not in _EXPIRE_OPTIONS:
+                return Local(ErrorReply(f"ERR Unsupported option {word[:64].decode('latin-1')}"))
+            flags |= _EXPIRE_OPTIONS[word.upper()]
+        if flags & v.EXPIRE_NX and flags != v.EXPIRE_NX:
+            return Local(ErrorReply("ERR NX and XX, GT or LT options at the same time are not compatible"))
+        if flags & v.EXPIRE_GT and flags & v.EXPIRE_LT:
+            return Local(ErrorReply("ERR GT and LT options at the same time are not compatible"))
+        ms = _milliseconds(words[0], option, words[2], least=v.INT64_MIN)
+        return ms if isinstance(ms, Local) else v.encode_timed(v.OP_EXPIRE, words[1], flags | _TIMES[option][0], ms)
+
+    return handler
+
+
+_EXPIRE_OPTIONS: Final = {b"NX": v.EXPIRE_NX, b"XX": v.EXPIRE_XX, b"GT": v.EXPIRE_GT, b"LT": v.EXPIRE_LT}
+
+
+def _ttl(flags: int) -> Handler:
+    return lambda _, words: v.encode_timed(v.OP_TTL, words[1], flags)
+
+
+def _scan(session: Session, words: Words) -> bytes | Local:
+    groups = len(session.server.lanes)
+    if not (words[1].isdigit() and len(words[1]) <= 20 and int(words[1]) >> 32 < groups):
+        return Local(ErrorReply("ERR invalid cursor"))
+    group, place = divmod(int(words[1]), 1 << 32)
+    count, types, pattern = 10, sum(v.TYPES.values()), b"*"
+    if len(words) % 2:
+        return SYNTAX_ERROR
+    for option, word in zip(map(bytes.upper, words[2::2]), words[3::2], strict=True):
+        if option == b"COUNT":
+            if (number := parse_int64(word)) is None or number < 1:
+                return BAD_INTEGER if number is None else SYNTAX_ERROR
+            count = min(number, _MAX_SCANNED)
+        elif option == b"TYPE":
+            types = v.TYPES.get(word.lower(), 0)
+        elif option != b"MATCH":
+            return SYNTAX_ERROR
+        elif len(pattern := word) > MAX_PATTERN:
+            return Local(ErrorReply(f"ERR the pattern has {len(word)} bytes, and the limit is {MAX_PATTERN}"))
+    return v.encode_scan(place, group, groups, count, types, pattern)
 
 
 def _incrby(session: Session, words: Words) -> bytes | Local:
@@ -333,7 +451,9 @@ def _keys(session: Session, words: Words) -> bytes | Local:
     # The general patterns of Redis can take very long. Prefixes are enough to go through all keys in parts.
     found = re.fullmatch(rb"((?:[^*?\[\\]|\\.)*)\*", words[1], re.DOTALL)
     if found is None:
-        return Local(ErrorReply("ERR KEYS knows only patterns for the start of a key, such as 'user:*' or '*'"))
+        return Local(
+            ErrorReply("ERR KEYS knows only patterns for the start of a key, such as 'user:*' or '*'. SCAN knows all")
+        )
     return v.encode_key(v.OP_KEYS, re.sub(rb"\\(.)", rb"\1", found[1], flags=re.DOTALL))
 
 
@@ -349,11 +469,11 @@ def _flush(session: Session, words: Words) -> bytes | Local:
 def _info(session: Session, words: Words) -> Local | Work:
     server = session.server
     sections = wanted_sections([word.decode("latin-1").lower() for word in words[1:]])
-    if "memory" not in sections:
+    if WITH_USAGE.isdisjoint(sections):
         return Local(server.info(sections).encode())
 
     async def work() -> Reply:
-        return server.info(sections, await server.memory()).encode()
+        return server.info(sections, await server.usage()).encode()
 
     return Work(work)
 
@@ -471,7 +591,8 @@ def describe(name: bytes) -> Reply:
         return None
     kinds = command.categories.split() or ["slow"]
     arity = command.least if command.least == command.most else -command.least
-    first_key = step = int(command.last_key != 0)
+    first_key = int(command.last_key != 0)
+    step = first_key * command.key_step
     flags: list[Reply] = [Status(b"write" if "write" in kinds else b"readonly")] if first_key else []
     categories: list[Reply] = [Status(b"@" + kind.encode()) for kind in kinds]
     # The three empty lists would have hints, more places of keys, and subcommands.
@@ -486,10 +607,10 @@ def _config_get(session: Session, words: Words) -> Work:
     patterns = [word.decode("latin-1").lower() for word in words[2:] if len(word) <= 64]
 
     async def work() -> Reply:
-        _, limit, _ = await session.server.memory() or (0, 0, 0)
+        usage = await session.server.usage()
         pairs: list[tuple[Reply, Reply]] = [
             (name.encode(), value.encode())
-            for name, value in {**_CONFIG, "maxmemory": str(limit)}.items()
+            for name, value in {**_CONFIG, "maxmemory": str(usage.limit if usage else 0)}.items()
             if any(fnmatch.fnmatchcase(name, pattern) for pattern in patterns)
         ]
         return Map(pairs)
@@ -551,11 +672,17 @@ COMMANDS: Final[dict[bytes, Command]] = {
     b"DECR": Command(2, 2, "write string fast", lambda _, words: v.encode_incrby(words[1], -1), last_key=1),
     b"DECRBY": Command(3, 3, "write string fast", _decrby, last_key=1),
     b"GET": Command(2, 2, "read string fast", _one_key(v.OP_GET), last_key=1),
+    b"GETDEL": Command(2, 2, "write string fast", _one_key(v.OP_GETDEL), last_key=1),
+    b"GETEX": Command(2, _ANY, "write string fast", _getex, last_key=1),
     b"GETRANGE": Command(4, 4, "read string slow", _range(v.OP_GETRANGE), last_key=1),
     b"INCR": Command(2, 2, "write string fast", lambda _, words: v.encode_incrby(words[1], 1), last_key=1),
     b"INCRBY": Command(3, 3, "write string fast", _incrby, last_key=1),
     b"MGET": Command(2, _ANY, "read string fast", _many(v.OP_MGET), last_key=-1),
+    b"MSET": Command(3, _ANY, "write string slow", _mset, last_key=-1, key_step=2),
+    b"PSETEX": Command(4, 4, "write string slow", _setex(b"PX"), last_key=1),
     b"SET": Command(3, _ANY, "write string slow", _set, last_key=1),
+    b"SETEX": Command(4, 4, "write string slow", _setex(b"EX"), last_key=1),
+    b"SETNX": Command(3, 3, "write string fast", _setnx, last_key=1),
     b"STRLEN": Command(2, 2, "read string fast", _one_key(v.OP_STRLEN), last_key=1),
     # lists
     b"LLEN": Command(2, 2, "read list fast", _one_key(v.OP_LLEN), last_key=1),
@@ -568,6 +695,19 @@ COMMANDS: Final[dict[bytes, Command]] = {
     b"FLUSHALL": Command(1, 2, "keyspace write slow dangerous", _flush),
     b"FLUSHDB": Command(1, 2, "keyspace write slow dangerous", _flush),
     b"KEYS": Command(2, 2, "keyspace read slow dangerous", _keys),
+    b"SCAN": Command(2, _ANY, "keyspace read slow", _scan),
+    b"TYPE": Command(2, 2, "keyspace read fast", _one_key(v.OP_TYPE), last_key=1),
+    b"UNLINK": Command(2, _ANY, "keyspace write fast", _many(v.OP_DEL), last_key=-1),
+    # expiry
+    b"EXPIRE": Command(3, _ANY, "keyspace write fast", _expire(b"EX"), last_key=1),
+    b"EXPIREAT": Command(3, _ANY, "keyspace write fast", _expire(b"EXAT"), last_key=1),
+    b"EXPIRETIME": Command(2, 2, "keyspace read fast", _ttl(v.AT | v.TTL_SECONDS), last_key=1),
+    b"PERSIST": Command(2, 2, "keyspace write fast", _one_key(v.OP_PERSIST), last_key=1),
+    b"PEXPIRE": Command(3, _ANY, "keyspace write fast", _expire(b"PX"), last_key=1),
+    b"PEXPIREAT": Command(3, _ANY, "keyspace write fast", _expire(b"PXAT"), last_key=1),
+    b"PEXPIRETIME": Command(2, 2, "keyspace read fast", _ttl(v.AT), last_key=1),
+    b"PTTL": Command(2, 2, "keyspace read fast", _ttl(0), last_key=1),
+    b"TTL": Command(2, 2, "keyspace read fast", _ttl(v.TTL_SECONDS), last_key=1),
     # transactions
     b"DISCARD": Command(1, 1, "fast transaction", _discard, after_multi="runs"),
     b"EXEC": Command(1, 1, "slow transaction", _exec, after_multi="runs"),

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Collection, Sequence
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from paxos.kv.groups import slots_of
 from paxos.remote.operators import status_fields
@@ -15,7 +15,37 @@ if TYPE_CHECKING:
 #: The version of Redis that this server reports. Clients use it to decide which features they enable.
 REDIS_VERSION: Final = "7.0.0"
 
-SECTIONS: Final = ("server", "clients", "memory", "persistence", "stats", "replication", "cluster", "paxos", "groups")
+SECTIONS: Final = (
+    "server",
+    "clients",
+    "memory",
+    "persistence",
+    "stats",
+    "replication",
+    "cluster",
+    "keyspace",
+    "paxos",
+    "groups",
+)
+#: The sections that need an answer of the state machine.
+WITH_USAGE: Final = frozenset({"memory", "stats", "keyspace"})
+
+
+class Usage(NamedTuple):
+    """The figures of the state machines that have the keys."""
+
+    used: int
+    """The bytes that the data needs."""
+    limit: int
+    """The memory limit in bytes, or 0."""
+    fixed: int
+    """Not 0 if an operator has chosen the limit."""
+    keys: int
+    deadlines: int
+    expired: int
+    """The expired keys that this process has freed."""
+    written: int
+    """The values that this process has applied, without those that only read."""
 
 
 def wanted_sections(words: Collection[str]) -> Collection[str]:
@@ -34,14 +64,14 @@ def info_text(
     clients: int,
     uptime: float,
     commands: int,
-    memory: Sequence[int] | None,
+    usage: Usage | None,
     groups: Sequence[NodeStatus] = (),
     spread: bool = False,
 ) -> str:
     """Returns the reply to ``INFO``.
 
-    ``clients``: open connections. ``uptime``: seconds. ``commands``: commands processed so far. ``memory``: the bytes
-    that the data needs, and their limit; None if the node cannot tell. ``groups``: the states of the groups that have the
+    ``clients``: open connections. ``uptime``: seconds. ``commands``: commands processed so far. ``usage``: None if
+    the node cannot tell. ``groups``: the states of the groups that have the
     keys, if there are several. ``spread``: whether the keys are in several groups.
     """
     everything: dict[str, dict[str, object]] = {
@@ -53,15 +83,19 @@ def info_text(
         },
         "clients": {"connected_clients": clients},
         "memory": {
-            **({"used_memory": memory[0], "maxmemory": memory[1]} if memory else {}),
+            **({"used_memory": usage.used, "maxmemory": usage.limit} if usage else {}),
             "maxmemory_policy": "noeviction",
         },
         # Some clients wait until "loading" is 0. This node can always answer, so clients need not wait.
         "persistence": {"loading": 0, "aof_enabled": 1},
-        "stats": {"total_commands_processed": commands},
+        "stats": {
+            "total_commands_processed": commands,
+            **({"expired_keys": usage.expired, "applied_writes": usage.written} if usage else {}),
+        },
         # Redis clients write only to a "master". Here every node accepts writes, so every node reports this role.
         "replication": {"role": "master", "connected_slaves": 0},
         "cluster": {"cluster_enabled": int(spread)},
+        "keyspace": {"db0": f"keys={usage.keys},expires={usage.deadlines},avg_ttl=0"} if usage and usage.keys else {},
         "paxos": status_fields(status),
     }
     if groups:

@@ -6,6 +6,9 @@ call. :class:`_Calls` makes these calls. A :class:`Lane` has one object for writ
 A batch of read-only commands writes nothing to the log. If a batch has both reads and writes, it becomes a transaction
 (see :mod:`paxos.kv.transactions`). Splitting the batch would cost additional round trips.
 
+A read that finds a key due becomes a transaction, too. Its instance has a new time, which decides whether the key has
+expired (rule 50).
+
 If the keys are in several groups, each group has a :class:`Lane`, and :class:`Parts` splits a batch into one batch
 for each group.
 """
@@ -20,7 +23,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol, cast
 from paxos import Consistency, OutcomeUnknown, PartialOutcome, PaxosError, Refused, ValueTooLarge
 from paxos.kv import values as v
 from paxos.kv.groups import group_of, slot_of
-from paxos.kv.replies import ErrorReply
+from paxos.kv.replies import ErrorReply, Unsure
 from paxos.kv.transactions import Transaction
 
 if TYPE_CHECKING:  # a process that only makes snapshots of the state machine needs no nodes
@@ -68,6 +71,8 @@ class Lane:
             lambda query: group.read(query, consistency=reads, timeout=timeout),
             lambda queries: group.read_many(queries, consistency=reads, timeout=timeout),
             lambda words: ErrorReply(f"ERR {words}"),
+            reads=True,
+            repeat=None if reads == "stale" else lambda caller, queries: _InLog(self.proposer, caller, queries),
         )
 
     def submit(self, caller: Caller, commands: list[bytes], size: int) -> Transaction | None:
@@ -87,11 +92,29 @@ class Lane:
         return transaction
 
 
+class _InLog:
+    """Repeats a batch of reads in a new instance. The whole batch is repeated, so that no read sees less than the one before."""
+
+    def __init__(self, proposer: _Calls, caller: Caller, queries: list[Any]) -> None:
+        self._caller = caller
+        self._own = not isinstance(queries[0], Transaction)
+        self._transaction: Transaction = Transaction(queries, 0) if self._own else queries[0]
+        value = self._transaction.encode()
+        proposer.submit(self, [value], len(value))
+
+    def complete(self, outcomes: Sequence[object]) -> None:
+        outcome = outcomes[0]
+        if isinstance(outcome, PaxosError):  # the value changes no key, so the client may always try again
+            outcome = ErrorReply(f"UNAVAILABLE this read needs a log write, because a key may have expired: {outcome}")
+        self._caller.complete(self._transaction.replies(outcome) if self._own else [outcome])
+
+
 class _Calls:
     """Collects the batches of all connections, passes them to the node in one call, and distributes the outcomes.
 
     ``start`` calls the node, which returns one outcome for each value or raises an error. ``start_one`` does this
     for a single value, which is faster for a write. ``doubt`` makes the outcome of a value after an unexpected error.
+    Only ``reads`` have :class:`Unsure` outcomes. ``repeat`` takes over their batch. Without it, such an outcome is good enough.
     """
 
     def __init__(
@@ -99,10 +122,15 @@ class _Calls:
         start_one: Callable[[Any], asyncio.Future[Any]],
         start: Callable[[list[Any]], asyncio.Future[list[Any]]],
         doubt: Callable[[str], object],
+        *,
+        reads: bool = False,
+        repeat: Callable[[Caller, list[Any]], object] | None = None,
     ) -> None:
         self._start_one = start_one
         self._start = start
         self._doubt = doubt
+        self._reads = reads
+        self._repeat = repeat
         self._waiting: list[tuple[Caller, list[Any], int]] = []
         self.under_way: set[asyncio.Future[Any]] = set()
 
@@ -134,10 +162,11 @@ class _Calls:
             call = asyncio.get_running_loop().create_future()
             call.set_exception(error)
         self.under_way.add(call)
-        call.add_done_callback(lambda done: self._done(group, len(values), done))
+        call.add_done_callback(lambda done: self._done(group, values, done))
 
-    def _done(self, group: list[tuple[Caller, int]], count: int, done: asyncio.Future[Any]) -> None:
+    def _done(self, group: list[tuple[Caller, int]], values: list[Any], done: asyncio.Future[Any]) -> None:
         self.under_way.discard(done)
+        count = len(values)
         outcomes: Sequence[object]
         try:
             outcomes = [done.result()] if count == 1 else done.result()
@@ -148,9 +177,16 @@ class _Calls:
         except (Exception, asyncio.CancelledError) as error:  # the node has a bug, but the clients need an answer
             logger.exception("a call of the node failed in an unexpected way")
             outcomes = [self._doubt(f"internal error: {type(error).__name__}")] * count
+        unsure = self._reads and Unsure in map(type, outcomes)
         at = 0
         for caller, size in group:
-            caller.complete(outcomes[at : at + size])
+            own = outcomes[at : at + size]
+            if not (unsure and Unsure in map(type, own)):
+                caller.complete(own)
+            elif self._repeat is None:
+                caller.complete([each.reply if type(each) is Unsure else each for each in own])
+            else:
+                self._repeat(caller, values[at : at + size])
             at += size
 
 
@@ -173,7 +209,8 @@ class Parts:
                 for number in range(count):
                     parts.setdefault(number, _Part(self)).add(place, share)
             else:
-                number = group_of(slot_of(v.first_key(command)), count)
+                scans = command[1] == v.OP_SCAN
+                number = v.decode_scan(command)[1] if scans else group_of(slot_of(v.first_key(command)), count)
                 if number not in parts:
                     parts[number] = _Part(self)
                 parts[number].add(place, command)

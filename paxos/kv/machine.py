@@ -1,12 +1,16 @@
 """The replicated state of the service: a dictionary. Only :meth:`KvStateMachine.apply_batch` changes it, and
 :meth:`KvStateMachine.read_batch` reads it.
 
-The state machine is deterministic: it uses no clock, no randomness and no iteration over unordered sets. It checks the
+The state machine is deterministic: its commands use no clock, no randomness and no iteration over unordered sets. It checks the
 types of keys and the overflow of numbers only when it applies a command, because these checks depend on the state. An
 error is a result like any other.
 
 The state also has the memory limit and a count of the bytes that the data needs. So all nodes refuse the same commands
 when the data has reached the limit, whatever else is in the memory of each node.
+
+A key has expired as soon as the agreed time of an instance has reached its deadline (rule 50). No command sees it from then on.
+Its memory is freed later, some keys in each instance, so that many equal deadlines do not stall the node. A query changes
+nothing. If the clocks of this node say that a key is due, the answer is :class:`Unsure`.
 
 The keys may be in several groups; see :mod:`paxos.kv.groups`. Then each of these groups has such a state machine. The state
 machine of the first group only remembers how many groups there are and where the nodes serve clients. It refuses all commands
@@ -20,9 +24,12 @@ from typing import Final
 
 from paxos import SnapshotReader, SnapshotWriter, StateMachine
 from paxos.kv import values as v
-from paxos.kv._plain import apply_sets
-from paxos.kv.replies import OK, ErrorReply, Map, NullArray, Part, Reply
-from paxos.kv.snapshot import ELEMENT, NO_LIMIT, State, Value, bytes_of, read_snapshot, write_snapshot
+from paxos.kv._order import Order, place_of
+from paxos.kv._plain import apply_sets, read_gets
+from paxos.kv.clock import Clock
+from paxos.kv.patterns import compiled
+from paxos.kv.replies import OK, ErrorReply, Map, NullArray, Part, Reply, Status, Unsure
+from paxos.kv.snapshot import DEADLINE, ELEMENT, NO_LIMIT, State, Value, bytes_of, read_snapshot, write_snapshot
 from paxos.kv.transactions import ASKED, Transaction
 
 WRONGTYPE: Final = ErrorReply("WRONGTYPE Operation against a key holding the wrong kind of value")
@@ -41,6 +48,12 @@ FULL_EXEC: Final = ErrorReply(f"EXECABORT Transaction discarded because of: {FUL
 #: The state keeps versions for this number of keys, namely for the keys that were watched last. A transaction that watches
 #: an older key is not executed.
 WATCHED_KEYS: Final = 16384
+#: An instance frees at most this many expired keys, and one more for each deadline that it sets.
+SWEEP: Final = 1000
+#: The longest wait for a deadline, in seconds. The agreed time may jump meanwhile, but the timer follows the steady time.
+LONGEST_WAIT: Final = 60
+#: ``TTL`` needs no new instance if the two estimates of the agreed time differ by at most this many ms.
+TTL_ERROR: Final = 100
 
 
 class UnsupportedValue(RuntimeError):
@@ -66,12 +79,17 @@ class KvStateMachine(StateMachine):
 
     The state is kept in memory. After a restart, the node restores it from a checkpoint and the log. Not thread-safe:
     the node calls it from one thread.
+
+    :param clock: the clocks of this process, which only queries use. A simulation gives its own.
     """
 
     #: After the first release, a new operation needs a new version here: see CONTRIBUTING.md.
     versions = (1,)
 
-    def __init__(self) -> None:
+    def __init__(self, clock: Clock | None = None) -> None:
+        self._clock = clock or Clock()
+        # Counts since the start of this process, for INFO. They are no part of the state.
+        self._expired = self._written = 0
         self._take(State())
 
     def _take(self, state: State) -> None:
@@ -79,8 +97,21 @@ class KvStateMachine(StateMachine):
         # The first append to a string turns it into a bytearray. So n appends cost O(n) and not O(n^2).
         self._data = state.data
         self._watched = state.watched
-        #: The memory that the data needs: the sum of ``bytes_of`` for all keys.
+        self._deadlines = state.deadlines
+        self._by_place, self._by_deadline = Order(), Order()
+        for key in state.data:
+            self._by_place.add_key(key)
+        for key, deadline in state.deadlines.items():
+            self._by_deadline.add(deadline, key)
+        #: Returns the value of a key for a query. Without deadlines, this is the method of the dictionary.
+        self._find: Callable[[bytes], Value | None] = self._find_living if state.deadlines else state.data.get
+        #: The estimates of the agreed time for the present query, and whether its answer depends on them.
+        self._earliest = self._latest = state.time
+        self._unsure = False
+        self._clock.note_instance()
+        #: The memory that the data needs: the sum of ``bytes_of`` for all keys, and the deadlines.
         self._used = sum([bytes_of(key, value) for key, value in state.data.items()])
+        self._used += sum(map(len, state.deadlines)) + DEADLINE * len(state.deadlines)
         #: The memory limit, except during a transaction.
         self._limit = state.limit
         self._reads: dict[int, Callable[[bytes], Reply]] = {
@@ -94,12 +125,20 @@ class KvStateMachine(StateMachine):
             v.OP_DBSIZE: self._dbsize,
             v.OP_MEMORY: self._memory,
             v.OP_KEYS: self._keys,
+            v.OP_SCAN: self._scan,
+            v.OP_TTL: self._ttl,
+            v.OP_TYPE: self._type,
             v.OP_GROUPS: self._groups,
             v.OP_ADDRESS: self._addresses,
         }
         self._writes: dict[int, Callable[[bytes], Reply]] = {
             v.OP_SET: self._set,
+            v.OP_MSET: self._mset,
             v.OP_DEL: self._del,
+            v.OP_GETDEL: self._getdel,
+            v.OP_GETEX: self._getex,
+            v.OP_EXPIRE: self._expire,
+            v.OP_PERSIST: self._persist,
             v.OP_APPEND: self._append,
             v.OP_INCRBY: self._incrby,
             v.OP_RPUSH: self._rpush,
@@ -153,13 +192,17 @@ class KvStateMachine(StateMachine):
 
         :raises UnsupportedValue: a newer release wrote one of the values.
         """
+        self._take_time()
+        self._written += len(values)
         writes = self._writes
         results: list[object] = []
         rest = iter(values)  # after an error, the node asks this iterator which value has failed
         while True:
             limit = 0 if self._state.groups else self._limit  # no SET may pass if other groups have the keys
             changed = self._changed if self._watched else None
-            value, self._used = apply_sets(rest, results, self._data, self._used, limit, changed)
+            value, self._used = apply_sets(
+                rest, results, self._data, self._deadlines, self._used, limit, self._by_place.add_key, changed
+            )
             if value is None:
                 break
             operation = writes.get(value[1]) if len(value) > 1 and value[0] == v.VERSION else None
@@ -174,6 +217,8 @@ class KvStateMachine(StateMachine):
             except v.MalformedValue:
                 results.append(MALFORMED)
         self._state.applied = instance
+        if self._deadlines:
+            self._clock.note_instance()
         return results
 
     def _unknown(self, instance: int, value: bytes) -> Reply:
@@ -200,26 +245,117 @@ class KvStateMachine(StateMachine):
 
         A query may also be a transaction of such commands. It keeps its answer itself, and the reply is None.
 
+        A reply is wrapped in :class:`Unsure` if it may be another one in a new instance, only because time has passed.
+
         :raises ValueError: a query is not a read-only command.
         """
+        if not self._state.groups and (plain := read_gets(queries, self._data, self._deadlines)) is not None:
+            return plain
         reads = self._reads
         results: list[object] = []
+        self._unsure = False
+        if self._deadlines:
+            self._earliest, self._latest = self._clock.estimate(self.paxos.now)
         for query in queries:
-            if isinstance(query, Transaction):
+            if isinstance(query, bytes):
+                operation = reads.get(query[1]) if len(query) > 1 else None
+                if operation is None or query[0] != v.VERSION:
+                    raise ValueError(f"{query[:40]!r} is not a command that only reads")
+                reply = operation(query)
+            else:
                 query.take_answer(self._together(True, query.watched, [b""] * len(query.commands), query.commands))
-                results.append(None)
-                continue
-            operation = reads.get(query[1]) if len(query) > 1 else None
-            if operation is None or query[0] != v.VERSION:
-                raise ValueError(f"{query[:40]!r} is not a command that only reads")
-            results.append(operation(query))
+                reply = None
+            if self._unsure:
+                self._unsure = False
+                results.append(Unsure(reply))
+            else:
+                results.append(reply)
         return results
+
+    # -- expiry
+
+    def wake_at(self) -> float | None:
+        """Returns the steady time at which the first deadline is due, or at which the dates must be compared again."""
+        if not self._deadlines or (first := self._by_deadline.first()) is None:
+            return None
+        context = self.paxos
+        return context.steady + min((first[0] - int(context.now * 1000)) / 1000, LONGEST_WAIT)
+
+    def wake(self) -> None:
+        """Frees some expired keys. If more are left, :meth:`wake_at` asks for another instance."""
+        self._take_time()
+        self._sweep(SWEEP)
+
+    def _take_time(self) -> None:
+        state, now = self._state, int(self.paxos.now * 1000)
+        if now < state.time:
+            self._sweep(len(self._deadlines))  # after reset_time(), no expired key may come back (rule 50)
+        state.time = now
+
+    def _sweep(self, most: int) -> None:
+        for _ in range(most):
+            first = self._by_deadline.first()
+            if first is None or first[0] > self._state.time:
+                return
+            self._stored(first[1])
+
+    def _stored(self, key: bytes) -> Value | None:
+        """Returns the value of a key for a command that writes. Frees the key if it has expired."""
+        if key in self._deadlines and self._deadlines[key] <= self._state.time:
+            self._expired += 1
+            self._remove(key)
+        return self._data.get(key)
+
+    def _find_living(self, key: bytes) -> Value | None:
+        """Returns the value of a key for a query. It must not free the key, because only this node runs the query."""
+        deadline = self._deadlines.get(key)
+        return None if deadline is not None and self._has_passed(deadline) else self._data.get(key)
+
+    def _has_passed(self, deadline: int) -> bool:
+        """Returns whether an instance has reached a deadline. Makes the answer unsure if only the estimate has."""
+        if deadline <= self._state.time:
+            return True
+        if deadline <= self._latest:
+            self._unsure = True
+        return False
+
+    def _deadline_of(self, flags: int, ms: int) -> int:
+        return min(self._state.time + ms, v.INT64_MAX) if flags & v.AFTER else ms
+
+    def _expire_at(self, key: bytes, deadline: int) -> None:
+        """Gives a stored key a deadline. Removes the key if the deadline has passed."""
+        if deadline <= self._state.time:
+            self._remove(key)
+            return
+        self._clear_deadline(key)
+        self._deadlines[key] = deadline
+        self._by_deadline.add(deadline, key)
+        self._used += DEADLINE + len(key)
+        self._find = self._find_living
+        if self._watched:
+            self._changed(key)
+        self._sweep(1)  # so that keys are freed as fast as they come, however large the instances are
+
+    def _clear_deadline(self, key: bytes) -> bool:
+        """Returns whether the key had a deadline."""
+        deadline = self._deadlines.pop(key, None)
+        if deadline is None:
+            return False
+        self._by_deadline.remove(deadline, key)
+        self._used -= DEADLINE + len(key)
+        if not self._deadlines:
+            self._find = self._data.get
+        if self._watched:
+            self._changed(key)
+        return True
 
     # -- transactions
 
     def _exec(self, value: bytes) -> Reply:
         token, whole, watched, writes = v.decode_exec(value)
         asked = ASKED.get(token)
+        self._earliest = self._latest = self._state.time  # in an instance, the time is known
+        self._written -= not any(writes)
         answer = self._together(whole, watched, writes, asked.commands if asked is not None else None)
         if asked is not None:
             asked.take_answer(answer)
@@ -239,6 +375,8 @@ class KvStateMachine(StateMachine):
         state = self._state
         if any([self._watched.get(name) != version for name, version in watched.items()]):
             return NullArray()
+        if any([self._has_passed(state.watched_until[name]) for name in watched if name in state.watched_until]):
+            return NullArray()  # a watched key has expired, but is not freed yet
         for write in writes:
             if write and (len(write) == 1 or write[0] != v.VERSION or write[1] not in v.IN_EXEC):
                 return self._unknown(state.applied + 1, write)  # may raise, so no command has changed anything yet
@@ -264,13 +402,19 @@ class KvStateMachine(StateMachine):
         """Returns the version of each key. From now on, each change of the key gives it a new version."""
         state = self._state
         found: list[Reply] = []
-        for name in v.decode_many(value):
+        for key in v.decode_many(value):
+            self._stored(key)  # so that it is no change if an expired key is freed later
+            name = v.watched_name(key)
+            if key in self._deadlines:
+                state.watched_until[name] = self._deadlines[key]
             # Put the key at the end, so that it is forgotten last.
             version = self._watched.pop(name, None) or state.next_version()
             self._watched[name] = version
             found.append(version)
         while len(self._watched) > WATCHED_KEYS:
-            del self._watched[next(iter(self._watched))]
+            oldest = next(iter(self._watched))
+            del self._watched[oldest]
+            state.watched_until.pop(oldest, None)
         return found
 
     def _changed(self, key: bytes) -> None:
@@ -278,63 +422,136 @@ class KvStateMachine(StateMachine):
         name = v.watched_name(key)
         if name in self._watched:
             self._watched[name] = self._state.next_version()
+            self._state.watched_until.pop(name, None)
 
     # -- one method for each operation. The callers have checked the version and the operation of the value.
 
     def _put(self, key: bytes, old: Value | None, new: Value) -> None:
-        """Stores a value in place of ``old``."""
+        """Stores a value in place of ``old``. A deadline stays."""
         if type(old) is bytes and type(new) is bytes:  # the most common case
             self._used += len(new) - len(old)
         else:
             self._used += bytes_of(key, new) - (0 if old is None else bytes_of(key, old))
         self._data[key] = new
+        if old is None:
+            self._by_place.add_key(key)
+        if self._watched:
+            self._changed(key)
+
+    def _remove(self, key: bytes) -> None:
+        """Removes a stored key."""
+        self._used -= bytes_of(key, self._data.pop(key))
+        self._by_place.remove(place_of(key), key)
+        self._clear_deadline(key)
         if self._watched:
             self._changed(key)
 
     def _get(self, value: bytes) -> Reply:
-        found = self._data.get(value[2:])
+        found = self._find(value[2:])
         if found is None or type(found) is bytes:
             return found
         return WRONGTYPE if type(found) is list else _string(found)
 
     def _getrange(self, value: bytes) -> Reply:
         key, start, stop = v.decode_range(value)
-        found = self._data.get(key, b"")
+        found = self._find(key) or b""
         return WRONGTYPE if type(found) is list else _part(found, start, stop)
 
     def _set(self, value: bytes) -> Reply:
-        flags, key, new = v.decode_set(value)
-        old = self._data.get(key)
-        if not flags:
-            self._put(key, old, new)
-            return OK
+        flags, key, new, ms = v.decode_set(value)
+        old = self._stored(key)
         if flags & v.SET_GET and type(old) is list:
             return WRONGTYPE
         done = not (flags & v.SET_NX and old is not None) and not (flags & v.SET_XX and old is None)
         if done:
             self._put(key, old, new)
+            if flags & (v.AFTER | v.AT):
+                self._expire_at(key, self._deadline_of(flags, ms))
+            elif not flags & v.SET_KEEPTTL:
+                self._clear_deadline(key)
         if flags & v.SET_GET:
             return _string(old)
+        if flags & v.SET_COUNT:
+            return int(done)
         return OK if done else None
+
+    def _mset(self, value: bytes) -> Reply:
+        items = v.decode_many(value)
+        if len(items) % 2:
+            return MALFORMED
+        for key, new in zip(items[::2], items[1::2], strict=True):
+            self._put(key, self._stored(key), new)
+            self._clear_deadline(key)
+        return OK
+
+    def _getdel(self, value: bytes) -> Reply:
+        key = value[2:]
+        old = self._stored(key)
+        if type(old) is list:
+            return WRONGTYPE
+        if old is not None:
+            self._remove(key)
+        return _string(old)
+
+    def _getex(self, value: bytes) -> Reply:
+        key, flags, ms = v.decode_timed(value)
+        found = self._stored(key)
+        if type(found) is list:
+            return WRONGTYPE
+        if found is not None and flags & (v.AFTER | v.AT):
+            self._expire_at(key, self._deadline_of(flags, ms))
+        else:
+            self._clear_deadline(key)
+        return _string(found)
+
+    def _expire(self, value: bytes) -> Reply:
+        key, flags, ms = v.decode_timed(value)
+        if self._stored(key) is None:
+            return 0
+        old, new = self._deadlines.get(key), self._deadline_of(flags, ms)
+        if old is None:  # such a key counts as one with an infinite deadline
+            refused = v.EXPIRE_XX | v.EXPIRE_GT
+        else:
+            refused = v.EXPIRE_NX | (v.EXPIRE_GT if new <= old else 0) | (v.EXPIRE_LT if new >= old else 0)
+        if flags & refused:
+            return 0
+        self._expire_at(key, new)
+        return 1
+
+    def _persist(self, value: bytes) -> Reply:
+        key = value[2:]
+        return int(self._stored(key) is not None and self._clear_deadline(key))
+
+    def _ttl(self, value: bytes) -> Reply:
+        key, flags, _ = v.decode_timed(value)
+        if self._find(key) is None:
+            return -2
+        ms = self._deadlines.get(key)
+        if ms is None:
+            return -1
+        if not flags & v.AT:
+            self._unsure |= self._latest - self._earliest > TTL_ERROR
+            ms = max(ms - self._latest, 0)
+        return (ms + 500) // 1000 if flags & v.TTL_SECONDS else ms
+
+    def _type(self, value: bytes) -> Reply:
+        return Status(_type_of(self._find(value[2:])))
 
     def _del(self, value: bytes) -> Reply:
         count = 0
         for key in v.decode_many(value):
-            old = self._data.pop(key, None)
-            if old is not None:
+            if self._stored(key) is not None:
                 count += 1
-                self._used -= bytes_of(key, old)
-                if self._watched:
-                    self._changed(key)
+                self._remove(key)
         return count
 
     def _exists(self, value: bytes) -> Reply:
-        data = self._data
-        return sum([key in data for key in v.decode_many(value)])
+        find = self._find
+        return sum([find(key) is not None for key in v.decode_many(value)])
 
     def _append(self, value: bytes) -> Reply:
         key, tail = v.decode_append(value)
-        old = self._data.get(key)
+        old = self._stored(key)
         if type(old) is list:
             return WRONGTYPE
         if old is None:
@@ -351,12 +568,12 @@ class KvStateMachine(StateMachine):
         return len(old)
 
     def _strlen(self, value: bytes) -> Reply:
-        found = self._data.get(value[2:], b"")
+        found = self._find(value[2:]) or b""
         return WRONGTYPE if type(found) is list else len(found)
 
     def _incrby(self, value: bytes) -> Reply:
         key, delta = v.decode_incrby(value)
-        old = self._data.get(key)
+        old = self._stored(key)
         if type(old) is list:
             return WRONGTYPE
         number = 0 if old is None else parse_int64(old)  # type: ignore[arg-type]
@@ -373,7 +590,7 @@ class KvStateMachine(StateMachine):
         if len(items) < 2:
             return MALFORMED
         key = items.pop(0)
-        found = self._data.get(key)
+        found = self._stored(key)
         if found is None:
             self._put(key, found, items)
             return len(items)
@@ -387,13 +604,13 @@ class KvStateMachine(StateMachine):
 
     def _lrange(self, value: bytes) -> Reply:
         key, start, stop = v.decode_range(value)
-        found = self._data.get(key)
+        found = self._find(key)
         if found is None:
             return []
         return _part(found, start, stop) if type(found) is list else WRONGTYPE
 
     def _llen(self, value: bytes) -> Reply:
-        found = self._data.get(value[2:])
+        found = self._find(value[2:])
         if found is None:
             return 0
         return len(found) if type(found) is list else WRONGTYPE
@@ -401,21 +618,34 @@ class KvStateMachine(StateMachine):
     def _mget(self, value: bytes) -> Reply:
         out: list[Reply] = []
         for key in v.decode_many(value):
-            found = self._data.get(key)
+            found = self._find(key)
             out.append(None if type(found) is list else _string(found))
         return out
 
     def _keys(self, value: bytes) -> Reply:
         prefix = value[2:]
-        return [key for key in self._data if key.startswith(prefix)]
+        return [key for key in self._data if key.startswith(prefix) and self._find(key) is not None]
+
+    def _scan(self, value: bytes) -> Reply:
+        """Returns the next cursor and some keys. A cursor names a group and a place, so it means the same at each node."""
+        place, group, groups, count, types, pattern = v.decode_scan(value)
+        keys, following = self._by_place.page(place, count)
+        cursor = (group + 1) % groups << 32 if following is None else group << 32 | following
+        matches = compiled(pattern).fullmatch
+        found: list[Reply] = [key for key in keys if matches(key) and v.TYPES.get(_type_of(self._find(key)), 0) & types]
+        return [b"%d" % cursor, found]
 
     def _dbsize(self, value: bytes) -> Reply:
+        """As in Redis, an expired key counts until it is freed."""
+        if (first := self._by_deadline.first()) is not None:
+            self._has_passed(first[0])  # if this key is due, a new instance frees it first
         return len(self._data)
 
     def _memory(self, value: bytes) -> Reply:
-        """Returns the bytes that the data needs, the limit or 0, and 1 if an operator has chosen the limit."""
+        """Returns the fields of :class:`paxos.kv.info.Usage`."""
         state = self._state
-        return [self._used, 0 if state.limit == NO_LIMIT else state.limit, int(state.fixed)]
+        limit = 0 if state.limit == NO_LIMIT else state.limit
+        return [self._used, limit, int(state.fixed), len(self), len(self._deadlines), self._expired, self._written]
 
     def _maxmemory(self, value: bytes) -> Reply:
         limit, fixed = v.decode_maxmemory(value)
@@ -452,10 +682,18 @@ class KvStateMachine(StateMachine):
         return OK
 
     def _flushdb(self, value: bytes) -> Reply:
+        self._by_place, self._by_deadline = Order(), Order()
         self._data.clear()
+        self._deadlines.clear()
+        self._find = self._data.get
+        self._state.watched_until.clear()
         self._used = 0
         self._watched.clear()  # a transaction that watches a forgotten key is not executed
         return OK
+
+
+def _type_of(found: Value | None) -> bytes:
+    return b"none" if found is None else b"list" if type(found) is list else b"string"
 
 
 def _string(found: Value | None) -> Reply:

@@ -64,7 +64,7 @@ async def _offer(group: Group, limit: int, retry: float) -> bool:
     while True:
         try:
             await group.wait_ready()
-            _, now, fixed = cast("list[int]", await group.read(encode_bare(OP_MEMORY)))
+            _, now, fixed, *_ = cast("list[int]", await group.read(encode_bare(OP_MEMORY)))
             if lower := not fixed and (limit < now or not now):
                 await group.propose(encode_maxmemory(limit, fixed=False))
             return lower

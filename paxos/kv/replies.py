@@ -55,6 +55,16 @@ class NullArray:
     """The reply to ``EXEC`` if a watched key has changed. RESP2 has two forms of null, and clients expect this one."""
 
 
+@dataclass(frozen=True, slots=True)
+class Unsure:
+    """The answer to a query that the time since the last instance may have changed, for example because its key is due.
+
+    A stale read takes ``reply``. Any other read must be repeated in a new instance (rule 50).
+    """
+
+    reply: Reply
+
+
 Reply: TypeAlias = "int | bytes | list[Reply] | Status | ErrorReply | Map | Part | NullArray | None"
 
 OK: Final = Status(b"OK")

@@ -19,7 +19,7 @@ from paxos.config import DEFAULTS
 from paxos.kv.access import Access
 from paxos.kv.connection import Clients, Connection
 from paxos.kv.groups import group_of
-from paxos.kv.info import info_text
+from paxos.kv.info import Usage, info_text
 from paxos.kv.lanes import Lane, error_reply
 from paxos.kv.memory import available_memory
 from paxos.kv.replies import OK, Reply
@@ -138,16 +138,15 @@ class KvServer:
         """Returns the place of the group that has the keys of a slot."""
         return group_of(slot, len(self.lanes))
 
-    def info(self, sections: Collection[str], memory: Sequence[int] | None = None) -> str:
-        """The text of ``INFO``. ``memory``: the result of :meth:`memory`, for the section of this name."""
+    def info(self, sections: Collection[str], usage: Usage | None = None) -> str:
+        """The text of ``INFO``. ``usage``: the result of :meth:`usage`, for the sections that need it."""
         uptime = time.monotonic() - self._started
         groups = [lane.group.status().result() for lane in self.lanes] if self.spread and "groups" in sections else []
         clients, commands = len(self.clients.connections), self.clients.count_commands()
-        return info_text(self.node.status().result(), sections, clients, uptime, commands, memory, groups, self.spread)
+        return info_text(self.node.status().result(), sections, clients, uptime, commands, usage, groups, self.spread)
 
-    async def memory(self) -> Sequence[int] | None:
-        """Returns the bytes that the data needs, their limit or 0, and 1 if an operator has chosen the limit. Returns
-        None if the state machine has failed."""
+    async def usage(self) -> Usage | None:
+        """Returns the figures of all groups together, or None if a state machine has failed."""
         query = [encode_bare(OP_MEMORY)]
         try:
             found = [
@@ -159,8 +158,8 @@ class KvServer:
         except PaxosError as error:
             logger.info("the memory of the data is not known: %s", error)
             return None
-        used, limits, fixed = zip(*found, strict=True)
-        return sum(used), sum(limits) if all(limits) else 0, max(fixed)
+        total = Usage(*map(sum, zip(*found, strict=True)))
+        return total if all(Usage(*each).limit for each in found) else total._replace(limit=0)
 
     async def log(self, value: bytes, group: int = 0) -> Reply:
         """Writes a command to the log of a group. Returns its result, or an error reply."""

@@ -4,18 +4,21 @@ Numbers are little-endian and without padding::
 
     "PXKV"  version u32  last instance i64  number of keys u64
     memory limit u64  1 if an operator has chosen it u8  last version of a watched key u64  watched keys u32
+    agreed time of the last instance i64
     for each watched key, the one that was watched first comes first:
-        version u64  length u32, its name
+        version u64  deadline i64, or 0  length u32, its name
     number of groups that have the keys u32, or 0
     number of addresses u32, and for each, ordered by node:
         id of the node u32  length u32, HOST:PORT
     then, in the order of their keys:
-        kind u8   1: a string, 2: a list
+        kind u8   1: a string, 2: a list; plus 128 if the key has a deadline
         key length u32, key
+        deadline i64, if the key has one
         a string: length u32, bytes
         a list:   number of elements u64 (1 at least), and for each: length u32, bytes
 
-No bytes follow the last key. Equal states have equal bytes. A later format gets a new version number.
+Times are milliseconds since 1970. No bytes follow the last key. Equal states have equal bytes.
+A later format gets a new version number.
 """
 
 from __future__ import annotations
@@ -28,18 +31,20 @@ from paxos import SnapshotReader, SnapshotWriter
 from paxos.kv.values import MAX_STRING
 
 MAGIC: Final = b"PXKV"
-VERSION: Final = 5
+VERSION: Final = 6
 
 _HEAD: Final = struct.Struct("<4sIqQ")
 _LIMITS: Final = struct.Struct("<QBQI")
-_WATCHED: Final = struct.Struct("<QI")
+_WATCHED: Final = struct.Struct("<QqI")
 _GROUPS: Final = struct.Struct("<II")
 _ADDRESS: Final = struct.Struct("<II")
 _KEY: Final = struct.Struct("<BI")
 _LENGTH: Final = struct.Struct("<I")
 _COUNT: Final = struct.Struct("<Q")
+_TIME: Final = struct.Struct("<q")
 _STRING: Final = 1
 _LIST: Final = 2
+_EXPIRES: Final = 128
 #: Number of bytes to read or write at a time.
 _PIECE: Final = 1 << 18
 
@@ -48,8 +53,10 @@ Value: TypeAlias = bytes | bytearray | list[bytes]
 #: The memory limit if there is none. It is above all sizes.
 NO_LIMIT: Final = (1 << 64) - 1
 #: Memory that Python needs for a key, and for an element of a list, in addition to their bytes.
-KEY: Final = 128
+KEY: Final = 152
 ELEMENT: Final = 56
+#: Memory for a deadline, in addition to a second copy of its key.
+DEADLINE: Final = 144
 
 
 @dataclass(slots=True)
@@ -72,6 +79,12 @@ class State:
     """The number of other groups that have the keys, or 0 if this state has them."""
     addresses: dict[int, bytes] = field(default_factory=dict)
     """If other groups have the keys: where each node serves clients, as ``HOST:PORT``."""
+    time: int = 0
+    """The agreed time of the last instance, in ms since 1970."""
+    deadlines: dict[bytes, int] = field(default_factory=dict)
+    """The times at which keys expire. A key whose deadline is at most ``time`` has expired, even if ``data`` still has it."""
+    watched_until: dict[bytes, int] = field(default_factory=dict)
+    """The deadlines of watched keys that have not changed since their last ``WATCH``, by ``values.watched_name``."""
 
     def unused(self) -> bool:
         """Returns whether nothing is stored here. The first proposal of a memory limit makes this False."""
@@ -99,11 +112,11 @@ class UnsupportedSnapshot(RuntimeError):
 
 def write_snapshot(writer: SnapshotWriter, state: State) -> None:
     """Writes a state in pieces, so that no second copy of the whole state is in memory."""
-    data = state.data
+    data, deadlines = state.data, state.deadlines
     out = bytearray(_HEAD.pack(MAGIC, VERSION, state.applied, len(data)))
-    out += _LIMITS.pack(state.limit, state.fixed, state.version, len(state.watched))
+    out += _LIMITS.pack(state.limit, state.fixed, state.version, len(state.watched)) + _TIME.pack(state.time)
     for key, version in state.watched.items():
-        out += _WATCHED.pack(version, len(key)) + key
+        out += _WATCHED.pack(version, state.watched_until.get(key, 0), len(key)) + key
     out += _GROUPS.pack(state.groups, len(state.addresses))
     for node, address in sorted(state.addresses.items()):
         out += _ADDRESS.pack(node, len(address)) + address
@@ -123,12 +136,16 @@ def write_snapshot(writer: SnapshotWriter, state: State) -> None:
 
     for key in sorted(data):
         value = data[key]
+        kind = _LIST if isinstance(value, list) else _STRING
+        if key in deadlines:
+            out += _KEY.pack(kind | _EXPIRES, len(key)) + key + _TIME.pack(deadlines[key])
+        else:
+            out += _KEY.pack(kind, len(key)) + key
         if isinstance(value, list):
-            out += _KEY.pack(_LIST, len(key)) + key + _COUNT.pack(len(value))
+            out += _COUNT.pack(len(value))
             for item in value:
                 put(item)
         else:
-            out += _KEY.pack(_STRING, len(key)) + key
             put(value)
     writer.write(bytes(out))
 
@@ -188,13 +205,17 @@ def read_snapshot(reader: SnapshotReader) -> State:
     limit, fixed, newest, watched_count = _LIMITS.unpack(source.take(_LIMITS.size, "the limits"))
     if fixed > 1:
         raise MalformedSnapshot(f"the byte before {source.offset - 12} is {fixed}, not 0 or 1")
+    (time,) = _TIME.unpack(source.take(_TIME.size, "the time"))
     watched: dict[bytes, int] = {}
+    watched_until: dict[bytes, int] = {}
     for _ in range(watched_count):
-        number, length = _WATCHED.unpack(source.take(_WATCHED.size, "a watched key"))
+        number, until, length = _WATCHED.unpack(source.take(_WATCHED.size, "a watched key"))
         key = source.take(length, "a watched key")
         if key in watched:
             raise MalformedSnapshot(f"a key is watched twice, at byte {source.offset}")
         watched[key] = number
+        if until:
+            watched_until[key] = until
     groups, address_count = _GROUPS.unpack(source.take(_GROUPS.size, "the numbers of groups and addresses"))
     if groups == 1:
         raise MalformedSnapshot("the keys are in 1 other groups, but the smallest number is 2")
@@ -212,6 +233,7 @@ def read_snapshot(reader: SnapshotReader) -> State:
         return source.take(length, what)
 
     data: dict[bytes, Value] = {}
+    deadlines: dict[bytes, int] = {}
     before: bytes | None = None
     for _ in range(count):
         at = source.offset
@@ -222,6 +244,9 @@ def read_snapshot(reader: SnapshotReader) -> State:
         if before is not None and key <= before:
             raise MalformedSnapshot(f"the keys are not in order at byte {at}")
         before = key
+        if kind & _EXPIRES:
+            kind ^= _EXPIRES
+            (deadlines[key],) = _TIME.unpack(source.take(_TIME.size, "a deadline"))
         if kind == _STRING:
             data[key] = item("a string")
         elif kind == _LIST:
@@ -233,4 +258,4 @@ def read_snapshot(reader: SnapshotReader) -> State:
             raise MalformedSnapshot(f"the key at byte {at} has the unknown kind {kind}")
     if not source.ended():
         raise MalformedSnapshot(f"there are more bytes after the last key, at byte {source.offset}")
-    return State(applied, data, limit, bool(fixed), newest, watched, groups, addresses)
+    return State(applied, data, limit, bool(fixed), newest, watched, groups, addresses, time, deadlines, watched_until)

@@ -4,17 +4,21 @@ Byte 0 is the version of this encoding, and byte 1 is the operation. The fields 
 and without padding. The last field takes the remaining bytes, so the most common commands need no length::
 
     GET STRLEN LLEN      key
-    SET                  flags u8, key length u32, key, value
+    GETDEL TYPE PERSIST  key
+    SET                  flags u8, key length u32, key, value, and with the flag AFTER or AT: milliseconds i64
+    EXPIRE GETEX TTL     flags u8, milliseconds i64, key
     APPEND               key length u32, key, value
     INCRBY               delta i64, key
     LRANGE GETRANGE      start i64, stop i64, key
     DEL EXISTS MGET      n u32, n lengths u32, the n keys
-    WATCH                the same, with the names of the keys
+    WATCH                the same
+    MSET                 the same, with a value after each key
     RPUSH                n u32, n lengths u32, the key and n-1 elements
     MAXMEMORY            fixed u8, limit u64
     EXEC                 token 16 bytes, whole u8, w u32, n u32, w versions u64, w+n lengths u32,
                          the names of the w watched keys, the n commands
     KEYS                 prefix
+    SCAN                 place u32, group u32, groups u32, count u32, types u8, pattern
     GROUPS               count u32, or nothing in a query
     ADDRESS              node u32, HOST:PORT, or nothing in a query
     DBSIZE FLUSHDB       nothing
@@ -56,6 +60,14 @@ OP_EXEC: Final = 18
 OP_GROUPS: Final = 19
 OP_KEYS: Final = 20
 OP_ADDRESS: Final = 21
+OP_EXPIRE: Final = 22
+OP_PERSIST: Final = 23
+OP_TTL: Final = 24
+OP_GETEX: Final = 25
+OP_GETDEL: Final = 26
+OP_MSET: Final = 27
+OP_TYPE: Final = 28
+OP_SCAN: Final = 29
 
 _OPERATIONS: Final = frozenset(value for name, value in list(globals().items()) if name.startswith("OP_"))
 #: The highest operation. A higher one in the log comes from a newer release.
@@ -64,17 +76,33 @@ NEWEST: Final = max(_OPERATIONS)
 #: Operations that change nothing.
 READ_ONLY: Final = frozenset(
     {OP_GET, OP_EXISTS, OP_STRLEN, OP_GETRANGE, OP_LRANGE, OP_LLEN, OP_MGET, OP_DBSIZE, OP_MEMORY, OP_KEYS}
+    | {OP_TTL, OP_TYPE, OP_SCAN}
 )
 #: Operations that an ``EXEC`` may contain.
 IN_EXEC: Final = _OPERATIONS - READ_ONLY - {OP_WATCH, OP_EXEC, OP_GROUPS, OP_ADDRESS}
 #: Operations that concern all keys. If the keys are in several groups, each group executes them.
 ALL_KEYS: Final = frozenset({OP_DBSIZE, OP_KEYS, OP_FLUSHDB, OP_MAXMEMORY})
 #: Operations that may need more memory. They are refused when the data has reached the memory limit.
-GROWING: Final = frozenset({OP_SET, OP_APPEND, OP_INCRBY, OP_RPUSH})
+GROWING: Final = frozenset({OP_SET, OP_APPEND, OP_INCRBY, OP_RPUSH, OP_MSET})
 
 SET_NX: Final = 1
 SET_XX: Final = 2
 SET_GET: Final = 4
+SET_KEEPTTL: Final = 8
+#: The reply is 1 or 0, as that of ``SETNX``.
+SET_COUNT: Final = 16
+#: The conditions of ``EXPIRE``.
+EXPIRE_NX: Final = 1
+EXPIRE_XX: Final = 2
+EXPIRE_GT: Final = 4
+EXPIRE_LT: Final = 8
+#: The reply to ``TTL`` is in seconds.
+TTL_SECONDS: Final = 1
+#: The milliseconds count from the agreed time of the instance, or from 1970. ``GETEX`` without these flags removes the deadline.
+AFTER: Final = 32
+AT: Final = 64
+#: The types of keys, for ``SCAN``.
+TYPES: Final = {b"string": 1, b"list": 2}
 
 INT64_MIN: Final = -(1 << 63)
 INT64_MAX: Final = (1 << 63) - 1
@@ -83,6 +111,8 @@ INT64_MAX: Final = (1 << 63) - 1
 MAX_STRING: Final = 512 * 1024 * 1024
 
 _SET_HEAD: Final = struct.Struct("<BBBI")
+_TIMED_HEAD: Final = struct.Struct("<BBBq")
+_SCAN_HEAD: Final = struct.Struct("<BBIIIIB")
 _APPEND_HEAD: Final = struct.Struct("<BBI")
 _INCRBY_HEAD: Final = struct.Struct("<BBq")
 _RANGE_HEAD: Final = struct.Struct("<BBqq")
@@ -105,9 +135,20 @@ def encode_bare(op: int) -> bytes:
     return b"%c%c" % (VERSION, op)
 
 
-def encode_set(key: bytes, value: bytes, flags: int) -> bytes:
-    """Encodes ``SET``. ``flags`` combines ``SET_NX``, ``SET_XX`` and ``SET_GET``."""
-    return b"%b%b%b" % (_SET_HEAD.pack(VERSION, OP_SET, flags, len(key)), key, value)
+def encode_set(key: bytes, value: bytes, flags: int, ms: int = 0) -> bytes:
+    """Encodes ``SET``. ``flags`` combines those that begin with ``SET_``. With ``AFTER`` or ``AT``, ``ms`` gives the deadline."""
+    tail = ms.to_bytes(8, "little", signed=True) if flags & (AFTER | AT) else b""
+    return b"%b%b%b%b" % (_SET_HEAD.pack(VERSION, OP_SET, flags, len(key)), key, value, tail)
+
+
+def encode_timed(op: int, key: bytes, flags: int, ms: int = 0) -> bytes:
+    """Encodes ``EXPIRE``, ``GETEX`` or ``TTL``. ``ms`` must fit into a signed 64-bit number."""
+    return _TIMED_HEAD.pack(VERSION, op, flags, ms) + key
+
+
+def encode_scan(place: int, group: int, groups: int, count: int, types: int, pattern: bytes) -> bytes:
+    """Encodes ``SCAN`` in one of several ``groups``, from 0 on. ``types`` combines values of ``TYPES``."""
+    return _SCAN_HEAD.pack(VERSION, OP_SCAN, place, group, groups, count, types) + pattern
 
 
 def encode_append(key: bytes, value: bytes) -> bytes:
@@ -141,7 +182,7 @@ def encode_address(node: int, address: bytes) -> bytes:
 
 
 def watched_name(key: bytes) -> bytes:
-    """Returns the name of a key for ``WATCH`` and ``EXEC``. Long keys get a short name, because all nodes keep it."""
+    """Returns the name of a key that is watched. Long keys get a short name, because all nodes keep it."""
     return key if len(key) <= 64 else hashlib.sha256(key).digest()
 
 
@@ -163,14 +204,31 @@ def encode_exec(token: bytes, whole: bool, watched: Mapping[bytes, int], command
     return b"".join([head, numbers, *items])
 
 
-def decode_set(value: bytes) -> tuple[int, bytes, bytes]:
-    """Returns the flags, the key and the value of a ``SET``."""
+def decode_set(value: bytes) -> tuple[int, bytes, bytes, int]:
+    """Returns the flags, the key, the value and the milliseconds of a ``SET``."""
     if len(value) < 7:
         raise MalformedValue("SET shorter than its header")
     _, _, flags, size = _SET_HEAD.unpack_from(value)
-    if size > len(value) - 7:
+    end = len(value) - (8 if flags & (AFTER | AT) else 0)
+    if size > end - 7:
         raise MalformedValue("SET with a key longer than the value")
-    return flags, value[7 : 7 + size], value[7 + size :]
+    return flags, value[7 : 7 + size], value[7 + size : end], int.from_bytes(value[end:], "little", signed=True)
+
+
+def decode_timed(value: bytes) -> tuple[bytes, int, int]:
+    """Returns the key, the flags and the milliseconds of an ``EXPIRE``, ``GETEX`` or ``TTL``."""
+    if len(value) < _TIMED_HEAD.size:
+        raise MalformedValue("command with a time shorter than its header")
+    _, _, flags, ms = _TIMED_HEAD.unpack_from(value)
+    return value[_TIMED_HEAD.size :], flags, ms
+
+
+def decode_scan(value: bytes) -> tuple[int, int, int, int, int, bytes]:
+    """Returns the arguments that :func:`encode_scan` got."""
+    if len(value) < _SCAN_HEAD.size:
+        raise MalformedValue("SCAN shorter than its header")
+    _, _, place, group, groups, count, types = _SCAN_HEAD.unpack_from(value)
+    return place, group, groups, count, types, value[_SCAN_HEAD.size :]
 
 
 def decode_append(value: bytes) -> tuple[bytes, bytes]:
@@ -228,10 +286,12 @@ def first_key(value: bytes) -> bytes:
         return value[7 : 7 + int.from_bytes(value[3:7], "little")]
     if operation == OP_APPEND:
         return value[6 : 6 + int.from_bytes(value[2:6], "little")]
-    if operation in (OP_DEL, OP_EXISTS, OP_MGET, OP_RPUSH, OP_WATCH):
+    if operation in (OP_DEL, OP_EXISTS, OP_MGET, OP_RPUSH, OP_WATCH, OP_MSET):
         count, length = struct.unpack_from("<II", value, 2)
         start = 6 + 4 * count
         return value[start : start + length]
+    if operation in (OP_EXPIRE, OP_GETEX, OP_TTL):
+        return value[_TIMED_HEAD.size :]
     return value[10:] if operation == OP_INCRBY else value[18:] if operation in (OP_LRANGE, OP_GETRANGE) else value[2:]
 
 

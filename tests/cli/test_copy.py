@@ -66,7 +66,7 @@ def during(monkeypatch: pytest.MonkeyPatch, write: Callable[[], Awaitable[object
 
     async def late(*arguments: Any) -> None:
         await real(*arguments)
-        if arguments[2] == b"long":
+        if arguments[-1] == b"long":
             await write()
 
     monkeypatch.setattr(copy, "_copy", late)
@@ -98,7 +98,7 @@ def test_a_key_that_changes_after_its_copy_is_named(
 def test_a_new_master_during_the_copy_does_no_harm(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """It needs an instance, which looked like a write of a client."""
+    """A node that starts may write a value, which looks like a write of a client."""
 
     async def body(old: FakeNode, groups: list[FakeNode], run: Callable[[], Awaitable[None]]) -> None:
         during(monkeypatch, lambda: old.propose(v.encode_maxmemory(1 << 40, fixed=False)))
@@ -106,6 +106,24 @@ def test_a_new_master_during_the_copy_does_no_harm(
 
     copied(body)
     assert capsys.readouterr().out.startswith("copied 6 keys")
+
+
+def test_keys_keep_their_deadlines_and_may_expire_during_the_copy(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(copy, "_WORKERS", 1)
+
+    async def body(old: FakeNode, groups: list[FakeNode], run: Callable[[], Awaitable[None]]) -> None:
+        await old.propose(v.encode_timed(v.OP_EXPIRE, b"many", v.AFTER, 9_000_000))
+        await old.propose(v.encode_set(b"expires", b"v", v.AFTER, 1_000_000))
+
+        async def later() -> None:
+            old.ahead = 1000
+
+        during(monkeypatch, later)
+        await run()
+        assert {key for group in groups for key in group.machine._data} == {*STRINGS, *LISTS}
+        assert [group.machine._deadlines for group in groups if group.machine._deadlines] == [old.machine._deadlines]
+
+    copied(body)
 
 
 def test_a_failed_write_makes_the_copy_fail() -> None:

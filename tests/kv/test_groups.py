@@ -114,12 +114,12 @@ def test_a_service_with_one_group_is_no_redis_cluster() -> None:
 
 def test_cluster_clients_learn_the_keys_of_each_command() -> None:
     """Without an entry, they refuse the command or send it without looking at its key."""
-    session = Session(MagicMock(spread=False), 1, "")
+    session = Session(MagicMock(spread=False, lanes=[None]), 1, "")
     for name, command in commands.COMMANDS.items():
         entry = command.handler(session, [name] + [b"1"] * (command.least - 1))
-        has_keys = name == b"WATCH" or (isinstance(entry, bytes) and entry[1] not in v.ALL_KEYS)
+        has_keys = name == b"WATCH" or (isinstance(entry, bytes) and entry[1] not in v.ALL_KEYS | {v.OP_SCAN})
         described = cast("list[int]", commands.describe(name))
-        assert described[3:6] == [has_keys, described[4], has_keys], name
+        assert described[3:6] == [has_keys, described[4], 2 if name == b"MSET" else has_keys], name
 
 
 @pytest.mark.parametrize("groups", [1, 3])

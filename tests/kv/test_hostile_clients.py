@@ -148,6 +148,6 @@ def test_config_set_changes_the_memory_limit() -> None:
         *_, stored, refused, info, deleted, wrong = await wire.replies(6)
         assert (stored, deleted) == (b"OK", 1)
         assert (refused[0], refused[1][:4], wrong[0]) == ("error", "OOM ", "error")  # type: ignore[index]
-        assert info == b"# Memory\r\nused_memory:130\r\nmaxmemory:120\r\nmaxmemory_policy:noeviction\r\n"
+        assert info == b"# Memory\r\nused_memory:154\r\nmaxmemory:120\r\nmaxmemory_policy:noeviction\r\n"
 
     with_server(body)

@@ -64,7 +64,7 @@ def test_set_supports_the_options_nx_xx_and_get(run: Shell) -> None:
     assert run(b"SET", b"new", b"4", b"NX", b"GET") is None
     assert run(b"MGET", b"k", b"new", b"none") == [b"3", b"4", None]
     assert run(b"SET", b"k", b"4", b"NX", b"XX") == ErrorReply("ERR syntax error")
-    assert run(b"SET", b"k", b"4", b"EX", b"10") == ErrorReply("ERR syntax error")
+    assert run(b"SET", b"k", b"4", b"EX") == ErrorReply("ERR syntax error")
     run(b"RPUSH", b"l", b"x")
     assert run(b"SET", b"l", b"v", b"GET") == WRONGTYPE
     assert run(b"LLEN", b"l") == 1
@@ -202,7 +202,10 @@ def test_malformed_values_get_an_error_reply(value: bytes) -> None:
 @given(st.lists(st.binary(max_size=20), max_size=20), st.binary(max_size=20), st.binary(max_size=20))
 def test_encoded_commands_decode_to_the_same(items: list[bytes], key: bytes, value: bytes) -> None:
     assert v.decode_many(v.encode_many(v.OP_DEL, items)) == items
-    assert v.decode_set(v.encode_set(key, value, 5)) == (5, key, value)
+    assert v.decode_set(v.encode_set(key, value, 5)) == (5, key, value, 0)
+    assert v.decode_set(v.encode_set(key, value, v.AT, -7)) == (v.AT, key, value, -7)
+    assert v.decode_timed(v.encode_timed(v.OP_EXPIRE, key, 3, -7)) == (key, 3, -7)
+    assert v.decode_scan(v.encode_scan(1, 2, 3, 4, 5, key)) == (1, 2, 3, 4, 5, key)
     assert v.decode_append(v.encode_append(key, value)) == (key, value)
 
 

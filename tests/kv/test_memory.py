@@ -97,8 +97,8 @@ def test_the_smallest_node_decides_until_an_operator_does() -> None:
          (9000, True, [0, 9000, 1]), (100, False, [0, 9000, 1]), (0, True, [0, 0, 1]), (100, False, [0, 0, 1])]
     ):  # fmt: skip
         machine.apply(at, v.encode_maxmemory(limit, fixed))
-        assert machine.read(MEMORY) == wanted
-        assert restored(machine).read(MEMORY) == wanted
+        assert machine.read(MEMORY)[:3] == wanted
+        assert restored(machine).read(MEMORY)[:3] == wanted
 
 
 @pytest.mark.parametrize(
@@ -141,7 +141,7 @@ def test_a_node_offers_its_limit_once_the_cluster_answers(monkeypatch: pytest.Mo
         assert not offer.done()
         node.error = None
         await offer
-        assert node.machine.read(MEMORY) == [0, 2000, 0]
+        assert node.machine.read(MEMORY)[:3] == [0, 2000, 0]
         await offer_memory(node)
         assert len(node.calls) == 1, "the limit is low enough"
         node.error = paxos.NodeClosed("closed")

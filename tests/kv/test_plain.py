@@ -41,11 +41,12 @@ def test_both_paths_reply_the_same(protocol: int) -> None:
 
 
 def test_both_paths_apply_the_same() -> None:
-    values = [v.encode_groups(2), *(v.encode_maxmemory(limit, True) for limit in (0, 128, 129, 400))]
+    values = [v.encode_groups(2), *(v.encode_maxmemory(limit, True) for limit in (0, 152, 153, 500))]
     values += [v.encode_set(b"ab", b"", 0)[:size] for size in range(9)]
     values += [b"\1\2\0\0\0\0\xff", b"\1\2\0\0\0\1\0", b"\2\2\0\0\0\0\0"]
     for key in (b"", b"a", b"k" * 300):
         values += [v.encode_set(key, new, flags) for new in (b"", b"12") for flags in (0, 0, 0, v.SET_NX, v.SET_GET)]
+        values += [v.encode_set(key, b"1", v.AFTER, 5)]
         values += [v.encode_append(key, b"x"), v.encode_many(v.OP_WATCH, [v.watched_name(key)])]
         values += [v.encode_many(operation, [key, b"x"]) for operation in (v.OP_RPUSH, v.OP_DEL)]
     for seed in range(1000):

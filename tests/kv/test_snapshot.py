@@ -54,6 +54,7 @@ def apply(machine: KvStateMachine, *values: bytes) -> None:
 SMALL = st.binary(max_size=3)
 COMMANDS = st.one_of(
     st.builds(v.encode_set, SMALL, SMALL, st.just(0)),
+    st.builds(v.encode_set, SMALL, SMALL, st.just(v.AFTER), st.integers(0, 5)),
     st.builds(v.encode_append, SMALL, SMALL),
     st.builds(v.encode_incrby, SMALL, st.integers(-5, 5)),
     st.builds(lambda items: v.encode_many(v.OP_RPUSH, items), st.lists(SMALL, min_size=2, max_size=4)),
@@ -136,6 +137,7 @@ def test_a_snapshot_needs_no_second_copy_in_memory() -> None:
 
 WHOLE = KvStateMachine()
 apply(WHOLE, v.encode_set(b"a", b"text", 0), v.encode_many(v.OP_RPUSH, [b"b", b"x", b"yy"]), v.encode_set(b"c", b"", 0))
+apply(WHOLE, v.encode_timed(v.OP_EXPIRE, b"b", v.AT, 7), v.encode_many(v.OP_WATCH, [b"b"]))
 
 
 def test_a_truncated_snapshot_is_refused() -> None:
@@ -161,7 +163,7 @@ def test_each_changed_bit_gives_another_state_or_an_error() -> None:
 
 def head(keys: int, applied: int = 0, groups: int = 0) -> bytes:
     """Returns the bytes of a snapshot before its first key."""
-    return struct.pack("<4sIqQQBQIII", b"PXKV", VERSION, applied, keys, 0, 0, 0, 0, groups, 0)
+    return struct.pack("<4sIqQQBQIqII", b"PXKV", VERSION, applied, keys, 0, 0, 0, 0, 0, groups, 0)
 
 
 @given(st.binary(max_size=100))

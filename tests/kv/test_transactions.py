@@ -43,7 +43,7 @@ def test_exec_runs_all_commands_as_one_value() -> None:
 
 @pytest.mark.parametrize(
     "bad",
-    ["NOSUCH", "GET", "SET k v EX 1", "INCRBY k x", "INFO", "HELLO 3", "MULTI", "WATCH k", "SET k " + "v" * 1000],
+    ["NOSUCH", "GET", "SET k v EX 0", "INCRBY k x", "INFO", "HELLO 3", "MULTI", "WATCH k", "SET k " + "v" * 1000],
 )
 def test_a_refused_command_prevents_the_whole_transaction(bad: str) -> None:
     """A client that sees an error and tries again must not write twice."""

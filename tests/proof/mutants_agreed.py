@@ -77,8 +77,8 @@ AGREED: Final[tuple[Mutant, ...]] = (
         "fast-path-does-not-wake",
         "37: an instance on the fast path wakes no state machine, so nodes wake it at different instances",
         "group/applier.py:open_fast_path",
-        "agreed.pass_time, ",
-        "None, ",
+        "agreed.pass_time",
+        "None",
         hunt="test cluster/test_time.py::test_a_timer_keeps_the_fast_path_and_fires_in_time",
     ),
     Mutant(

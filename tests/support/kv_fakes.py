@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, TypeVar
 
 import paxos
 from paxos.kv import KvStateMachine
+from paxos.kv.clock import Clock
 
 T = TypeVar("T")
 
@@ -61,7 +63,9 @@ class FakeNode:
 
     def __init__(self) -> None:
         self.admin = self
-        self.machine = KvStateMachine()
+        #: Seconds by which a test has moved all clocks forward.
+        self.ahead = 0.0
+        self.machine = KvStateMachine(Clock(self.now, self.now))
         self.error: Exception | None = None
         self.calls: list[list[bytes]] = []
         self.reads: list[tuple[str, list[bytes]]] = []
@@ -76,6 +80,9 @@ class FakeNode:
             ),
             True,
         )
+
+    def now(self) -> float:
+        return time.time() + self.ahead
 
     async def checkpoint(self) -> int:
         if self.hold:
@@ -135,6 +142,9 @@ class FakeNode:
             await gate
         if self.error is not None:
             raise self.error
+        self.machine.paxos.now = self.now()
+        if (due := self.machine.wake_at()) is not None and due <= self.machine.paxos.steady:
+            self.machine.wake()
         return self.machine.apply_batch(instance, values)
 
     async def read_many(

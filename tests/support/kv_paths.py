@@ -6,10 +6,10 @@ from collections.abc import Iterator, Sequence
 from types import SimpleNamespace
 
 from paxos.kv import Access, KvStateMachine, UnsupportedValue, machine, replies
-from paxos.kv._plain import apply_sets, plain_commands, plain_replies
+from paxos.kv._plain import apply_sets, plain_commands, plain_replies, read_gets
 from paxos.kv.commands import dispatch
 from paxos.kv.session import Session
-from paxos.kv.values import READ_ONLY
+from paxos.kv.values import OP_GET, READ_ONLY, encode_key
 from paxos.remote._requests import RequestReader
 
 SESSION = Session(SimpleNamespace(access=Access(), node=None), 1, "")
@@ -38,7 +38,9 @@ def compare_replies(outcomes: Sequence[object], protocol: int) -> bool:
     return found is not None
 
 
-def _apply_none(commands: Iterator[bytes], results: object, data: object, used: int, *_: object) -> object:
+def _apply_none(
+    commands: Iterator[bytes], results: object, data: object, ends: object, used: int, *_: object
+) -> object:
     return next(commands, None), used
 
 
@@ -48,7 +50,11 @@ def _applied(values: Sequence[bytes]) -> object:
         results = one.apply_batch(0, values)
     except UnsupportedValue as error:
         results = str(error)
-    return results, one._state, one._used, list(one._data)
+    for key in [*one._data, b"missing"]:
+        query = encode_key(OP_GET, key)
+        fast = read_gets([query], one._data, one._deadlines)
+        assert fast is None or (key not in one._deadlines and fast == [one._get(query)])
+    return results, one._state, one._used, list(one._data), one._by_place.page(0, len(one))
 
 
 def compare_machines(values: Sequence[bytes]) -> None:
