@@ -24,10 +24,11 @@ def back_up() -> None:
 
 
 def run(address: str) -> None:
-    today = datetime.date.today().isoformat()
+    today = datetime.date.today()
     with paxos.connect_sync(address) as node:
-        last = node.read(Dict.get("backup"))
-        if last != today and node.execute(Dict.compare_and_set("backup", last, today)):
+        jobs = Dict.on(node)
+        last = jobs.get("backup")
+        if last != today and jobs.compare_and_set("backup", last, today):
             back_up()
 
 
@@ -40,7 +41,7 @@ def demo() -> None:
             node.wait_ready(timeout=30)
             machines = [subprocess.Popen([sys.executable, __file__, serve]) for _ in range(3)]
             assert [machine.wait(30) for machine in machines] == [0, 0, 0]
-            print("last backup:", node.read(Dict.get("backup")))
+            print("last backup:", Dict.on(node).get("backup"))
 
 
 if __name__ == "__main__":

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from paxos.recipes.counter import AsyncCounter, Counter
-from paxos.recipes.dictionary import AsyncDict, Change, Dict, HistoryLost
+from paxos.recipes.counter import AsyncCounter, Counter, SyncCounter
+from paxos.recipes.dictionary import AsyncDict, AsyncWatch, Change, Dict, SyncDict, SyncWatch
 from paxos.recipes.leader import run_on_master
 from paxos.recipes.lock import AsyncLock, Lock, LockLost
 from paxos.recipes.queue import AsyncQueue, Job, Queue
@@ -13,13 +13,16 @@ __all__ = [
     "AsyncDict",
     "AsyncLock",
     "AsyncQueue",
+    "AsyncWatch",
     "Change",
     "Counter",
     "Dict",
-    "HistoryLost",
     "Job",
     "Lock",
     "LockLost",
     "Queue",
+    "SyncCounter",
+    "SyncDict",
+    "SyncWatch",
     "run_on_master",
 ]

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Final, overload
 
-from paxos import Group, Replicated, command, query
-from paxos.recipes.handle import Handle
+from paxos import Group, Replicated, SyncGroup, command, query
+from paxos.recipes.handle import AnyGroup, Handle
+from paxos.recipes.waiting import blocking
 
-__all__ = ["AsyncCounter", "Counter"]
+__all__ = ["AsyncCounter", "Counter", "SyncCounter"]
 
 _LARGEST: Final = (1 << 63) - 1  # larger numbers could not be in a checkpoint
 
@@ -15,8 +16,7 @@ _LARGEST: Final = (1 << 63) - 1  # larger numbers could not be in a checkpoint
 class Counter(Replicated):
     """A state machine with any number of counters. A counter that nobody has changed is 0.
 
-    :meth:`on` returns one of them, for asyncio. With threads, use the commands and queries:
-    ``node.execute(Counter.add("visits", 1))``.
+    :meth:`on` returns one of them.
     """
 
     _totals: dict[str, int]
@@ -29,7 +29,9 @@ class Counter(Replicated):
         """Adds ``amount``, which may be negative, and returns the new total."""
         total = self._totals.get(name, 0) + amount
         if abs(total) > _LARGEST:
-            raise OverflowError(f"the counter {name!r} would be {total}, but the limit is {_LARGEST}")
+            # Python refuses to write a number of more than 4,300 digits, and that error would stop the nodes.
+            shown = total if total.bit_length() <= 256 else f"a number of {total.bit_length():,} bits"
+            raise OverflowError(f"the counter {name!r:.200} would be {shown}, but the limit is {_LARGEST}")
         self._totals[name] = total
         if not total:
             del self._totals[name]
@@ -40,18 +42,29 @@ class Counter(Replicated):
         """Returns the total of a counter."""
         return self._totals.get(name, 0)
 
+    @overload
     @classmethod
-    def on(cls, node: Group, name: str, *, machine: int | None = None, timeout: float = 5.0) -> AsyncCounter:
-        """Returns the counter ``name`` on a group that has a :class:`Counter`."""
-        return AsyncCounter(node, name, machine, timeout)
+    def on(cls, group: Group, name: str, *, machine: int | None = None, timeout: float = 5.0) -> AsyncCounter: ...
+    @overload
+    @classmethod
+    def on(cls, group: SyncGroup, name: str, *, machine: int | None = None, timeout: float = 5.0) -> SyncCounter: ...
+    @classmethod
+    def on(
+        cls, group: AnyGroup, name: str, *, machine: int | None = None, timeout: float = 5.0
+    ) -> AsyncCounter | SyncCounter:
+        """Returns the counter ``name`` of a node, a client or a group, for asyncio or for threads; see :meth:`Dict.on`."""
+        return (AsyncCounter if isinstance(group, Group) else SyncCounter)(cls, group, name, machine, timeout)
 
 
-class AsyncCounter(Handle):
-    """A counter on a node, for asyncio. The errors are those of :meth:`paxos.Group.execute` and :meth:`paxos.Node.read`."""
-
-    def __init__(self, node: Group, name: str, machine: int | None, timeout: float) -> None:
-        super().__init__(node, machine, timeout)
+class _CounterHandle(Handle):
+    def __init__(self, kind: type[Counter], group: AnyGroup, name: str, machine: int | None, timeout: float) -> None:
+        super().__init__(group, machine, timeout)
+        self._kind = kind
         self._name = name
+
+
+class AsyncCounter(_CounterHandle):
+    """A counter, for asyncio. The errors are those of :meth:`paxos.Group.execute` and :meth:`paxos.Group.read`."""
 
     async def add(self, amount: int = 1, *, key: str | None = None) -> int:
         """Adds ``amount``, which may be negative, and returns the new total.
@@ -59,8 +72,15 @@ class AsyncCounter(Handle):
         After :exc:`paxos.OutcomeUnknown`, call this method again only with the same key. Otherwise the amount may be
         added twice.
         """
-        return await self._execute(Counter.add(self._name, amount), key)
+        return await self._execute(self._kind.add(self._name, amount), key)
 
     async def total(self) -> int:
         """Returns the total. It contains every amount whose ``add`` has returned."""
-        return await self._read(Counter.total(self._name))
+        return await self._read(self._kind.total(self._name))
+
+
+class SyncCounter(_CounterHandle):
+    """Is :class:`AsyncCounter` for threads. Several threads may use it at once."""
+
+    add = blocking(AsyncCounter.add)
+    total = blocking(AsyncCounter.total)

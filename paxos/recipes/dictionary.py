@@ -2,191 +2,495 @@
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import AsyncIterator
+import base64
+import math
+import zlib
+from collections import deque
 from dataclasses import dataclass
-from typing import Annotated, Any, Final, TypeAlias
+from itertools import islice
+from typing import Annotated, Any, Final, Generic, Literal, Self, TypeAlias, overload
 
 import msgspec
+from sortedcontainers import SortedList
+from typing_extensions import TypeVar
 
-from paxos import Group, PaxosError, Replicated, command, query
-from paxos.recipes.handle import POLL_PERIOD, Handle
+from paxos import (
+    ConfigError,
+    Event,
+    Group,
+    InvalidCursor,
+    InvalidValue,
+    Replicated,
+    Subscription,
+    SyncGroup,
+    Transient,
+    command,
+    query,
+)
+from paxos.recipes.handle import AnyGroup, AnySubscription, Handle, Seconds
+from paxos.recipes.waiting import blocking
 
-__all__ = ["AsyncDict", "Change", "Dict", "HistoryLost"]
+__all__ = ["AsyncDict", "AsyncWatch", "Change", "Dict", "SyncDict", "SyncWatch"]
 
-#: The number of deleted keys that a dict remembers for ``watch``.
-REMEMBERED: Final = 10_000
+V = TypeVar("V", default=Any)
+
+#: The most bytes of a value in an event. Larger values would push the other events of the group out too soon.
+LARGEST_IN_EVENT: Final = 16 << 10
+#: One query looks at this many keys at most. It also ends with the value that passes this many bytes.
+PAGE_KEYS: Final = 100
+PAGE_BYTES: Final = 256 << 10
+#: The most keys that one call of ``wake`` removes.
+EXPIRED_AT_ONCE: Final = 32
+_TOPIC: Final = "dict/"
 
 Key: TypeAlias = Annotated[str, msgspec.Meta(max_length=1000)]
 
 
-class HistoryLost(PaxosError):
-    """The dict no longer knows which keys were deleted since the given change. Read it again with ``items()``."""
-
-
 @dataclass(frozen=True)
-class Change:
-    """A change of one key."""
+class Change(Generic[V]):
+    """What a watch tells about one key."""
 
     key: str
-    value: Any
-    """The new value. None: the key was deleted."""
-    number: int
-    """The number of this change. All nodes give a change the same number, and later changes have higher ones."""
+    value: V | None
+    """The new value. None: the key is gone."""
+    kind: Literal["present", "set", "deleted", "expired"]
+    """What has happened. ``"present"``: the key had this value when the watch began."""
+    cursor: str
+    """The place after this change, for ``after`` of ``watch``. It is ASCII text, and it works at any node."""
 
 
 @dataclass(frozen=True)
-class Changes:
-    """The answer of :meth:`Dict.changes`."""
+class KeyChanged:
+    """The event of a :class:`Dict`. Its topic is ``dict/`` and the key."""
 
+    kind: Literal["set", "deleted", "expired"]
+    number: int
+    value: Any
+    """None with the kind ``"set"``: the value is too large for an event."""
+
+
+@dataclass(frozen=True)
+class Page:
+    """The answer of :meth:`Dict.page`."""
+
+    items: list[tuple[str, Any]]
+    last: str | None
+    """The next page begins after this key. None: there is no next page."""
     newest: int
     """The number of the newest change of any key."""
-    since: list[Change] | None
-    """The changes after the one that was asked for. None: the dict has forgotten some of them."""
 
 
-class Dict(Replicated):
+class Dict(Replicated, Generic[V]):
     """A state machine that is a dict. Keys are strings of up to 1,000 characters. ``None`` means that there is no value.
 
-    Values are plain data, such as numbers, strings, bytes, dates, tuples, lists and dicts. They come back exactly. A class of
-    your own is refused, because the nodes do not know it.
+    Values are plain data, such as numbers, strings, bytes, dates, tuples, lists and dicts. They come back exactly. Name classes
+    of your own in a subclass, so that the nodes know them: ``class Settings(Dict[Theme | Limits])``.
 
-    :meth:`on` returns the dict with methods for asyncio. With threads, use the commands and queries:
-    ``node.execute(Dict.set("color", "blue"))``.
+    :meth:`on` returns the dict of a group. The commands of a subclass may call ``self.set``, ``self.get`` and so on.
     """
 
-    # Both dicts are in the order of the numbers, the newest last.
-    _entries: dict[str, tuple[int, Any]]
-    _deleted: dict[str, int]
+    emits = KeyChanged
+
+    _entries: dict[str, tuple[int, Any]]  # the number of the change that has stored the value, and the value
+    _deadlines: dict[str, float]  # steady times
     _newest: int
-    _forgotten: int  # the number of the newest deletion that is not in `_deleted` any more
-    _gaps: list[tuple[int, int]]  # numbers between these two belong to changes that a restore or a drop has lost
+    _keys: Transient[SortedList]
+    _by_deadline: Transient[SortedList]  # pairs of a deadline and a key
 
     def __init__(self) -> None:
-        self._gaps = []
         self._entries = {}
-        self._deleted = {}
-        self._newest = self._forgotten = 0
+        self._deadlines = {}
+        self._newest = 0
+        self._keys, self._by_deadline = SortedList(), SortedList()
+
+    def after_restore(self) -> None:
+        self._keys = SortedList(self._entries)
+        self._by_deadline = SortedList(zip(self._deadlines.values(), self._deadlines, strict=True))
 
     @command
-    def set(self, key: Key, value: Any) -> None:
-        """Stores a value. ``None`` deletes the key."""
-        self._put(key, value)
+    def set(self, key: Key, value: V | None, ttl: Seconds | None = None) -> None:
+        """Stores a value, for ``ttl`` seconds or for ever. ``None`` deletes the key."""
+        if value is None:
+            self.delete(key)
+            return
+        if not self._lives(key):
+            self._keys.add(key)
+        self._newest = self.paxos.next_number(self._newest)
+        self._entries[key] = self._newest, value
+        self._set_deadline(key, ttl)
+        fits = self._size(value) <= LARGEST_IN_EVENT
+        self.emit(_TOPIC + key, KeyChanged("set", self._newest, value if fits else None))
+        self._expire(2)  # an instance may bring more keys than its `wake` removes
 
     @command
     def delete(self, key: Key) -> bool:
         """Deletes a key. Returns whether it had a value."""
-        return self._put(key, None)
+        if lives := self._lives(key):
+            self._remove(key, "deleted")
+        return lives
 
     @command
-    def compare_and_set(self, key: Key, expected: Any, value: Any) -> bool:
-        """Stores ``value`` if the present value is ``expected``. Returns whether it was. ``None`` stands for no value."""
+    def compare_and_set(self, key: Key, expected: V | None, value: V | None, ttl: Seconds | None = None) -> bool:
+        """Is :meth:`set` if the present value equals ``expected``. Returns whether it did. ``None`` stands for no value."""
         try:
-            same: bool = self.get(key) == expected
+            same = self.get(key) == expected
         except ArithmeticError:  # Decimal("sNaN") refuses to be compared
             same = False
         if same:
-            self._put(key, value)
+            self.set(key, value, ttl)
         return same
 
-    def _put(self, key: str, value: object) -> bool:
-        there = self._entries.pop(key, None) is not None
-        if value is None and not there:
-            return False
-        last, self._newest = self._newest, self.paxos.next_number(self._newest)
-        if self._newest > last + 1:
-            self._gaps.append((last, self._newest))
-        self._deleted.pop(key, None)
-        if value is not None:
-            self._entries[key] = self._newest, value
-            return there
-        self._deleted[key] = self._newest
-        if len(self._deleted) > REMEMBERED:
-            self._forgotten = self._deleted.pop(next(iter(self._deleted)))
-        return there
+    @command
+    def touch(self, key: Key, ttl: Seconds | None) -> bool:
+        """Lets a key expire ``ttl`` seconds from now, or never. Returns whether it has a value."""
+        if lives := self._lives(key):
+            self._set_deadline(key, ttl)
+        return lives
+
+    def wake_at(self) -> float | None:
+        return self._by_deadline[0][0] if self._deadlines else None
+
+    def wake(self) -> None:
+        self._expire(EXPIRED_AT_ONCE)
+
+    def _expire(self, most: int) -> None:
+        while most and self._deadlines and self._is_due(key := self._by_deadline[0][1]):
+            self._remove(key, "expired")
+            most -= 1
+
+    def _is_due(self, key: str) -> bool:
+        """Whether the time of a key is over. Such a key counts as gone, also before ``wake`` has come to it."""
+        return self._deadlines.get(key, math.inf) <= self.paxos.steady
+
+    def _lives(self, key: str) -> bool:
+        """Returns whether a key has a value. It removes a key that is due, so that its event comes before later ones."""
+        if self._is_due(key):
+            self._remove(key, "expired")
+        return key in self._entries
+
+    def _remove(self, key: str, kind: Literal["deleted", "expired"]) -> None:
+        del self._entries[key]
+        self._keys.remove(key)
+        self._set_deadline(key, None)
+        self._newest = self.paxos.next_number(self._newest)
+        self.emit(_TOPIC + key, KeyChanged(kind, self._newest, None))
+
+    def _set_deadline(self, key: str, ttl: float | None) -> None:
+        if key in self._deadlines:
+            self._by_deadline.remove((self._deadlines[key], key))
+        if ttl is None:
+            self._deadlines.pop(key, None)
+        else:
+            self._deadlines[key] = deadline = self.paxos.steady + ttl
+            self._by_deadline.add((deadline, key))
+
+    def _size(self, value: object) -> float:
+        """Returns about the bytes that a value takes in an event or in an answer."""
+        try:
+            return len(type(self)._carry(value).data)
+        except InvalidValue:  # a command of a subclass has made a value that no argument may be
+            return math.inf
 
     @query
-    def get(self, key: str) -> Any:
-        """Returns the value of a key, or None."""
-        entry = self._entries.get(key)
-        return None if entry is None else entry[1]
+    def _carry(self, value: Any) -> None:
+        """Does nothing. A call of it has the bytes of a value."""
 
     @query
-    def items(self, prefix: str) -> list[tuple[str, Any]]:
-        """Returns the keys that begin with ``prefix``, in alphabetical order, with their values."""
-        return [(key, self.get(key)) for key in sorted(self._entries) if key.startswith(prefix)]
+    def get(self, key: Key, newest: int | None = None) -> V | None:
+        """Returns the value of a key, or None. A value does not count if a change after the number ``newest`` has stored it."""
+        number, value = self._entries.get(key, (0, None))
+        return None if self._is_due(key) or (newest is not None and number > newest) else value
 
     @query
-    def changes(self, prefix: str, after: int) -> Changes:
-        """Returns the newest change of each key that has changed since the change ``after``. 0: of each present key."""
-        if 0 < after < self._forgotten or any(before < after < behind for before, behind in self._gaps):
-            return Changes(self._newest, None)
-        found = []
-        for key, (number, value) in reversed(self._entries.items()):
-            if number <= after:
+    def page(self, prefix: Key, after: Key | None = None, newest: int | None = None) -> Page:
+        """Returns the first keys after ``after`` that begin with ``prefix``, with their values.
+
+        For ``newest``, see :meth:`get`.
+        """
+        first = prefix if after is None else max(prefix, after + "\0")
+        items: list[tuple[str, Any]] = []
+        last, size = None, 0.0
+        for count, key in enumerate(islice(self._keys.irange(first), PAGE_KEYS + 1)):
+            if not key.startswith(prefix):
                 break
-            if key.startswith(prefix):
-                found.append(Change(key, value, number))
-        for key, number in reversed(self._deleted.items()):
-            if number <= after or not after:
-                break
-            if key.startswith(prefix):
-                found.append(Change(key, None, number))
-        return Changes(self._newest, sorted(found, key=lambda change: change.number))
+            if count == PAGE_KEYS or size > PAGE_BYTES:
+                return Page(items, last, self._newest)
+            if (value := self.get(key, newest)) is not None:
+                items.append((key, value))
+                size += self._size(value)
+            last = key
+        return Page(items, None, self._newest)
 
+    @overload
     @classmethod
-    def on(cls, node: Group, *, machine: int | None = None, timeout: float = 5.0) -> AsyncDict:
-        """Returns the dict of a group that has a :class:`Dict`. For ``machine``, see :meth:`paxos.Group.execute`."""
-        return AsyncDict(node, machine, timeout)
+    def on(cls, group: Group, *, machine: int | None = None, timeout: float = 5.0) -> AsyncDict[V]: ...
+    @overload
+    @classmethod
+    def on(cls, group: SyncGroup, *, machine: int | None = None, timeout: float = 5.0) -> SyncDict[V]: ...
+    @classmethod
+    def on(cls, group: AnyGroup, *, machine: int | None = None, timeout: float = 5.0) -> AsyncDict[V] | SyncDict[V]:
+        """Returns the dict of a node, a client or a group, for asyncio or for threads.
+
+        Each call may take ``timeout`` seconds. For ``machine``, see :meth:`paxos.Group.execute`.
+        """
+        return (AsyncDict if isinstance(group, Group) else SyncDict)(cls, group, machine, timeout)
 
 
-class AsyncDict(Handle):
-    """A replicated dict on a node, for asyncio; see :class:`Dict`.
+class _DictHandle(Handle):
+    def __init__(self, kind: type[Dict[Any]], group: AnyGroup, machine: int | None, timeout: float) -> None:
+        super().__init__(group, machine, timeout)
+        self._kind = kind
 
-    The errors are those of :meth:`paxos.Group.execute` and :meth:`paxos.Node.read`.
+
+class AsyncDict(_DictHandle, Generic[V]):
+    """A replicated dict, for asyncio. :meth:`Dict.on` returns it.
+
+    The errors are those of :meth:`paxos.Group.execute` and :meth:`paxos.Group.read`. A ``ttl`` is a number of seconds on the
+    steady time, from 0.1 to a year. A bad key, value or ``ttl`` raises :exc:`paxos.InvalidValue`.
     """
 
-    async def set(self, key: str, value: Any) -> None:
-        """Stores a value. ``None`` deletes the key."""
-        await self._execute(Dict.set(key, value))
+    async def set(self, key: str, value: V | None, *, ttl: float | None = None) -> None:
+        """Stores a value. It expires after ``ttl`` seconds, and never without a ``ttl``. The value ``None`` deletes the key."""
+        await self._execute(self._kind.set(key, value, ttl))
 
-    async def get(self, key: str) -> Any:
+    async def get(self, key: str) -> V | None:
         """Returns the value of a key, or None. All writes that have returned before, at any node, are visible."""
-        return await self._read(Dict.get(key))
+        return await self._read(self._kind.get(key, None))
 
     async def delete(self, key: str) -> bool:
         """Deletes a key. Returns whether it had a value."""
-        return await self._execute(Dict.delete(key))
+        return await self._execute(self._kind.delete(key))
 
-    async def compare_and_set(self, key: str, expected: Any, value: Any, *, idempotency_key: str | None = None) -> bool:
-        """Stores ``value`` if the present value is ``expected``. Returns whether it was. ``None`` stands for no value.
+    async def compare_and_set(
+        self,
+        key: str,
+        expected: V | None,
+        value: V | None,
+        *,
+        ttl: float | None = None,
+        idempotency_key: str | None = None,
+    ) -> bool:
+        """Is :meth:`set` if the present value equals ``expected``. Returns whether it did. ``None`` stands for no value.
 
         ``idempotency_key`` is the ``key`` of :meth:`paxos.Group.execute`. After :exc:`paxos.OutcomeUnknown`, repeat this call
         with the same one to learn what the first call has done.
         """
-        return await self._execute(Dict.compare_and_set(key, expected, value), idempotency_key)
+        return await self._execute(self._kind.compare_and_set(key, expected, value, ttl), idempotency_key)
 
-    async def items(self, prefix: str = "") -> list[tuple[str, Any]]:
-        """Returns the keys that begin with ``prefix``, in alphabetical order, with their values."""
-        return await self._read(Dict.items(prefix))
+    async def touch(self, key: str, ttl: float | None) -> bool:
+        """Lets a key expire ``ttl`` seconds from now, or never. Returns whether it has a value. No watch hears of this."""
+        return await self._execute(self._kind.touch(key, ttl))
 
-    async def watch(self, prefix: str = "", *, after: int = 0) -> AsyncIterator[Change]:
-        """Yields the present value of each key that begins with ``prefix``, and then each new value.
+    async def items(
+        self, prefix: str = "", *, after: str | None = None, limit: int | None = None
+    ) -> list[tuple[str, V]]:
+        """Returns the keys that begin with ``prefix``, in the order of ``sorted``, with their values.
 
-        If a key changes several times in a short time, you may get only its newest value. To continue an earlier
-        ``watch``, also at another node, give the number of the last :class:`Change` that you have got as ``after``.
+        One read fetches up to 100 keys or about 256 KiB, and writes may come between two reads. The list has each key that
+        exists during the whole call.
 
-        :raises HistoryLost: since ``after``, more than 10,000 keys were deleted, or there was no such change, or a
-            restore, a recovery or a drop has lost it.
+        :param after: return only the keys after this one, such as the last key of an earlier call.
+        :param limit: return at most this many keys. None: all.
         """
-        news = await self._read(Dict.changes(prefix, after))
-        if after > news.newest:
-            raise HistoryLost(f"watch(after={after}), but the newest change of this dict has the number {news.newest}")
+        if limit is not None and (type(limit) is not int or limit < 0):
+            raise ConfigError(f"limit={limit!r:.80} must be a number of keys from 0 on, or None")
+        found: list[tuple[str, V]] = []
         while True:
-            if news.since is None:
-                raise HistoryLost(f"the dict no longer knows all changes after {after}: read it again with items()")
-            for change in news.since:
-                yield change
-            after = max(after, news.newest)  # a client may reach another node later, which knows fewer changes
-            await asyncio.sleep(POLL_PERIOD)
-            news = await self._read(Dict.changes(prefix, after), "stale")
+            page = await self._read(self._kind.page(prefix, after, None))
+            found += page.items
+            if (after := page.last) is None or (limit is not None and len(found) >= limit):
+                return found[:limit]
+
+    def watch(self, prefix: str = "", *, after: str | None = None) -> AsyncWatch[V]:
+        """Returns a watch. It gives the present value of each key that begins with ``prefix``, and then each change.
+
+        :param after: continue an earlier watch of this prefix, from any node. Give its ``cursor``, or that of its last change.
+        """
+        return AsyncWatch(self._kind, self._group, self._machine, self._timeout, prefix, after)
+
+
+class SyncDict(_DictHandle, Generic[V]):
+    """Is :class:`AsyncDict` for threads. Several threads may use it at once."""
+
+    set = blocking(AsyncDict.set)
+    get = blocking(AsyncDict.get)
+    delete = blocking(AsyncDict.delete)
+    compare_and_set = blocking(AsyncDict.compare_and_set)
+    touch = blocking(AsyncDict.touch)
+    items = blocking(AsyncDict.items)
+
+    def watch(self, prefix: str = "", *, after: str | None = None) -> SyncWatch[V]:
+        """Is :meth:`AsyncDict.watch` for threads."""
+        return SyncWatch(self._kind, self._group, self._machine, self._timeout, prefix, after)
+
+
+@dataclass(frozen=True)
+class _Listing:
+    """A place among the present values of a watch.
+
+    The first page fixes ``start`` and ``newest``. Later pages leave out what has changed since then, because the events after
+    ``start`` bring it. So no change comes twice, and no key goes back to an older value.
+    """
+
+    start: str
+    newest: int
+    after: str
+
+    def cursor(self) -> str:
+        key = base64.urlsafe_b64encode(self.after.encode("utf-8", "surrogatepass")).decode()
+        text = f"{self.start}.{self.newest}.{key}"
+        return f"{text}.{zlib.crc32(text.encode()):08x}"
+
+    @classmethod
+    def of(cls, cursor: str) -> _Listing:
+        try:
+            start, newest, key, _ = cursor.split(".")
+            found = cls(start, int(newest), base64.urlsafe_b64decode(key).decode("utf-8", "surrogatepass"))
+            if found.cursor() == cursor:
+                return found
+        except ValueError:
+            found = None  # the error below says more
+        raise InvalidCursor(
+            f"after={cursor!r:.80} is no cursor, or it is garbled. Give the text of `change.cursor` unchanged, or None to "
+            "begin with the present values"
+        )
+
+
+class _AnyWatch(_DictHandle, Generic[V]):
+    """What the watches for asyncio and for threads share. Each step stores its result at once, so any wait may be cancelled."""
+
+    def __init__(
+        self,
+        kind: type[Dict[Any]],
+        group: AnyGroup,
+        machine: int | None,
+        timeout: float,
+        prefix: str,
+        after: str | None,
+    ) -> None:
+        super().__init__(kind, group, machine, timeout)
+        kind.page(prefix)  # refuses a bad prefix
+        self._prefix = prefix
+        self._cursor = after  # before the next change
+        self._listing = _Listing.of(after) if isinstance(after, str) and "." in after else None  # of the next page
+        self._start = after if self._listing is None else self._listing.start
+        self._present: deque[Change[V]] = deque()
+        self._events: AnySubscription | None = None
+        self._event: Event | None = None  # taken, but not given yet
+        self._closed = False
+
+    @property
+    def cursor(self) -> str | None:
+        """The place before the next change, for ``after`` of ``watch``. None: the watch has not begun.
+
+        It also advances while only other keys change. So a watch of quiet keys can continue after a long time.
+        """
+        if self._events is None or self._present or self._listing is not None or self._event is not None:
+            return self._cursor
+        return self._events.cursor
+
+    def close(self) -> None:
+        """Ends the watch and its iterations. It also ends when nothing refers to it any more."""
+        self._closed = True
+        if self._events is not None:
+            self._events.close()
+
+    async def _next(self, timeout: float | None) -> Change[V] | None:
+        if timeout is not None and not timeout >= 0:
+            raise ConfigError(f"timeout={timeout!r} must be a number of seconds from 0 on, or None")
+        until = self._runner.now() + (math.inf if timeout is None else timeout)
+        while not self._closed:
+            if self._start is None:
+                page, self._start = await self._read_with_cursor(self._kind.page(self._prefix))
+                self._take(page, self._start, page.newest)
+            elif self._events is None:  # before the pages, so that a bad cursor gives no values
+                events = self._subscribe(self._kind, _TOPIC + self._prefix, self._start)
+                self._events = await events.__aenter__() if isinstance(events, Subscription) else events
+            elif self._present:
+                self._cursor = self._present[0].cursor
+                return self._present.popleft()
+            elif (at := self._listing) is not None:
+                self._take(await self._read(self._kind.page(self._prefix, at.after, at.newest)), at.start, at.newest)
+            elif self._event is None:
+                self._cursor = self._events.cursor
+                self._event = await self._next_event(self._events, max(until - self._runner.now(), 0))
+                if self._event is None:
+                    return None
+            else:
+                change = await self._change(self._event)
+                self._event = None
+                if change is not None:
+                    return change
+        self.close()  # the subscription may have begun after the first call
+        return None
+
+    def _take(self, page: Page, start: str, newest: int) -> None:
+        self._present.extend(
+            [Change(key, value, "present", _Listing(start, newest, key).cursor()) for key, value in page.items]
+        )
+        self._listing = None if page.last is None else _Listing(start, newest, page.last)
+
+    async def _change(self, event: Event) -> Change[V] | None:
+        """Returns the change of an event. None: its large value is gone, and a later event tells what has become of the key."""
+        key, changed = event.topic.removeprefix(_TOPIC), event.value
+        value = changed.value
+        if changed.kind == "set" and value is None:
+            value = await self._read(self._kind.get(key, changed.number))
+            if value is None:
+                return None
+        return Change(key, value, changed.kind, event.cursor)
+
+
+class AsyncWatch(_AnyWatch[V]):
+    """The values of some keys, and then their changes in order: ``async for change in watch``. ``async with`` closes it.
+
+    It begins with the first wait. A cancelled wait loses no change. Neither does an error: the next wait tries again. Only one
+    task at a time may wait.
+
+    A value of more than 16 KiB is not in its event, so the watch reads it. If the key has changed again by then, the watch
+    leaves this value out.
+    """
+
+    async def get(self, timeout: float | None = None) -> Change[V] | None:
+        """Returns the next change. Returns None after ``timeout`` seconds without one, or if the watch is closed.
+
+        :raises EventsLost: the group no longer has the next change, or it was restored. Forget all values that you have got,
+            and begin a new watch without ``after``.
+        :raises InvalidCursor: ``after`` is garbled, or belongs to another group.
+        :raises NotAvailable: the node was cut off for the ``timeout`` of :meth:`Dict.on`. A client tries its other nodes first.
+        """
+        return await self._next(timeout)
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> Change[V]:
+        if (change := await self._next(None)) is None:
+            raise StopAsyncIteration
+        return change
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *error: object) -> None:
+        self.close()
+
+
+class SyncWatch(_AnyWatch[V]):
+    """Is :class:`AsyncWatch` for threads: ``for change in watch``. One thread at a time may wait, but any may close it."""
+
+    get = blocking(AsyncWatch.get)
+
+    def __iter__(self) -> Self:
+        return self
+
+    def __next__(self) -> Change[V]:
+        if (change := self.get()) is None:
+            raise StopIteration
+        return change
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *error: object) -> None:
+        self.close()

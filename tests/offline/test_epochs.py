@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import shutil
 import time
 from pathlib import Path
@@ -13,7 +12,7 @@ import pytest
 import paxos
 from backups import SMALL
 from paxos.offline import Recovery, make_cluster, restore
-from paxos.recipes import Dict, HistoryLost, Lock, Queue, run_on_master
+from paxos.recipes import Dict, Lock, Queue, run_on_master
 from paxos.system.epochs import epoch_at
 from paxos.testing import SimCluster
 from ports import free_port
@@ -57,7 +56,7 @@ def use(node: paxos.SyncNode) -> list[tuple[list[int], list[int]]]:
         job = group.execute(Queue.put("q", 0), machine=2, timeout=LIMIT)
         group.execute(Dict.set("k", 0), machine=3, timeout=LIMIT)
         assert group.status().epoch == epochs[-1]
-        found.append((epochs, [token, job, group.read(Dict.changes("", 0), machine=3, timeout=LIMIT).newest]))
+        found.append((epochs, [token, job, group.read(Dict.page(""), machine=3, timeout=LIMIT).newest]))
     return found
 
 
@@ -81,8 +80,7 @@ def test_numbers_do_not_repeat_in_a_new_cluster(how: str, tmp_path: Path, monkey
                 restore(tmp_path / "backup", to=tmp_path / to, nodes=[1])
         with opened(tmp_path / to / "1") as node:
             new = use(node)
-            for group, (_, numbers) in zip((node, node.group("a")), lost, strict=True):
-                assert group.read(Dict.changes("", numbers[2]), machine=3, timeout=LIMIT).since is None
+            for group in (node, node.group("a")):
                 group.admin.checkpoint()
         for (first, _), (before, old), (epochs, numbers) in zip(kept, lost, new, strict=True):
             assert epochs[:-1] == first
@@ -99,6 +97,7 @@ def test_numbers_do_not_repeat_in_a_new_group_although_clocks_are_wrong() -> Non
 
     async def story(sim: SimCluster) -> None:
         node, old = sim.node(1), [0, 0, 0]
+        cursor = None
         for ahead in (0, -3600, 4e9, 0):
             for each in (1, 2, 3):
                 sim.set_clock(each, ahead)
@@ -106,14 +105,14 @@ def test_numbers_do_not_repeat_in_a_new_group_although_clocks_are_wrong() -> Non
             group = await node.create_group("a", kind="all", voters=[1])
             token = await group.execute(Lock.acquire("db", 60), machine=1)
             await group.execute(Dict.set("k", 0), machine=3)
-            async with contextlib.aclosing(Dict.on(group, machine=3).watch()) as changes:  # type: ignore[type-var]
+            async with Dict.on(group, machine=3).watch() as changes:
                 change = await anext(changes)
-            new = [token or 0, change.number, await run_on_master(group, job) or 0]
+            new = [token or 0, (await group.read(Dict.page(""))).newest, await run_on_master(group, job) or 0]
             assert all(earlier < later < 1 << 63 for earlier, later in zip(old, new, strict=True))
-            if old[1]:
-                with pytest.raises(HistoryLost):
-                    await anext(Dict.on(group, machine=3).watch(after=old[1]))
-            old = new
+            if cursor is not None:
+                with pytest.raises(paxos.EventsLost):
+                    await anext(Dict.on(group, machine=3).watch(after=cursor))
+            old, cursor = new, change.cursor
             await node.drop_group("a")
             await node.admin.checkpoint()
             await sim.crash(1)

@@ -3,151 +3,365 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
+import datetime
 import io
-from collections.abc import AsyncIterator
+import math
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
+from decimal import Decimal
 from pathlib import Path
 from typing import Any
 
 import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
 
 import paxos
 from nodes import DEADLINE, book, cluster
-from paxos.recipes import AsyncDict, Change, Counter, Dict, HistoryLost, dictionary
+from paxos.recipes import AsyncDict, AsyncWatch, Counter, Dict, dictionary
 from paxos.testing import SimCluster, simulate
 
+LARGE = bytes(300_000)  # more than any event may have
 
-async def take(changes: AsyncIterator[Change], count: int) -> list[tuple[str, Any]]:
+
+@dataclass
+class Theme:
+    since: datetime.date
+
+
+class Settings(Dict[Theme | int]):
+    """Has a class of its own."""
+
+
+async def take(watch: AsyncWatch[Any], count: int) -> list[tuple[str, str, Any]]:
     async with asyncio.timeout(DEADLINE):
-        found = [await anext(changes) for _ in range(count)]
-    return [(change.key, change.value) for change in found]
+        found = [await anext(watch) for _ in range(count)]
+    return [(change.kind, change.key, change.value) for change in found]
 
 
-def test_a_dict_works_at_nodes_and_in_other_processes(tmp_path: Path) -> None:
-    async def main() -> None:
-        serve = f"unix:{tmp_path}/socket"
-        async with (
-            paxos.Node.open(tmp_path, node_id=1, cluster=book(1), state_machine=Dict, serve=serve) as node,
-            paxos.connect(serve) as client,
-        ):
-            for here, there in ((Dict.on(node), Dict.on(client)), (Dict.on(client), Dict.on(node))):
-                changes = there.watch("color/")
-                await here.set("color/sky", ["blue", float("nan")])
-                assert (await take(changes, 1))[0][1][0] == "blue"
-                assert await there.compare_and_set("color/sky", "blue", "grey") is False
-                await there.set("color/sky", "blue")
-                assert await there.compare_and_set("color/sky", "blue", {"day": "blue", "night": None})
-                assert await here.get("color/sky") == {"day": "blue", "night": None}
-                await here.set("other", 1)
-                assert await here.items("color/") == [("color/sky", {"day": "blue", "night": None})]
-                assert await here.delete("color/sky") is True
-                assert await here.delete("color/sky") is False
-                assert await here.get("color/sky") is None
-                async with asyncio.timeout(DEADLINE):
-                    while (change := await anext(changes)).value is not None:
-                        assert change.key == "color/sky"
-
-    asyncio.run(main())
+def restored(machine: Dict) -> Dict:
+    file, copy = io.BytesIO(), Dict()
+    machine.snapshot(file)
+    copy.restore(io.BytesIO(file.getvalue()))
+    copy.paxos.steady, copy.paxos.emitted = machine.paxos.steady, machine.paxos.emitted
+    return copy
 
 
-def test_a_watch_continues_at_another_node_after_its_last_change(tmp_path: Path) -> None:
-    async def main() -> None:
-        async with cluster(tmp_path, machine=Dict) as nodes:
-            dicts = {i: Dict.on(node, timeout=DEADLINE) for i, node in nodes.items()}
-            for key in "abc":
-                await dicts[1].set(key, key)
-            changes = dicts[1].watch()
-            last = [await anext(changes) for _ in "ab"][-1]
-            await dicts[2].delete("a")
-            await dicts[2].set("b", "new")
-            again = dicts[3].watch(after=last.number)
-            assert await take(again, 3) == [("c", "c"), ("a", None), ("b", "new")]
-
-    asyncio.run(main())
+def listed(machine: Dict, prefix: str = "") -> list[tuple[str, Any]]:
+    page = machine.page(prefix)
+    found = page.items
+    while page.last is not None:
+        page = machine.page(prefix, page.last)
+        found += page.items
+    return found
 
 
-def test_a_lost_history_is_an_error(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(dictionary, "REMEMBERED", 2)
+@pytest.fixture
+def small_pieces(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(dictionary, "PAGE_KEYS", 2)
+    monkeypatch.setattr(dictionary, "EXPIRED_AT_ONCE", 1)
+
+
+# -- the state machine
+
+KEYS = st.sampled_from(["", "a", "a\0", "ab", "a\U0010ffff", "b", "\ud800"])
+STEPS = st.tuples(
+    st.sampled_from(["set", "set", "delete", "compare", "touch", "time", "wake", "restore"]),
+    KEYS,
+    st.sampled_from([None, 0, 1]),
+    st.sampled_from([None, 1.0, 1.0, 2.0]),
+)
+
+
+@pytest.mark.usefixtures("small_pieces")
+@settings(max_examples=60, deadline=None)
+@given(st.lists(STEPS, min_size=15, max_size=40))
+def test_the_state_machine_and_its_events_follow_a_model(steps: list[tuple[str, str, Any, float | None]]) -> None:
+    machine, now = Dict(), 0.0
+    model: dict[str, tuple[int, float]] = {}
+    told: dict[str, int] = {}
+    for step, key, value, ttl in steps:
+        old, deadline = model[key][0] if key in model else None, now + (ttl or math.inf)
+        if step == "set":
+            machine.set(key, value, ttl)
+            model[key] = value, deadline
+        elif step == "delete":
+            assert machine.delete(key) == (model.pop(key, None) is not None)
+        elif step == "compare":
+            assert machine.compare_and_set(key, value, 1, ttl) == (old == value)
+            model |= {key: (1, deadline)} if old == value else {}
+        elif step == "touch":
+            assert machine.touch(key, ttl) == (old is not None)
+            model |= {} if old is None else {key: (old, deadline)}
+        elif step == "time":
+            machine.paxos.steady = now = now + 1
+        elif step == "wake":
+            machine.wake()
+        else:
+            machine = restored(machine)
+        model = {name: entry for name, entry in model.items() if entry[0] is not None and entry[1] > now}
+        values = {name: entry[0] for name, entry in model.items()}
+        assert machine.get(key) == values.get(key)
+        assert listed(machine, key) == sorted(item for item in values.items() if item[0].startswith(key))
+        for topic, event in machine.paxos.emitted:
+            if event.kind == "set":
+                told[topic.removeprefix("dict/")] = event.value
+            else:
+                del told[topic.removeprefix("dict/")]
+        machine.paxos.emitted.clear()
+        if (due := machine.wake_at() or math.inf) > now:
+            assert told == values
+            assert due == min((entry[1] for entry in model.values()), default=math.inf)
+
+
+def test_many_keys_expire_in_pieces_but_are_gone_at_once() -> None:
     machine = Dict()
-    for key in "abcd":
-        machine.set(key, 1)  # changes 1 to 4
+    for i in range(200):
+        machine.set(f"{i:03}", i, 1)
+    machine.paxos.steady = 1
+    machine.paxos.emitted.clear()
+    machine.wake()
+    assert len(machine.paxos.emitted) == dictionary.EXPIRED_AT_ONCE
+    assert machine.get("199") is None
+    assert machine.page("").last is not None, "keys that are due count for the size of a page"
+    assert listed(machine) == []
+    assert not machine.touch("199", 5)
+    machine.paxos.emitted.clear()
+    machine.set("198", "new")
+    assert [event.kind for topic, event in machine.paxos.emitted if topic == "dict/198"] == ["expired", "set"]
+    for i in range(90):
+        machine.set(f"new {i}", i)
+    assert machine.wake_at() is None, "writes remove due keys faster than they add keys"
+
+
+def test_a_page_is_bounded_in_bytes() -> None:
+    machine = Dict()
     for key in "abc":
-        assert machine.delete(key)  # changes 5 to 7, of which 5 is forgotten
-    assert len(machine._deleted) == 2
-    assert machine.changes("", 4).since is None
-    assert machine.changes("", 5).since == [Change("b", None, 6), Change("c", None, 7)]
-    assert machine.changes("", 0).since == [Change("d", 1, 4)]
+        machine.set(key, LARGE)
+    assert machine.page("").items == [("a", LARGE)]
+    assert [key for key, _ in listed(machine)] == ["a", "b", "c"]
 
 
-def test_a_watch_after_an_unknown_change_is_refused(sim_cluster: Any) -> None:
-    world = sim_cluster(Dict)
+# -- the handles
+
+
+def test_a_dict_works_at_nodes_at_clients_and_in_groups(sim_cluster: Any) -> None:
+    world = sim_cluster(Settings, kinds={"both": {0: Counter, 1: Settings}})
+    theme = Theme(datetime.date(2026, 12, 24))
 
     async def story() -> None:
-        await Dict.on(world.node(1)).set("a", 1)
-        with pytest.raises(
-            HistoryLost, match=r"watch\(after=17\), but the newest change of this dict has the number 1"
-        ):
-            await anext(Dict.on(world.node(2)).watch(after=17))
-        assert await Dict.on(world.node(2)).delete("a")
-        for key in ("", "\n", "x" * 1000):
-            await Dict.on(world.node(2)).set(key, None)
-        with pytest.raises(paxos.InvalidValue, match=r"Dict.set: the argument key must be str with max_length=1000"):
-            await Dict.on(world.node(2)).set("x" * 1001, 1)
-        with pytest.raises(paxos.InvalidValue, match=r"Dict.set: the argument value is of the class object"):
-            await Dict.on(world.node(2)).set("x", object())
+        node, client = world.node(1), await world.connect(2)
+        group = await node.create_group("a", kind="both")
+        for writer, reader in ((node, client), (client.group("a"), group)):
+            here, there = Settings.on(writer), Settings.on(reader)
+            await here.set("ui/theme", theme)
+            await here.set("uj", 0)
+            async with there.watch("ui/") as watch:
+                assert await take(watch, 1) == [("present", "ui/theme", theme)]
+                assert not await here.compare_and_set("ui/size", 1, 2)
+                assert await here.compare_and_set("ui/size", None, 2, ttl=60)
+                assert await here.touch("ui/size", 3)
+                assert await there.items("ui/") == [("ui/size", 2), ("ui/theme", theme)]
+                assert await there.items(after="ui/size", limit=1) == [("ui/theme", theme)]
+                assert [await here.delete("ui/theme") for _ in "12"] == [True, False]
+                assert await take(watch, 2) == [("set", "ui/size", 2), ("deleted", "ui/theme", None)]
+                assert await watch.get(2.5) is None
+                assert await there.get("ui/size") == 2
+                await world.sleep(0.6)
+                assert await there.get("ui/size") is None, "also in an idle group"
+                assert await take(watch, 1) == [("expired", "ui/size", None)]
+            assert [change async for change in watch] == []
 
     world.run(story())
 
 
-def test_a_dict_keeps_its_history_in_checkpoints() -> None:
-    machine, copy = Dict(), Dict()
-    for i in range(3000):
-        machine.set(f"{i % 700}", float("nan"))
-        machine.delete(f"{i % 7}")
-    file = io.BytesIO()
-    machine.snapshot(file)
-    file.seek(0)
-    copy.restore(file)
-    assert copy.digest() == machine.digest()
-    assert [change.key for change in copy.changes("", 2000).since or ()] == [
-        change.key for change in machine.changes("", 2000).since or ()
-    ]
+def test_a_dict_and_a_counter_work_with_threads(tmp_path: Path) -> None:
+    serve, machines = f"unix:{tmp_path}/socket", {0: Settings, 1: Counter}
+    theme = Theme(datetime.date(2026, 12, 24))
+    with (
+        paxos.SyncNode.open(tmp_path, node_id=1, cluster=book(1), state_machine=machines, serve=serve) as node,
+        paxos.connect_sync(serve) as client,
+        ThreadPoolExecutor(1) as pool,
+    ):
+        for name, group in {"node": node, "client": client}.items():
+            shared, counter = Settings.on(group, timeout=DEADLINE), Counter.on(group, name, timeout=DEADLINE)
+            assert [counter.add(2), counter.total()] == [2, 2]
+            shared.set(name, theme)
+            assert shared.items(name) == [(name, shared.get(name))] == [(name, theme)]
+            with shared.watch(name) as watch:
+                assert next(watch).value == theme
+                assert shared.compare_and_set(name, theme, 1, ttl=0.1)
+                assert [next(watch).kind, next(watch).kind] == ["set", "expired"]
+                rest = pool.submit(list, watch)
+            assert rest.result(DEADLINE) == [], "close ends the iteration of another thread"
+        node.admin.checkpoint()
 
 
-async def follow(shared: AsyncDict, seen: dict[str, Any]) -> None:
-    """Keeps a copy of the dict, whatever errors there are."""
-    after = 0
+@pytest.mark.usefixtures("small_pieces")
+def test_a_watch_continues_at_any_node_after_any_change(sim_cluster: Any) -> None:
+    world = sim_cluster(Dict)
+
+    async def story() -> None:
+        shared = Dict.on(world.node(1))
+        for key in "abcde":
+            await shared.set(key, 0)
+        watch = shared.watch()
+        changes = [await anext(watch)]
+        for key, value in (("a", 1), ("d", 1), ("d", 2), ("e", None)):  # between two pages
+            await shared.set(key, value)
+        cursors = [watch.cursor]
+        while (change := await watch.get(1)) is not None:
+            changes.append(change)
+            cursors.append(watch.cursor)
+        expected = [(change.kind, change.key, change.value) for change in changes]
+        assert expected == [
+            *[("present", key, 0) for key in "abc"],
+            *[("set", "a", 1), ("set", "d", 1), ("set", "d", 2), ("deleted", "e", None)],
+        ]
+        for at, change in enumerate(changes):
+            for cursor in (change.cursor, cursors[at]):
+                async with Dict.on(world.node(2 + at % 2)).watch(after=cursor) as again:
+                    assert await take(again, len(changes) - at - 1) == expected[at + 1 :]
+                    assert await again.get(0.1) is None
+
+    world.run(story())
+
+
+def test_a_watch_reads_large_values_and_never_goes_back(sim_cluster: Any) -> None:
+    world = sim_cluster(Dict, nodes=1, max_value=1 << 20)
+
+    async def story() -> None:
+        shared = Dict.on(world.node(1))
+        watch = shared.watch()
+        assert await watch.get(0) is None
+        for value in (LARGE, 1, LARGE + b"!"):
+            await shared.set("k", value)
+        assert await take(watch, 2) == [("set", "k", 1), ("set", "k", LARGE + b"!")]
+
+    world.run(story())
+
+
+def test_a_late_cursor_is_an_error_but_that_of_a_quiet_watch_advances(sim_cluster: Any) -> None:
+    world = sim_cluster(Dict, nodes=1)
+
+    async def story() -> None:
+        shared = Dict.on(world.node(1))
+        await shared.set("quiet", 0)
+        watch = shared.watch("quiet")
+        first = await anext(watch)
+        await world.node(1).execute_many([Dict.set("busy", bytes(16_000))] * 300)
+        late = shared.watch("quiet", after=first.cursor)
+        for _ in "12":
+            with pytest.raises(paxos.EventsLost):
+                await anext(late)
+        await shared.set("quiet", 1)
+        assert await take(shared.watch("quiet", after=watch.cursor), 1) == [("set", "quiet", 1)]
+
+    world.run(story())
+
+
+def test_a_watch_at_a_node_that_is_cut_off_moves_or_fails(sim_cluster: Any) -> None:
+    world = sim_cluster(Dict)
+
+    async def story() -> None:
+        await Dict.on(world.node(1)).set("flag", "old")
+        stays, moves = Dict.on(world.node(3)).watch(), Dict.on(await world.connect(3, 2), timeout=20).watch()
+        assert await take(stays, 1) == await take(moves, 1) == [("present", "flag", "old")]
+        world.partition([1, 2], [3])
+        await Dict.on(world.node(1), timeout=20).set("flag", "new")
+        assert await take(moves, 1) == [("set", "flag", "new")]
+        with pytest.raises(paxos.NotAvailable):
+            await stays.get(15)
+        world.heal()
+        await world.settle()
+        assert await take(stays, 1) == [("set", "flag", "new")]
+
+    world.run(story())
+
+
+def test_bad_input_is_named_and_stops_no_node(sim_cluster: Any) -> None:
+    world = sim_cluster(Dict, nodes=1, kinds={"dict": Dict})
+
+    async def story() -> None:
+        shared = Dict.on(world.node(1))
+        for ttl in (-1, 0, math.nan, math.inf, "5"):
+            for call in (shared.set("k", 1, ttl=ttl), shared.touch("k", ttl)):  # type: ignore[arg-type]
+                with pytest.raises(paxos.InvalidValue, match=rf"the argument ttl must be .* but is the \w+ '?{ttl}"):
+                    await call
+        with pytest.raises(paxos.InvalidValue, match=r"Dict.set: the argument key must be str with max_length=1000"):
+            await shared.set("x" * 1001, 1)
+        with pytest.raises(paxos.InvalidValue, match=r"the argument prefix must be str with max_length=1000"):
+            shared.watch("x" * 1001)
+        with pytest.raises(paxos.InvalidValue, match=r"Dict.set: the argument value needs the class Theme"):
+            await shared.set("x", Theme(datetime.date.min))
+        with pytest.raises(paxos.ConfigError, match="limit=-1 must be"):
+            await shared.items(limit=-1)
+        with pytest.raises(paxos.ConfigError, match="timeout=nan must be"):
+            await shared.watch().get(math.nan)
+        with pytest.raises(OverflowError, match="would be a number of 20,001 bits"):
+            Counter().add("c", 1 << 20_000)
+
+        deep: Any = 0
+        for _ in range(99):
+            deep = [deep]
+        odd = {"\U0010ffff" * 1000: deep, "\ud800.": Decimal(1), "": 1 << 20_000}
+        watch = shared.watch()
+        assert await watch.get(0) is None
+        for key, value in odd.items():
+            await shared.set(key, value)
+            assert await take(watch, 1) == [("set", key, value)]
+            assert not await shared.compare_and_set(key, Decimal("sNaN"), 0)
+
+        cursor = (await anext(shared.watch())).cursor
+        other = Dict.on(await world.node(1).create_group("a", kind="dict"))
+        await other.set("k", 0)
+        for after in ("", "é.é.é.é", 17, cursor[:-1], cursor.replace(".3.", ".2."), cursor):
+            with pytest.raises(paxos.InvalidCursor):
+                await anext((other if after is cursor else shared).watch(after=after))  # type: ignore[arg-type]
+
+    world.run(story())
+
+
+async def follow(shared: AsyncDict, world: SimCluster, seen: dict[str, Any]) -> None:
+    """Keeps a copy of the dict. It cancels its waits, and often continues with a new watch."""
+    watch, newest = shared.watch(), dict[str, int]()
     while True:
-        try:
-            async for change in shared.watch(after=after):
-                assert change.number > after, "no change comes twice"
-                after = change.number
-                seen[change.key] = change.value
-        except paxos.Refused:
-            await asyncio.sleep(0.1)
+        with contextlib.suppress(paxos.NotAvailable, TimeoutError):
+            async with asyncio.timeout(world.random.choice([0, 0.0003, 0.002, 1])):
+                change = await anext(watch)
+            seen[change.key] = change.value
+            if change.value is not None:
+                assert change.value[0] > newest.get(change.key, -1), "no value comes twice, or after a newer one"
+                newest[change.key] = change.value[0]
+        if world.random.random() < 0.1:
+            watch.close()
+            watch = shared.watch(after=watch.cursor)
 
 
+@pytest.mark.proof
+@pytest.mark.usefixtures("small_pieces")
 @simulate(Dict, seeds=5, faults="network,partition,pause,mastership", seconds=4)
 async def test_simulated_watches_see_the_newest_values(world: SimCluster) -> None:
-    seen: dict[int, dict[str, Any]] = {1: {}, 2: {}, 3: {}}
-    tasks = [asyncio.create_task(follow(Dict.on(world.node(i)), seen[i])) for i in seen]
-    while world.now < world.seconds:
-        shared = Dict.on(world.node(world.random.randint(1, 3)), timeout=1)
-        try:
-            if world.random.random() < 0.3:
-                await shared.delete(f"{world.random.randint(1, 5)}")
-            else:
-                await shared.set(f"{world.random.randint(1, 5)}", world.now)
-        except paxos.PaxosError:
-            await world.sleep(0.1)
-        await world.sleep(0.02)
-    await world.settle()
-    await world.sleep(1)
-    for i in seen:
-        expected = dict(await Dict.on(world.node(i)).items())
-        assert {key: value for key, value in seen[i].items() if value is not None} == expected
-    for task in tasks:
-        task.cancel()
-    await asyncio.wait(tasks)
+    groups = [world.node(1), world.node(2), await world.connect(3, 1, 2)]
+    copies: list[dict[str, Any]] = []
+    async with asyncio.TaskGroup() as group:
+        tasks, count = [], 0
+        while world.now < world.seconds or len(tasks) < len(groups):
+            if (count := count + 1) % 8 == 0 and len(tasks) < len(groups):
+                copies.append({})
+                tasks.append(group.create_task(follow(Dict.on(groups[len(tasks)]), world, copies[-1])))
+            value = world.random.choice([None, (count, b""), (count, b""), (count, bytes(17_000))])
+            shared = Dict.on(world.random.choice(groups), timeout=600)
+            await shared.set(f"{world.random.randint(1, 7)}", value, ttl=world.random.choice([None, None, 0.2]))
+            await world.sleep(0.03)
+        await world.settle()
+        await world.sleep(10)
+        expected = dict(await Dict.on(world.node(1)).items())
+        for seen in copies:
+            assert {key: value for key, value in seen.items() if value is not None} == expected
+        for task in tasks:
+            task.cancel()
 
 
 # -- counters
@@ -177,12 +391,3 @@ def test_a_counter_at_zero_takes_no_memory() -> None:
     counter.add("a", 5)
     assert counter.add("a", -5) == 0
     assert counter._totals == {}
-
-
-def test_a_node_for_threads_takes_the_commands(tmp_path: Path) -> None:
-    with paxos.SyncNode.open(tmp_path, node_id=1, cluster=book(1), state_machine=Dict) as node:
-        node.wait_ready(DEADLINE)
-        node.propose(Dict.set("color", "blue"))
-        assert node.read(Dict.get("color")) == "blue"
-        with pytest.raises(TypeError, match=r"on\(\) takes a paxos.Node, .* With threads, give the commands"):
-            Dict.on(node)  # type: ignore[arg-type]
