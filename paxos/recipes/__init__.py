@@ -5,7 +5,7 @@ from __future__ import annotations
 from paxos.recipes.counter import AsyncCounter, Counter, SyncCounter
 from paxos.recipes.dictionary import AsyncDict, AsyncWatch, Change, Dict, SyncDict, SyncWatch
 from paxos.recipes.leader import run_on_master
-from paxos.recipes.lock import AsyncLock, Lock, LockLost
+from paxos.recipes.lock import AsyncLock, Lock, LockBusy, LockLost, SyncLock
 from paxos.recipes.queue import AsyncQueue, Job, Queue
 
 __all__ = [
@@ -19,10 +19,12 @@ __all__ = [
     "Dict",
     "Job",
     "Lock",
+    "LockBusy",
     "LockLost",
     "Queue",
     "SyncCounter",
     "SyncDict",
+    "SyncLock",
     "SyncWatch",
     "run_on_master",
 ]

@@ -4,112 +4,180 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+import threading
 from collections.abc import Callable, Coroutine
-from typing import Any, TypeVar
+from typing import Any, TypeVar, overload
 
-from paxos import ConfigError, Context, Group, Master, NodeClosed, Refused
+from paxos import ConfigError, Context, Group, Master, NodeClosed, PaxosError, Refused, SyncGroup
+from paxos.recipes.handle import AnyGroup
+from paxos.recipes.waiting import finish, runner_for
 
 __all__ = ["run_on_master"]
 
 T = TypeVar("T")
 
 
-async def run_on_master(node: Group, job: Callable[[int], Coroutine[Any, Any, T]], *, lease: float = 2.0) -> T | None:
-    """Runs a coroutine while this node is the master. Call this function on every node.
+@overload
+def run_on_master(
+    node: Group, job: Callable[[int], Coroutine[Any, Any, T]], *, lease: float = 2.0
+) -> Coroutine[Any, Any, T | None]: ...
+@overload
+def run_on_master(node: SyncGroup, job: Callable[[int, threading.Event], T], *, lease: float = 2.0) -> T | None: ...
+def run_on_master(node: AnyGroup, job: Callable[..., Any], *, lease: float = 2.0) -> Any:
+    """Runs a job while this node is the master. Call this function on every node. With asyncio, await it.
 
     The node confirms with a majority that it is still the master, several times in each ``lease``. If it learns of another
-    master, it cancels the job at once. If no majority answers, it cancels the job after half of ``lease``. The job begins
+    master, it stops the job at once. If no majority answers, it stops the job after half of ``lease``. The job begins
     again as soon as the node is confirmed as master.
 
     A new master waits for ``lease`` before it begins. So the jobs of two nodes never overlap, on these conditions: all nodes
-    use the same ``lease``, the job ends within half of ``lease`` after it was cancelled, and neither the process nor its
+    use the same ``lease``, the job ends within half of ``lease`` after it was stopped, and neither the process nor its
     event loop stands still in between. If you cannot be sure of that, let the job send its fencing token with each request.
 
-    Returns what the job returns, or None after the node was closed. If the job raises an exception, so does this function.
-    Then the job does not run on any other node until there is another master.
+    Returns what the job returns without being stopped, or None after the node was closed. If the job raises an exception, so
+    does this function. Then the job does not run on any other node until there is another master.
 
-    :param job: an ``async def`` function. Its argument is a fencing token: a number that is higher for each new master, also
-        after a restore, and in a new group with the same name.
+    :param job: with asyncio, ``async def job(token)``, which is stopped by cancelling it. With threads, ``def job(token, stop)``,
+        which runs on the calling thread. It must return when the ``threading.Event`` ``stop`` is set. ``token`` is a fencing
+        token: a number that is higher for each new master, also after a restore, and in a new group with the same name.
     :param lease: a time in seconds, which must be the same on all nodes.
     """
-    if not isinstance(node, Group) or not node.in_process:
-        raise TypeError(f"run_on_master() takes a paxos.Node or one of its groups, not {node!r:.80}")
+    if not isinstance(node, Group | SyncGroup) or not node.in_process:
+        raise TypeError(
+            f"run_on_master() takes a paxos.Node, a paxos.SyncNode or one of their groups, not {node!r:.80}"
+        )
+    _check_job(job, isinstance(node, SyncGroup))
+    if isinstance(lease, bool) or not isinstance(lease, int | float) or not 0 < lease <= 86400:
+        raise ConfigError(f"lease={lease!r:.80} must be a number of seconds above 0, and at most a day")
+    return _run(node, job, lease) if isinstance(node, Group) else finish(_run(node, job, lease))
+
+
+def _check_job(job: object, threads: bool) -> None:
+    """A wrong job would otherwise fail only when this node becomes the master."""
+    wanted = "def job(token, stop)" if threads else "async def job(token)"
     if not callable(job):
         if inspect.iscoroutine(job):
             job.close()
+        raise TypeError(f"run_on_master() calls `{wanted}` itself, so give it the function, not {job!r:.80}")
+    try:
+        inspect.signature(job).bind(*range(2 if threads else 1))
+    except TypeError:
+        fits = False
+    except ValueError:  # a compiled function may have no signature
+        fits = True
+    else:
+        fits = not (threads and inspect.iscoroutinefunction(job))
+    if not fits:
         raise TypeError(
-            f"run_on_master() calls an `async def` function itself, so give it the function, not {job!r:.80}"
+            f"with {'threads' if threads else 'asyncio'}, run_on_master() takes `{wanted}`, not {job!r:.80}"
         )
-    if isinstance(lease, bool) or not isinstance(lease, int | float) or not 0 < lease < float("inf"):
-        raise ConfigError(f"lease={lease!r} must be a number of seconds above 0")
+
+
+async def _run(node: AnyGroup, job: Callable[..., Any], lease: float) -> Any:
+    runner = runner_for(node)
     waited_for: Master | None = None
     try:
-        await node.wait_ready()  # another node may have made the group just now
+        await runner.result(node.wait_ready())  # another node may have made the group just now
         while (master := await _wait_until_master(node)) is not None:
             if master.version > 1 and master != waited_for:
-                await asyncio.sleep(lease)  # the job of an earlier master may not have ended yet
+                await runner.sleep(lease)  # the job of an earlier master may not have ended yet
             waited_for = master
-            if (ended := await _lead(node, master, job, lease)) is not None:
+            if (ended := await _Term(node, master, lease).lead(job)) is not None:
                 return ended[0]
     except NodeClosed:
         return None
     return None
 
 
-async def _wait_until_master(node: Group) -> Master | None:
+async def _wait_until_master(node: AnyGroup) -> Master | None:
     """Waits until this node is the master. Returns None if the node was closed."""
-    own = (await node.status()).node_id
+    own = (await runner_for(node).result(node.status())).node_id
+    if isinstance(node, SyncGroup):
+        return next((master for master in node.masters() if master is not None and master.node_id == own), None)
     async for master in node.masters():
         if master is not None and master.node_id == own:
             return master
     return None
 
 
-async def _confirm(node: Group, master: Master, timeout: float) -> float | None:
-    """Returns a time of the event loop at which there was no later master than ``master``. None: a majority did not answer,
-    or there is a later master."""
-    asked = asyncio.get_running_loop().time()
-    try:
-        await node.read_many((), timeout=timeout)  # the read ends only after a majority has confirmed the master
-    except NodeClosed:
-        raise
-    except Refused:
-        await asyncio.sleep(timeout)
-        return None
-    return asked if await node.master() == master else None
+class _Term:
+    """One run of the job, while this node is ``master``."""
 
+    def __init__(self, node: AnyGroup, master: Master, lease: float) -> None:
+        self._node, self._master, self._lease = node, master, lease
+        self._runner = runner_for(node)
+        self._until = 0.0  # the job may run until this time
+        self._over = self._runner.flag()
+        self._stopped = False
+        self._stop_job: Callable[[], object] = lambda: None
 
-async def _lead(
-    node: Group, master: Master, job: Callable[[int], Coroutine[Any, Any, T]], lease: float
-) -> tuple[T] | None:
-    """Runs the job, and returns its result. Returns None if the job had to be cancelled, or did not begin."""
-    confirmed_at = await _confirm(node, master, lease / 8)
-    if confirmed_at is None:
-        return None
-    # After the confirmation, this node knows the epoch. Versions of the mastership begin again in a new group.
-    token = Context(epoch=(await node.status()).epoch).next_number(0) + master.version - 1
-    loop = asyncio.get_running_loop()
-    task = loop.create_task(job(token))
-    cancelled = False
+    async def lead(self, job: Callable[..., Any]) -> tuple[Any] | None:
+        """Runs the job, and returns its result. Returns None if the job had to be stopped, or did not begin."""
+        runner, node = self._runner, self._node
+        forget = node.on_master_change(lambda now: self._stop() if now != self._master else None)
+        try:
+            if not await self._confirm():
+                await runner.sleep(self._lease / 8)
+                return None
+            # After the confirmation, this node knows the epoch. Versions of the mastership begin again in a new group.
+            epoch = (await runner.result(node.status())).epoch
+            token = Context(epoch=epoch).next_number(0) + self._master.version - 1
+            stop = threading.Event()
+            self._stop_job = stop.set  # before the check, so that no stop is missed
+            if self._stopped or runner.now() >= self._until:
+                return None
+            runner.spawn(self._keep_confirming(), "paxos-master")
+            runner.spawn(self._watch(), "paxos-master")
+            result = job(token, stop) if isinstance(node, SyncGroup) else await self._in_task(job(token))
+            return None if self._stopped else (result,)
+        finally:
+            self._over.set()
+            forget()
 
-    def cancel() -> None:
-        nonlocal cancelled
-        if not cancelled:  # a second cancellation would interrupt the clean-up of the job
-            cancelled = task.cancel()
-
-    forget = node.on_master_change(lambda now: cancel() if now != master else None)
-    try:
-        while not task.done():
-            timer = loop.call_at(confirmed_at + lease / 2, cancel)
-            await asyncio.wait([task], timeout=lease / 8)
-            if not task.done():
-                confirmed_at = await _confirm(node, master, lease / 8) or confirmed_at
-            timer.cancel()
-    finally:
-        forget()
-        if not task.done():
-            cancel()
+    async def _in_task(self, work: Coroutine[Any, Any, Any]) -> Any:
+        task = asyncio.get_running_loop().create_task(work)
+        self._stop_job = task.cancel
+        try:
             await asyncio.wait([task])
-    if cancelled and (task.cancelled() or task.exception() is None):
-        return None
-    return (task.result(),)
+        finally:
+            if not task.done():
+                self._stop()
+                await asyncio.wait([task])
+        return None if self._stopped and task.cancelled() else task.result()
+
+    def _stop(self) -> None:
+        if not self._stopped:  # a second cancellation would interrupt the clean-up of the job
+            self._stopped = True
+            if self._stop_job() is False:  # its task has ended before, so its result counts
+                self._stopped = False
+
+    async def _confirm(self) -> bool:
+        """Moves the end of the term. Returns False if a majority did not answer, or if there is a later master."""
+        runner, node = self._runner, self._node
+        asked = runner.now()
+        try:
+            # The read ends only after a majority has confirmed the master.
+            await runner.result(node.read_many((), timeout=self._lease / 8))
+        except NodeClosed:
+            raise
+        except Refused:
+            return False
+        if await runner.result(node.master()) != self._master:
+            return False
+        self._until = asked + self._lease / 2
+        return True
+
+    async def _keep_confirming(self) -> None:
+        while not await self._over.wait_for(self._lease / 8):
+            try:
+                await self._confirm()
+            except PaxosError:  # the next term meets this error, too
+                self._stop()
+                return
+
+    async def _watch(self) -> None:
+        """Stops the job in time, also if a confirmation hangs."""
+        while (left := self._until - self._runner.now()) > 0:
+            if await self._over.wait_for(left):
+                return
+        self._stop()

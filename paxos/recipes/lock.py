@@ -1,226 +1,633 @@
-"""Locks with names. A lock is a lease on the steady time, so it becomes free when its holder dies."""
+"""Locks with names. A lock is a lease on the steady time, so it becomes free when its holder dies.
+
+Each attempt to get a lock is a *claim*, with a random id. A release hands the lock to the first claim that waits, and tells only
+this claim. Waiters write nothing, so the lock cannot know whether they live. A claim that has waited for long must therefore
+confirm its turn quickly. If a holder is silent, the lock asks all its waiters at once. So a thousand dead waiters cost
+no more time than two.
+"""
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
+import inspect
+import math
+import sys
 import threading
-import time
-from collections.abc import AsyncIterator, Iterator
-from types import TracebackType
-from typing import Final
+import weakref
+from collections import OrderedDict
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from types import FrameType, TracebackType
+from typing import Annotated, Final, TypeAlias, overload
 
-from paxos import Group, PaxosError, Replicated, SyncGroup, command, query
-from paxos.recipes.handle import POLL_PERIOD, TEMPORARY_ERRORS, Handle, Seconds
+import msgspec
+from sortedcontainers import SortedList
 
-__all__ = ["AsyncLock", "Lock", "LockLost"]
+from paxos import (
+    ConfigError,
+    EventsLost,
+    Group,
+    NotAvailable,
+    OutcomeUnknown,
+    PaxosError,
+    Replicated,
+    SyncGroup,
+    Transient,
+    command,
+    query,
+)
+from paxos.recipes.handle import TEMPORARY_ERRORS, AnyGroup, AnySubscription, Handle, Seconds
+from paxos.recipes.waiting import finish, runner_for
+
+__all__ = ["AsyncLock", "Lock", "LockBusy", "LockLost", "SyncLock"]
+
+Name: TypeAlias = Annotated[str, msgspec.Meta(max_length=1000)]
+ClaimId: TypeAlias = Annotated[bytes, msgspec.Meta(max_length=32)]
 
 #: The holder of a lock relies on this share of the lease. The rest is for the clean-up of the holder, and for clocks that differ.
 SURE: Final = 0.75
-#: The least time in seconds between two searches for leases that have ended.
-SWEEP: Final = 0.1
-
-_blocks: dict[object, contextlib.AbstractAsyncContextManager[int]] = {}  # the blocks that run now, by task and lock
-_threads: set[object] = set()  # the same, by thread and lock
+#: A waiter that is asked must answer within so many seconds, or within its lease if that is shorter.
+ANSWER: Final = 2.0
+#: A waiter need not confirm its turn if it has sent a command within so many seconds, and within a quarter of its lease.
+RECENT: Final = 5.0
+#: For so many seconds, a caller tries to withdraw a claim, and the lock refuses a claim that was withdrawn.
+WITHDRAWAL: Final = 600.0
+#: A caller that is cancelled waits at most so many seconds for its withdrawal. Then the withdrawal goes on without it.
+FAREWELL: Final = 0.25
+#: A command gets at least so many seconds, even if ``wait`` is over earlier.
+ROUND_TRIP: Final = 2.0
+#: ``wake`` ends or asks at most so many claims.
+PIECE: Final = 50
 
 
 class LockLost(PaxosError):
-    """The lease of a lock could not be renewed in time. Another process may have the lock."""
+    """The lease of a lock could not be renewed in time. Another process may have had the lock while the block ran."""
+
+
+class LockBusy(PaxosError, TimeoutError):
+    """Others have held a lock for the whole time of ``wait``. The block has not begun."""
+
+
+@dataclass(frozen=True, slots=True)
+class Turn:
+    """Tells a waiter that it has the lock, with a lease from its last ``acquire``. No token: it must call that again."""
+
+    token: int | None
+
+
+@dataclass(slots=True)
+class _Entry:
+    """A claim in the state."""
+
+    lease: float
+    heard: float  # the time of its last `acquire`
+    until: float | None = None  # the time at which it ends; None: it waits, and owes no answer
+    asked: bool = False  # whether it owes an answer
+    called: bool = False  # whether it owes that answer to a roll call
+
+
+@dataclass(slots=True)
+class _Line:
+    """A lock that is held."""
+
+    holder: bytes = b""
+    token: int = 0
+    waiters: OrderedDict[bytes, None] = field(default_factory=OrderedDict)
+    roll: OrderedDict[bytes, None] = field(default_factory=OrderedDict)  # the same; a roll call rotates this one
+
+
+def _topic(claim: bytes) -> str:
+    return f"locks/{claim.hex()}/"
 
 
 class Lock(Replicated):
-    """A state machine with any number of locks.
+    """A state machine with any number of locks. :meth:`on` returns one of them."""
 
-    :meth:`on` returns one of them, for asyncio. :meth:`held` is for threads.
-    """
+    emits = Turn
 
-    _held: dict[str, tuple[int, float]]  # the token, and the end of the lease
+    _lines: dict[str, _Line]
+    _entries: dict[tuple[str, bytes], _Entry]
+    _roll_calls: OrderedDict[str, int]  # how many waiters of a lock are still to be asked
+    _withdrawn: OrderedDict[bytes, float]
     _token: int
-    _sweep: float | None
+    _ends: Transient[SortedList[tuple[float, str, bytes]]]
 
     def __init__(self) -> None:
-        self._held = {}
+        self._lines = {}
+        self._entries = {}
+        self._roll_calls = OrderedDict()
+        self._withdrawn = OrderedDict()
         self._token = 0
-        self._sweep = None
+        self.after_restore()
+
+    def after_restore(self) -> None:
+        self._ends = SortedList((each.until, *key) for key, each in self._entries.items() if each.until is not None)
 
     @command
-    def acquire(self, name: str, lease: Seconds) -> int | None:
-        """Takes a lock for ``lease`` seconds. Returns a fencing token that is higher than all earlier ones, or None if the
-        lock is held."""
-        if self.holder(name) is not None:
+    def acquire(self, name: Name, claim: ClaimId, lease: Seconds, wait: bool = False) -> int | None:
+        """Takes a lock for ``lease`` seconds from now. Returns its fencing token, or None if another claim holds the lock.
+
+        With ``wait``, the claim then waits in line. You may repeat the call: the claim keeps its token, or its place.
+        """
+        if claim in self._withdrawn:
             return None
-        self._token = self.paxos.next_number(self._token)
-        self._hold(name, self._token, self.paxos.steady + lease)
-        return self._token
+        line = self._lines.get(name)
+        if line is None:
+            line = self._lines[name] = _Line()
+            self._give(line, claim)
+        if (entry := self._entries.get((name, claim))) is None:
+            if claim != line.holder:
+                if not wait:
+                    return None
+                line.waiters[claim] = line.roll[claim] = None
+            entry = self._entries[name, claim] = _Entry(lease, self.paxos.steady)
+        entry.heard, entry.asked, entry.called = self.paxos.steady, False, False
+        holds = claim == line.holder
+        self._end_at(name, claim, self.paxos.steady + entry.lease if holds else None)
+        return line.token if holds else None
 
     @command
-    def renew(self, name: str, token: int, lease: Seconds) -> bool:
-        """Keeps a lock for ``lease`` seconds from now. Returns False if the token no longer holds the lock."""
-        holds = self.holder(name) == token
-        if holds:
-            self._hold(name, token, self.paxos.steady + lease)
-        return holds
+    def renew(self, name: Name, token: int) -> bool:
+        """Begins the lease of a holder again. Returns False if the token no longer holds the lock."""
+        if self.holder(name) != token:
+            return False
+        claim = self._lines[name].holder
+        self._end_at(name, claim, self.paxos.steady + self._entries[name, claim].lease)
+        return True
 
     @command
-    def release(self, name: str, token: int) -> bool:
-        """Frees a lock. Returns False, and changes nothing, if the token no longer holds the lock."""
-        holds = self.holder(name) == token
-        if holds:
-            del self._held[name]
-        return holds
+    def release(self, name: Name, claim: ClaimId, for_good: bool = False) -> int | None:
+        """Ends a claim that holds a lock or waits for it. Returns the token that it has held until now, or None.
+
+        With ``for_good``, an ``acquire`` of this claim that is still on its way does nothing.
+        """
+        if for_good:
+            self._withdrawn.setdefault(claim, self.paxos.steady + WITHDRAWAL)
+            for _ in range(2):  # each new one removes old ones, so they need no timer
+                if next(iter(self._withdrawn.values())) < self.paxos.steady:
+                    self._withdrawn.popitem(last=False)
+        return self._remove(name, claim) if (name, claim) in self._entries else None
 
     @query
-    def holder(self, name: str) -> int | None:
+    def holder(self, name: Name) -> int | None:
         """Returns the token that holds a lock, or None if the lock is free."""
-        token, until = self._held.get(name, (0, 0.0))
-        return token if self.paxos.steady < until else None
+        return self._lines[name].token if name in self._lines else None
 
-    def _hold(self, name: str, token: int, until: float) -> None:
-        self._held[name] = token, until
-        self._sweep = until if self._sweep is None else min(self._sweep, until)
+    @query
+    def waiting(self, name: Name) -> int:
+        """Returns the number of claims that wait for a lock."""
+        return len(self._lines[name].waiters) if name in self._lines else 0
+
+    @query
+    def turn(self, name: Name, claim: ClaimId) -> Turn | None:
+        """Returns the event that a waiter has missed, or None if it must go on waiting."""
+        entry = self._entries.get((name, claim))
+        if entry is None or entry.asked:
+            return Turn(None)
+        line = self._lines[name]
+        return Turn(line.token) if claim == line.holder else None
 
     def wake_at(self) -> float | None:
-        return self._sweep if self._held else None
+        if self._roll_calls:
+            return 0.0
+        return self._ends[0][0] if self._ends else None
 
     def wake(self) -> None:
-        self._held = {name: held for name, held in self._held.items() if self.paxos.steady < held[1]}
-        self._sweep = (
-            max(min(until for _, until in self._held.values()), self.paxos.steady + SWEEP) if self._held else None
+        for _ in range(PIECE):
+            if self._ends and self._ends[0][0] <= self.paxos.steady:
+                _, name, claim = self._ends[0]
+                called = self._entries[name, claim].called
+                if self._remove(name, claim) is not None and not called and self.waiting(name):
+                    self._roll_calls[name] = self.waiting(name)  # waiters may have died with the holder
+            elif self._roll_calls:
+                self._call_next()
+
+    def _give(self, line: _Line, claim: bytes) -> None:
+        self._token = self.paxos.next_number(self._token)
+        line.holder, line.token = claim, self._token
+
+    def _end_at(self, name: str, claim: bytes, until: float | None) -> None:
+        entry = self._entries[name, claim]
+        if entry.until is not None:
+            self._ends.remove((entry.until, name, claim))
+        entry.until = until
+        if until is not None:
+            self._ends.add((until, name, claim))
+
+    def _remove(self, name: str, claim: bytes) -> int | None:
+        self._end_at(name, claim, None)
+        del self._entries[name, claim]
+        line = self._lines[name]
+        if claim != line.holder:
+            del line.waiters[claim], line.roll[claim]
+            return None
+        token = line.token
+        if line.waiters:
+            self._hand_over(name, line)
+        else:
+            del self._lines[name]
+        return token
+
+    def _hand_over(self, name: str, line: _Line) -> None:
+        claim, _ = line.waiters.popitem(last=False)
+        del line.roll[claim]
+        self._give(line, claim)
+        entry = self._entries[name, claim]
+        if not entry.asked and self.paxos.steady - entry.heard < min(RECENT, entry.lease / 4):
+            self._end_at(name, claim, entry.heard + entry.lease)
+            self.emit(_topic(claim), Turn(line.token))
+        else:
+            self._ask(name, claim)
+
+    def _ask(self, name: str, claim: bytes) -> None:
+        entry = self._entries[name, claim]
+        if not entry.asked:
+            entry.asked = True
+            self._end_at(name, claim, self.paxos.steady + min(ANSWER, entry.lease))
+            self.emit(_topic(claim), Turn(None))
+
+    def _call_next(self) -> None:
+        """Asks one waiter of a roll call. The locks take turns, so that a long line delays no other one."""
+        name, left = self._roll_calls.popitem(last=False)
+        if self.waiting(name):
+            roll = self._lines[name].roll
+            claim = next(iter(roll))
+            roll.move_to_end(claim)
+            self._ask(name, claim)
+            self._entries[name, claim].called = True
+            if left > 1:
+                self._roll_calls[name] = left - 1
+
+    @overload
+    @classmethod
+    def on(
+        cls,
+        group: Group,
+        name: str,
+        *,
+        lease: float = 10.0,
+        wait: float = math.inf,
+        timeout: float = 10.0,
+        machine: int | None = None,
+    ) -> AsyncLock: ...
+    @overload
+    @classmethod
+    def on(
+        cls,
+        group: SyncGroup,
+        name: str,
+        *,
+        lease: float = 10.0,
+        wait: float = math.inf,
+        timeout: float = 10.0,
+        machine: int | None = None,
+    ) -> SyncLock: ...
+    @classmethod
+    def on(
+        cls,
+        group: AnyGroup,
+        name: str,
+        *,
+        lease: float = 10.0,
+        wait: float = math.inf,
+        timeout: float = 10.0,
+        machine: int | None = None,
+    ) -> AsyncLock | SyncLock:
+        """Returns the lock ``name`` of a group that has a :class:`Lock`. For ``machine``, see :meth:`paxos.Group.execute`.
+
+        :param name: text of up to 1,000 characters.
+        :param lease: seconds after the death of a holder until the lock is free; at least 0.1.
+        :param wait: seconds after which a waiter gives up with :exc:`LockBusy`. 0: it takes the lock only if that is free.
+        :param timeout: seconds without a node that has a master, after which a waiter gives up with ``NotAvailable``.
+        :raises InvalidValue: ``name`` or ``lease`` is not valid.
+        :raises ConfigError: ``wait`` or ``timeout`` is not valid.
+        """
+        runner_for(group)
+        Lock.acquire(name, b"", lease)  # checks the arguments
+        if not (_is_number(wait) and wait >= 0):
+            raise ConfigError(f"wait={wait!r:.80} must be a number of seconds, at least 0. math.inf is no limit")
+        if not (_is_number(timeout) and timeout > 0):
+            raise ConfigError(f"timeout={timeout!r:.80} must be a number of seconds above 0")
+        terms = _Terms(group, machine, name, lease, wait if wait < 1e9 else math.inf, timeout)
+        return AsyncLock(terms) if isinstance(group, Group) else SyncLock(terms)
+
+
+def _is_number(value: object) -> bool:
+    return isinstance(value, int | float) and not isinstance(value, bool)
+
+
+@dataclass(frozen=True, slots=True)
+class _Terms:
+    """The arguments of :meth:`Lock.on`."""
+
+    group: AnyGroup
+    machine: int | None
+    name: str
+    lease: float
+    wait: float
+    timeout: float
+
+
+class _Claim(Handle):
+    """One attempt to get a lock, from its first command to its release. ``user`` is its task or thread, if that is certain."""
+
+    def __init__(self, terms: _Terms, user: object) -> None:
+        super().__init__(terms.group, terms.machine, terms.timeout)
+        self._terms = terms
+        self._id = self._runner.new_id()
+        self._unsure = False  # whether an `acquire` may still be on its way
+        self._ended = self._runner.flag()
+        self._lost = False
+        self._now = asyncio.get_running_loop().time if isinstance(terms.group, Group) else self._runner.now
+        self.user = user
+        self.token = 0
+        #: The time until which the lock is certainly held.
+        self.sure = -math.inf
+        #: Is called when the lock turns out to be lost before that time.
+        self.refused: Callable[[], None] = lambda: None
+        self._trouble: PaxosError | None = None
+
+    def holds(self) -> bool:
+        """Any thread may call this. After False it never returns True."""
+        if self._now() >= self.sure:
+            self._lost = True
+        return not (self._lost or self._ended.is_set())
+
+    async def take(self, lock: object) -> int:
+        """Waits for the lock. It is then renewed until ``leave`` is called, or until nothing refers to ``lock``."""
+        try:
+            await self._wait()
+            self._runner.spawn(self._renew(weakref.ref(lock)), "paxos-lock")
+        except BaseException as error:
+            self._ended.set()
+            if isinstance(error, GeneratorExit):  # the coroutine is destroyed, so it must not await
+                self._withdraw_later()
+            elif not (isinstance(error, LockBusy) and not self._terms.wait):  # a try has left nothing
+                await self._release(self._terms.lease / 4 if isinstance(error, LockBusy) else FAREWELL)
+            raise
+        return self.token
+
+    async def _wait(self) -> None:
+        terms, now = self._terms, self._now
+        begun = now()
+        events: AnySubscription | None = None
+        try:
+            while (got := await self._acquire(begun + terms.wait)) is None:
+                if not terms.wait:
+                    raise self._busy()
+                try:
+                    turn = None
+                    if events is None:
+                        turn, cursor = await self._read_with_cursor(Lock.turn(terms.name, self._id))
+                        events = self._subscribe(Lock, _topic(self._id), cursor) if turn is None else None
+                    if events is not None:
+                        event = await self._next_event(events, max(begun + terms.wait - now(), 0))
+                        turn = None if event is None else event.value
+                except EventsLost:  # `acquire` tells the present state, and joins the line again after a restore
+                    events, turn = None, Turn(None)
+                if turn is None:
+                    raise self._busy()
+                # The event may be old, and so belong to any `acquire` of this claim. Only `begun` is before all of them.
+                if turn.token is not None and now() < begun + terms.lease / 2:
+                    got = turn.token, begun
+                    break
+        finally:
+            if events is not None:
+                events.close()
+        self.token, self.sure = got[0], got[1] + SURE * terms.lease
+
+    async def _acquire(self, until: float) -> tuple[int, float] | None:
+        """Returns the token, and a time before the lease began. None: another claim holds the lock."""
+        terms, now = self._terms, self._now
+        self._timeout = min(terms.timeout, max(until - now(), ROUND_TRIP))
+        give_up = now() + self._timeout
+        while (asked := now()) < give_up:
+            self._unsure = True
+            try:
+                token = await self._execute(Lock.acquire(terms.name, self._id, terms.lease, terms.wait > 0))
+            except OutcomeUnknown as error:  # the claim is withdrawn, so the outcome does not matter to the caller
+                raise NotAvailable(
+                    f"the lock {terms.name!r:.80} was not taken, because no answer came in time"
+                ) from error
+            self._unsure = False
+            if token is None:
+                return None
+            if now() < asked + terms.lease / 2:
+                return token, asked
+        raise NotAvailable(
+            f"the lock {terms.name!r:.80} was not taken, because each answer needed more than half of lease={terms.lease!r}. "
+            "Try again, or use a longer lease"
         )
 
-    @classmethod
-    def on(cls, node: Group, name: str, *, lease: float = 10.0, machine: int | None = None) -> AsyncLock:
-        """Returns the lock ``name`` on a group that has a :class:`Lock`. For ``machine``, see :meth:`paxos.Group.execute`.
+    def _busy(self) -> LockBusy:
+        return LockBusy(
+            f"the lock {self._terms.name!r:.80} did not become free within wait={self._terms.wait!r} seconds"
+        )
 
-        :param lease: seconds after the death of a holder until the lock is free.
-        """
-        return AsyncLock(node, name, lease, machine)
+    async def _renew(self, lock: weakref.ref[object]) -> None:
+        lease, now = self._terms.lease, self._now
+        asked = self.sure - SURE * lease
+        while not await self._ended.wait_for(max(asked + lease / 8 - now(), 0)) and self.holds():
+            if lock() is None:  # nobody can leave the block any more
+                self.user, self._lost = None, True
+                await self._release(lease / 4)
+                return
+            asked, self._timeout = now(), lease / 4
+            try:
+                renewed = await self._execute(Lock.renew(self._terms.name, self.token))
+            except PaxosError as error:  # if no attempt succeeds, `sure` passes
+                self._trouble = error
+                continue
+            if not self.holds():
+                return
+            if renewed:
+                self.sure, self._trouble = asked + SURE * lease, None
+            else:
+                self._lost = True
+                self.refused()
 
-    @classmethod
-    @contextlib.contextmanager
-    def held(cls, node: SyncGroup, name: str, *, lease: float = 10.0, machine: int | None = None) -> Iterator[int]:
-        """Waits for a lock, and holds it: ``with Lock.held(node, "db") as token:``. This is :meth:`on` for threads.
+    async def leave(self) -> LockLost | None:
+        """Releases the lock. Returns the error for the caller if the lock was not held all the time."""
+        held = self.holds()
+        self._ended.set()
+        if await self._release(min(self._terms.lease / 4, self._terms.timeout)) and held:
+            return None
+        why = "" if self._trouble is None else f": {self._trouble}"
+        return LockLost(
+            f"the lease of the lock {self._terms.name!r:.80} (token {self.token}) was not renewed in time{why}"
+        )
 
-        A thread renews the lease. Nothing can cancel the block, so send the token with each request.
-
-        :raises LockLost: at the end of the block, if the lease may have ended earlier.
-        """
-        if not isinstance(node, SyncGroup):
-            raise TypeError(
-                f"held() takes a paxos.SyncNode, a client of connect_sync() or a group of these, not {node!r:.80}"
-            )
-        if (user := (threading.get_ident(), node, machine, name)) in _threads:
-            raise RuntimeError(f"this thread holds the lock {name!r} already, so it would wait for itself")
-        while True:
-            begun = time.monotonic()
-            with contextlib.suppress(*TEMPORARY_ERRORS):  # if the lock was taken nevertheless, its lease ends by itself
-                token = node.execute(cls.acquire(name, lease), timeout=lease / 4, machine=machine)
-                if token is not None and time.monotonic() < begun + lease / 2:
-                    break
-                while (
-                    node.read(cls.holder(name), consistency="stale", machine=machine)
-                    and time.monotonic() < begun + lease
-                ):
-                    time.sleep(POLL_PERIOD)
-            time.sleep(POLL_PERIOD)
-        sure = begun + SURE * lease
-        ended = threading.Event()
-
-        def renew(token: int) -> None:
-            nonlocal sure
-            while not ended.wait(lease / 8):
-                asked = time.monotonic()
-                with contextlib.suppress(PaxosError):  # if no attempt succeeds, the end of the block raises LockLost
-                    holds = node.execute(cls.renew(name, token, lease), timeout=lease / 4, machine=machine)
-                    sure = asked + SURE * lease if holds else asked
-
-        threading.Thread(target=renew, args=(token,), name="paxos-lock", daemon=True).start()
-        _threads.add(user)
+    async def _release(self, timeout: float) -> bool:
+        """Ends the claim, now or later. Returns False if its token certainly did not hold the lock."""
+        self._timeout = timeout
         try:
-            yield token
-        finally:
-            _threads.remove(user)
-            ended.set()
-            kept = time.monotonic() < sure
-            with contextlib.suppress(PaxosError):  # if the release fails, the lease ends by itself
-                kept = node.execute(cls.release(name, token), timeout=lease / 4, machine=machine)
-        if not kept:
-            raise _lost(name, token)
+            return await self._execute(Lock.release(self._terms.name, self._id, self._unsure)) == self.token
+        except TEMPORARY_ERRORS:
+            self._withdraw_later()
+        except PaxosError:  # such as NodeClosed; the claim ends by itself
+            return True
+        except BaseException:
+            self._withdraw_later()
+            raise
+        return True
+
+    def _withdraw_later(self) -> None:
+        work = self._withdraw()
+        try:
+            self._runner.spawn(work, "paxos-lock")
+        except RuntimeError:  # the event loop or the interpreter has ended; the claim ends by itself
+            work.close()
+
+    async def _withdraw(self) -> None:
+        self._timeout = ROUND_TRIP
+        give_up = self._now() + WITHDRAWAL
+        with contextlib.suppress(PaxosError):  # such as NodeClosed; the claim ends by itself
+            while self._now() < give_up:
+                try:
+                    await self._execute(Lock.release(self._terms.name, self._id, self._unsure))
+                except TEMPORARY_ERRORS:
+                    await self._runner.sleep(0.1)
+                else:
+                    return
 
 
-def _lost(name: str, token: int) -> LockLost:
-    return LockLost(f"the lease of the lock {name!r} (token {token}) could not be renewed in time")
+#: The claims whose blocks run now, by their task or thread and their lock.
+_blocks: Final[weakref.WeakValueDictionary[object, _Claim]] = weakref.WeakValueDictionary()
 
 
-class AsyncLock(Handle):
-    """A lock on a node, for asyncio: ``async with lock as token:``. Several tasks may use the same object.
+class _AnyLock:
+    """What the classes for asyncio and for threads share."""
 
-    The statement waits until the lock is free and the cluster has a master. Use ``asyncio.timeout`` to limit this. Waiting
-    tasks get the lock in no particular order. While the block runs, the lease is renewed. If this fails, the block is
-    cancelled before the lease ends, and the statement raises :exc:`LockLost`.
+    def __init__(self, terms: _Terms) -> None:
+        self._terms = terms
+        self._claims: list[_Claim] = []  # there are several only if the earlier ones have lost the lock
+
+    def _user(self) -> object:
+        raise NotImplementedError
+
+    async def _enter(self, user: object) -> _Claim:
+        terms = self._terms
+        key = user, terms.group, terms.machine, terms.name
+        if terms.wait == math.inf and (other := _blocks.get(key)) is not None and other.holds():
+            raise RuntimeError(
+                f"this task or thread holds the lock {terms.name!r:.80} already, so it would wait for itself"
+            )
+        claim = _Claim(terms, user)
+        await claim.take(self)
+        self._claims.append(claim)
+        if user is not None:
+            _blocks[key] = claim
+        return claim
+
+    def _own(self) -> _Claim | None:
+        """Returns the claim of the caller. A stranger gets the oldest one, so it never ends a later holder by mistake."""
+        claims, user = self._claims[:], self._user()
+        return next((each for each in reversed(claims) if each.user == user), claims[0] if claims else None)
+
+    def _take_own(self) -> _Claim:
+        if (claim := self._own()) is None:
+            raise RuntimeError(f"no block of this object holds the lock {self._terms.name!r:.80}")
+        self._claims.remove(claim)
+        return claim
+
+    def is_held(self) -> bool:
+        """Returns whether the block that calls this method still holds the lock. It asks no node, so you may call it often.
+
+        After False, the block never gets the lock back, and its end raises :exc:`LockLost`.
+        """
+        return (claim := self._own()) is not None and claim.holds()
+
+
+class SyncLock(_AnyLock):
+    """A lock for threads: ``with lock as token:``. It works as :class:`AsyncLock` does. Several threads may use the same object.
+
+    A thread of the library renews the lease. Nothing can cancel the block, so call :meth:`is_held` between its steps.
+    :exc:`LockLost` comes at the end of the block.
+    """
+
+    def _user(self) -> object:
+        return threading.current_thread()
+
+    def __enter__(self) -> int:
+        return finish(self._enter(self._user())).token
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        lost = finish(self._take_own().leave())
+        if lost is not None and not isinstance(error, KeyboardInterrupt | SystemExit):
+            raise lost
+
+
+class AsyncLock(_AnyLock):
+    """A lock for asyncio: ``async with lock as token:``. Several tasks may use the same object.
+
+    Waiters get the lock in the order of their arrival. You may cancel a waiter at any time. While the block runs, the lease is
+    renewed. If this fails, the block is cancelled before the lease ends, and the statement raises :exc:`LockLost`. A block in an
+    asynchronous generator is not cancelled, because its task may be in other code. It gets ``LockLost`` at its end.
 
     A process that stands still cannot cancel anything. So send the token with each request, and let the receiver refuse
     tokens that are lower than one that it has seen.
     """
 
-    def __init__(self, node: Group, name: str, lease: float, machine: int | None) -> None:
-        self._acquire = Lock.acquire(name, lease)  # also checks the arguments
-        super().__init__(node, machine, lease / 4)
-        self._name = name
-        self._lease = lease
+    def __init__(self, terms: _Terms) -> None:
+        super().__init__(terms)
+        self._guards: dict[_Claim, _Guard] = {}
 
     def _user(self) -> object:
-        return asyncio.current_task(), self._group, self._machine, self._name
+        with contextlib.suppress(RuntimeError):  # another thread may ask `is_held`
+            return asyncio.current_task()
+        return threading.current_thread()
 
     async def __aenter__(self) -> int:
-        if self._user() in _blocks:
-            raise RuntimeError(f"this task holds the lock {self._name!r} already, so it would wait for itself")
-        block = self._block()
-        token = await block.__aenter__()
-        _blocks[self._user()] = block
-        return token
+        task = None if _in_generator(sys._getframe()) else asyncio.current_task()
+        claim = await self._enter(task)
+        if task is not None:
+            self._guards[claim] = _Guard(claim, task)
+        return claim.token
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        await _blocks.pop(self._user()).__aexit__(kind, error, trace)
+        claim = self._take_own()
+        guard = self._guards.pop(claim, None)
+        cancelled_by_lock = guard is not None and guard.end()
+        lost = await claim.leave()
+        if isinstance(error, asyncio.CancelledError) and not cancelled_by_lock:
+            return  # whoever has cancelled the task expects this error
+        if lost is not None and not isinstance(error, KeyboardInterrupt | SystemExit):
+            raise lost
 
-    async def _take(self) -> tuple[int, float]:
-        """Waits for the lock. Returns the token, and a time of the event loop before the lease began."""
-        loop = asyncio.get_running_loop()
-        while True:
-            with contextlib.suppress(*TEMPORARY_ERRORS):  # if the lock was taken nevertheless, its lease ends by itself
-                asked = loop.time()
-                token = await self._execute(self._acquire)
-                if token is not None and loop.time() < asked + self._lease / 2:
-                    return token, asked
-                while await self._read(Lock.holder(self._name), "stale") and loop.time() < asked + self._lease:
-                    await asyncio.sleep(POLL_PERIOD)
-            await asyncio.sleep(POLL_PERIOD)
 
-    @contextlib.asynccontextmanager
-    async def _block(self) -> AsyncIterator[int]:
-        token, begun = await self._take()
-        limit = asyncio.timeout_at(begun + SURE * self._lease)
-        renewing = asyncio.create_task(self._renew(token, limit))
-        try:
-            async with limit:
-                yield token
-        except TimeoutError:
-            if not limit.expired():
-                raise  # the block has its own time limits
-            raise _lost(self._name, token) from None
-        finally:
-            renewing.cancel()
-            with contextlib.suppress(PaxosError):  # if the release fails, the lease ends by itself
-                await self._execute(Lock.release(self._name, token))
+def _in_generator(frame: FrameType | None) -> bool:
+    """Returns whether a coroutine runs in an asynchronous generator. That of a context manager does not count."""
+    while frame is not None and frame.f_code.co_flags & (inspect.CO_COROUTINE | inspect.CO_ASYNC_GENERATOR):
+        is_generator, frame = frame.f_code.co_flags & inspect.CO_ASYNC_GENERATOR, frame.f_back
+        if is_generator and (frame is None or frame.f_code.co_name != "__aenter__"):
+            return True
+    return False
 
-    async def _renew(self, token: int, limit: asyncio.Timeout) -> None:
-        """Moves the time limit of a block as long as the lease can be renewed."""
-        while True:
-            await asyncio.sleep(self._lease / 8)
-            asked = asyncio.get_running_loop().time()
-            with contextlib.suppress(PaxosError):  # if no attempt succeeds, the limit ends the block
-                holds = await self._execute(Lock.renew(self._name, token, self._lease))
-                if not limit.expired():
-                    limit.reschedule(asked + SURE * self._lease if holds else asked)
+
+class _Guard:
+    """Cancels the task of a block when its claim no longer holds the lock."""
+
+    def __init__(self, claim: _Claim, task: asyncio.Task[object]) -> None:
+        self._claim, self._task = claim, task
+        self._earlier = task.cancelling()
+        self._cancelled = False
+        self._timer = task.get_loop().call_at(claim.sure, self._check)
+        claim.refused = self._check
+
+    def _check(self) -> None:
+        self._timer.cancel()
+        if self._claim.holds():
+            self._timer = self._task.get_loop().call_at(self._claim.sure, self._check)
+        elif not self._cancelled and self._claim.user is self._task:
+            self._cancelled = self._task.cancel()
+
+    def end(self) -> bool:
+        """Returns whether only this guard has cancelled the task."""
+        self._timer.cancel()
+        self._claim.refused = lambda: None
+        return self._cancelled and self._task.uncancel() <= self._earlier

@@ -11,6 +11,7 @@ import contextlib
 import functools
 import inspect
 import math
+import os
 import threading
 import time
 from collections.abc import Callable, Coroutine
@@ -46,6 +47,9 @@ class Runner(Protocol):
         """Takes what a method of a group or of a subscription has returned, and returns the result of that call."""
 
     async def sleep(self, seconds: float) -> None: ...
+    def new_id(self) -> bytes:
+        """Returns 16 random bytes. In a simulation they depend only on the seed."""
+
     def flag(self) -> Flag: ...
     def spawn(self, work: Coroutine[Any, Any, None], name: str) -> None:
         """Runs a coroutine beside the caller, in a task or on a daemon thread. It must end by itself, for example on a flag."""
@@ -68,6 +72,9 @@ class _InLoop:
 
     async def sleep(self, seconds: float) -> None:
         await asyncio.sleep(seconds)
+
+    def new_id(self) -> bytes:
+        return cast("bytes", getattr(asyncio.get_running_loop(), "random_bytes", os.urandom)(16))
 
     def flag(self) -> Flag:
         return _LoopFlag()
@@ -104,6 +111,9 @@ class _OnThreads:
 
     async def sleep(self, seconds: float) -> None:
         time.sleep(max(seconds, 0))
+
+    def new_id(self) -> bytes:
+        return os.urandom(16)
 
     def flag(self) -> Flag:
         return _ThreadFlag()

@@ -215,7 +215,7 @@ def test_no_jump_of_the_time_ends_a_lease_or_a_key(sim_cluster: Any, cause: str)
 
     async def story() -> None:
         locks = await world.node(1).create_group("lock", kind="lock")
-        assert await locks.execute(Lock.acquire("db", 60)) is not None
+        assert await locks.execute(Lock.acquire("db", b"me", 60)) is not None
         assert await world.node(1).execute(Counter.add("paid", 10), key="order") == 10
         before = (await world.node(1).status()).time
         for node in (1, 2, 3):
@@ -224,7 +224,7 @@ def test_no_jump_of_the_time_ends_a_lease_or_a_key(sim_cluster: Any, cause: str)
         for node in (1, 2, 3) if cause == "outage" else ():
             await world.start(node)
         assert await world.node(2).execute(Counter.add("paid", 10), key="order", timeout=30) == 10
-        assert await world.node(2).group("lock").execute(Lock.acquire("db", 60), timeout=30) is None
+        assert await world.node(2).group("lock").execute(Lock.acquire("db", b"other", 60), timeout=30) is None
         assert (await world.node(2).status()).time > before + 4000
 
     world.run(story())
@@ -265,7 +265,7 @@ def test_real_nodes_keep_the_times_in_groups_and_in_checkpoints_of_a_mirror(tmp_
     async def story(c: Cluster) -> None:
         group = await c.nodes[1].create_group("timer", kind="timer", timeout=DEADLINE)
         assert abs(await group.execute(Timer.note()) - time.time()) < DEADLINE
-        assert await c.nodes[1].execute(Lock.acquire("a", 3600), key="mine") == 1
+        assert await c.nodes[1].execute(Lock.acquire("a", b"me", 3600), key="mine") == 1
         before = await group.status()
         await group.admin.checkpoint()
         await c.nodes[1].admin.checkpoint()
@@ -275,8 +275,8 @@ def test_real_nodes_keep_the_times_in_groups_and_in_checkpoints_of_a_mirror(tmp_
         await group.read(Timer.state(), timeout=DEADLINE)
         after = await group.status()
         assert (after.time, after.steady_time) == (before.time, before.steady_time)
-        assert await c.nodes[1].execute(Lock.acquire("a", 3600)) is None
-        assert await c.nodes[1].execute(Lock.acquire("a", 3600), key="mine") == 1
+        assert await c.nodes[1].execute(Lock.acquire("a", b"other", 3600)) is None
+        assert await c.nodes[1].execute(Lock.acquire("a", b"me", 3600), key="mine") == 1
 
     # A record of the checks would advance the times.
     run(tmp_path, story, machine=Lock, kinds={"timer": Timer}, check_results=False)

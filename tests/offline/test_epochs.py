@@ -51,7 +51,7 @@ def use(node: paxos.SyncNode) -> list[tuple[list[int], list[int]]]:
     found = []
     for group in (node, node.create_group("a", kind="all", timeout=LIMIT)):
         epochs = group.execute(Epochs.note(), timeout=LIMIT)
-        token = group.execute(Lock.acquire(f"lock {time.time_ns()}", 60), machine=1, timeout=LIMIT)
+        token = group.execute(Lock.acquire(f"lock {time.time_ns()}", b"me", 60), machine=1, timeout=LIMIT)
         assert token is not None
         job = group.execute(Queue.put("q", 0), machine=2, timeout=LIMIT)
         group.execute(Dict.set("k", 0), machine=3, timeout=LIMIT)
@@ -103,7 +103,7 @@ def test_numbers_do_not_repeat_in_a_new_group_although_clocks_are_wrong() -> Non
                 sim.set_clock(each, ahead)
             await sim.sleep(2)
             group = await node.create_group("a", kind="all", voters=[1])
-            token = await group.execute(Lock.acquire("db", 60), machine=1)
+            token = await group.execute(Lock.acquire("db", b"me", 60), machine=1)
             await group.execute(Dict.set("k", 0), machine=3)
             async with Dict.on(group, machine=3).watch() as changes:
                 change = await anext(changes)

@@ -122,7 +122,7 @@ def test_the_end_of_a_job_is_the_end_of_the_call(sim_cluster: Any) -> None:
         for bad, words in ((five(1), "give it the function"), (None, "not None")):
             with pytest.raises(TypeError, match=words):
                 await run_on_master(node, bad)  # type: ignore[arg-type]
-        with pytest.raises(TypeError, match=r"takes a paxos.Node or one of its groups, not 5"):
+        with pytest.raises(TypeError, match=r"a paxos.SyncNode or one of their groups, not 5"):
             await run_on_master(5, five)  # type: ignore[arg-type]
         with pytest.raises(paxos.ConfigError, match="lease=0 must be a number of seconds above 0"):
             await run_on_master(node, five, lease=0)
