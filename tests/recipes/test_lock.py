@@ -24,6 +24,7 @@ from marks import proofs
 from nodes import DEADLINE, book
 from paxos.recipes import Counter, Lock, LockBusy, LockLost
 from paxos.recipes.lock import ANSWER
+from paxos.tasks.cursors import cursor_text, parse_cursor
 from paxos.testing import SimCluster, simulate
 
 
@@ -382,7 +383,7 @@ async def test_a_waiter_goes_on_after_lost_events(world: SimCluster) -> None:
 
     def too_late(*arguments: Any, **options: Any) -> Any:
         node.events = events
-        return events(*arguments, **options | {"after": options["after"][:-1] + "9"})
+        return events(*arguments, **options | {"after": cursor_text(parse_cursor(options["after"])[0], 99)})
 
     await node.execute(Lock.acquire("a", b"first", 3))
     node.events = too_late
