@@ -1,4 +1,4 @@
-"""A dict that is replicated on all nodes, and that tells what changes."""
+"""A dict that is replicated on all nodes, and that tells what changes (rule 51)."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ LARGEST_IN_EVENT: Final = 16 << 10
 PAGE_KEYS: Final = 100
 PAGE_BYTES: Final = 256 << 10
 #: The most keys that one call of ``wake`` removes.
-EXPIRED_AT_ONCE: Final = 32
+EXPIRED_AT_ONCE: Final = 20
 _TOPIC: Final = "dict/"
 
 Key: TypeAlias = Annotated[str, msgspec.Meta(max_length=1000)]

@@ -11,6 +11,7 @@ from typing import Final
 from proof.mutant import Mutant
 from proof.mutants_agreed import AGREED
 from proof.mutants_clients import CLIENTS
+from proof.mutants_dict import DICT
 from proof.mutants_expiry import EXPIRY
 from proof.mutants_groups import GROUPS
 from proof.mutants_mastership import MASTERSHIP
@@ -692,6 +693,7 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     *SKIPS,
     *AGREED,
     *CLIENTS,
+    *DICT,
     *STATE,
     *EXPIRY,
     *TLS,

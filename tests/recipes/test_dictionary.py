@@ -1,4 +1,4 @@
-"""The replicated dict and the counters of ``paxos.recipes``."""
+"""The replicated dict and the counters of ``paxos.recipes`` (rule 51)."""
 
 from __future__ import annotations
 
@@ -6,10 +6,12 @@ import asyncio
 import contextlib
 import datetime
 import io
+import itertools
 import math
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from decimal import Decimal
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -18,6 +20,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 import paxos
+from cancelling import cancel_at
 from nodes import DEADLINE, book, cluster
 from paxos.recipes import AsyncDict, AsyncWatch, Counter, Dict, dictionary
 from paxos.testing import SimCluster, simulate
@@ -238,6 +241,42 @@ def test_a_watch_reads_large_values_and_never_goes_back(sim_cluster: Any) -> Non
         for value in (LARGE, 1, LARGE + b"!"):
             await shared.set("k", value)
         assert await take(watch, 2) == [("set", "k", 1), ("set", "k", LARGE + b"!")]
+
+    world.run(story())
+
+
+@pytest.mark.usefixtures("small_pieces")
+@pytest.mark.parametrize("at_client", [False, True])
+@pytest.mark.parametrize("anew", [False, True], ids=["same watch", "after its cursor"])
+def test_a_cancelled_wait_loses_no_change(sim_cluster: Any, at_client: bool, anew: bool) -> None:
+    world = sim_cluster(Dict)
+    large = bytes(17_000)
+
+    async def story() -> None:
+        shared = Dict.on(await world.connect(2) if at_client else world.node(2))
+
+        async def use(watch: AsyncWatch[Any], prefix: str, seen: list[Any]) -> None:
+            while len(seen) < 5:
+                if len(seen) == 3:  # with keys, because this part may run twice
+                    for key, value in (("a", large), ("b", None)):
+                        await shared.compare_and_set(prefix + key, key, value, idempotency_key=prefix + key)
+                seen.append((await anext(watch)).value)
+
+        for moment in itertools.count():
+            prefix, seen = f"{moment}/", list[Any]()
+            await world.node(1).execute_many([Dict.set(prefix + key, key) for key in "abc"])
+            watch = shared.watch(prefix)
+            cut = await cancel_at(partial(use, watch, prefix, seen), moment)
+            if anew:
+                watch.close()
+                watch = shared.watch(prefix, after=watch.cursor)
+            async with asyncio.timeout(DEADLINE), watch:
+                await use(watch, prefix, seen)
+                assert seen == ["a", "b", "c", large, None]
+                assert await watch.get(0.05) is None
+            if not cut.cancelled:
+                assert moment >= 10
+                return
 
     world.run(story())
 
