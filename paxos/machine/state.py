@@ -13,7 +13,7 @@ from typing import Any, Final
 from paxos.codec._objects import attributes
 from paxos.codec.annotations import Annotations, Place
 from paxos.codec.caching import cached
-from paxos.codec.classes import class_constants, describe, is_foreign, is_immutable, own_classes, resolved
+from paxos.codec.classes import FIELDS_SET, class_constants, describe, is_foreign, is_immutable, own_classes, resolved
 from paxos.codec.errors import IN_THE_BODY, OR_TRANSIENT, Malformed, Undeclared, Unstorable
 from paxos.codec.leaves import LEAVES
 from paxos.codec.table import Table
@@ -160,6 +160,12 @@ def state_of(machine: object, *, newest: bool) -> State:
         _check_constructors(state)
     # Only such a value does not show what the attribute will hold.
     open_ended = [name for name in unannotated if own[name] is None or not is_immutable(own[name]) or own[name] == ()]
+    # Pydantic adds these, and the author cannot annotate them. They stay None unless the model allows further attributes.
+    open_ended = [
+        name
+        for name in open_ended
+        if not (name == FIELDS_SET or (name.startswith("__pydantic_") and own[name] is None))
+    ]
     if newest and open_ended and (others := [each.__name__ for each in _undeclared(owner, state.stored)]):
         raise TypeError(
             f"{owner.__name__}.{open_ended[0]} has no annotation, so it could not hold an object of the class "
