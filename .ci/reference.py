@@ -29,7 +29,7 @@ from paxos.metrics import catalog
 FOLDER = Path("docs/reference")
 NOTE = "<!-- Written by `make docs` from the docstrings in the code. Change them there. -->\n"
 GROUPS = {
-    "Nodes": ["Node", "SyncNode", "Options", "NodeStatus", "Alarm", "BackupInfo", "parse_address"],
+    "Nodes": ["Node", "SyncNode", "Options", "NodeStatus", "Alarm", "BackupInfo"],
     "Groups": ["Group", "SyncGroup", "GroupInfo"],
     "Operators": ["Admin", "SyncAdmin"],
     "Other processes": ["connect", "connect_sync", "Client", "SyncClient"],
@@ -48,6 +48,7 @@ GROUPS = {
         "SnapshotReader",
     ],
     "Reads, members and mastership": ["Consistency", "Master", "Member", "Members"],
+    "Events": ["Event", "Subscription", "SyncSubscription"],
     "Keys": ["Outcome"],
 }
 #: By the name of a class: the public class that shows its methods. The classes for threads only refer to those for asyncio.

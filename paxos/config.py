@@ -291,7 +291,7 @@ class Options:
         names."""
         known = {field.name for field in fields(cls)}
         unknown = sorted(set(options) - known)
-        for name in sorted({"key_lifetime", "key_limit"}.intersection(unknown)):
+        for name in sorted({"event_limit", "key_lifetime", "key_limit"}.intersection(unknown)):
             raise ConfigError(f"{name} must be the same on all nodes, so it is no option: call set_{name}() once")
         if unknown:
             raise ConfigError(f"unknown option {unknown[0]!r}; the options are: {', '.join(sorted(known))}")

@@ -173,6 +173,13 @@ class NodeStatus:
     """The time in seconds for which the group keeps a new key."""
     key_limit: int = 0
     """The number of keys from which on the group refuses new ones."""
+    event_bytes: int = 0
+    """The bytes of events that the group keeps."""
+    event_limit: int = 0
+    """The most bytes of events that the group keeps; see :meth:`Admin.set_event_limit`."""
+    subscribers: int = 0
+    """The subscriptions that wait for the next event of the group at this node, with those of its clients. A closed one may
+    count for a few more seconds."""
     epoch: int = 0
     """The epoch of the group at the last applied instance; see :attr:`paxos.Context.epoch`."""
     certificate_expires: float = 0.0

@@ -27,6 +27,8 @@ NO_PARTS = {
     "paxos.machine.methods": {"make"},  # a function
     "paxos.testing.simulation": {"done"},  # a function
     "paxos.system.results": {"self.tally"},  # its native part
+    "paxos.machine.replicated": {"emitting", "running.emitting"},  # its native part
+    "paxos.remote.publishing": {"news"},  # the message that it is writing
     "paxos.machine.samples": {"walk", "self._walk"},  # its native part
     "paxos.system.agreed": {"self._context"},  # plain data that the state machines read as `self.paxos`
 }

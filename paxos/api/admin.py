@@ -155,6 +155,18 @@ class Admin(_Admin):
         self._group.set_key_lifetime(done, seconds, timeout)
         await done
 
+    async def set_event_limit(self, size: int, *, timeout: float = 5.0) -> None:
+        """Sets how many bytes of events this group keeps for late subscribers, on all nodes. The setting survives restarts.
+
+        An event counts its topic, its value and 200 bytes. Each node keeps the events in memory and in each checkpoint. A lower
+        limit drops the oldest events at once. The errors are those of :meth:`Group.propose`.
+
+        :param size: from 1 MiB to 256 MiB, in bytes. The default is 4 MiB.
+        """
+        done = self._waiter.expect(timeout)
+        self._group.set_event_limit(done, size, timeout)
+        await done
+
     async def reset_time(self, *, timeout: float = 5.0) -> None:
         """Sets the agreed time of this group back to the wall clocks of a majority, after the alarm ``time-ahead``.
 
@@ -344,6 +356,7 @@ class SyncAdmin(_Admin):
     transfer = blocking(Admin.transfer)
     resign = blocking(Admin.resign)
     set_lease = blocking(Admin.set_lease)
+    set_event_limit = blocking(Admin.set_event_limit)
     set_key_limit = blocking(Admin.set_key_limit)
     set_key_lifetime = blocking(Admin.set_key_lifetime)
     reset_time = blocking(Admin.reset_time)

@@ -244,6 +244,9 @@ class RemoteGroup:
     def set_lease(self, done: Completion, seconds: float, timeout: float) -> None:
         self._ask(done, "SETLEASE", timeout, seconds=seconds)
 
+    def set_event_limit(self, done: Completion, size: int, timeout: float) -> None:
+        self._ask(done, "SETEVENTLIMIT", timeout, size=size)
+
     def set_key_limit(self, done: Completion, keys: int, timeout: float) -> None:
         self._ask(done, "SETKEYLIMIT", timeout, keys=keys)
 

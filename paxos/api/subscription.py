@@ -92,10 +92,10 @@ class _AnySubscription:
 
     def __del__(self) -> None:
         with contextlib.suppress(AttributeError):  # the constructor has refused an argument
-            self._feed.closed = True
+            self._feed.close()
 
     def _attach(self) -> None:
-        self._feed.attached = True
+        self._feed.hand_over()
         try:
             self._calls.subscribe(self._feed)
         except Exception as error:
@@ -113,8 +113,8 @@ class _AnySubscription:
             if feed.entries or feed.closed or (for_start and feed.started):
                 return
             if not attached:
-                if feed.error is not None:
-                    raise self._take_error()
+                if (error := feed.take_error()) is not None:
+                    raise error
                 self._attach()
             await done
         finally:
@@ -122,11 +122,6 @@ class _AnySubscription:
                 done.cancel()
                 with contextlib.suppress(ValueError):
                     feed.waiters.remove(done)
-
-    def _take_error(self) -> BaseException:
-        error, self._feed.error = self._feed.error, None
-        assert error is not None
-        return error
 
     async def _started(self) -> Self:
         while not (self._feed.started or self._feed.closed):
@@ -157,7 +152,8 @@ class _AnySubscription:
         """Ends the subscription and its iterations. It also ends when nothing refers to it any more."""
         feed = self._feed
         if not feed.closed:
-            self._last_cursor, feed.closed = feed.cursor(), True
+            self._last_cursor = feed.cursor()
+            feed.close()
             feed.wake()
 
 

@@ -140,7 +140,7 @@ class Unapplied:
 
     __slots__ = (
         "_alarms", "_background", "_covered", "_end", "_engine", "_file", "_files", "_finishing", "_first", "_moves", "_next",
-        "_parts", "_read_to", "_sizes", "_there", "_unwritten", "size",
+        "_parts", "_read_to", "_sizes", "_there", "_unwritten", "excused", "size",
     )  # fmt: skip
 
     def __init__(self, engine: GroupEngine, files: Files, background: Background, alarms: Alarms) -> None:
@@ -152,6 +152,8 @@ class Unapplied:
         self._sizes: dict[int, int] = {}  # for the first instance of each file: its bytes
         #: The bytes of all files.
         self.size = 0
+        #: The ``size`` when the program last asked for a checkpoint in vain; see :mod:`paxos.node.log_budget`.
+        self.excused = 0
         # Where `values` has stopped: the first instance of a file, an instance in it, and the offset of that instance.
         self._read_to = 0, 0, 0
         self._covered = 0  # the instance of the newest checkpoint since the start
@@ -161,6 +163,10 @@ class Unapplied:
         self._unwritten = 0  # the bytes of these parts
         self._moves = False  # whether the file has got longer since the last call of `begin`
         self._finishing = False  # whether a complete file is being verified, or a file is being fetched
+
+    def excuse(self) -> None:
+        """Sets ``excused``."""
+        self.excused = self.size
 
     def add(self, first: int, end: int, size: int) -> None:
         """Registers a file that is durable and verified."""

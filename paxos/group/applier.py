@@ -50,7 +50,7 @@ class Applier(Receiver):
 
     # A node may have thousands of groups. With slots, the attributes share few cache lines.
     __slots__ = (
-        "_alarms", "_claimed", "_engine", "_last", "_proof", "_proposals", "_rewinding", "_unanswered", "_warns_at",
+        "_alarms", "_claimed", "_engine", "_proof", "_proposals", "_rewinding", "_unanswered", "_warns_at",
         "awaited", "machines", "restores", "resumes_from", "state", "suspended", "thread",
     )  # fmt: skip
 
@@ -70,7 +70,6 @@ class Applier(Receiver):
         self._engine = engine
         self.state = state
         self.machines = machines
-        self._last = last
         self._proposals = proposals
         self._alarms = alarms
         # The highest instance that a state machine claims to have applied before this process started.
@@ -168,7 +167,7 @@ class Applier(Receiver):
         if self.apply_batch is not None and self.state.serves and self.machines.agreed.plain and not self._rewinding:
             if self.suspended or self._unanswered:
                 return
-            self.since = max(self._last.values())
+            self.since = max(self.machines.last.values())
             system = self.machines.system
             self.calls = None if system.parts else system.callers  # on the general path, a batch lets old parts expire
             agreed = system.agreed
@@ -429,7 +428,7 @@ class Applier(Receiver):
 
     def last(self) -> dict[int, int]:
         """Returns the last instance that each state machine has applied."""
-        return {id_: max(instance, self.applied) for id_, instance in self._last.items()}
+        return {id_: max(instance, self.applied) for id_, instance in self.machines.last.items()}
 
     def contains_skipped(self, instance: int) -> bool:
         """Returns whether a checkpoint of this instance may contain the effects of a skipped value (rule 34)."""
@@ -455,9 +454,9 @@ class Applier(Receiver):
     def restored(self, manifest: Manifest) -> None:
         """Call this after the state machines have restored a checkpoint."""
         last = manifest.instance - 1
-        self._last.update({id_: max(instance, last) for id_, instance in self._last.items()})
+        self.machines.last.update({id_: max(instance, last) for id_, instance in self.machines.last.items()})
         self.fast_path = False
-        if min(self._last.values()) == last:
+        if min(self.machines.last.values()) == last:
             self.applied, self.checksum, self.chained = last, manifest.chain, True
         for instance in [instance for instance in self._unanswered if instance <= self.applied]:
             self._end_without_results(self._unanswered.pop(instance))

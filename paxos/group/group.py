@@ -100,8 +100,6 @@ class Group:
     _readiness: Signal = field(default_factory=Signal, init=False)
     #: The time of the next search for proposals that are late.
     _late_at: int = field(default=0, init=False)
-    #: The bytes of copied values when the program last asked for a checkpoint in vain; see :mod:`paxos.node.log_budget`.
-    excused_bytes: int = field(default=0, init=False)
 
     def __post_init__(self) -> None:
         self.state.watch(self._follow_state)
@@ -425,7 +423,7 @@ class Group:
 
         def done(manifest: Manifest | None, error: BaseException | None) -> None:
             if not for_backup:
-                self.excused_bytes = self.checkpoints.unapplied.size
+                self.checkpoints.unapplied.excuse()
                 self.proposals.refuse_values(None)
             # The error may be a Ctrl-C from `snapshot`. If the task raised that error, the program would get it twice.
             if manifest is not None:

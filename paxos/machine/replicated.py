@@ -72,7 +72,7 @@ class Replicated(StateMachine):
 
     emits: ClassVar[Any] = ()
     """The classes of the events that :meth:`emit` takes, as in ``emits = Booked | Cancelled``. They belong to the schema. A class
-    also has the events of its bases."""
+    also has the events of its bases. In a pydantic model, write ``emits: ClassVar = Booked``."""
 
     if not TYPE_CHECKING:
         # A subclass may also be a pydantic model. Pydantic would take its commands for fields without annotations.

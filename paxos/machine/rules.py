@@ -6,7 +6,7 @@ import contextlib
 import inspect
 import types
 from collections.abc import Collection, Iterator
-from typing import Any, Final, get_args
+from typing import Any, Final, Union, get_args, get_origin
 
 import typing_extensions
 
@@ -124,7 +124,7 @@ def _emits(owner: type) -> Iterator[type]:
     """Yields the classes of the events that a class and its bases declare."""
     for base in owner.__mro__[::-1]:
         declared = vars(base).get("emits", ())
-        if isinstance(declared, types.UnionType):
+        if get_origin(declared) in (types.UnionType, Union):
             declared = get_args(declared)
         for kind in declared if isinstance(declared, tuple) else (declared,):
             if not isinstance(kind, type) or kind in (object, Any) or typing_extensions.is_typeddict(kind):

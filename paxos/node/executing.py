@@ -9,10 +9,10 @@ from paxos.group.group import Group
 from paxos.group.numbers import MARGIN
 from paxos.node.runtime import NodeRuntime
 from paxos.system.answers import Answer
-from paxos.system.records import EMPTY, KeyLimit, Lifetime, ResetTime
+from paxos.system.records import EMPTY, EVENT_LIMITS, EventLimit, KeyLimit, Lifetime, ResetTime
 from paxos.tasks.completion import Completion, complete, complete_with, in_doubt, nanoseconds
 
-__all__ = ["Term", "Timing", "reset_time", "set_key_lifetime", "set_key_limit"]
+__all__ = ["Term", "Timing", "reset_time", "set_event_limit", "set_key_lifetime", "set_key_limit"]
 
 #: Seconds until the second attempt, and the longest time between later ones.
 FIRST_AGAIN: Final = 0.005
@@ -132,7 +132,17 @@ def set_key_limit(node: NodeRuntime, group: Group, completion: Completion, keys:
     _set(node, group, completion, KeyLimit(keys), timeout)
 
 
-def _set(node: NodeRuntime, group: Group, completion: Completion, record: Lifetime | KeyLimit, timeout: float) -> None:
+def set_event_limit(node: NodeRuntime, group: Group, completion: Completion, size: int, timeout: float) -> None:
+    """Sets the bytes of events that a group keeps; see :meth:`paxos.Admin.set_event_limit`."""
+    low, high = EVENT_LIMITS
+    if type(size) is not int or not low <= size <= high:
+        raise ConfigError(f"the limit of events must be a whole number of bytes from {low} to {high}, not {size!r}")
+    _set(node, group, completion, EventLimit(size), timeout)
+
+
+def _set(
+    node: NodeRuntime, group: Group, completion: Completion, record: Lifetime | KeyLimit | EventLimit, timeout: float
+) -> None:
     if not node.cluster.versions.formed:
         raise NotAvailable("the cluster has not been formed yet: call this after wait_ready() has returned")
     group.proposals.submit_record(completion, record.encode(), timeout)

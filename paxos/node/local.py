@@ -19,7 +19,7 @@ from paxos.members.mastership import Master, lease_not_chosen, no_master, not_ta
 from paxos.members.membership import Members, MembershipChange
 from paxos.node import calling, keyed
 from paxos.node.backup import BackupStream
-from paxos.node.executing import reset_time, set_key_lifetime, set_key_limit
+from paxos.node.executing import reset_time, set_event_limit, set_key_lifetime, set_key_limit
 from paxos.node.keyed import Abandoning
 from paxos.node.lookups import Absent, Reference
 from paxos.node.runtime import NodeRuntime
@@ -315,6 +315,9 @@ class LocalGroup:
         nanoseconds(timeout)  # a wrong timeout must fail before the length is proposed
         self._call(done, timeout, lambda group, done, _: set_lease(group, seconds, done))
         self._end_after(done, timeout, lambda: lease_not_chosen(timeout))
+
+    def set_event_limit(self, done: Completion, size: int, timeout: float) -> None:
+        self._call(done, timeout, lambda group, done, left: set_event_limit(self._runtime, group, done, size, left))
 
     def set_key_limit(self, done: Completion, keys: int, timeout: float) -> None:
         self._call(done, timeout, lambda group, done, left: set_key_limit(self._runtime, group, done, keys, left))

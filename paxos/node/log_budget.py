@@ -80,7 +80,7 @@ class LogBudget:
                 text = ABSTAINS.format(size=size, share=share)
             elif group.error is not None:
                 text = DIFFERS if group.state.differs else STOPPED
-            elif why is not None and size > share and size != group.excused_bytes:
+            elif why is not None and size > share and size != group.checkpoints.unapplied.excused:
                 text = NO_ROOM.format(why=why, size=size, share=share)
                 group.proposals.refuse_values(text)
             else:

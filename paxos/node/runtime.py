@@ -242,7 +242,7 @@ class NodeRuntime:
         except NodeClosed:
             raise group.state.gone() from None  # the group was dropped
         members, checkpoints, agreed = group.members.now, group.checkpoints, group.agreed
-        own = members.get(group.node_id)
+        own, events = members.get(group.node_id), group.applier.machines.system.events
         return NodeStatus(
             node_id=s.node_id, role=s.role, master_id=s.master_id, mastership=s.mastership[1],
             lease=s.lease_ns / 1e9, formed=s.formed, chosen=s.chosen, members_version=members.version,
@@ -265,6 +265,8 @@ class NodeRuntime:
             held_back_by=tuple(self._versions.held_back([group.kind] if group.kind else self._versions.known)),
             time=agreed.times.time / 1e9, steady_time=agreed.times.steady / 1e9,
             keys=len(agreed.keys), key_lifetime=agreed.keys.lifetime / 1e9, key_limit=agreed.keys.limit,
+            event_bytes=events.size, event_limit=events.limit,
+            subscribers=len(group.publisher.feeds),
             epoch=agreed.epoch, certificate_expires=s.certificate_expires, hangs=group.state.hangs,
         )  # fmt: skip
 

@@ -39,6 +39,8 @@ class GroupSnapshot:
         self.checkpoint, self.checkpoint_size = group.checkpoints.newest, group.checkpoints.size
         self.checkpoint_failed = group.checkpoints.failures.last is not None
         self.installed = group.checkpoints.installed
+        events = group.applier.machines.system.events
+        self.event_bytes, self.event_limit, self.subscribers = events.size, events.limit, len(group.publisher.feeds)
         #: Reads the remaining figures, which cost more. Raises NodeClosed if the group was dropped meanwhile.
         self.engine_status: Callable[[], EngineStatus] = group.engine.status
 

@@ -338,7 +338,7 @@ class Link:
         self._wires.pop(wire, None)
         for call in calls:
             call.tried += 1
-            if call.changes or call.follows or self.closed or call.tried > len(self._places):
+            if call.changes or self.closed or call.follows or call.tried > len(self._places):
                 kind = OutcomeUnknown if call.changes else NotAvailable
                 error = kind(f"the connection to the node at {wire.address} has ended during the call: {why}")
                 error.__cause__ = ConnectionError(why)

@@ -153,7 +153,7 @@ class _Channel:
 
     def _forget(self, id_: int) -> None:
         if (feed := self._feeds.pop(id_, None)) is not None:
-            feed.closed = True
+            feed.close()
             self._owner.feeds -= 1
             self._changed.pop(feed, None)
 

@@ -12,6 +12,7 @@ from paxos.remote.users import Port, Right
 __all__ = [
     "ANY_USER",
     "CREATE",
+    "EVENT_LIMIT",
     "EVERYBODY",
     "FOR_OPERATORS",
     "KEYS",
@@ -30,6 +31,7 @@ EVERYBODY: Final = b"everybody"
 #: Programs make groups as they make other data, so this right is in ``@write``. A drop deletes all data, and is in ``@admin``.
 CREATE: Final = b"PAXOS.CREATE"
 #: The rights for the calls of ``admin`` that the command line does not have.
+EVENT_LIMIT: Final = b"PAXOS.EVENTLIMIT"
 KEYS: Final = b"PAXOS.KEYS"
 LEASE: Final = b"PAXOS.LEASE"
 TRANSFER: Final = b"PAXOS.TRANSFER"
@@ -40,7 +42,7 @@ _PORT: Final = Port(
         WRITE: Right("write", keys=True),
         CREATE: Right("write slow", keys=True),
         b"PING": Right("fast connection"),
-        **dict.fromkeys((b"ACL|LOAD", KEYS, LEASE, TRANSFER), Right("admin slow dangerous")),
+        **dict.fromkeys((b"ACL|LOAD", EVENT_LIMIT, KEYS, LEASE, TRANSFER), Right("admin slow dangerous")),
         **{name: Right(row.categories) for name, row in COMMANDS.items()},
     },
     clients="clients of serve=",

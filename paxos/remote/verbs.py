@@ -19,7 +19,7 @@ import msgspec
 
 from paxos.errors import ConfigError, PaxosError
 from paxos.members.membership import ChangeKind, Members, MembershipChange
-from paxos.remote.rights import ANY_USER, CREATE, KEYS, LEASE, TRANSFER
+from paxos.remote.rights import ANY_USER, CREATE, EVENT_LIMIT, KEYS, LEASE, TRANSFER
 from paxos.status import GroupInfo, Master, NodeStatus
 from paxos.tasks.completion import Completion, Then, complete, complete_raised, complete_with
 from paxos.tasks.subscriptions import ENDED, NextChange
@@ -167,6 +167,7 @@ VERBS: Final[dict[str, Verb]] = {
         _method("set_voters"), b"PAXOS.MEMBER", _NODE, Effect.CLUSTER, {"name": str, "voters": _VOTERS}, GroupInfo
     ),
     "UPGRADE": Verb(_method("upgrade"), b"PAXOS.UPGRADE", _NODE, Effect.CLUSTER, {"kind": str | None}, int),
+    "SETEVENTLIMIT": Verb(_method("set_event_limit"), EVENT_LIMIT, _GROUP, Effect.CLUSTER, {"size": int}),
     "SETKEYLIMIT": Verb(_method("set_key_limit"), KEYS, _GROUP, Effect.CLUSTER, {"keys": int}),
     "SETKEYLIFETIME": Verb(_method("set_key_lifetime"), KEYS, _GROUP, Effect.CLUSTER, {"seconds": float}),
     "RESETTIME": Verb(_method("reset_time"), b"PAXOS.RESETTIME", _GROUP, Effect.CLUSTER),

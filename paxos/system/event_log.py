@@ -16,9 +16,7 @@ __all__ = ["DEFAULT_LIMIT", "EventLog"]
 
 #: The bytes of events that a group keeps.
 DEFAULT_LIMIT: Final = 4 << 20
-_HEAD: Final = struct.Struct(
-    "<QQqQ"
-)  # the limit, the number of the newest event, `dropped_at`, the count of kept events
+_HEAD: Final = struct.Struct("<QQqQ")  # `limit`, `end`, `dropped_at`, the count of kept events
 _SIZE: Final = struct.Struct("<I")  # of a piece
 _PIECE: Final = 1 << 20  # bytes; a piece ends with the event that passes this size
 _LARGEST_PIECE: Final = 2 * _PIECE
@@ -55,6 +53,16 @@ class EventLog:
         """All events with higher numbers are kept."""
         return self.end - (len(self._entries) - self._first)
 
+    @property
+    def size(self) -> int:
+        """The bytes that the kept events count."""
+        return self._size
+
+    def set_limit(self, limit: int) -> None:
+        """Sets ``limit``, and drops the events that no longer fit."""
+        self.limit = limit
+        self._drop_oldest()
+
     def add(self, machine: int, topic: bytes, data: bytes) -> None:
         """Is the :data:`paxos.machine.events.Record` of a state machine, once it has ``machine``."""
         self.end = number = self.end + 1
@@ -64,10 +72,11 @@ class EventLog:
         self._size += len(topic) + len(data) + EACH_EVENT
         if self._size > self.limit:
             self._drop_oldest()
-        if self._listener is not None and self._news is not None:
-            self._news.append(entry)
-            if len(self._news) == 1:
-                self._listener()
+        listener, news = self._listener, self._news  # with own_thread, the last subscriber may leave at any moment
+        if listener is not None and news is not None:
+            news.append(entry)
+            if len(news) == 1:
+                listener()
 
     def _drop_oldest(self) -> None:
         entries = self._entries
@@ -134,8 +143,8 @@ class EventLog:
         self.limit, self.end, self.dropped_at = limit, end, dropped_at
         self._entries, self._first, self._size = entries, 0, size_of(entries)
         self._news = None
-        if self._listener is not None:
-            self._listener()
+        if (listener := self._listener) is not None:
+            listener()
 
 
 _DROPPED: Final[Entry] = 0, 0, 0, b"", b""

@@ -64,6 +64,11 @@ class Machines:
         self.table_at: int | None = None
 
     @property
+    def last(self) -> MutableMapping[int, int]:
+        """The last instance that each state machine had at its start, or has got from a checkpoint."""
+        return self._last
+
+    @property
     def machines(self) -> dict[int, StateMachine]:
         """The state machines by id, including the system state machine."""
         return {**self._machines, SYSTEM: self.system}

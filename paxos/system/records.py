@@ -27,6 +27,7 @@ __all__ = [
     "BATCHES",
     "CALLS",
     "EMPTY",
+    "EVENT_LIMITS",
     "SKIPS",
     "SYSTEM",
     "AbandonKey",
@@ -37,6 +38,7 @@ __all__ = [
     "Checksums",
     "CreateGroup",
     "DropGroup",
+    "EventLimit",
     "GroupSchema",
     "Incarnation",
     "JoinParts",
@@ -70,6 +72,10 @@ SKIPS: Final = 0xFFFF_FFFE
 #: The id for a batch with several values: a :class:`Calls` or :class:`KeyedCalls` record, and then the values as they are.
 #: engine/_receiver.pyx repeats this number.
 CALLS: Final = 0xFFFF_FFFB
+
+#: The lowest and the highest limit for the bytes of events in a group. The lowest one has room for three of the largest events.
+#: A subscription with an old cursor searches all kept events at once, so the highest one bounds that pause.
+EVENT_LIMITS: Final = 1 << 20, 256 << 20
 
 #: The id of a member, and its incarnation as 32 hexadecimal digits.
 Incarnation = tuple[int, str]
@@ -298,6 +304,12 @@ class KeyLimit(_Tagged, frozen=True):
     keys: Annotated[int, msgspec.Meta(ge=1, le=1 << 30)]
 
 
+class EventLimit(_Tagged, frozen=True):
+    """Sets the bytes of events that a group keeps."""
+
+    size: Annotated[int, msgspec.Meta(ge=EVENT_LIMITS[0], le=EVENT_LIMITS[1])]
+
+
 class NewEpoch(_Tagged, frozen=True, omit_defaults=True):
     """Raises the epoch of a group that was restored or recovered, at least to this number (rule 43)."""
 
@@ -431,7 +443,7 @@ class ReportVoters(TableRecord, frozen=True):
 _Rare = (
     Knows | Raise | Lifetime | ResetTime | Skip | Seal | BeginDrop | NewEpoch
     | CreateGroup | DropGroup | KnownKinds | NodeLeaving | SetHosts | SetVoters | NodeJoining | ReportVoters | Check
-    | Bind | KeyLimit
+    | Bind | KeyLimit | EventLimit
 )  # fmt: skip
 Record = Stamp | KeyedCalls | Calls | ValuePart | JoinParts | AbandonKey | _Rare
 

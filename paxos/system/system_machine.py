@@ -137,6 +137,9 @@ class SystemMachine(StateMachine):
             case r.Knows() | r.Raise() | r.Lifetime() | r.KeyLimit() | r.ResetTime():
                 self.agreed.change(record)
                 return DONE
+            case r.EventLimit():
+                self.events.set_limit(record.size)
+                return DONE
             case r.Check():
                 return DONE  # Machines.apply has applied it, because it concerns the state before the instance
             case r.Bind() if self.table is not None:

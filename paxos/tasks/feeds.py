@@ -130,6 +130,19 @@ class Feed:
 
     # -- the side of the subscriber
 
+    def hand_over(self) -> None:
+        """Notes that the subscriber is about to give the feed to a source."""
+        self.attached = True
+
+    def close(self) -> None:
+        """Notes that the subscriber is gone. It wakes nobody, so a finalizer may call it."""
+        self.closed = True
+
+    def take_error(self) -> BaseException | None:
+        """Returns the error with which the source has detached the feed, but only once."""
+        error, self.error = self.error, None
+        return error
+
     def take(self) -> Entry | None:
         """Returns the next event, if there is one."""
         try:

@@ -25,6 +25,7 @@ from mirror_machines import Bare, Journal
 from nodes import DEADLINE, book, until
 from paxos.cli import main
 from paxos.cli.resp_client import ReplyError, RespClient
+from paxos.config import parse_address
 from paxos.kv import Access, KvServer, KvStateMachine
 from paxos.kv.groups import KIND, key_groups
 from paxos.remote.backups import BackupSender
@@ -129,7 +130,7 @@ def test_a_backup_ends_with_its_connection(tmp_path: Path) -> None:
             for key, value in DATA.items():
                 await client.call("SET", key, value)
             pins = server.node._calls.group.checkpoints.store._pins
-            for each in (client, await RespClient.connect(paxos.parse_address(at)[1])):
+            for each in (client, await RespClient.connect(parse_address(at)[1])):
                 with closing(each):
                     with pytest.raises(ReplyError, match="send BACKUP BEGIN"):
                         await each.call("BACKUP", "NEXT")

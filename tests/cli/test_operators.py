@@ -20,6 +20,7 @@ from banks import Bank, FeeBank
 from nodes import DEADLINE, Cluster, book, until
 from paxos.cli import main
 from paxos.cli.resp_client import ReplyError, RespClient
+from paxos.config import parse_address
 from paxos.errors import group_title
 from paxos.kv import KvServer
 
@@ -83,7 +84,7 @@ class Site:
             self.node = self.cluster.nodes[1]
             if serve is None:
                 server = KvServer(self.node)
-                await server.start(*paxos.parse_address(self.at))
+                await server.start(*parse_address(self.at))
                 stack.push_async_callback(server.close)
             yield self.node
 
@@ -238,7 +239,7 @@ async def test_commands_refuse_an_unknown_group_and_wrong_words(site: Site) -> N
     async with site.running() as node:
         for words in (["checkpoint"], ["skip", 1, 0, "00000000"], ["upgrade"], ["reset-time"]):
             assert "there is no group 'shop'" in await site.paxos(*words, "--group", "shop", status=1)
-        with contextlib.closing(await RespClient.connect(paxos.parse_address(site.at)[1])) as client:
+        with contextlib.closing(await RespClient.connect(parse_address(site.at)[1])) as client:
             for line in ("PAXOS.CHECKPOINT GROUP", "PAXOS.UPGRADE KIND a", "PAXOS.SKIP 1 0 00000000 shop",
                          "PAXOS.RESETTIME shop", "PAXOS.DROP shop FORCED", "PAXOS.DROP shop TIMEOUT"):  # fmt: skip
                 with pytest.raises(ReplyError, match="ERR wrong number of arguments"):
@@ -457,6 +458,6 @@ def test_commands_that_hang_at_a_sync_node_delay_neither_other_commands_nor_clos
         with paxos.SyncNode.open(tmp_path, node_id=1, cluster=book(1), kinds=kinds, serve=at, mirror=False) as node:
             for name, kind in (("a", "words"), ("slow", "hanging")):
                 node.create_group(name, kind=kind, timeout=DEADLINE).execute(b"one")
-            asyncio.run(body(node, paxos.parse_address(at)[1]))
+            asyncio.run(body(node, parse_address(at)[1]))
     finally:
         release.set()

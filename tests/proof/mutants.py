@@ -12,6 +12,7 @@ from proof.mutant import Mutant
 from proof.mutants_agreed import AGREED
 from proof.mutants_clients import CLIENTS
 from proof.mutants_dict import DICT
+from proof.mutants_events import EVENTS
 from proof.mutants_expiry import EXPIRY
 from proof.mutants_groups import GROUPS
 from proof.mutants_mastership import MASTERSHIP
@@ -694,6 +695,7 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     *AGREED,
     *CLIENTS,
     *DICT,
+    *EVENTS,
     *STATE,
     *EXPIRY,
     *TLS,

@@ -30,6 +30,7 @@ class Overdrawn(Exception):
 
 
 class Bank(paxos.Replicated):
+    emits = int
     total: int = 0
 
     @paxos.command(raises=Overdrawn)
@@ -37,6 +38,7 @@ class Bank(paxos.Replicated):
         if self.total + amount < 0:
             raise Overdrawn(amount)
         self.total += amount
+        self.emit("paid", amount)
         return self.total
 
     @paxos.query
@@ -76,6 +78,7 @@ USUAL: dict[str, dict[str, Any]] = {
     "admin.transfer": {"node_id": 9},
     "admin.transfer_all": {"node_id": 9},
     "admin.set_lease": {"seconds": 0},
+    "admin.set_event_limit": {"size": 1 << 20},
     "admin.set_key_limit": {"keys": 1000},
     "admin.set_key_lifetime": {"seconds": 60},
     "admin.add": {"node_id": 2, "address": "127.0.0.1:1"},
@@ -109,6 +112,8 @@ class Script:
         try:
             if name.rpartition(".")[2] in ("group", "masters", "memberships", "open_backup") or "on_" in name:
                 return begin()
+            if name == "events" and not self.threads:
+                return await begin().__aenter__()
             return await (asyncio.to_thread(begin) if self.threads else begin())
         except Exception as error:
             return error
@@ -166,7 +171,13 @@ async def use_group(script: Script, group: Any, peer: paxos.Group) -> None:
     expect = script.expect
     await expect(None, group, "wait_ready")
     await lead(script, group, peer)
+    _, cursor = await script.call(group, "read", TOTAL, with_cursor=True)
     await expect(1, group, "execute", PAY)
+    events = await script.call(group, "events", "paid", after=cursor)
+    assert (await script.next(events)).value == 1
+    events.close()
+    assert await script.next(events) == END
+    await expect(paxos.InvalidCursor, group, "events", after=cursor[1:])
     await expect([2, 3], group, "execute_many", [PAY, PAY])
     await expect(4, group, "propose", PAY)
     await expect([5, 6], group, "propose_many", iter([PAY, PAY]))
@@ -188,11 +199,13 @@ async def use_group(script: Script, group: Any, peer: paxos.Group) -> None:
         await expect([], group, f"{write}_many", [])
         await expect(paxos.PartialOutcome, group, f"{write}_many", [Bank.pay(0), Bank.pay(-100)])
 
+    await expect(None, group, "admin.set_event_limit", 1 << 21)
     await expect(None, group, "admin.set_key_limit", 77)
     await expect(None, group, "admin.set_key_lifetime", 88)
     await expect(None, group, "admin.set_lease", 0.25)
     status = await expect(paxos.NodeStatus, group, "status")
     assert (status.node_id, status.key_limit, status.key_lifetime, status.lease) == (1, 77, 88, 0.25)
+    assert status.event_limit == 1 << 21 > status.event_bytes > 0
     await expect(None, group, "admin.set_lease", 0)
     await expect(None, group, "admin.reset_time")
     assert await expect(int, group, "admin.checkpoint") >= status.applied

@@ -85,13 +85,13 @@ def test_each_call_and_command_needs_its_right() -> None:
     assert {call.right for call in server._CALLS.values()} <= known
     harmless = {b"HELLO", b"READY", b"STATUS", b"MASTER", b"MEMBERS", b"GROUPS", b"NEXTMASTER", b"NEXTMEMBERS"}
     admin = set(
-        b"BACKUP CHANGEMEMBERS CHECKPOINT DROPGROUP RESETTIME SETKEYLIFETIME SETKEYLIMIT SETLEASE SETVOTERS SKIP TRANSFER "
-        b"TRANSFERALL UPGRADE".split()
+        b"BACKUP CHANGEMEMBERS CHECKPOINT DROPGROUP RESETTIME SETEVENTLIMIT SETKEYLIFETIME SETKEYLIMIT SETLEASE "
+        b"SETVOTERS SKIP TRANSFER TRANSFERALL UPGRADE".split()
     )
     calls = set(server._CALLS) - {b"PING", b"AUTH"}
-    writes = calls - harmless - admin - {b"READ"}
+    writes = calls - harmless - admin - {b"READ", b"EVENTS"}
     allowed = {
-        "": set(), "keyless": harmless, "reader": harmless | {b"READ"}, "writer": harmless | writes,
+        "": set(), "keyless": harmless, "reader": harmless | {b"READ", b"EVENTS"}, "writer": harmless | writes,
         "app": calls - admin, "operator": harmless | admin,
     }  # fmt: skip
     with serving(serve_acl_file="acl") as port:
