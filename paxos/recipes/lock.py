@@ -91,8 +91,8 @@ class _Entry:
 class _Line:
     """A lock that is held."""
 
-    holder: bytes = b""
-    token: int = 0
+    holder: bytes
+    token: int = 0  # 0 is lower than the tokens of any epoch
     waiters: OrderedDict[bytes, None] = field(default_factory=OrderedDict)
     roll: OrderedDict[bytes, None] = field(default_factory=OrderedDict)  # the same; a roll call rotates this one
 
@@ -132,9 +132,9 @@ class Lock(Replicated):
         """
         if claim in self._withdrawn:
             return None
-        line = self._lines.get(name)
-        if line is None:
-            line = self._lines[name] = _Line()
+        if (line := self._lines.get(name)) is None:
+            line = self._lines[name] = _Line(claim)
+        if claim == line.holder and self._is_outdated(line.token):
             self._give(line, claim)
         if (entry := self._entries.get((name, claim))) is None:
             if claim != line.holder:
@@ -186,7 +186,9 @@ class Lock(Replicated):
         if entry is None or entry.asked:
             return Turn(None)
         line = self._lines[name]
-        return Turn(line.token) if claim == line.holder else None
+        if claim != line.holder:
+            return None
+        return Turn(None if self._is_outdated(line.token) else line.token)
 
     def wake_at(self) -> float | None:
         if self._roll_calls:
@@ -202,6 +204,10 @@ class Lock(Replicated):
                     self._roll_calls[name] = self.waiting(name)  # waiters may have died with the holder
             elif self._roll_calls:
                 self._call_next()
+
+    def _is_outdated(self, token: int) -> bool:
+        """Returns whether a token is of an earlier epoch. The history that a restore has lost may have higher ones (rule 43)."""
+        return token < self.paxos.next_number(0)
 
     def _give(self, line: _Line, claim: bytes) -> None:
         self._token = self.paxos.next_number(self._token)
@@ -398,7 +404,7 @@ class _Claim(Handle):
         self.token, self.sure = got[0], got[1] + SURE * terms.lease
 
     async def _acquire(self, until: float) -> tuple[int, float] | None:
-        """Returns the token, and a time before the lease began. None: another claim holds the lock."""
+        """Returns the token, and a time before the lease began (rule 52). None: another claim holds the lock."""
         terms, now = self._terms, self._now
         self._timeout = min(terms.timeout, max(until - now(), ROUND_TRIP))
         give_up = now() + self._timeout

@@ -15,6 +15,7 @@ from proof.mutants_dict import DICT
 from proof.mutants_events import EVENTS
 from proof.mutants_expiry import EXPIRY
 from proof.mutants_groups import GROUPS
+from proof.mutants_lock import LOCK
 from proof.mutants_mastership import MASTERSHIP
 from proof.mutants_members import MEMBERS
 from proof.mutants_reads import READING
@@ -698,6 +699,7 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     *EVENTS,
     *STATE,
     *EXPIRY,
+    *LOCK,
     *TLS,
     *GROUPS,
 )

@@ -3,14 +3,19 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
+import queue
+import threading
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 import paxos
+from cancelling import at_every_await
 from handles import leads
-from nodes import DEADLINE, cluster, master_of, until
+from nodes import DEADLINE, book, cluster, master_of, until
 from paxos.recipes import Counter, run_on_master
 from paxos.testing import SimCluster, simulate
 
@@ -126,5 +131,91 @@ def test_the_end_of_a_job_is_the_end_of_the_call(sim_cluster: Any) -> None:
             await run_on_master(5, five)  # type: ignore[arg-type]
         with pytest.raises(paxos.ConfigError, match="lease=0 must be a number of seconds above 0"):
             await run_on_master(node, five, lease=0)
+
+    world.run(story())
+
+
+def test_cancelling_at_every_await_ends_the_job(sim_cluster: Any) -> None:
+    world, running = sim_cluster(Counter), list[int]()
+
+    async def job(token: int) -> None:
+        running.append(token)
+        try:
+            await asyncio.sleep(0.3)
+        finally:
+            running.clear()
+
+    async def story() -> None:
+        await world.node(1).wait_ready()
+        node = next(node for node in world.nodes if leads(node))
+        async for _ in at_every_await(lambda: run_on_master(node, job)):
+            await world.sleep(0.02)
+            assert not running
+            assert not [task for task in asyncio.all_tasks() if task.get_name() == "paxos-master"]
+
+    world.run(story())
+
+
+def test_a_job_on_a_thread_moves_and_stops(tmp_path: Path) -> None:
+    notes: queue.SimpleQueue[tuple[str, int, int]] = queue.SimpleQueue()
+    members = book(3)
+
+    def run(number: int) -> object:
+        def job(token: int, stop: threading.Event) -> str:
+            notes.put(("begins", number, token))
+            stop.wait()
+            notes.put(("ends", number, token))
+            return "stopped"
+
+        return run_on_master(nodes[number], job, lease=1)
+
+    with ThreadPoolExecutor(3) as pool, contextlib.ExitStack() as stack:
+        nodes = {
+            i: stack.enter_context(
+                paxos.SyncNode.open(tmp_path / str(i), node_id=i, cluster=members, state_machine=Counter)
+            )
+            for i in members
+        }
+        calls = {number: pool.submit(run, number) for number in nodes}
+        _, first, token = notes.get(timeout=DEADLINE)
+        nodes[first].close()
+        assert calls[first].result(DEADLINE) is None
+        while (note := notes.get(timeout=DEADLINE))[1] == first:
+            pass
+        assert note[0] == "begins"
+        assert note[2] > token
+        nodes[6 - first - note[1]].close()  # the new master has no majority
+        assert notes.get(timeout=DEADLINE) == ("ends", *note[1:])
+    assert [call.result() for call in calls.values()] == [None] * 3
+
+
+def test_the_end_of_a_job_on_a_thread_is_the_end_of_the_call(tmp_path: Path) -> None:
+    async def for_asyncio(token: int, stop: object) -> None:
+        raise AssertionError
+
+    with paxos.SyncNode.open(tmp_path, node_id=1, cluster=book(1), kinds={"counter": Counter}) as node:
+        group = node.create_group("a", kind="counter", timeout=DEADLINE)
+        assert run_on_master(group, lambda token, stop: threading.current_thread()) is threading.current_thread()
+        with pytest.raises(ZeroDivisionError):
+            run_on_master(group, lambda token, stop: token / 0)
+        for wrong in for_asyncio, lambda token: None:
+            with pytest.raises(TypeError, match=r"takes `def job\(token, stop\)`"):
+                run_on_master(group, wrong)  # type: ignore[arg-type]
+
+
+def test_a_job_stops_when_no_confirmation_comes(sim_cluster: Any) -> None:
+    """The node still believes that it is the master, and its confirmation hangs (rule 52)."""
+    world = sim_cluster(Counter)
+
+    async def story() -> None:
+        await world.node(1).wait_ready()
+        node = next(node for node in world.nodes if leads(node))
+        jobs = Jobs({1: node}, lease=2.0)
+        await world.sleep(3)
+        assert jobs.running
+        node.read_many = lambda *_, **__: asyncio.sleep(100)
+        await world.sleep(1)
+        assert not jobs.running
+        await jobs.end()
 
     world.run(story())

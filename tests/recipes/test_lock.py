@@ -327,6 +327,7 @@ def test_a_lock_that_was_taken_away_is_lost(sim_cluster: Any, seconds: float) ->
 
 @pytest.mark.parametrize("late", ["acquire", "renew"])
 def test_a_lease_counts_from_before_its_command(sim_cluster: Any, late: str) -> None:
+    """Rule 52."""
     world = sim_cluster(Lock)
 
     async def story() -> None:
@@ -454,7 +455,10 @@ def test_callers_behave_as_in_a_queue(plans: list[tuple[float, float, float, lis
 async def test_a_lock_never_has_two_holders(world: SimCluster) -> None:
     inside: list[int] = []
     tokens: list[int] = []
-    client = await world.connect(breaks=0.1, timeout=60)
+    client = None
+    while client is None:
+        with contextlib.suppress(paxos.NotAvailable):
+            client = await world.connect(breaks=0.1, timeout=1)
 
     async def work(node: int) -> None:
         while world.now < world.seconds or len(tokens) < 3:
