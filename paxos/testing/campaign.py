@@ -7,9 +7,10 @@
 last fault, each node must get a value chosen and all nodes must catch up, both within a limited time. At the end,
 ``Workload.judge`` checks all answers to clients.
 
-There are three workloads. ``registers`` proposes bytes below the public API, and checks the protocol and its time limits.
+There are four workloads. ``registers`` proposes bytes below the public API, and checks the protocol and its time limits.
 ``service`` uses the features above the protocol together, through the public API: see :mod:`paxos.testing.service`.
 ``clients`` makes every call that writes over connections that break: see :mod:`paxos.testing.client_calls`.
+``events`` runs subscriptions and the recipes over such connections: see :mod:`paxos.testing.events`.
 
 A run in which nothing happens proves nothing, so an outcome also reports what happened.
 """
@@ -36,6 +37,7 @@ from paxos.group.master_calls import hand_over
 from paxos.log._recovery import recover
 from paxos.testing.client_calls import ClientCalls, ClientsCluster
 from paxos.testing.cluster import MS, SECOND, Callback, Cluster, Replica, Violation, quiet
+from paxos.testing.events import Events, EventsCluster
 from paxos.testing.faults import KINDS, Fault, Faults, draw, draw_for_formation, fewest
 from paxos.testing.key_clients import KeyClient, judge_tables
 from paxos.testing.leases import Leases, lease_of
@@ -92,9 +94,9 @@ class Plan:
     often."""
     groups: int | None = 0
     """The number of groups besides the first one. None: a part of the seeds has 2 to 20, a service has 1
-    to 3, and the workload "clients" has 0 to 2."""
+    to 3, and the workloads "clients" and "events" have 0 to 2."""
     workload: str = "registers"
-    """What the clients do: "registers", "service", "clients", or "mixed" for one of them, depending on the seed."""
+    """What the clients do: "registers", "service", "clients", "events", or "mixed" for one of them, by the seed."""
 
 
 @dataclass(slots=True)
@@ -247,12 +249,13 @@ def _own(seed: int, nodes: int, one_never_leads: bool) -> dict[int, dict[str, An
 
 
 def workload_of(plan: Plan, seed: int) -> str:
-    """The workload of a seed: "registers", "service" or "clients"."""
+    """The workload of a seed: "registers", "service", "clients" or "events"."""
     if plan.workload != "mixed":
         return plan.workload
     dice = random.Random(f"workload {seed}")
     workload = dice.choice(["registers", "service"])
-    return "clients" if dice.random() < 0.2 else workload
+    workload = "clients" if dice.random() < 0.2 else workload
+    return "events" if dice.random() < 1 / 6 else workload
 
 
 def schedule_of(plan: Plan, seed: int) -> list[Fault]:
@@ -289,7 +292,12 @@ def run(
     gc.disable()  # during a run the collector would find little, because the cluster still needs nearly all objects
     try:
         with quiet():
-            runs = {"registers": _run_registers, "service": _run_service, "clients": _run_clients}
+            runs = {
+                "registers": _run_registers,
+                "service": _run_service,
+                "clients": _run_clients,
+                "events": _run_clients,
+            }
             runs[workload_of(plan, seed)](plan, outcome, inspect)
     finally:
         if collecting:
@@ -344,12 +352,16 @@ def _run_service(plan: Plan, outcome: Outcome, inspect: Inspect | None) -> None:
 
 
 def _run_clients(plan: Plan, outcome: Outcome, inspect: Inspect | None) -> None:
+    """Runs one of the two workloads that have clients in each seed."""
     seed = outcome.seed
     first = _life(plan, random.Random(seed)).nodes
-    with ClientsCluster(seed, first + plan.spares, first, plan.seconds, outcome.schedule) as sim:
+    cluster, workload = (
+        (EventsCluster, Events) if workload_of(plan, seed) == "events" else (ClientsCluster, ClientCalls)
+    )
+    with cluster(seed, first + plan.spares, first, plan.seconds, outcome.schedule) as sim:
         moves = Operator(seed, sim.cluster, sim.faults) if plan.spares else None
         groups = sim.random.choice([0, 1, 1, 2]) if plan.groups is None else plan.groups
-        calls = ClientCalls(sim, groups=groups, rate=plan.rate, changing=moves is not None)
+        calls = workload(sim, groups=groups, rate=plan.rate, changing=moves is not None)
 
         async def live() -> None:
             if moves is not None:

@@ -10,44 +10,29 @@ import asyncio
 import itertools
 import random
 import re
-from collections import Counter, defaultdict
-from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from collections import defaultdict
+from collections.abc import Sequence
 from dataclasses import dataclass, field
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import msgspec
 
-from paxos.alarm import Alarm
-from paxos.api.client import Client
-from paxos.api.group import Group
-from paxos.api.node import Node
-from paxos.config import NodeOptions
-from paxos.errors import Applied, Fenced, KeyReused, NotAvailable, OutcomeUnknown, PartialOutcome, PaxosError, Refused
+from paxos.errors import Applied, Fenced, KeyReused, OutcomeUnknown, PartialOutcome, PaxosError, Refused
 from paxos.machine.commands import command, query
 from paxos.machine.replicated import Replicated
 from paxos.machine.statemachine import SnapshotReader, SnapshotWriter, StateMachine
 from paxos.system.answers import MAX_RESULT
+from paxos.testing.callers import FIRST, MAX_VALUE, PART, Caller, Callers, CallersCluster
 from paxos.testing.cluster import Violation
 from paxos.testing.faults import Fault
-from paxos.testing.many_groups import Majorities
 from paxos.testing.member_changes import ASKED_FOR
-from paxos.testing.simcluster import SimCluster
 
 __all__ = ["ClientCalls", "ClientsCluster", "Notes", "Request", "judge"]
 
-T = TypeVar("T")
-
-#: The name by which this workload knows the first group.
-FIRST: Final = ""
-#: Each call must succeed within this many simulated seconds after the last fault.
-SERVED_WITHIN: Final = 90
 #: A call of a client must end within this many simulated seconds after its time limit.
 ENDED_WITHIN: Final = 1.5
 #: The time limits of calls, in seconds.
 TIMEOUTS: Final = 0.001, 0.02, 0.3, 1.0, 3.0, 3.0, 8.0
-#: Values of more than twice this many bytes travel in parts of this size.
-PART: Final = 300
-MAX_VALUE: Final = 1 << 15
 #: The beginning of a value: the number of the request, and a letter for the kind of its result.
 _VALUE: Final = re.compile(rb"<(\d+)>")
 _SHORT, _LONG, _DECLINED, _DOUBTFUL = b"s", b"l", b"d", b"v"
@@ -215,40 +200,16 @@ def judge(notes: Notes, entries: Sequence[int]) -> None:
     _judge_keys(notes, places)
 
 
-class ClientsCluster(SimCluster):
+class ClientsCluster(CallersCluster):
     """The cluster of this workload. The ``first`` nodes form it."""
 
     def __init__(self, seed: int, nodes: int, first: int, seconds: float, schedule: Sequence[Fault]) -> None:
         dice = random.Random(f"clients options {seed}")
-        self._first = first
-        self.first_kind = dice.choice(["typed", "typed", "bytes", "validate", "own_thread"])
         super().__init__(
-            KINDS[self.first_kind], kinds=KINDS, nodes=nodes, seed=seed, seconds=seconds, schedule=schedule,
-            on_alarm=self._reopen_if_asked, log_budget=1 << 20, segment_bytes=1 << 17, max_value=MAX_VALUE,
-            batch_bytes=dice.choice([1 << 10, 1 << 14]), log_hold=dice.choice([0, 1000]),
-            checkpoint_instances=dice.choice([0, 0, 40]),
+            KINDS, dice.choice(["typed", "typed", "bytes", "validate", "own_thread"]), first, nodes=nodes, seed=seed,
+            seconds=seconds, schedule=schedule, batch_bytes=dice.choice([1 << 10, 1 << 14]),
+            log_hold=dice.choice([0, 1000]), checkpoint_instances=dice.choice([0, 0, 40]),
         )  # fmt: skip
-
-    def _reopen_if_asked(self, alarm: Alarm) -> None:
-        """Opens a node again if its alarm asks for it, as ``paxos serve`` does."""
-        if alarm.kind == "place-taken":
-            self.faults.reopen(self.cluster.replicas[alarm.node_id - 1])
-
-    def _below(self, nodes: int, options: NodeOptions) -> tuple[list[bool], list[int], dict[str, Any]]:
-        direct, drifts, below = super()._below(nodes, options)
-        return direct, drifts, below | {"parts": (2 * PART, PART), "first": self._first}
-
-
-@dataclass(slots=True, eq=False)
-class _Caller:
-    """A process that makes calls. Without a client, it makes each call at a random node."""
-
-    name: str
-    client: Client | None = None
-    handles: dict[str, Group] = field(default_factory=dict)
-    tasks: dict[asyncio.Task[None], None] = field(default_factory=dict)
-    unsettled: dict[Request, str] = field(default_factory=dict)
-    """The requests with keys that have no outcome yet, and their groups. A process keeps them on its disk."""
 
 
 class ClientCalls:
@@ -257,58 +218,35 @@ class ClientCalls:
     ``changing`` says whether the members change during the run. ``hits`` counts what happened.
     """
 
-    def __init__(self, sim: ClientsCluster, *, groups: int, rate: float, changing: bool) -> None:
-        self.hits: Counter[str] = Counter()
+    def __init__(self, sim: CallersCluster, *, groups: int, rate: float, changing: bool) -> None:
         self._sim = sim
         self._dice = dice = sim.random
         self._groups = groups
         self._rate = rate
-        self._changing = changing
-        self._majorities = Majorities(sim.cluster, sim.faults, changing=changing)
-        self._breaks = dice.choice([0.06, 0.1, 0.16])
+        breaks = dice.choice([0.06, 0.1, 0.16])
         # If keys have a short life, calls expire early. A second call with a key may then rightly be applied again.
         self._lifetime = dice.choice([None, None, None, 1, 2])
         self._kinds = {FIRST: sim.first_kind}
         self._notes: defaultdict[str, Notes] = defaultdict(Notes)
         self._numbers = itertools.count()
-        self._callers = [_Caller("a node"), *(_Caller(f"client {n}") for n in range(dice.choice([2, 3, 4])))]
+        self._callers = Callers(sim, clients=dice.choice([2, 3, 4]), breaks=breaks, changing=changing)
+        self.hits = self._callers.hits
+        # The requests with keys that have no outcome yet, and their groups. A process keeps them on its disk.
+        self._unsettled: defaultdict[Caller, dict[Request, str]] = defaultdict(dict)
         self._keyless: dict[bytes, bool] = {}  # for each value of a client's batch: whether it has reached a node
         sim.connections.watch_requests(self._count_repetitions)
 
     async def run(self) -> None:
         """Runs the workload until the faults end, and judges all groups. Raises Violation."""
-        sim = self._sim
-        clients = self._callers[1:]
+        sim, callers = self._sim, self._callers
         await asyncio.gather(
-            self._end_faults(), self._make_groups(), *map(self._make_calls, self._callers), *map(self._live, clients)
-        )
-        while tasks := [task for caller in self._callers for task in caller.tasks]:
-            if (await asyncio.wait(tasks, timeout=SERVED_WITHIN))[1]:
-                raise Violation(f"calls still wait {SERVED_WITHIN} s after the last fault")
-        await asyncio.sleep(max(sim.connections.quiet_at - sim.loop.time(), ASKED_FOR + 1 if self._changing else 0))
+            callers.end_faults(), self._make_groups(), *map(self._make_calls, callers.all),
+            *(callers.live(client, self._take_up_keys, 2) for client in callers.clients),
+        )  # fmt: skip
+        await callers.finish()
+        await asyncio.sleep(max(sim.connections.quiet_at - sim.loop.time(), ASKED_FOR + 1 if callers.changing else 0))
         for group in self._kinds:
-            await self._judge(clients, group)
-
-    async def _end_faults(self) -> None:
-        await asyncio.sleep(self._sim.seconds)
-        self._sim.faults.stop()
-
-    async def _repeat(self, what: str, attempt: Callable[[], Awaitable[T]]) -> T:
-        """Repeats a call until it succeeds."""
-        pause = 0.02
-        while True:
-            try:
-                return await attempt()
-            except (Refused, OutcomeUnknown) as error:
-                if self._sim.now > self._sim.seconds + SERVED_WITHIN:
-                    raise Violation(f"{what} still fails {SERVED_WITHIN} s after the last fault: {error!r}") from error
-            await asyncio.sleep(pause)
-            pause = min(2 * pause, 0.5)
-
-    def _any_node(self) -> Node:
-        if not (nodes := self._sim.nodes):
-            raise NotAvailable("all nodes are down")
-        return self._dice.choice(nodes)
+            await self._judge(callers.clients, group)
 
     async def _make_groups(self) -> None:
         for number in range(self._groups + 1):
@@ -316,86 +254,50 @@ class ClientCalls:
             try:
                 if number:
                     kind = self._dice.choice(list(KINDS))
-                    self._majorities.note_new_group(None)
-                    await self._any_node().create_group(name, kind=kind, timeout=1)
+                    await self._callers.make_group(name, kind)
                     self._kinds[name] = kind
                 if self._lifetime is not None:
-                    await self._handle(self._callers[0], name).admin.set_key_lifetime(self._lifetime, timeout=1)
+                    await self._callers.handle(self._callers.at_nodes, name).admin.set_key_lifetime(
+                        self._lifetime, timeout=1
+                    )
             except (Refused, OutcomeUnknown):
                 self.hits["groups not prepared"] += 1
 
     # -- the processes of the callers
 
-    async def _live(self, caller: _Caller) -> None:
-        """Connects a client. From time to time, ends it, and goes on with a new one."""
-        sim, dice = self._sim, self._dice
-        ids = [replica.id for replica in sim.cluster.replicas]
-        while True:
-            nodes = dice.sample(ids, len(ids) if self._changing else dice.choice([1, len(ids), len(ids), len(ids)]))
-            caller.client = await self._repeat("connect()", lambda: sim.connect(*nodes, breaks=self._breaks))  # noqa: B023
-            caller.handles = {FIRST: caller.client}
-            for request, group in list(caller.unsettled.items()):
-                self._start(caller, self._settle(caller, group, request))
-            if sim.now + (life := dice.expovariate(0.5)) >= sim.seconds:
-                return
-            await asyncio.sleep(life)
-            client, caller.client = caller.client, None
-            killed = dice.random() < 0.6
-            self.hits["clients killed" if killed else "clients closed during calls"] += 1
-            for task in list(caller.tasks) if killed else ():
-                task.cancel()
-            await client.close()
+    def _take_up_keys(self, caller: Caller) -> None:
+        for request, group in list(self._unsettled[caller].items()):
+            self._callers.start(caller, self._settle(caller, group, request))
 
-    async def _make_calls(self, caller: _Caller) -> None:
+    async def _make_calls(self, caller: Caller) -> None:
         """Begins operations at random times, and waits for none of them."""
         sim, dice = self._sim, self._dice
         operations = {
             self._execute: 6, self._execute_many: 2, self._propose: 1, self._propose_many: 1, self._with_key: 3,
             self._share_key: 2, self._give_up: 2, self._read: 2,
         }  # fmt: skip
-        while sim.now + (pause := dice.expovariate(self._rate / len(self._callers))) < sim.seconds:
+        while sim.now + (pause := dice.expovariate(self._rate / len(self._callers.all))) < sim.seconds:
             await asyncio.sleep(pause)
-            if caller is not self._callers[0] and caller.client is None:
+            if not caller.up:
                 continue
             group, timeout = dice.choice(list(self._kinds)), dice.choice(TIMEOUTS)
             (operation,) = dice.choices(list(operations), list(operations.values()))
             # Calls that begin together share a batch.
             for _ in range(dice.choice([1, 1, 3, 6]) if operation in (self._execute, self._with_key) else 1):
-                task = self._start(caller, operation(caller, group, timeout))
+                task = self._callers.start(caller, operation(caller, group, timeout))
                 if dice.random() < 0.1:
                     sim.loop.call_later(dice.choice([0, 0.0003, 0.002, 0.1]), task.cancel)
-
-    def _start(self, caller: _Caller, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
-        def ended(task: asyncio.Task[None]) -> None:
-            del caller.tasks[task]
-            if not task.cancelled() and (error := task.exception()) is not None:
-                # The simulated loop ends the run at any other error than those of the library.
-                raise Violation(f"a call has raised {error!r}") if isinstance(error, PaxosError) else error
-
-        task = asyncio.create_task(work)
-        caller.tasks[task] = None
-        task.add_done_callback(ended)
-        return task
 
     # -- one call
 
     def _is_typed(self, group: str) -> bool:
         return issubclass(KINDS[self._kinds[group]], Replicated)
 
-    def _handle(self, caller: _Caller, group: str) -> Group:
-        if caller is self._callers[0]:
-            return self._any_node() if group == FIRST else self._any_node().group(group)
-        if caller.client is None:
-            raise NotAvailable("the client is down")
-        if group not in caller.handles:
-            caller.handles[group] = caller.client.group(group)
-        return caller.handles[group]
-
     async def _call(
-        self, caller: _Caller, group: str, method: str, argument: object, timeout: float, **more: Any
+        self, caller: Caller, group: str, method: str, argument: object, timeout: float, **more: Any
     ) -> Any:
         """Makes a call. Checks that a client keeps its time limit. A paused node cannot do so."""
-        call = getattr(self._handle(caller, group), method)
+        call = getattr(self._callers.handle(caller, group), method)
         until = self._sim.now + timeout + ENDED_WITHIN
         self.hits[
             f"{method}{' with a key' if more.get('key') else ''} at {'clients' if caller.client else 'nodes'}"
@@ -403,11 +305,11 @@ class ClientCalls:
         try:
             return await call(argument, timeout=timeout, **more)
         finally:
-            if caller is not self._callers[0] and self._sim.now > until:
+            if caller.is_client and self._sim.now > until:
                 late = self._sim.now - until + ENDED_WITHIN
                 raise Violation(f"{method}() of {caller.name} has ended {late:.1f} s after its timeout={timeout}")
 
-    def _new_request(self, caller: _Caller, group: str, method: str, key: str | None = None) -> Request:
+    def _new_request(self, caller: Caller, group: str, method: str, key: str | None = None) -> Request:
         """The larger values travel in parts, and the largest ones are refused."""
         dice, number, notes = self._dice, next(self._numbers), self._notes[group]
         (kind,) = dice.choices([_SHORT, _LONG, _DECLINED, _DOUBTFUL], [15, 1, 1, 3])
@@ -419,7 +321,7 @@ class ClientCalls:
             self._keyless[b"%d" % number] = False
         return request
 
-    async def _write(self, caller: _Caller, group: str, method: str, requests: list[Request], timeout: float) -> None:
+    async def _write(self, caller: Caller, group: str, method: str, requests: list[Request], timeout: float) -> None:
         """Makes one call for these requests, and notes their outcomes."""
         typed, many = self._is_typed(group), method.endswith("_many")
         values = [Journal.enter(request.value) if typed else request.value for request in requests]
@@ -449,57 +351,57 @@ class ClientCalls:
 
     # -- the operations
 
-    async def _execute(self, caller: _Caller, group: str, timeout: float) -> None:
+    async def _execute(self, caller: Caller, group: str, timeout: float) -> None:
         await self._write(caller, group, "execute", [self._new_request(caller, group, "execute")], timeout)
 
-    async def _propose(self, caller: _Caller, group: str, timeout: float) -> None:
+    async def _propose(self, caller: Caller, group: str, timeout: float) -> None:
         await self._write(caller, group, "propose", [self._new_request(caller, group, "propose")], timeout)
 
-    async def _execute_many(self, caller: _Caller, group: str, timeout: float) -> None:
+    async def _execute_many(self, caller: Caller, group: str, timeout: float) -> None:
         requests = [self._new_request(caller, group, "execute_many") for _ in range(self._dice.choice([1, 3, 8]))]
         for before, request in itertools.pairwise(requests):
             request.after = before
         await self._write(caller, group, "execute_many", requests, timeout)
 
-    async def _propose_many(self, caller: _Caller, group: str, timeout: float) -> None:
+    async def _propose_many(self, caller: Caller, group: str, timeout: float) -> None:
         requests = [self._new_request(caller, group, "propose_many") for _ in range(self._dice.choice([1, 3, 8]))]
         if sum(len(request.value) + 8 for request in requests) < PART:  # only one instance has a certain order
             for before, request in itertools.pairwise(requests):
                 request.after = before
         await self._write(caller, group, "propose_many", requests, timeout)
 
-    def _new_key(self, caller: _Caller, group: str) -> Request:
+    def _new_key(self, caller: Caller, group: str) -> Request:
         return self._new_request(caller, group, "execute with a key", f"k{next(self._numbers)}")
 
-    async def _with_key(self, caller: _Caller, group: str, timeout: float) -> None:
+    async def _with_key(self, caller: Caller, group: str, timeout: float) -> None:
         """Makes a call with a key. If the outcome is unknown, this process or its successor settles the key."""
         request = self._new_key(caller, group)
         if self._lifetime is None:
-            caller.unsettled[request] = group
+            self._unsettled[caller][request] = group
         await self._write(caller, group, "execute", [request], timeout)
         if not isinstance(request.outcomes[-1], OutcomeUnknown):
-            caller.unsettled.pop(request, None)
+            self._unsettled[caller].pop(request, None)
         elif self._lifetime is None:
             await self._settle(caller, group, request)
 
-    async def _settle(self, caller: _Caller, group: str, request: Request) -> None:
+    async def _settle(self, caller: Caller, group: str, request: Request) -> None:
         self.hits["keys taken up again"] += 1
         if self._dice.random() < 0.7:
             await self._write(caller, group, "execute", [request], 3.0)
         else:
             await self._abandon(caller, group, request, 3.0)
-        caller.unsettled.pop(request, None)
+        self._unsettled[caller].pop(request, None)
 
-    async def _beside(self, caller: _Caller, group: str, timeout: float) -> tuple[_Caller, Request] | None:
+    async def _beside(self, caller: Caller, group: str, timeout: float) -> tuple[Caller, Request] | None:
         """Begins a call with a key. Soon returns any caller and the request. None: keys must not be used twice."""
         request = self._new_key(caller, group)
-        self._start(caller, self._write(caller, group, "execute", [request], timeout))
+        self._callers.start(caller, self._write(caller, group, "execute", [request], timeout))
         if self._lifetime is not None:
             return None
         await asyncio.sleep(self._dice.choice([0, 0, 0.001, 0.05, 0.5]))
-        return self._dice.choice(self._callers), request
+        return self._dice.choice(self._callers.all), request
 
-    async def _share_key(self, caller: _Caller, group: str, timeout: float) -> None:
+    async def _share_key(self, caller: Caller, group: str, timeout: float) -> None:
         """Two callers use one key, mostly for the same value."""
         if (found := await self._beside(caller, group, timeout)) is not None:
             other, request = found
@@ -507,14 +409,14 @@ class ClientCalls:
                 request = self._new_request(other, group, "execute with a used key", request.key)
             await self._write(other, group, "execute", [request], self._dice.choice(TIMEOUTS))
 
-    async def _give_up(self, caller: _Caller, group: str, timeout: float) -> None:
+    async def _give_up(self, caller: Caller, group: str, timeout: float) -> None:
         """Abandons a key while its call may be under way. Then tries the call again."""
         if (found := await self._beside(caller, group, timeout)) is not None:
             other, request = found
             await self._abandon(other, group, request, self._dice.choice(TIMEOUTS))
             await self._write(caller, group, "execute", [request], 1.0)
 
-    async def _abandon(self, caller: _Caller, group: str, request: Request, timeout: float) -> None:
+    async def _abandon(self, caller: Caller, group: str, request: Request, timeout: float) -> None:
         assert request.key is not None
         try:
             outcome = await self._call(caller, group, "abandon", request.key, timeout)
@@ -523,7 +425,7 @@ class ClientCalls:
         self.hits["keys abandoned too late" if outcome.applied else "keys abandoned"] += 1
         self._notes[group].abandoned.append((request.key, outcome.applied))
 
-    async def _entries(self, caller: _Caller, group: str, place: int, timeout: float) -> list[int]:
+    async def _entries(self, caller: Caller, group: str, place: int, timeout: float) -> list[int]:
         """Reads the entries from a place on. Checks that the read shows all that any caller has seen."""
         notes = self._notes[group]
         known = notes.length
@@ -534,7 +436,7 @@ class ClientCalls:
         notes.length = max(notes.length, length)
         return list(entries)
 
-    async def _read(self, caller: _Caller, group: str, timeout: float) -> None:
+    async def _read(self, caller: Caller, group: str, timeout: float) -> None:
         try:
             await self._entries(caller, group, 1 << 30, timeout)
         except Refused:
@@ -542,19 +444,21 @@ class ClientCalls:
 
     # -- after the last fault
 
-    async def _judge(self, clients: Sequence[_Caller], group: str) -> None:
+    async def _judge(self, clients: Sequence[Caller], group: str) -> None:
         """Checks that each client can still write, and judges the entries of the group."""
 
-        async def write(caller: _Caller) -> None:
+        async def write(caller: Caller) -> None:
             request = self._new_request(caller, group, "execute")
             await self._write(caller, group, "execute", [request], 5.0)
             if isinstance(error := request.outcomes[0], Refused | OutcomeUnknown):
                 raise error
 
         damaged = any(replica.damaged for replica in self._sim.cluster.replicas)  # it may be the only node of a client
-        for caller in [self._callers[0]] if damaged else clients:
-            await self._repeat(f"execute() of {caller.name} in group {group!r}", lambda: write(caller))  # noqa: B023
-        entries = await self._repeat("the last read", lambda: self._entries(self._callers[0], group, 0, 5.0))
+        for caller in [self._callers.at_nodes] if damaged else clients:
+            await self._callers.repeat(f"execute() of {caller.name} in group {group!r}", lambda: write(caller))  # noqa: B023
+        entries = await self._callers.repeat(
+            "the last read", lambda: self._entries(self._callers.at_nodes, group, 0, 5.0)
+        )
         try:
             judge(self._notes[group], entries)
         except Violation as error:

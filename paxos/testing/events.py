@@ -1,0 +1,154 @@
+"""The workload ``events``: subscriptions and the recipes, at nodes and at clients whose connections break.
+
+Each group has the state machines of some features. A :class:`Scene` has the users of one of them, and their judge. After the
+faults, all users must recover. Then each change must reach them at once, so that no timer can cover for a lost wake-up.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Any, Final
+
+from paxos.errors import OutcomeUnknown, Refused
+from paxos.testing.callers import FIRST, SERVED_WITHIN, Caller, Callers, CallersCluster
+from paxos.testing.faults import Fault
+from paxos.testing.member_changes import ASKED_FOR
+from paxos.testing.scene import PASSING, PROMPT, Scene
+from paxos.testing.subscribers import Herald, Subscribers
+
+__all__ = ["Events", "EventsCluster"]
+
+#: So many simulated seconds after the last fault, the last delayed frames have arrived, and the nodes are connected again.
+CALM: Final = 4.5
+#: The share of the runs in which a node is cut off for a long time, after the other faults.
+CUT_OFF: Final = 0.15
+KIND: Final = "features"
+
+
+class ThreadHerald(Herald):
+    own_thread = True
+
+
+#: The state machine of each scene. The herald has the id 0.
+SCENES: Final[dict[Callable[[Callers, str], Scene], Any]] = {Subscribers: Herald}
+
+
+def _scenes_of(seed: int) -> list[Callable[[Callers, str], Scene]]:
+    return list(SCENES)
+
+
+class EventsCluster(CallersCluster):
+    """The cluster of this workload. The ``first`` nodes form it."""
+
+    def __init__(self, seed: int, nodes: int, first: int, seconds: float, schedule: Sequence[Fault]) -> None:
+        dice = random.Random(f"events options {seed}")
+        machines = {id_: machine for id_, (scene, machine) in enumerate(SCENES.items()) if scene in _scenes_of(seed)}
+        if 0 in machines and dice.random() < 0.2:
+            machines[0] = ThreadHerald
+        super().__init__(
+            {KIND: machines}, KIND, first, nodes=nodes, seed=seed, seconds=seconds, schedule=schedule,
+            batch_bytes=dice.choice([1 << 10, 1 << 14]), log_hold=dice.choice([0, 0, 1000]),
+            checkpoint_instances=dice.choice([0, 15, 40]),
+        )  # fmt: skip
+
+
+class Events:
+    """Runs the workload with ``groups`` named groups, and about ``rate`` operations per second.
+
+    ``changing`` says whether the members change during the run. ``hits`` counts what happened.
+    """
+
+    def __init__(self, sim: CallersCluster, *, groups: int, rate: float, changing: bool) -> None:
+        self._sim = sim
+        self._dice = dice = sim.random
+        self._groups = groups
+        self._rate = rate
+        breaks = dice.choice([0, 0.02, 0.05, 0.1])
+        self._callers = Callers(sim, clients=dice.choice([1, 2, 3]), breaks=breaks, changing=changing)
+        self.hits = self._callers.hits
+        self._scenes: list[Scene] = []
+
+    async def run(self) -> None:
+        """Runs the workload until the faults end, and judges all groups. Raises Violation."""
+        sim, callers = self._sim, self._callers
+        await asyncio.gather(
+            callers.end_faults(), self._make_scenes(), self._operate(),
+            *(callers.live(client, self._begin, 3) for client in callers.clients),
+        )  # fmt: skip
+        await self._calm_down()
+        await self._all(lambda scene: scene.probe(SERVED_WITHIN))  # it also shows the clients their dead connections
+        for scene in self._scenes * 2:
+            await scene.probe(PROMPT)
+            await asyncio.sleep(self._dice.uniform(0, 0.1))
+        if self._dice.random() < CUT_OFF and not callers.changing and len(sim.nodes) >= 3:
+            await self._cut_off()
+        await self._all(lambda scene: scene.judge())
+        await callers.finish()
+
+    async def _all(self, step: Callable[[Scene], Any]) -> None:
+        await asyncio.gather(*map(step, self._scenes))
+
+    async def _make_scenes(self) -> None:
+        """Makes the groups. Each scene plays in one of them."""
+        groups = [FIRST]
+        for number in range(self._groups):
+            try:
+                await self._callers.make_group(f"g{number}", KIND)
+                groups.append(f"g{number}")
+            except (Refused, OutcomeUnknown):
+                self.hits["groups not prepared"] += 1
+        for make in _scenes_of(self._sim.seed):
+            for group in self._dice.sample(groups, min(len(groups), 2 if make is Subscribers else 1)):
+                self._scenes.append(scene := make(self._callers, group))
+                for caller in self._callers.all:
+                    if caller.up:
+                        scene.begin(caller)
+
+    def _begin(self, caller: Caller) -> None:
+        for scene in self._scenes:
+            scene.begin(caller)
+
+    async def _operate(self) -> None:
+        """Begins operations at random times, and waits for none of them."""
+        sim, dice = self._sim, self._dice
+
+        async def operate(scene: Scene, caller: Caller) -> None:
+            try:
+                await scene.operate(caller)
+            except PASSING as error:
+                self.hits[f"ended with {type(error).__name__}"] += 1
+
+        while sim.now + (pause := dice.expovariate(self._rate)) < sim.seconds:
+            await asyncio.sleep(pause)
+            if self._scenes and (caller := dice.choice(self._callers.all)).up:
+                task = self._callers.start(caller, operate(dice.choice(self._scenes), caller))
+                if dice.random() < 0.15:
+                    for _ in range(dice.choice([1, 1, 2])):
+                        sim.loop.call_later(dice.choice([0, 0.0003, 0.002, 0.1]) * dice.random(), task.cancel)
+
+    async def _calm_down(self) -> None:
+        """Waits until no fault has an effect any more."""
+        sim, callers = self._sim, self._callers
+        for scene in self._scenes:
+            scene.calm_down()
+        await asyncio.sleep(max(sim.seconds + (ASKED_FOR + CALM if callers.changing else CALM) - sim.now, 0))
+        if not callers.changing:
+            await sim.settle()
+        for caller in filter(callers.can_be_served, callers.clients):  # only a call shows that its connection is dead
+            await callers.repeat("a barrier", partial(self._reach, caller))
+
+    async def _reach(self, caller: Caller) -> None:
+        await self._callers.handle(caller, FIRST).status()
+
+    async def _cut_off(self) -> None:
+        """Cuts a node off until all who wait there have noticed it."""
+        sim = self._sim
+        node, *others = self._dice.sample([each.id for each in sim.cluster.replicas], len(sim.cluster.replicas))
+        sim.partition([node], others)
+        other = sim.node(others[0])
+        await self._all(lambda scene: scene.cut_off(node, other.group(scene.group) if scene.group else other))
+        sim.heal()
+        self.hits["nodes cut off for long"] += 1

@@ -1,0 +1,304 @@
+"""A part of the workload ``events``: subscribers at nodes and at clients.
+
+Each event has its place in a list of its state machine. A subscriber notes the places that it gets. At the end, ``judge_reading``
+compares these notes with the list.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Final, NamedTuple
+
+from paxos.api.group import Group
+from paxos.api.subscription import Subscription
+from paxos.errors import EventRefused, EventsLost, NotAvailable
+from paxos.machine.commands import command, query
+from paxos.machine.replicated import Replicated
+from paxos.tasks.cursors import parse_cursor
+from paxos.testing.callers import Caller, Callers
+from paxos.testing.cluster import Violation
+from paxos.testing.scene import NOTICED_WITHIN, PROMPT, Scene
+
+__all__ = ["REFUSED", "Herald", "Item", "Reading", "Subscribers", "judge_reading"]
+
+TOPICS: Final = "news/a/1", "news/a/2", "news/ab", "news/b"
+#: This topic gets no events during the faults.
+QUIET: Final = "news/quiet"
+PREFIXES: Final = "", "news/", "news/a", "news/a/", "news/a/1", "news/b", QUIET
+#: The padding of a large event, in bytes. Five of them fill the room of a subscriber.
+LARGE: Final = 250_000
+#: Stands for the place of an event that was refused.
+REFUSED: Final = -1
+#: Seconds from a command until its timer emits.
+TIMER: Final = 0.1
+
+
+class Item(NamedTuple):
+    """An event in the list of a herald."""
+
+    topic: str
+    request: int
+    """The number of the call that has caused it."""
+    refused: bool = False
+
+
+@dataclass(frozen=True)
+class News:
+    place: int
+    padding: bytes
+
+
+class Herald(Replicated):
+    """Lists the events that it has emitted."""
+
+    emits = News
+    items: list[Item]
+    timers: list[tuple[float, Item]]
+
+    def __init__(self) -> None:
+        self.items, self.timers = [], []
+
+    @command
+    def announce(self, items: list[Item], padding: int) -> None:
+        for item in items:
+            self.emit(item.topic, "undeclared" if item.refused else News(len(self.items), bytes(padding)))
+            self.items.append(item)
+
+    @command
+    def announce_later(self, item: Item) -> None:
+        self.timers.append((self.paxos.steady + TIMER, item))
+
+    @query
+    def since(self, place: int) -> tuple[int, list[Item]]:
+        return len(self.items), self.items[place:]
+
+    def wake_at(self) -> float | None:
+        return self.timers[0][0] if self.timers else None
+
+    def wake(self) -> None:
+        self.announce([self.timers.pop(0)[1]], 0)
+
+
+@dataclass(slots=True, eq=False)
+class Reading:
+    """The events that a subscriber has got, over any number of subscriptions that go on after each other's cursors."""
+
+    who: str
+    prefix: str
+    first: int | None = None
+    """The place at which the reading must begin. None: it has begun without a cursor."""
+    owed: Sequence[int] = ()
+    """Without a cursor: the numbers of the calls whose events it must have."""
+    places: list[int] = field(default_factory=list)
+    cursor: str | None = None
+    """The cursor that the subscriber keeps on its disk."""
+
+
+def judge_reading(reading: Reading, items: Sequence[Item], *, whole: bool = False) -> None:
+    """Checks that no event is lost, doubled or out of order. ``whole``: the reading must have the last event, too."""
+    places = [place for place, item in enumerate(items) if item.topic.startswith(reading.prefix)]
+    if reading.first is None:
+        latest = next((at for at, place in enumerate(places) if items[place].request in reading.owed), len(places))
+    else:
+        latest = sum(place < reading.first for place in places)
+    marks = [REFUSED if items[place].refused else place for place in places]
+    got = reading.places
+    for at in [latest] if reading.first is not None else range(latest + 1):
+        if (marks[at:] if whole else marks[at : at + len(got)]) == got:
+            return
+    raise Violation(f"{reading.who} has got the events {got} of {reading.prefix!r}, in place of {marks[latest:]}")
+
+
+@dataclass(slots=True, eq=False)
+class _Subscriber:
+    caller: Caller
+    prefix: str
+    slow: bool
+    reading: Reading | None = None
+    events: Subscription | None = None
+    task: asyncio.Task[None] | None = None
+    errors: int = 0
+
+
+class Subscribers(Scene):
+    """Each caller has subscribers that go on with their stored cursors after errors and restarts."""
+
+    def __init__(self, callers: Callers, group: str) -> None:
+        super().__init__(callers, group)
+        dice = self.dice
+        self._subscribers = [
+            _Subscriber(caller, dice.choice(PREFIXES), dice.random() < 0.25)
+            for caller in callers.all
+            for _ in range(dice.choice([1, 2, 3]))
+        ]
+        self._large = dice.random() < 0.1
+        self._readings: list[Reading] = []
+        self._requests = 0
+
+    # -- the writers
+
+    def _items(self, topics: Sequence[str], refused: float = 0.0) -> list[Item]:
+        self._requests += 1
+        return [Item(topic, self._requests, self.dice.random() < refused) for topic in topics]
+
+    async def operate(self, caller: Caller) -> None:
+        dice, handle = self.dice, self.handle(caller)
+        chance = dice.random()
+        if chance < 0.1:
+            await handle.execute(Herald.announce_later(self._items([dice.choice(TOPICS)])[0]), timeout=1)
+        elif chance < 0.2 and not caller.is_client:
+            await self._subscribe_and_write(handle)
+        else:
+            large = self._large and chance > 0.75
+            items = self._items(dice.choices(TOPICS, k=dice.choice([4, 8] if large else [1, 1, 2, 5])), refused=0.01)
+            try:
+                await handle.execute(Herald.announce(items, LARGE if large else dice.choice([0, 300])), timeout=1)
+            except EventRefused:
+                self.hits["events refused"] += 1
+
+    async def _subscribe_and_write(self, node: Group) -> None:
+        """A subscription at a node has the events of this node's next command, even if it has not begun yet."""
+        items = self._items([TOPICS[0]])
+        reading = Reading("a writer at its own node", TOPICS[0], owed=[self._requests])
+        events = node.events(TOPICS[0], machine=Herald)
+        try:
+            await node.execute(Herald.announce(items, 0), timeout=1)
+            if (event := await events.get(2)) is not None:
+                reading.places.append(event.value.place)
+                self._readings.append(reading)
+                self.hits["subscribed, then written"] += 1
+        except EventsLost:
+            self.hits["events lost"] += 1
+        finally:
+            events.close()
+
+    # -- the subscribers
+
+    def begin(self, caller: Caller) -> None:
+        for each in self._subscribers:
+            if each.caller is caller:
+                if each.task is not None:
+                    each.task.cancel()
+                each.task = self.lasting(caller, partial(self._subscribe, each))
+
+    async def _subscribe(self, each: _Subscriber, handle: Group) -> None:
+        """Takes the events of one subscription."""
+        dice, reading = self.dice, each.reading
+        if reading is not None:
+            self.hits["resumed after a stored cursor"] += 1
+        else:
+            reading = Reading(f"a subscriber at {each.caller.name}", each.prefix)
+            if dice.random() < 0.6:
+                (reading.first, _), reading.cursor = await handle.read(
+                    Herald.since(1 << 30), with_cursor=True, timeout=1
+                )
+                self.hits["read, then subscribed"] += 1
+        machine = dice.choice([Herald, 0, None] if each.prefix else [Herald, 0])
+        events = handle.events(each.prefix, after=reading.cursor, timeout=dice.choice([0.5, 2, 5]), machine=machine)
+        try:
+            async with events:
+                if reading.cursor is None:
+                    reading.cursor, reading.owed = events.cursor, range(self._requests + 1, 1 << 60)
+                if each.reading is None:
+                    self._readings.append(reading)
+                each.reading, each.events = reading, events
+                await self._take(each, reading, events)
+        except EventsLost as error:
+            self._judge_loss(events.cursor, error)
+            each.reading = None
+        except NotAvailable:
+            each.errors += 1
+            raise
+        finally:
+            each.events = None
+            if dice.random() < 0.5:  # otherwise the process keeps only the cursors of its events
+                reading.cursor = events.cursor
+
+    async def _take(self, each: _Subscriber, reading: Reading, events: Subscription) -> None:
+        dice = self.dice
+        while not (self.restless and dice.random() < 0.03):
+            if self.restless and each.slow and dice.random() < 0.3:
+                await asyncio.sleep(dice.choice([0.01, 0.3, 2]))
+            try:
+                async with asyncio.timeout(dice.choice([None, None, 0, 0.001, 0.2]) if self.restless else None):
+                    event = await events.get(dice.choice([None, None, 0.05]) if self.restless else None)
+            except TimeoutError:
+                self.hits["waits for events cancelled"] += 1
+                continue
+            except NotAvailable:
+                if dice.random() < 0.5 or not self.restless:
+                    raise
+                self.hits["subscriptions used after an error"] += 1
+                await asyncio.sleep(0.02)
+                continue
+            except EventsLost as error:
+                if "was refused" not in str(error):
+                    raise
+                reading.places.append(REFUSED)
+                reading.cursor = events.cursor
+                continue
+            if event is not None:
+                reading.places.append(event.value.place)
+                reading.cursor = event.cursor
+                self.hits[f"events at {'clients' if each.caller.is_client else 'nodes'}"] += 1
+
+    def _judge_loss(self, cursor: str | None, error: EventsLost) -> None:
+        """Checks that the group has emitted about as many bytes as it keeps, since a cursor."""
+        self.hits["events lost"] += 1
+        number = 0 if cursor is None else parse_cursor(cursor)[1]
+        if number >= self.sim.dropped_events(self.group):
+            raise self.violation(f"a subscriber has got EventsLost, but no node has dropped its next event: {error}")
+
+    # -- after the faults
+
+    def _served(self) -> list[_Subscriber]:
+        return [each for each in self._subscribers if self.callers.can_be_served(each.caller)]
+
+    async def _announce(self, handle: Group) -> dict[_Subscriber, int]:
+        """Emits an event of each topic. Returns the place of the last one for each subscriber."""
+        items = self._items([*TOPICS, QUIET])
+        await handle.execute(Herald.announce(items, 0))
+        _, listed = await handle.read(Herald.since(0))
+        places = {item.topic: place for place, item in enumerate(listed) if item.request == items[0].request}
+        return {each: max(places[t] for t in places if t.startswith(each.prefix)) for each in self._served()}
+
+    def _lagging(self, wanted: dict[_Subscriber, int]) -> str:
+        for each, place in wanted.items():
+            if each.reading is None or place not in each.reading.places:
+                return f"a subscriber of {each.prefix!r} at {each.caller.name} does not have the event {place}"
+        return ""
+
+    async def probe(self, within: float) -> None:
+        await self.until(lambda: any(each.events is None for each in self._served()) and "a subscription has not begun")
+        readings = {each: (each.reading, each.events) for each in self._served()}
+        wanted = await self.surely("a command", self._announce)
+        if within > PROMPT:  # a subscriber that is too late begins again, after these events
+            await self.until(lambda: self._lagging({e: p for e, p in wanted.items() if e.reading is readings[e][0]}))
+            return
+        await self.until(partial(self._lagging, wanted), within)
+        if any((each.reading, each.events) != before for each, before in readings.items()):
+            raise self.violation("a subscription has ended while all was calm")
+
+    async def cut_off(self, node: int, other: Group) -> None:
+        errors = {each: each.errors for each in self._subscribers}
+        wanted = await self.callers.repeat("a command", lambda: self._announce(other))
+        movable = {each for each in wanted if len(each.caller.nodes) > 1}
+
+        def silent() -> str:
+            return self._lagging({e: p for e, p in wanted.items() if e in movable or e.errors == errors[e]})
+
+        await self.until(silent, NOTICED_WITHIN)
+
+    async def judge(self) -> None:
+        for each in self._subscribers:
+            if each.task is not None:
+                each.task.cancel()
+        _, items = await self.surely("the last read", lambda handle: handle.read(Herald.since(0)))
+        try:
+            for reading in self._readings:
+                judge_reading(reading, items)
+        except Violation as error:
+            raise self.violation(str(error)) from error
