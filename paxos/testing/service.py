@@ -38,11 +38,12 @@ from paxos.errors import (
     UnknownVersion,
     VersionRefused,
 )
-from paxos.machine.commands import command, query
+from paxos.machine.commands import Query, command, query
 from paxos.machine.replicated import Replicated
 from paxos.system.keys import Outcome
 from paxos.testing.cluster import EPOCH, SECOND, Disk, Violation
 from paxos.testing.faults import Fault
+from paxos.testing.followers import EMITS, TOPIC, Follower
 from paxos.testing.long_logs import TALLY, THREAD_TALLY, Tally, ThreadTally, TroubledTenant, Troubles, judge_logs
 from paxos.testing.many_groups import Majorities
 from paxos.testing.member_changes import ASKED_FOR
@@ -93,6 +94,8 @@ class Entry(NamedTuple):
 class AnyLedger(Replicated):
     """The commands and queries of all versions. Each subclass has its own layout of the state."""
 
+    emits = Entry
+
     def note(self, request: str, payload: bytes) -> Entry:
         """Adds an entry."""
         raise NotImplementedError
@@ -103,16 +106,21 @@ class AnyLedger(Replicated):
     def timers(self) -> MutableSequence[float]:
         raise NotImplementedError
 
+    def announce(self, entry: Entry) -> Entry:
+        if entry.request.startswith(EMITS):
+            self.emit(TOPIC, entry)
+        return entry
+
     @command
     def enter(self, request: str, payload: bytes, timer: bool) -> Entry:
         if timer:
             self.timers().append(self.paxos.steady + TIMER)
-        return self.note(request, payload)
+        return self.announce(self.note(request, payload))
 
     @command
     def poison(self) -> None:
         """Fails on every node, after it has changed the state. ``judge`` finds the entry if a node keeps this state."""
-        self.note(POISON, b"")
+        self.emit(TOPIC, self.note(POISON, b""))
         raise Poisoned
 
     @query
@@ -194,7 +202,7 @@ class NewLedger(AnyLedger):
 
     @command
     def enter_new(self, request: str, payload: bytes) -> Entry:
-        return self.note(request, payload)
+        return self.announce(self.note(request, payload))
 
 
 class LastLedger(NewLedger):
@@ -375,12 +383,15 @@ class Service:
         self.ever_wanted: defaultdict[str, set[int | None]] = defaultdict(set)
         #: The dice for the calls that go through a client. None: in this run, all calls are made at nodes.
         self._remote = random.Random(f"clients of the service {sim.seed}") if sim.seed % 7 in (0, 3) else None
+        #: The subscriber of each group. None: in this run, the ledgers emit nothing.
+        self.followers: dict[str, Follower] | None = {} if sim.seed % 8 in (4, 5, 6) else None
         self._connected: Client | None = None
         self._calm_since = sim.seconds  # the time of the last fault, or of the last step of an operator
 
     async def run(self) -> None:
         """Runs the workload until the faults end, and judges all groups. Raises Violation."""
         clients = self._dice.choice([2, 3, 5])
+        self._follow(FIRST)
         skipping = asyncio.create_task(self._skip_poisoned_values())
         skipping.add_done_callback(lambda task: task.cancelled() or task.result())  # an error ends the run at once
         troubled = TroubledTenant(self._sim, self._sim.troubles, self._voters_for_tenant, self.hits)
@@ -397,6 +408,8 @@ class Service:
             self._calm_since = self._sim.now
             await self._judge_all()
         skipping.cancel()
+        for follower in (self.followers or {}).values():
+            follower.stop()
 
     async def _end_faults(self) -> None:
         await asyncio.sleep(self._sim.seconds)
@@ -474,11 +487,20 @@ class Service:
             await operation(self._dice.choice(self.groups))
             await asyncio.sleep(self._dice.expovariate(1 / pause))
 
+    def _follow(self, group: str) -> None:
+        async def reach() -> tuple[Group, Query[int]]:
+            handle, code = await self._caller(self._any_node(), group)
+            return handle, code.length()
+
+        if self.followers is not None:
+            name = f"the subscriber of group {group!r}"
+            self.followers[group] = Follower(name, reach, lambda: self._sim.alarms["apply-failed"] > 0, self.hits)
+
     def _new_request(self) -> tuple[str, bytes]:
         """Returns the name and the payload of a new request. The larger payloads travel in parts."""
         size = self._dice.choice([0, 0, 20, 20, 700, 2000])
         self.hits["values in parts"] += size > 600
-        return f"r{next(self._requests)}", self._dice.randbytes(size)
+        return f"{'r' if self.followers is None else EMITS}{next(self._requests)}", self._dice.randbytes(size)
 
     async def _with_key(self, group: str) -> None:
         """Repeats a request until it has a result. Some requests run at two nodes at once, or are sent again later."""
@@ -668,11 +690,14 @@ class Service:
                 await asyncio.sleep(0.1)
                 continue
             self.groups.append(name)
+            self._follow(name)
             self.wanted[name] = {None if voters is None else len(voters)}
             self.ever_wanted[name] |= self.wanted[name]
             self.hits["groups made"] += 1
             if len(self.groups) > self._tenants + 1:
                 self.groups.remove(name := self._dice.choice(self.groups[1:]))
+                if self.followers:
+                    self.followers.pop(name).stop()
                 with suppress(PaxosError):
                     await self._sim.node(self._any_node()).drop_group(name, timeout=1)
                     self.hits["groups dropped"] += 1
@@ -872,5 +897,7 @@ class Service:
                 ours, theirs = next(pair for pair in itertools.zip_longest(entries, other) if pair[0] != pair[1])
                 raise Violation(f"group {group!r} has {ours} on node {first}, but {theirs} on node {node}")
         judge(group, self.answers[group], entries)
+        if self.followers and group in self.followers:
+            await self.followers[group].judge([entry.request for entry in entries])
         self.answers[group].entries = list(entries)
         self.hits["timers"] += sum(not entry.request for entry in entries)

@@ -17,8 +17,9 @@ from paxos.api.subscription import Subscription
 from paxos.errors import EventRefused, EventsLost, NotAvailable
 from paxos.machine.commands import command, query
 from paxos.machine.replicated import Replicated
+from paxos.remote.channels import HOLD
 from paxos.tasks.cursors import parse_cursor
-from paxos.testing.callers import Caller, Callers
+from paxos.testing.callers import SERVED_WITHIN, Caller, Callers
 from paxos.testing.cluster import Violation
 from paxos.testing.scene import NOTICED_WITHIN, PROMPT, Scene
 
@@ -97,8 +98,8 @@ class Reading:
     """The cursor that the subscriber keeps on its disk."""
 
 
-def judge_reading(reading: Reading, items: Sequence[Item], *, whole: bool = False) -> None:
-    """Checks that no event is lost, doubled or out of order. ``whole``: the reading must have the last event, too."""
+def judge_reading(reading: Reading, items: Sequence[Item]) -> None:
+    """Checks that no event is lost, doubled or out of order."""
     places = [place for place, item in enumerate(items) if item.topic.startswith(reading.prefix)]
     if reading.first is None:
         latest = next((at for at, place in enumerate(places) if items[place].request in reading.owed), len(places))
@@ -107,7 +108,7 @@ def judge_reading(reading: Reading, items: Sequence[Item], *, whole: bool = Fals
     marks = [REFUSED if items[place].refused else place for place in places]
     got = reading.places
     for at in [latest] if reading.first is not None else range(latest + 1):
-        if (marks[at:] if whole else marks[at : at + len(got)]) == got:
+        if marks[at : at + len(got)] == got:
             return
     raise Violation(f"{reading.who} has got the events {got} of {reading.prefix!r}, in place of {marks[latest:]}")
 
@@ -258,9 +259,17 @@ class Subscribers(Scene):
         return [each for each in self._subscribers if self.callers.can_be_served(each.caller)]
 
     async def _announce(self, handle: Group) -> dict[_Subscriber, int]:
-        """Emits an event of each topic. Returns the place of the last one for each subscriber."""
+        """Emits two events of each topic. Returns the place of the last one for each subscriber.
+
+        The second command may be applied while the first events are on their way.
+        """
         items = self._items([*TOPICS, QUIET])
-        await handle.execute(Herald.announce(items, 0))
+
+        async def announce(delay: float) -> None:
+            await asyncio.sleep(delay)
+            await handle.execute(Herald.announce(items, 0))
+
+        await asyncio.gather(announce(0), announce(self.dice.uniform(0, 0.001)))
         _, listed = await handle.read(Herald.since(0))
         places = {item.topic: place for place, item in enumerate(listed) if item.request == items[0].request}
         return {each: max(places[t] for t in places if t.startswith(each.prefix)) for each in self._served()}
@@ -281,6 +290,11 @@ class Subscribers(Scene):
         await self.until(partial(self._lagging, wanted), within)
         if any((each.reading, each.events) != before for each, before in readings.items()):
             raise self.violation("a subscription has ended while all was calm")
+        caller = self.dice.choice(self._served()).caller
+        begun = self.sim.now
+        async with self.handle(caller).events(QUIET):
+            if self.sim.now > begun + within:
+                raise self.violation(f"a subscription of {caller.name} has taken {self.sim.now - begun:.3f} s to begin")
 
     async def cut_off(self, node: int, other: Group) -> None:
         errors = {each: each.errors for each in self._subscribers}
@@ -292,7 +306,22 @@ class Subscribers(Scene):
 
         await self.until(silent, NOTICED_WITHIN)
 
+    async def _judge_cursors(self) -> None:
+        """Checks that the cursors advance while only another topic gets events. Else a quiet topic would become too late."""
+        await self.probe(SERVED_WITHIN)
+        await self.surely("a command", lambda handle: handle.execute(Herald.announce(self._items(["other"]), 0)))
+        _, cursor = await self.surely("a read", lambda handle: handle.read(Herald.since(1 << 30), with_cursor=True))
+
+        def behind() -> str:
+            cursors = [each.events.cursor for each in self._served() if each.events is not None]
+            old = [each for each in cursors if each is None or parse_cursor(each) < parse_cursor(cursor)]
+            return f"the cursors {old} have not reached {cursor}" if old else ""
+
+        await self.until(behind, HOLD + 1)
+
     async def judge(self) -> None:
+        if self.dice.random() < 0.15:
+            await self._judge_cursors()
         for each in self._subscribers:
             if each.task is not None:
                 each.task.cancel()

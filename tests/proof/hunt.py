@@ -4,8 +4,9 @@
     python -m proof.hunt explore SCOPE 0 0       # explores a scope
     python -m proof.hunt test FILE::NAME 0 0     # runs one test of the project
 
-KIND is cluster, groups, leases, moves, service, clients, idle or log; see ``Mutant.hunt``. One line on stdout has the result. The
-exit status is CAUGHT if something was found. The variable PAXOS_LIKELY_SEED names a seed of the range that is played first.
+KIND is cluster, groups, leases, moves, service, clients, events, idle or log; see ``Mutant.hunt``. One line on stdout has the
+result. The exit status is CAUGHT if something was found. The variable PAXOS_LIKELY_SEED names a seed of the range that is
+played first.
 """
 
 from __future__ import annotations
@@ -59,6 +60,12 @@ def _clients(seed: int) -> str | None:
     return run(Plan(seconds=3, groups=None, workload="clients"), seed).violation
 
 
+def _events(seed: int) -> str | None:
+    from paxos.testing.campaign import Plan, run
+
+    return run(Plan(seconds=3, groups=None, workload="events"), seed).violation
+
+
 def _idle(seed: int) -> str | None:
     from paxos.testing.cluster import Violation
     from proof.idle_leases import idle
@@ -102,7 +109,7 @@ def main(arguments: Sequence[str]) -> int:
         return _test(scope[0])
     plays = {
         "cluster": _cluster, "groups": _groups, "idle": _idle, "leases": _leases, "log": _log, "moves": _moves,
-        "service": _service, "clients": _clients,
+        "service": _service, "clients": _clients, "events": _events,
     }  # fmt: skip
     play = plays[kind]
     likely = int(os.environ.get("PAXOS_LIKELY_SEED", first))

@@ -1,0 +1,94 @@
+"""A part of the workload ``service``: in some runs the ledgers emit their entries, and a subscriber follows each group.
+
+So the events meet upgrades, skipped values, groups that move, and restores.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Final
+
+from paxos.api.group import Group
+from paxos.errors import EventsLost, OutcomeUnknown, Refused
+from paxos.machine.commands import Query
+from paxos.testing.cluster import Violation
+from paxos.testing.subscribers import Item, Reading, judge_reading
+
+__all__ = ["EMITS", "TOPIC", "Follower"]
+
+#: A ledger emits the entries of the requests whose names begin so.
+EMITS: Final = "e"
+TOPIC: Final = "entries"
+#: A follower must have all events so many simulated seconds after all nodes have them.
+CAUGHT_UP_WITHIN: Final = 30
+
+
+class Follower:
+    """Reads the length of a ledger, and subscribes after that read. After an error, it goes on with its cursor.
+
+    ``reach`` returns a handle of the group, and the query for its length. ``has_skipped`` says whether the cluster may have
+    skipped a value.
+    """
+
+    def __init__(
+        self,
+        name: str,
+        reach: Callable[[], Awaitable[tuple[Group, Query[int]]]],
+        has_skipped: Callable[[], bool],
+        hits: Counter[str],
+    ) -> None:
+        self._name, self._reach, self._has_skipped, self._hits = name, reach, has_skipped, hits
+        self._readings: list[Reading] = []
+        self._reading: Reading | None = None
+        self._task = asyncio.create_task(self._run())
+        self._task.add_done_callback(lambda task: task.cancelled() or task.result())  # an error ends the run at once
+
+    def stop(self) -> None:
+        self._task.cancel()
+
+    async def _run(self) -> None:
+        while True:
+            try:
+                await self._follow(*await self._reach())
+            except (Refused, OutcomeUnknown):
+                await asyncio.sleep(0.2)
+            except EventsLost as error:
+                if not self._has_skipped():
+                    raise Violation(f"{self._name} has got EventsLost without a reason: {error}") from error
+                self._hits["cursors ended by a skip"] += 1
+                self._reading = None
+
+    async def _follow(self, handle: Group, length: Query[int]) -> None:
+        if self._reading is None:
+            first, cursor = await handle.read(length, with_cursor=True, timeout=1)
+            self._reading = Reading(self._name, TOPIC, first, cursor=cursor)
+            self._readings.append(self._reading)
+        async with handle.events(TOPIC, after=self._reading.cursor, timeout=1) as events:
+            async for event in events:
+                self._reading.places.append(event.value.place)
+                self._reading.cursor = event.cursor
+                self._hits["events"] += 1
+
+    async def judge(self, requests: Sequence[str]) -> None:
+        """Checks that the follower gets the events of all these requests of its ledger. Raises Violation."""
+        items = [Item(TOPIC if request.startswith(EMITS) else "", 0) for request in requests]
+        last = max((place for place, item in enumerate(items) if item.topic), default=-1)
+        for _ in range(CAUGHT_UP_WITHIN * 10):
+            if (now := self._reading) is not None and max([(now.first or 0) - 1, *now.places]) >= last:
+                break
+            await asyncio.sleep(0.1)
+        else:
+            raise Violation(f"{self._name} does not get the event of the entry {last} within {CAUGHT_UP_WITHIN} s")
+        for reading in self._readings:
+            judge_reading(reading, items)
+
+    async def judge_restored(self, handle: Group) -> None:
+        """Checks that a restored group refuses the cursor of this follower. Raises Violation, or the errors of a call."""
+        if self._reading is not None:
+            try:
+                async with handle.events(TOPIC, after=self._readings[0].cursor, timeout=1):
+                    raise Violation(f"the cursor of {self._name} still works after a restore")
+            except EventsLost:
+                self._hits["cursors ended by a restore"] += 1
