@@ -86,7 +86,10 @@ cdef void alive_heard(Host *h, const Frame *frame) noexcept nogil:
 
 
 cdef void _check_majority(Host *h, Group *g) noexcept nogil:
-    """Reports the silent members to a sleeping master, if the others are no majority. It would not notice that it is cut off."""
+    """Reports the silent members to a master, if the others are no majority. In its sleep it would not notice that it is cut off.
+
+    A master that is still awake must know it, too. Otherwise it may fall asleep before its own timeout.
+    """
     cdef uint32_t i, silent = 0
     for i in range(g.replica.members.count):
         if i != g.replica.self and g.places[i] != NOWHERE and h.alive[g.places[i]] == 0:
@@ -107,7 +110,7 @@ cdef void _lost(Host *h, uint32_t index) noexcept nogil:
         if place != NOWHERE and g.replica.master == h.formation.members.members[index].node:
             replica_peer(g.replica, h.now, place, False)
             execute_effects(h, &g.replica.out, g)
-        elif place != NOWHERE and g.replica.asleep and g.replica.role == ROLE_MASTER:
+        elif place != NOWHERE and g.replica.role == ROLE_MASTER:
             _check_majority(h, g)
 
 

@@ -586,6 +586,20 @@ def test_a_master_does_not_sleep_without_a_majority(cluster: Cluster, idle: int)
     assert cluster.run_until(lambda: cluster.master(group) is None, 2)
 
 
+@pytest.mark.parametrize("idle", [0.001, 0.05, 0.1, 0.2, 5])
+def test_a_master_that_is_cut_off_steps_down_before_or_during_its_sleep(cluster: Cluster, idle: float) -> None:
+    """Its subscribers would wait in silence for ever. No connection ends, so only the silence shows the partition."""
+    group = make(cluster, 1, 2, 3)
+    cluster.run(2)
+    master = cluster.master(group)
+    assert master is not None
+    master.submit(call := Callback(), b"set:a:1:", group=group)
+    assert cluster.run_until(call.done, 1)
+    cluster.run(idle)
+    cluster.cut([master], cluster.replicas)
+    assert cluster.run_until(lambda: master.status(group).role != "master", 3)
+
+
 @pytest.mark.parametrize("kind", [ChangeKind.REMOVE, ChangeKind.REPLACE])
 def test_the_first_group_keeps_its_majority_if_a_voter_leaves_at_the_same_moment(kind: ChangeKind) -> None:
     """Without groups, a change of the members does not wait for any. So try each delay between the two calls."""
