@@ -83,6 +83,10 @@ class Herald(Replicated):
         self.announce([self.timers.pop(0)[1]], 0)
 
 
+#: The ways to name the herald. The last one also means the other state machines.
+MACHINES: Final[tuple[type[Herald] | int | None, ...]] = Herald, 0, None
+
+
 @dataclass(slots=True, eq=False)
 class Reading:
     """The events that a subscriber has got, over any number of subscriptions that go on after each other's cursors."""
@@ -197,7 +201,7 @@ class Subscribers(Scene):
                     Herald.since(1 << 30), with_cursor=True, timeout=1
                 )
                 self.hits["read, then subscribed"] += 1
-        machine = dice.choice([Herald, 0, None] if each.prefix else [Herald, 0])
+        machine = dice.choice(MACHINES if each.prefix else MACHINES[:2])
         events = handle.events(each.prefix, after=reading.cursor, timeout=dice.choice([0.5, 2, 5]), machine=machine)
         try:
             async with events:
