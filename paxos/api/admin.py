@@ -263,6 +263,13 @@ class Admin(_Admin):
         """Yields the present members, and then the new members after each change; see :meth:`Group.masters`."""
         return changes(self._waiter, self._node.memberships())
 
+    def group_changes(self) -> AsyncIterator[int]:
+        """Yields at once, and then whenever :meth:`Node.groups` may have other groups, or groups on other nodes.
+
+        Each number only differs from the one before. The iteration ends when the node or the client is closed.
+        """
+        return changes(self._waiter, self._node.group_changes())
+
     def on_members_change(self, call: Callable[[Members], object]) -> Callable[[], None]:
         """Calls ``call`` with the new members each time this node learns of a change; see :meth:`Group.on_master_change`."""
         return self._node.on_members_change(checked_callback(call))
@@ -366,6 +373,7 @@ class SyncAdmin(_Admin):
     promote = blocking(Admin.promote)
     move = blocking(Admin.move)
     memberships = blocking_iterator(Admin.memberships)
+    group_changes = blocking_iterator(Admin.group_changes)
     on_members_change = unchanged(Admin.on_members_change)
     set_voters = blocking(Admin.set_voters)
     transfer_all = blocking(Admin.transfer_all)

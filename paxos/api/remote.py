@@ -293,6 +293,9 @@ class RemoteNode(RemoteGroup):
     def memberships(self) -> NextChange:
         return self._changes("NEXTMEMBERS")
 
+    def group_changes(self) -> NextChange:
+        return self._changes("NEXTGROUPS")
+
     def change_members(self, done: Completion, change: MembershipChange, timeout: float) -> None:
         self._ask(
             done, "CHANGEMEMBERS", timeout, kind=change.kind.name, node_id=change.node_id, other=change.other,

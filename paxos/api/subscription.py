@@ -12,6 +12,7 @@ from typing import Any, Final, Self
 from paxos.api.calls import GroupCalls
 from paxos.api.waiting import Waiter, blocking
 from paxos.errors import ConfigError, EventsLost, NodeClosed
+from paxos.logs import logger
 from paxos.machine.choice import machine_id
 from paxos.machine.events import LONGEST_TOPIC, event_value, topic_bytes, topic_text
 from paxos.machine.replicated import Replicated
@@ -59,6 +60,24 @@ class Event:
         except TypeError:
             value = "<unknown>"
         return f"Event(topic={self.topic!r}, value={value}, cursor={self.cursor!r})"
+
+
+class _Ready:
+    """Waits for a change of a feed in place of a caller."""
+
+    def __init__(self, call: Callable[[], object]) -> None:
+        self._call = call
+
+    def done(self) -> bool:
+        return False
+
+    def set_result(self, result: object, /) -> None:
+        try:
+            self._call()
+        except Exception:
+            logger.exception("the function of when_ready() has raised an error")
+
+    set_exception = set_result
 
 
 class _AnySubscription:
@@ -147,6 +166,17 @@ class _AnySubscription:
         until a subscription without ``after`` has begun.
         """
         return self._last_cursor if self._feed.closed else self._feed.cursor()
+
+    def when_ready(self, call: Callable[[], object]) -> None:
+        """Calls ``call`` once, as soon as ``get(0)`` may have an event or an error. So one thread can serve many subscriptions.
+
+        Call ``get(0)`` until it returns None, and then this method. ``call`` may run at once, or on a thread of the library. It
+        must not block. Its exceptions are logged.
+        """
+        feed = self._feed
+        feed.waiters.append(_Ready(call))  # first, so that no change is missed
+        if not feed.attached or feed.entries or feed.closed:
+            feed.wake()
 
     def close(self) -> None:
         """Ends the subscription and its iterations. It also ends when nothing refers to it any more."""

@@ -28,6 +28,7 @@ from paxos.status import GroupInfo
 from paxos.system.epochs import epoch_at
 from paxos.system.group_table import GroupAnswer, GroupRow, checked_name
 from paxos.system.records import EMPTY, CreateGroup, KnownKinds, SetVoters
+from paxos.tasks.subscriptions import Subscriptions
 from paxos.tasks.completion import Completion, nanoseconds
 from paxos.tasks.runner import Task, Tasks
 
@@ -59,6 +60,9 @@ class Cluster:
         wall: Callable[[], int],
     ) -> None:
         self._groups = groups
+        #: A number that changes with the groups, and the callbacks for each new one.
+        self.groups_mark = 0
+        self.group_changes: Subscriptions[int] = Subscriptions("groups", groups.first.alarms)
         self._first = first = groups.first
         self._table = groups.table
         self.versions = versions
@@ -104,11 +108,20 @@ class Cluster:
         """Call this after the first group has handled events."""
         self.versions.notice(first)
         self._groups.follow_table()
+        self._tell_of_groups()
         self._drops.follow_table()
         if self.versions.starting:
             self.versions.continue_start()
         if (self._reporting is None or self._reporting.done()) and self._must_report_kinds():
             self._reporting = first.tasks.start(self._report_kinds())
+
+    def _tell_of_groups(self) -> None:
+        # The first two numbers name the set of groups at any node. The others change when a group moves or starts here.
+        table = self._groups.table
+        mark = hash((table.newest, len(table.rows), table.revision, len(self._groups.running)))
+        if mark != self.groups_mark:
+            self.groups_mark = mark
+            self.group_changes.tell(mark)
 
     def tend_members(self, active: Mapping[int, None]) -> None:
         """Makes the members of the named groups follow those of the cluster. Call this every second.

@@ -421,6 +421,20 @@ class LocalNode(LocalGroup):
         group = self.group
         return partial(self._next_change, group, group.members.watch, lambda: group.members.now)
 
+    def group_changes(self) -> NextChange:
+        first, cluster = self.group, self._runtime.cluster
+
+        def watch(call: Callable[[Any], object], ended: Callable[[], object]) -> Callable[[], None]:
+            stops = cluster.group_changes.add(call), first.members.watch(bool, ended)  # the second tells of the end
+
+            def stop() -> None:
+                for each in stops:
+                    each()
+
+            return stop
+
+        return partial(self._next_change, first, watch, lambda: cluster.groups_mark)
+
     def change_members(self, done: Completion, change: MembershipChange, timeout: float) -> None:
         self._runtime.cluster.changes.request(done, change, timeout)
 

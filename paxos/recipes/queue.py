@@ -2,151 +2,201 @@
 
 from __future__ import annotations
 
-import asyncio
-import contextlib
-import heapq
-from collections.abc import AsyncIterator
-from dataclasses import dataclass
-from typing import Any
+import math
+from types import TracebackType
+from typing import Any, Generic, Self, overload
 
-import msgspec
+from typing_extensions import TypeVar
 
-from paxos import Group, Replicated, command, query
-from paxos.recipes.handle import POLL_PERIOD, TEMPORARY_ERRORS, Handle, Seconds
+from paxos import ConfigError, Group, SyncGroup, command
+from paxos.recipes.handle import AnyGroup
+from paxos.recipes.jobs import Delay, Job, JobMachine, Name
+from paxos.recipes.waiting import blocking, finish
+from paxos.recipes.workers import AsyncJobs, Jobs, Rules, SyncJobs, Worker
 
-__all__ = ["AsyncQueue", "Job", "Queue"]
+__all__ = ["AsyncQueue", "Queue", "SyncQueue"]
 
-
-@dataclass(frozen=True)
-class Job:
-    """An item that a worker has taken."""
-
-    id: int
-    item: Any
-    attempt: int
-    """How often the item was taken, this time included."""
+T = TypeVar("T", default=Any)
 
 
-class _Entry(msgspec.Struct):
-    queue: str
-    item: Any
-    attempts: int = 0
-    taken: bool = False
+class Queue(JobMachine[T]):
+    """A state machine with any number of queues. Names have up to 1,000 characters. :meth:`on` returns one queue.
 
-
-class Queue(Replicated):
-    """A state machine with any number of queues. Items are plain data, as the values of a :class:`Dict`.
-
-    :meth:`on` returns one queue, for asyncio. With threads, use the commands: ``node.execute(Queue.put("mails", item))``.
+    Items are plain data, and they come back exactly. Name classes of your own in a subclass, so that the nodes know them:
+    ``class Mails(Queue[Welcome | Invoice])``. The commands of a subclass may call ``self.put``.
     """
 
-    _entries: dict[int, _Entry]
-    _ready: dict[str, list[int]]  # for each queue: a heap of the ids that can be taken
-    _taken: list[tuple[float, int]]  # a heap of the times at which items come back. Some items are acknowledged
-    _newest: int
-
-    def __init__(self) -> None:
-        self._entries = {}
-        self._ready = {}
-        self._taken = []
-        self._newest = 0
-
     @command
-    def put(self, name: str, item: Any) -> int:
-        """Adds an item to a queue, and returns its id."""
-        self._newest = self.paxos.next_number(self._newest)
-        self._entries[self._newest] = _Entry(name, item)
-        self._ready.setdefault(name, []).append(self._newest)
-        return self._newest
+    def put(self, name: Name, item: T, delay: Delay = 0) -> int:
+        """Adds an item to a queue, and returns its id. A worker can take it after ``delay`` seconds."""
+        return self._add_job(name, item, delay)
 
-    @command
-    def take(self, name: str, visibility: Seconds) -> Job | None:
-        """Returns the oldest item of a queue, and hides it for ``visibility`` seconds. Returns None if there is none."""
-        if name not in self._ready:
-            return None
-        id_ = heapq.heappop(self._ready[name])
-        if not self._ready[name]:
-            del self._ready[name]
-        entry = self._entries[id_]
-        entry.attempts += 1
-        entry.taken = True
-        heapq.heappush(self._taken, (self.paxos.steady + visibility, id_))
-        return Job(id_, entry.item, entry.attempts)
-
-    @command
-    def ack(self, job: int) -> bool:
-        """Deletes the item with this id, because its work is done. Returns False if it was deleted before."""
-        entry = self._entries.pop(job, None)
-        if entry is not None and not entry.taken:  # the worker was late, so the item has come back
-            self._ready[entry.queue] = sorted(set(self._ready[entry.queue]) - {job})
-            if not self._ready[entry.queue]:
-                del self._ready[entry.queue]
-        while self._taken and self._taken[0][1] not in self._entries:
-            heapq.heappop(self._taken)
-        return entry is not None
-
-    @query
-    def waiting(self, name: str) -> int:
-        """Returns the number of items that can be taken from a queue."""
-        return len(self._ready.get(name, ()))
-
-    def wake_at(self) -> float | None:
-        return self._taken[0][0] if self._taken else None
-
-    def wake(self) -> None:
-        while self._taken and self._taken[0][0] <= self.paxos.steady:
-            _, id_ = heapq.heappop(self._taken)
-            if (entry := self._entries.get(id_)) is not None:
-                entry.taken = False
-                heapq.heappush(self._ready.setdefault(entry.queue, []), id_)
-
+    @overload
     @classmethod
     def on(
-        cls, node: Group, name: str, *, visibility: float = 30.0, machine: int | None = None, timeout: float = 30.0
-    ) -> AsyncQueue:
-        """Returns the queue ``name`` on a group that has a :class:`Queue`. For ``machine``, see :meth:`paxos.Group.execute`.
+        cls, group: Group, name: str, *, visibility: float = 30.0, attempts: int | None = 10, pause: float = 1.0,
+        machine: int | None = None, timeout: float = 10.0,
+    ) -> AsyncQueue[T]: ...  # fmt: skip
+    @overload
+    @classmethod
+    def on(
+        cls, group: SyncGroup, name: str, *, visibility: float = 30.0, attempts: int | None = 10, pause: float = 1.0,
+        machine: int | None = None, timeout: float = 10.0,
+    ) -> SyncQueue[T]: ...  # fmt: skip
+    @classmethod
+    def on(
+        cls, group: AnyGroup, name: str, *, visibility: float = 30.0, attempts: int | None = 10, pause: float = 1.0,
+        machine: int | None = None, timeout: float = 10.0,
+    ) -> AsyncQueue[T] | SyncQueue[T]:  # fmt: skip
+        """Returns the queue ``name`` of a node, a client or a group, for asyncio or for threads.
 
-        :param visibility: seconds that a worker has for an item, before another worker can take it.
+        The first three options concern the jobs that this object takes.
+
+        :param visibility: seconds after the last sign of life of a worker until another one can take its job.
+        :param attempts: an item becomes a dead letter when the attempt with this number fails. None: never.
+        :param pause: seconds until the next attempt, after an exception in the block of ``job()``. The pause doubles with each
+            attempt, up to 10 minutes.
+        :param machine: the id of the state machine; see :meth:`paxos.Group.execute`.
+        :param timeout: seconds that each call may take. A waiting worker gets :exc:`paxos.NotAvailable` if no node with a
+            master has served it for so long.
+        :raises InvalidValue, ConfigError: the name or an option is not valid.
         """
-        return AsyncQueue(node, name, visibility, machine, timeout)
+        rules = Rules(visibility, attempts, pause)
+        return (AsyncQueue if isinstance(group, Group) else SyncQueue)(cls, group, name, machine, timeout, rules)
 
 
-class AsyncQueue(Handle):
-    """A queue on a node, for asyncio. ``async for job in queue:`` takes one item after the other.
+class _QueueHandle(Jobs):
+    _kind: type[Queue[Any]]
 
-    The errors are those of :meth:`paxos.Group.execute` and :meth:`paxos.Node.read`.
+    def __init__(
+        self, kind: type[Queue[Any]], group: AnyGroup, name: str, machine: int | None, timeout: float, rules: Rules
+    ) -> None:
+        super().__init__(kind, group, name, machine, timeout)
+        self._worker = Worker(kind, group, name, machine, timeout, rules)
+
+
+class AsyncQueue(_QueueHandle, AsyncJobs[T]):
+    """A queue, for asyncio. :meth:`Queue.on` returns it. Several tasks may use the same object.
+
+    ``async for job in queue`` calls :meth:`get` again and again. The errors are those of :meth:`paxos.Group.execute`.
     """
 
-    def __init__(self, node: Group, name: str, visibility: float, machine: int | None, timeout: float) -> None:
-        super().__init__(node, machine, timeout)
-        self._name = name
-        self._take = Queue.take(name, visibility)
+    async def put(self, item: T, *, delay: float = 0.0, key: str | None = None) -> int:
+        """Adds an item, and returns its id. A worker can take it after ``delay`` seconds.
 
-    async def put(self, item: Any, *, key: str | None = None) -> int:
-        """Adds an item, and returns its id. Calls with the same ``key`` add only one item."""
-        return await self._execute(Queue.put(self._name, item), key)
+        Calls with the same ``key`` add only one item.
+        """
+        return await self._execute(self._kind.put(self._name, item, delay), key)
 
-    async def get(self) -> Job:
-        """Waits for an item, also while the cluster has no master. Call :meth:`ack` after the work is done."""
-        while True:
-            with contextlib.suppress(*TEMPORARY_ERRORS):  # if an item was taken nevertheless, it comes back
-                if (job := await self._execute(self._take)) is not None:
-                    return job
-                while not await self._read(Queue.waiting(self._name), "stale"):
-                    await asyncio.sleep(POLL_PERIOD)
-                continue
-            await asyncio.sleep(POLL_PERIOD)
+    def job(self) -> AsyncJobBlock[T]:
+        """Waits for a job, and keeps it while a block runs: ``async with queue.job() as job:``.
 
-    async def ack(self, job: Job) -> bool:
-        """Deletes an item, because its work is done. Returns False if another worker has done this before."""
-        if not isinstance(job, Job):
-            raise TypeError(f"ack() takes the Job that get() has returned, not {job!r:.80}")
-        return await self._execute(Queue.ack(job.id))
+        The end of the block calls :meth:`ack`. An exception calls :meth:`nack`, and goes on to the caller. If the block has
+        called one of the two itself, its end does nothing. The block is not interrupted if the worker loses the job, for example
+        because it is cut off. So a job may run twice at the same time.
+        """
+        return AsyncJobBlock(self._worker)
 
-    async def waiting(self) -> int:
-        """Returns the number of items that can be taken."""
-        return await self._read(Queue.waiting(self._name))
+    @overload
+    async def get(self, timeout: None = None) -> Job[T]: ...
+    @overload
+    async def get(self, timeout: float) -> Job[T] | None: ...
+    async def get(self, timeout: float | None = None) -> Job[T] | None:
+        """Waits for a job, and hides it for ``visibility`` seconds. Returns None after ``timeout`` seconds without one.
 
-    async def __aiter__(self) -> AsyncIterator[Job]:
-        while True:
-            yield await self.get()
+        A call that is cancelled or fails hides no job, and uses up no attempt.
+        """
+        if timeout is not None and (
+            isinstance(timeout, bool) or not isinstance(timeout, int | float) or not timeout >= 0
+        ):
+            raise ConfigError(f"timeout={timeout!r:.80} must be a number of seconds from 0 on, or None")
+        return await self._worker.take(math.inf if timeout is None else timeout)
+
+    async def ack(self, job: Job[T]) -> bool:
+        """Deletes an item, because its work is done. Late work counts, too. Returns False if the item was gone."""
+        return await self._worker.ack(job)
+
+    async def nack(self, job: Job[T], *, delay: float = 0.0, error: str = "") -> bool:
+        """Ends an attempt as failed. The item comes back after ``delay`` seconds, or it becomes a dead letter with ``error``.
+
+        Returns False, and changes nothing, if the attempt was over.
+        """
+        return await self._worker.nack(job, delay, error)
+
+    async def extend(self, job: Job[T], seconds: float | None = None) -> bool:
+        """Hides a job for ``seconds`` from now, or for ``visibility``. Returns False, and changes nothing, if the attempt was over."""
+        return await self._worker.extend(job, seconds)
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> Job[T]:
+        return await self.get()
+
+
+class SyncQueue(_QueueHandle, SyncJobs[T]):
+    """Is :class:`AsyncQueue` for threads: ``with queue.job() as job:``, or ``for job in queue:``."""
+
+    put = blocking(AsyncQueue.put)
+    ack = blocking(AsyncQueue.ack)
+    nack = blocking(AsyncQueue.nack)
+    extend = blocking(AsyncQueue.extend)
+
+    def job(self) -> SyncJobBlock[T]:
+        """Waits for a job, and keeps it while a block runs; see :meth:`AsyncQueue.job`. A thread gives the job more time."""
+        return SyncJobBlock(self._worker)
+
+    @overload
+    def get(self, timeout: None = None) -> Job[T]: ...
+    @overload
+    def get(self, timeout: float) -> Job[T] | None: ...
+    def get(self, timeout: float | None = None) -> Job[T] | None:
+        """Waits for a job; see :meth:`AsyncQueue.get`."""
+        job: Job[T] | None = finish(AsyncQueue.get(self, timeout))  # type: ignore[call-overload]
+        return job
+
+    def __iter__(self) -> Self:
+        return self
+
+    def __next__(self) -> Job[T]:
+        return self.get()
+
+
+class _JobBlock(Generic[T]):
+    def __init__(self, worker: Worker) -> None:
+        self._worker = worker
+        self._used = False
+
+    async def _enter(self) -> Job[T]:
+        if self._used:
+            raise RuntimeError("each block needs its own call of job()")
+        self._used = True
+        job = await self._worker.take(math.inf)
+        assert job is not None
+        self._job = job
+        self._worker.begin(job)
+        return job
+
+
+class AsyncJobBlock(_JobBlock[T]):
+    """The result of :meth:`AsyncQueue.job`."""
+
+    async def __aenter__(self) -> Job[T]:
+        return await self._enter()
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        await self._worker.end(self._job, error)
+
+
+class SyncJobBlock(_JobBlock[T]):
+    """The result of :meth:`SyncQueue.job`."""
+
+    def __enter__(self) -> Job[T]:
+        return finish(self._enter())
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        finish(self._worker.end(self._job, error))

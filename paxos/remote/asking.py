@@ -42,7 +42,7 @@ def ask(link: Link, done: Completion, group: Target, name: str, timeout: float, 
 
 
 class Watch:
-    """Follows the master or the members, for one iteration or callback. ``name`` is the call that waits for a change.
+    """Follows the master, the members or the groups, for one iteration or callback. The call ``name`` waits for a change.
 
     While no node answers, the master is None, and the members stay as they are.
     """
@@ -53,7 +53,7 @@ class Watch:
 
     def next_change(self, post: Post, done: Completion, known: object) -> Callable[[], None]:
         """Is a :data:`paxos.tasks.subscriptions.NextChange`, once it has ``post``."""
-        return _Wait(self, done, [known] if isinstance(known, Master | Members | None) else []).start(post)
+        return _Wait(self, done, [known] if isinstance(known, Master | Members | int | None) else []).start(post)
 
     def on_change(self, post: Post, call: Callable[[Any], object]) -> Callable[[], None]:
         """Calls ``call`` after each change, in the event loop of the link. Returns a function that ends these calls."""
@@ -67,11 +67,13 @@ class Watch:
             Then(done, verb.decode), self._group, self._name, _REACH, words, False, hold=verb.hold, watches=True
         )
 
-    def taken(self, value: Master | Members | None, moves: int) -> list[object]:
+    def taken(self, value: Master | Members | int | None, moves: int) -> list[object]:
         """Returns a list with the value for the caller, or an empty one. ``value`` is None if no node has told one.
 
         The next node of a client may lag behind, but the versions of one cluster must not go back.
         """
+        if isinstance(value, int):  # the marks of the groups have no order
+            return [value]
         if value is not None and (moves, value.version) >= self._newest:
             self._newest = moves, value.version
             return [value]
@@ -130,7 +132,7 @@ class _Wait:
         """Whether an iteration cannot begin, as at a node that does not hold the group."""
         return call.refused and not self._known and not isinstance(error, NodeClosed)
 
-    def _hear(self, link: Link, value: Master | Members | None) -> None:
+    def _hear(self, link: Link, value: Master | Members | int | None) -> None:
         if (taken := self._watch.taken(value, link.home.moves)) and taken != self._known:
             self._tell(taken[0])
 

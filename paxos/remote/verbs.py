@@ -158,6 +158,7 @@ VERBS: Final[dict[str, Verb]] = {
     "GROUPS": Verb(_method("groups"), ANY_USER, _NODE, result=list[GroupInfo]),
     "NEXTMASTER": _watch(methodcaller("masters"), _GROUP, Master | None),
     "NEXTMEMBERS": _watch(methodcaller("memberships"), _NODE, Members),
+    "NEXTGROUPS": _watch(methodcaller("group_changes"), _NODE, int),
     "CREATEGROUP": Verb(
         _create_group, CREATE, _NODE, Effect.CLUSTER, {"name": str, "kind": str, "voters": _VOTERS}, int
     ),

@@ -1,0 +1,439 @@
+"""The state of queues and outboxes: jobs that are delivered at least once.
+
+A worker names each request for a job with a random *ticket*. The ticket gets a job, or it waits in the line of its queue. A new
+job *calls* one ticket with an event, and its worker asks again. Nothing is reserved for a called worker, because it may be dead.
+If the job stays, more and more tickets are called.
+"""
+
+from __future__ import annotations
+
+import functools
+import inspect
+import itertools
+import types
+import typing
+from collections import OrderedDict
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field
+from typing import Annotated, Any, Final, Generic, Self, TypeAlias
+
+import msgspec
+from sortedcontainers import SortedList
+from typing_extensions import TypeVar
+
+from paxos import ConfigError, Replicated, Transient, command, query
+
+__all__ = ["CALLS", "LONGEST_ERROR", "Counts", "DeadLetter", "Delay", "Job", "JobMachine", "Name", "named_classes"]
+
+T = TypeVar("T", default=Any)
+
+#: The topic that calls a ticket is this text, and the ticket.
+CALLS: Final = "queues/"
+#: Seconds that called workers have for a job, before twice as many are called.
+ANSWER: Final = 0.2
+#: The most timers that one ``wake`` handles, and the most tickets that it calls.
+AT_ONCE: Final = 32
+#: Seconds after which a ticket is forgotten. A living worker then asks again, so only dead ones leave the line.
+TICKET_LIFE: Final = 3600.0
+#: The most characters of an error that a job keeps.
+LONGEST_ERROR: Final = 1000
+
+Name: TypeAlias = Annotated[str, msgspec.Meta(max_length=1000)]
+Ticket: TypeAlias = Annotated[str, msgspec.Meta(min_length=32, max_length=32)]
+Delay: TypeAlias = Annotated[float, msgspec.Meta(ge=0, le=365 * 86400)]
+Visibility: TypeAlias = Annotated[float, msgspec.Meta(ge=0.1, le=365 * 86400)]
+_Timer: TypeAlias = tuple[int, Any]
+_JOB, _TICKET, _LINE = range(3)  # the kinds of timers
+
+
+@dataclass(frozen=True)
+class Job(Generic[T]):
+    """One attempt of a worker at an item."""
+
+    id: int
+    """The number of the item. It is never used again, not even after a restore."""
+    item: T
+    attempt: int
+    """How often the item was taken, this time included."""
+    added: float
+    """The agreed time at which the item was added, in seconds since 1970."""
+    ticket: str = field(repr=False)
+    """Tells this attempt from all others."""
+
+
+@dataclass(frozen=True)
+class DeadLetter(Generic[T]):
+    """An item that has used up its attempts. It stays until somebody retries or deletes it."""
+
+    id: int
+    item: T
+    attempts: int
+    error: str
+    """Why the last attempt has failed."""
+
+
+@dataclass(frozen=True)
+class Counts:
+    """The numbers of items in a queue or an outbox."""
+
+    ready: int = 0
+    """A worker can take them now."""
+    delayed: int = 0
+    """They wait for their first or their next attempt."""
+    taken: int = 0
+    dead: int = 0
+
+
+@dataclass(frozen=True)
+class JobReady:
+    """The event that tells a worker to ask for a job."""
+
+
+@dataclass(slots=True)
+class _StoredJob:
+    queue: str
+    item: Any
+    added: float
+    attempts: int = 0
+    ticket: str | None = None  # of the attempt that runs now
+    last: bool = False  # whether that attempt is the last one
+    error: str = ""
+
+
+@dataclass(slots=True)
+class _JobQueue:
+    # An OrderedDict finds its first key at once, however many keys were deleted.
+    ready: OrderedDict[int, None] = field(default_factory=OrderedDict)
+    dead: OrderedDict[int, None] = field(default_factory=OrderedDict)
+    line: OrderedDict[str, None] = field(default_factory=OrderedDict)
+    delayed: int = 0
+    taken: int = 0
+    calls: int = 1  # how many tickets the last round has called
+
+
+class _JobStore:
+    """All data of a :class:`JobMachine`. So a subclass gets only one attribute, and an upgrade carries it over."""
+
+    jobs: dict[int, _StoredJob]
+    queues: dict[str, _JobQueue]
+    holders: dict[str, int]  # the job of each ticket that has one
+    waiters: dict[str, str]  # the queue of each ticket in a line
+    timers: dict[_Timer, float]  # a ticket with a timer waits in a line, or it is void
+    newest: int
+    by_time: Transient[SortedList]
+
+    def __init__(self) -> None:
+        self.jobs, self.queues, self.holders, self.waiters, self.timers = {}, {}, {}, {}, {}
+        self.newest = 0
+        self.after_restore()
+
+    def after_restore(self) -> None:
+        self.by_time = SortedList(zip(self.timers.values(), self.timers, strict=True))
+
+    def plan(self, timer: _Timer, at: float | None) -> None:
+        """Sets a timer to a steady time, or removes it."""
+        if (before := self.timers.pop(timer, None)) is not None:
+            self.by_time.remove((before, timer))
+        if at is not None:
+            self.timers[timer] = at
+            self.by_time.add((at, timer))
+
+    def queue(self, name: str) -> _JobQueue:
+        if name not in self.queues:
+            self.queues[name] = _JobQueue()
+        return self.queues[name]
+
+    def add(self, name: str, item: object, added: float, next_number: Callable[[int], int]) -> int:
+        self.newest = next_number(self.newest)
+        self.jobs[self.newest] = _StoredJob(name, item, added)
+        return self.newest
+
+
+def named_classes(owner: type) -> Iterator[type]:
+    """Yields the classes that a class of state machines names in brackets, as in ``class Mails(Queue[Mail | Sms])``."""
+    for each in owner.__mro__:
+        for base in vars(each).get("__orig_bases__", ()):
+            if isinstance(origin := typing.get_origin(base), type) and issubclass(origin, JobMachine):
+                for hint in typing.get_args(base):
+                    is_union = typing.get_origin(hint) in (typing.Union, types.UnionType)
+                    for choice in typing.get_args(hint) if is_union else (hint,):
+                        kind = dict if typing.is_typeddict(choice) else typing.get_origin(choice) or choice
+                        if isinstance(kind, type) and kind not in (Any, object):
+                            yield kind
+
+
+class JobMachine(Replicated, Generic[T]):
+    """What :class:`Queue` and :class:`Outbox` share. Their handles call these commands and queries.
+
+    A subclass need not call ``__init__``, ``wake_at`` or ``wake`` of this class.
+    """
+
+    emits = JobReady
+
+    _jobs: _JobStore
+
+    def __new__(cls, *args: Any, **kwargs: Any) -> Self:
+        machine = super().__new__(cls)
+        machine._jobs = _JobStore()
+        return machine
+
+    def __init_subclass__(cls, **kwargs: Any) -> None:
+        super().__init_subclass__(**kwargs)
+        _share_timer(cls)
+        if inspect.isfunction(convert := vars(cls).get("upgrade_from")):
+
+            @functools.wraps(convert)
+            def upgrade_from(self: JobMachine[Any], old: object) -> None:
+                if "upgrade_item" in vars(cls):  # an inherited one is meant for an earlier upgrade
+                    for job in self._jobs.jobs.values():
+                        job.item = self.upgrade_item(job.item)
+                convert(self, old)
+
+            cls.upgrade_from = upgrade_from  # type: ignore[attr-defined]
+
+    def upgrade_item(self, old: Any) -> T:
+        """Converts one stored item at an upgrade, before ``upgrade_from``. Override it if the class of the items changes."""
+        return typing.cast("T", old)
+
+    def check(self) -> None:
+        """Also raises ConfigError if an upgrade would leave items of a class that the new version lacks."""
+        super().check()
+        kind = next((each for each in type(self).__mro__ if "upgrade_from" in vars(each)), None)
+        if kind is None or "upgrade_item" in vars(kind):
+            return
+        try:
+            hints = typing.get_type_hints(vars(kind)["upgrade_from"])
+        except NameError:  # a local class; the upgrade itself then names such an item
+            return
+        old = next(hint for name, hint in hints.items() if name not in ("self", "return"))
+        if lost := [each for each in named_classes(old) if each not in [*named_classes(type(self))]]:
+            raise ConfigError(
+                f"{old.__name__} may hold items of the class {lost[0].__name__}, which {kind.__name__} does not name. Give "
+                f"{kind.__name__} a method `upgrade_item(self, old)` that returns the new form of an item"
+            )
+
+    # -- the calls of workers
+
+    @command
+    def take_job(
+        self,
+        name: Name,
+        ticket: Ticket,
+        visibility: Visibility,
+        attempts: Annotated[int, msgspec.Meta(ge=1)] | None,
+        wait: bool,
+    ) -> Job[T] | None:
+        """Returns the next job of a queue, and hides it for ``visibility`` seconds. It has at most ``attempts`` attempts.
+
+        Returns None if there is no job. With ``wait``, the ticket then joins the line.
+        """
+        store, now = self._jobs, self.paxos.steady
+        self._leave_line(ticket)
+        if ticket in store.holders or (_TICKET, ticket) in store.timers:
+            return None
+        self._handle_timers(2)  # an instance may bring more timers than its `wake` handles
+        queue, found = store.queue(name), None
+        if queue.ready:
+            id_, _ = queue.ready.popitem(last=False)
+            job = store.jobs[id_]
+            job.attempts += 1
+            job.ticket, job.last = ticket, attempts is not None and job.attempts >= attempts
+            store.holders[ticket] = id_
+            store.plan((_JOB, id_), now + visibility)
+            queue.taken += 1
+            found = Job(id_, job.item, job.attempts, job.added, ticket)
+        elif wait:
+            queue.line[ticket], store.waiters[ticket] = None, name
+            store.plan((_TICKET, ticket), now + TICKET_LIFE)
+        self._tidy(name)
+        return found
+
+    @command
+    def void_ticket(self, name: Name, ticket: Ticket, unsure: bool) -> None:
+        """Takes a request back. Its job is the next one again, and has used no attempt.
+
+        ``unsure`` says that a ``take_job`` with this ticket may still come. That command then does nothing.
+        """
+        store = self._jobs
+        waited = self._leave_line(ticket)
+        if (id_ := store.holders.get(ticket)) is not None:
+            self._detach(id_).attempts -= 1
+            self._offer(id_, 0)
+            store.queues[store.jobs[id_].queue].ready.move_to_end(id_, last=False)
+        elif not waited and name in store.queues and store.queues[name].ready:
+            self._call(name, 1)  # the ticket may have been called for this job
+        if unsure:
+            store.plan((_TICKET, ticket), self.paxos.steady + TICKET_LIFE)
+
+    @command
+    def extend_job(self, ticket: Ticket, visibility: Visibility) -> bool:
+        """Hides a job for ``visibility`` seconds from now. Returns False if the attempt of this ticket is over."""
+        if (id_ := self._jobs.holders.get(ticket)) is not None:
+            self._jobs.plan((_JOB, id_), self.paxos.steady + visibility)
+        return id_ is not None
+
+    @command
+    def nack_job(
+        self, ticket: Ticket, delay: Delay, error: Annotated[str, msgspec.Meta(max_length=LONGEST_ERROR)]
+    ) -> bool:
+        """Ends an attempt as failed. The job comes back after ``delay`` seconds. Returns False if the attempt was over."""
+        if (id_ := self._jobs.holders.get(ticket)) is not None:
+            self._fail(id_, delay, error)
+        return id_ is not None
+
+    @command
+    def delete_job(self, name: Name, job: int) -> bool:
+        """Deletes a job of a queue, wherever it is. Returns whether it was there."""
+        found = job in self._jobs.jobs and self._jobs.jobs[job].queue == name
+        if found:
+            self._detach(job)
+            del self._jobs.jobs[job]
+            self._tidy(name)
+        return found
+
+    @command
+    def retry_job(self, name: Name, job: int) -> bool:
+        """Gives a dead letter all its attempts again. Returns False if the job is no dead letter of this queue."""
+        found = name in self._jobs.queues and job in self._jobs.queues[name].dead
+        if found:
+            self._detach(job).attempts = 0
+            self._offer(job, 0)
+        return found
+
+    @query
+    def count_jobs(self, name: Name) -> Counts:
+        """Returns the numbers of jobs in a queue."""
+        queue = self._jobs.queues.get(name)
+        return Counts() if queue is None else Counts(len(queue.ready), queue.delayed, queue.taken, len(queue.dead))
+
+    @query
+    def dead_jobs(self, name: Name, limit: Annotated[int, msgspec.Meta(ge=1, le=1000)]) -> list[DeadLetter[T]]:
+        """Returns the first dead letters of a queue, in the order in which they have died."""
+        store = self._jobs
+        ids = itertools.islice(store.queues[name].dead, limit) if name in store.queues else ()
+        return [DeadLetter(id_, (job := store.jobs[id_]).item, job.attempts, job.error) for id_ in ids]
+
+    @query
+    def ticket_waits(self, ticket: Ticket) -> bool:
+        """Returns whether a ticket is in a line, and so has not been called."""
+        return ticket in self._jobs.waiters
+
+    # -- the moves of a job
+
+    def _add_job(self, name: str, item: T, delay: float) -> int:
+        id_ = self._jobs.add(name, item, self.paxos.now, self.paxos.next_number)
+        self._offer(id_, delay)
+        return id_
+
+    def _offer(self, id_: int, delay: float) -> None:
+        """Makes a job ready after ``delay`` seconds. The job is new, or it was detached."""
+        name = self._jobs.jobs[id_].queue
+        queue = self._jobs.queue(name)
+        if delay > 0:
+            queue.delayed += 1
+            self._jobs.plan((_JOB, id_), self.paxos.steady + delay)
+            return
+        queue.ready[id_] = None
+        if len(queue.ready) == 1:
+            self._became_ready()
+        if queue.line:
+            self._call(name, 1)
+
+    def _became_ready(self) -> None:
+        """Is called when a queue without ready jobs gets one."""
+
+    def _detach(self, id_: int) -> _StoredJob:
+        """Takes a job out of its present place."""
+        store, job = self._jobs, self._jobs.jobs[id_]
+        queue = store.queues[job.queue]
+        if job.ticket is not None:
+            del store.holders[job.ticket]
+            job.ticket = None
+            queue.taken -= 1
+        elif (_JOB, id_) in store.timers:
+            queue.delayed -= 1
+        else:
+            del (queue.ready if id_ in queue.ready else queue.dead)[id_]
+        store.plan((_JOB, id_), None)
+        return job
+
+    def _fail(self, id_: int, delay: float, error: str) -> None:
+        job = self._detach(id_)
+        job.error = error
+        if job.last:
+            self._jobs.queues[job.queue].dead[id_] = None
+        else:
+            self._offer(id_, delay)
+
+    # -- the line
+
+    def _call(self, name: str, count: int) -> None:
+        line = self._jobs.queues[name].line
+        for ticket in [*itertools.islice(line, count)]:
+            self._leave_line(ticket)
+            self.emit(CALLS + ticket, JobReady())
+        self._tidy(name)
+
+    def _leave_line(self, ticket: str) -> bool:
+        store = self._jobs
+        if (name := store.waiters.pop(ticket, None)) is not None:
+            del store.queues[name].line[ticket]
+            store.plan((_TICKET, ticket), None)
+            self._tidy(name)
+        return name is not None
+
+    def _tidy(self, name: str) -> None:
+        """Keeps the timer of a line running while both jobs and tickets wait. Forgets an empty queue."""
+        store, queue = self._jobs, self._jobs.queues[name]
+        if not (queue.ready and queue.line):
+            queue.calls = 1
+            store.plan((_LINE, name), None)
+            if not (queue.ready or queue.line or queue.taken or queue.delayed or queue.dead):
+                del store.queues[name]
+        elif (_LINE, name) not in store.timers:
+            store.plan((_LINE, name), self.paxos.steady + (ANSWER if queue.calls < AT_ONCE else ANSWER / AT_ONCE))
+
+    # -- timers
+
+    def wake_at(self) -> float | None:
+        return self._jobs.by_time[0][0] if self._jobs.timers else None
+
+    def wake(self) -> None:
+        self._handle_timers(AT_ONCE)
+
+    def _handle_timers(self, most: int) -> None:
+        store = self._jobs
+        while most > 0 and store.timers and store.by_time[0][0] <= self.paxos.steady:
+            kind, key = timer = store.by_time[0][1]
+            most -= 1
+            if kind == _LINE:
+                store.plan(timer, None)
+                store.queues[key].calls = calls = min(2 * store.queues[key].calls, AT_ONCE)
+                self._call(key, calls)
+                most -= calls
+            elif kind == _TICKET:
+                if self._leave_line(key):
+                    self.emit(CALLS + key, JobReady())
+                store.plan(timer, None)
+            elif store.jobs[key].ticket is not None:
+                self._fail(key, 0, "the worker has not answered in time")
+            else:
+                self._detach(key)
+                self._offer(key, 0)
+
+
+def _share_timer(kind: Any) -> None:
+    """Lets a class have a timer of its own. Without this, a forgotten ``super().wake()`` would hide jobs for ever."""
+    own_at, own_wake = kind.wake_at, kind.wake
+    if own_at is JobMachine.wake_at and own_wake is JobMachine.wake:
+        return
+
+    def wake_at(self: JobMachine[Any]) -> float | None:
+        return min((at for at in (own_at(self), JobMachine.wake_at(self)) if at is not None), default=None)
+
+    def wake(self: JobMachine[Any]) -> None:
+        if (at := own_at(self)) is not None and at <= self.paxos.steady:
+            own_wake(self)
+        JobMachine.wake(self)
+
+    kind.wake_at, kind.wake = wake_at, wake

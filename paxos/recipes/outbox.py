@@ -1,0 +1,407 @@
+"""An outbox: a command records a side effect in the same instance as its change, and a handler carries it out afterwards."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import copy
+import heapq
+import inspect
+import itertools
+import math
+import types
+import typing
+import uuid
+from collections import deque
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Any, Final, Generic, overload
+
+from typing_extensions import TypeVar
+
+from paxos import (
+    Client,
+    ConfigError,
+    EventsLost,
+    Group,
+    Node,
+    NodeClosed,
+    PaxosError,
+    Subscription,
+    SyncClient,
+    SyncGroup,
+    SyncNode,
+    UnknownGroup,
+    VersionRefused,
+)
+from paxos.recipes.handle import AnyGroup, AnySubscription
+from paxos.recipes.jobs import Counts, Job, JobMachine, JobReady, named_classes
+from paxos.recipes.waiting import finish, runner_for
+from paxos.recipes.workers import AsyncJobs, Rules, SyncJobs, Worker, logger
+
+__all__ = ["Effect", "Outbox", "run_outbox"]
+
+T = TypeVar("T", default=Any)
+
+_TOPIC: Final = "outbox/"
+_NAME: Final = ""  # of the only queue of an outbox
+_IDS: Final = uuid.UUID("5c0b1f0e-7d0a-4c55-9a43-6f7574626f78")
+#: Seconds that a call of a group may take.
+_TIMEOUT: Final = 5.0
+#: So many visits may run, apart from those that are older than ``_SLOW`` seconds. So slow groups hold up nobody for long.
+_VISITS: Final = 32
+_SLOW: Final = 0.1
+#: The first and the longest pause after an error of a group, in seconds.
+_PAUSES: Final = 0.1, 5.0
+
+
+@dataclass(frozen=True)
+class Effect(Generic[T]):
+    """One attempt at a side effect, for the handler of :func:`run_outbox`."""
+
+    id: str
+    """A UUID that is the same in all attempts, and differs for all other effects. Give it to the receiver, for example as an
+    ``Idempotency-Key``."""
+    item: T
+    """The object that was given to :meth:`Outbox.add_effect`."""
+    group: str
+    """The name of the group. It is empty for the first group."""
+    attempt: int
+    """The number of this attempt, from 1."""
+
+
+class Outbox(JobMachine[T]):
+    """A base class for your state machine, with the classes of its side effects: ``class Seats(Outbox[Mail | Sms])``.
+
+    Its commands call :meth:`add_effect`, and :func:`run_outbox` carries the effects out. A group may have one outbox.
+    """
+
+    def __init_subclass__(cls, **kwargs: Any) -> None:
+        # As classes of events they are in the schema, so all nodes agree on what `add_effect` takes.
+        cls.emits = (*_listed(vars(cls).get("emits", ())), *named_classes(cls))
+        super().__init_subclass__(**kwargs)
+
+    def add_effect(self, item: T, *, delay: float = 0.0) -> None:
+        """Records a copy of a side effect, to be carried out after ``delay`` seconds. Call it in a command or in ``wake``.
+
+        A delay that is not above 0 is over already. If the class of ``item`` is not declared, nothing is recorded, and the
+        caller of the command gets :exc:`paxos.EventRefused`.
+        """
+        if any(type(item) in _listed(vars(base).get("emits", ())) for base in type(self).__mro__):
+            self._add_job(_NAME, copy.deepcopy(item), min(delay, 1e9))
+        else:
+            self.emit(_TOPIC, item)  # an exception would stop all nodes, and the item would break each checkpoint
+
+    def _became_ready(self) -> None:
+        self.emit(_TOPIC, JobReady())
+
+    @overload
+    @classmethod
+    def outbox(cls, group: Group, *, timeout: float = 10.0) -> AsyncJobs[T]: ...
+    @overload
+    @classmethod
+    def outbox(cls, group: SyncGroup, *, timeout: float = 10.0) -> SyncJobs[T]: ...
+    @classmethod
+    def outbox(cls, group: AnyGroup, *, timeout: float = 10.0) -> AsyncJobs[T] | SyncJobs[T]:
+        """Returns the outbox of one group for an operator: its counts, and its dead letters."""
+        return (AsyncJobs if isinstance(group, Group) else SyncJobs)(cls, group, _NAME, None, timeout)
+
+
+def _listed(classes: Any) -> tuple[Any, ...]:
+    if isinstance(classes, types.UnionType):
+        return typing.get_args(classes)
+    return classes if isinstance(classes, tuple) else (classes,)
+
+
+@overload
+def run_outbox(
+    node: Node | Client, kinds: type[Outbox[T]] | Sequence[type[Outbox[Any]]],
+    handler: Callable[[Effect[T]], Awaitable[object]], *, attempts: int | None = None, pause: float = 1.0,
+    time_limit: float = 60.0, visibility: float = 10.0, concurrency: int = 8,
+) -> Coroutine[Any, Any, None]: ...  # fmt: skip
+@overload
+def run_outbox(
+    node: SyncNode | SyncClient, kinds: type[Outbox[T]] | Sequence[type[Outbox[Any]]],
+    handler: Callable[[Effect[T]], object], *, attempts: int | None = None, pause: float = 1.0,
+    time_limit: float = 60.0, visibility: float = 10.0, concurrency: int = 8,
+) -> None: ...  # fmt: skip
+def run_outbox(
+    node: Any, kinds: Any, handler: Callable[[Any], Any], *, attempts: int | None = None, pause: float = 1.0,
+    time_limit: float = 60.0, visibility: float = 10.0, concurrency: int = 8,
+) -> Coroutine[Any, Any, None] | None:  # fmt: skip
+    """Calls ``handler`` for the side effects of all groups, until the node or the client is closed. With asyncio, await it.
+
+    Groups may come and go. A client serves all groups, and a node those that it holds. Any number of processes may call this
+    function; they share the work. Each effect is carried out at least once, and effects have no order. If the handler raises an
+    exception, the function logs it, and the effect gets another attempt. It also logs the errors of a group, and tries again.
+
+    :param kinds: your subclass of :class:`Outbox`, or a list of such classes.
+    :param handler: gets an :class:`Effect`. With asyncio it is an ``async def`` function. Otherwise it runs on threads.
+    :param attempts: an effect becomes a dead letter when the attempt with this number fails. None: never.
+    :param pause: seconds after the first failed attempt. The pause doubles with each attempt, up to 10 minutes.
+    :param time_limit: seconds after which an attempt has failed. With asyncio the handler is cancelled. A thread goes on.
+    :param visibility: seconds after the death of this process until another one can take its effects.
+    :param concurrency: the most effects of one group that this call handles at the same time.
+    :raises TypeError, ConfigError, InvalidValue: an argument is not valid.
+    """
+    if not (isinstance(node, Group | SyncGroup) and hasattr(node, "groups")):
+        raise TypeError(f"run_outbox() takes a node or a client, and serves all its groups. It has got {node!r:.80}")
+    classes = list(kinds) if isinstance(kinds, Sequence) else [kinds]
+    if not classes or not all(isinstance(each, type) and issubclass(each, Outbox) for each in classes):
+        raise TypeError(f"run_outbox() takes your subclass of Outbox, or a list of such classes, not {kinds!r:.80}")
+    if not callable(handler) or (isinstance(node, SyncGroup) and inspect.iscoroutinefunction(handler)):
+        wanted = "an `async def`" if isinstance(node, Group) else "a plain"
+        raise TypeError(f"the handler for this node or client must be {wanted} function, not {handler!r:.80}")
+    if isinstance(node, Group) and inspect.isfunction(handler) and handler.__name__ != "<lambda>":
+        if not inspect.iscoroutinefunction(handler) and not hasattr(handler, "__wrapped__"):
+            raise TypeError(f"with asyncio the handler must be an `async def` function, not {handler!r:.80}")
+    if isinstance(time_limit, bool) or not isinstance(time_limit, int | float) or not 0 < time_limit <= 365 * 86400:
+        raise ConfigError(f"time_limit={time_limit!r:.80} must be a number of seconds above 0, and at most a year")
+    if type(concurrency) is not int or concurrency < 1:
+        raise ConfigError(f"concurrency={concurrency!r:.80} must be a whole number above 0")
+    delivery = _Delivery(node, classes, handler, Rules(visibility, attempts, pause), time_limit, concurrency)
+    return delivery.run() if isinstance(node, Group) else finish(delivery.run())
+
+
+@dataclass(eq=False)
+class _Tenant:
+    """A group. One visit at a time looks for an effect there, and only that visit uses the first attributes."""
+
+    name: str
+    group: AnyGroup
+    events: AnySubscription | None = None
+    worker: Worker | None = None
+    failures: int = 0
+    gone: bool = False
+    looking: bool = False
+    wanted: bool = False
+    """Whether it needs another look."""
+    running: set[object] = field(default_factory=set)
+
+
+class _Delivery:
+    """One call of :func:`run_outbox`. An idle group has only a subscription. A *visit* is a task or a thread for one effect.
+
+    Only the dispatcher decides about visits. Everybody else posts a function for it, so threads need no lock.
+    """
+
+    def __init__(
+        self, node: Any, kinds: list[type[Outbox[Any]]], handler: Callable[[Any], Any], rules: Rules, time_limit: float,
+        concurrency: int,
+    ) -> None:  # fmt: skip
+        self._node, self._kinds, self._handler = node, kinds, handler
+        self._rules, self._time_limit, self._concurrency = rules, time_limit, concurrency
+        self._runner = runner_for(node)
+        self._tenants: dict[int, _Tenant] = {}  # by the id of the group
+        self._posted: deque[Callable[[], object]] = deque()
+        self._news, self._idle = self._runner.flag(), self._runner.flag()
+        self._stopped = False
+        self._due: deque[_Tenant] = deque()
+        self._visits: dict[object, asyncio.Task[Any] | None] = {}
+        self._young: dict[object, float] = {}  # the visits that count, with the times at which they no longer do
+        self._timers: list[tuple[float, int, Callable[[], object]]] = []
+        self._numbers = itertools.count()
+
+    async def run(self) -> None:
+        changes = self._node.admin.group_changes()
+        self._runner.spawn(self._dispatch(), "paxos-outbox")
+        try:
+            self._post(partial(self._add, 0, ""))
+            while await self._runner.result((anext if isinstance(self._node, Group) else next)(changes, None)) is not None:  # fmt: skip
+                while not await self._list_groups():
+                    await self._runner.sleep(1)
+                await self._runner.sleep(_PAUSES[0])  # many new groups share one list
+        except NodeClosed:
+            return
+        finally:
+            self._stopped = True
+            self._news.set()
+            await self._idle.wait_for(_TIMEOUT)  # the visits give their effects back meanwhile
+
+    async def _list_groups(self) -> bool:
+        """Returns whether the list was up to date. A client may have moved to a node that lags behind."""
+        result, confirmed = self._runner.result, False
+        with contextlib.suppress(PaxosError):  # a failed first group must not hold up the others
+            await result(self._node.read_many((), timeout=1))
+            confirmed = True
+        try:
+            infos = await result(self._node.groups())
+        except NodeClosed:
+            raise
+        except PaxosError as error:
+            logger.warning("the outbox cannot list the groups, and tries again: %s", error)
+            return False
+        held = [each for each in infos if each.instance is not None or not self._node.in_process]
+        self._post(partial(self._follow, {0: ""} | {each.id: each.name for each in held}))
+        return confirmed
+
+    # -- the dispatcher
+
+    def _post(self, work: Callable[[], object]) -> None:
+        self._posted.append(work)
+        self._news.set()
+
+    def _later(self, seconds: float, work: Callable[[], object]) -> None:
+        heapq.heappush(self._timers, (self._runner.now() + seconds, next(self._numbers), work))
+
+    async def _dispatch(self) -> None:
+        try:
+            while not self._stopped:
+                self._news.clear()
+                while self._posted:
+                    self._posted.popleft()()
+                now = self._runner.now()
+                while self._timers and self._timers[0][0] <= now:
+                    heapq.heappop(self._timers)[2]()
+                self._young = {visit: until for visit, until in self._young.items() if until > now}
+                while self._due and len(self._young) < _VISITS:
+                    self._young[visit := object()] = now + _SLOW
+                    self._visits[visit] = None
+                    self._runner.spawn(self._visit(self._due.popleft(), visit), "paxos-outbox")
+                until = min(self._young.values()) if self._due else math.inf
+                if not self._stopped:
+                    await self._news.wait_for(min(until, self._timers[0][0] if self._timers else until) - now)
+            self._follow({})
+            for task in filter(None, self._visits.values()):
+                task.cancel()
+            while self._visits:
+                await self._news.wait_for()
+                self._news.clear()
+                while self._posted:
+                    self._posted.popleft()()
+        finally:
+            self._idle.set()
+
+    def _add(self, id_: int, name: str) -> None:
+        tenant = self._tenants[id_] = _Tenant(name, self._node.group(name) if name else self._node)
+        self._want(tenant)
+
+    def _follow(self, names: dict[int, str]) -> None:
+        for id_ in [id_ for id_ in self._tenants if id_ not in names]:
+            tenant = self._tenants.pop(id_)
+            tenant.gone = True
+            if (events := tenant.events) is not None:
+                events.close()
+        for id_, name in names.items():
+            if id_ not in self._tenants and not self._stopped:
+                self._add(id_, name)
+
+    def _want(self, tenant: _Tenant) -> None:
+        tenant.wanted = True
+        self._consider(tenant)
+
+    def _consider(self, tenant: _Tenant) -> None:
+        if tenant.wanted and not (tenant.looking or tenant.gone) and len(tenant.running) < self._concurrency:
+            tenant.wanted, tenant.looking = False, True
+            self._due.append(tenant)
+
+    def _looked(self, tenant: _Tenant, again: bool) -> None:
+        tenant.looking = False
+        tenant.wanted |= again
+        self._consider(tenant)
+
+    def _began(self, tenant: _Tenant, visit: object) -> None:
+        tenant.running.add(visit)
+        if isinstance(self._node, SyncGroup):  # nothing can end a thread that hangs, but it must not hold up its group
+            self._later(self._time_limit, partial(self._release, tenant, visit))
+        self._looked(tenant, True)
+
+    def _release(self, tenant: _Tenant, visit: object) -> None:
+        tenant.running.discard(visit)
+        self._consider(tenant)
+
+    def _ended(self, tenant: _Tenant, visit: object) -> None:
+        del self._visits[visit]
+        self._young.pop(visit, None)
+        self._release(tenant, visit)
+
+    # -- visits
+
+    async def _visit(self, tenant: _Tenant, visit: object) -> None:
+        try:
+            if isinstance(self._node, Group):
+                self._visits[visit] = asyncio.current_task()
+            if not tenant.gone and (job := await self._look(tenant)) is not None:
+                assert tenant.worker is not None
+                worker = tenant.worker
+                self._post(partial(self._began, tenant, visit))
+                await self._carry_out(tenant.name, worker, job)
+        finally:
+            if tenant.gone and (events := tenant.events) is not None:
+                events.close()
+            self._post(partial(self._ended, tenant, visit))
+
+    async def _look(self, tenant: _Tenant) -> Job[Any] | None:
+        """Takes an effect. If there is none, makes sure of another look at the right time."""
+        try:
+            job = await self._take(tenant) if await self._is_ready(tenant) else None
+        except Exception as error:
+            if tenant.events is not None:
+                tenant.events.close()
+            tenant.events = tenant.worker = None
+            if isinstance(error, UnknownGroup) and tenant.name:
+                tenant.group = self._node.group(tenant.name)  # after a restore, the handle is out of date
+            elif not tenant.failures and not isinstance(error, EventsLost | NodeClosed):
+                logger.warning("the outbox of the group %r waits, and tries again: %r", tenant.name, error)
+            pause = min(_PAUSES[0] * 2 ** min(tenant.failures, 20), _PAUSES[1])
+            tenant.failures += 1
+            self._post(partial(self._later, pause, partial(self._looked, tenant, True)))
+            return None
+        tenant.failures = 0
+        if job is None:
+            if tenant.events is not None:
+                tenant.events.when_ready(partial(self._post, partial(self._want, tenant)))
+            self._post(partial(self._looked, tenant, False))
+        return job
+
+    async def _is_ready(self, tenant: _Tenant) -> bool:
+        """Returns whether an effect is ready. If not, the subscription of the group gets an event when one is."""
+        result = self._runner.result
+        if tenant.events is None:
+            try:
+                tenant.events = tenant.group.events(_TOPIC, timeout=_TIMEOUT)
+                if isinstance(tenant.events, Subscription):
+                    await tenant.events.__aenter__()
+            except ConfigError:  # the group has no typed state machine
+                tenant.events = None
+                return False
+        while await result(tenant.events.get(0)) is not None:
+            pass
+        try:
+            counts: Counts = await result(tenant.group.read(Outbox.count_jobs(_NAME), timeout=_TIMEOUT))
+        except (TypeError, VersionRefused):  # the group has no outbox, but an upgrade may bring one
+            return False
+        return counts.ready > 0
+
+    async def _take(self, tenant: _Tenant) -> Job[Any] | None:
+        for kind in self._kinds if tenant.worker is None else ():
+            with contextlib.suppress(TypeError):  # the group has another class
+                await self._runner.result(tenant.group.read(kind.count_jobs(_NAME), timeout=_TIMEOUT))
+                tenant.worker = Worker(kind, tenant.group, _NAME, None, _TIMEOUT, self._rules)
+                break
+        if tenant.worker is None:
+            logger.warning("the group %r has side effects, but run_outbox() was not given its class", tenant.name)
+            return None
+        return await tenant.worker.take(0)
+
+    async def _carry_out(self, name: str, worker: Worker, job: Job[Any]) -> None:
+        # Two clusters count alike, so the time belongs to the id. A restore keeps all three parts.
+        id_ = uuid.uuid5(_IDS, f"{job.id} {round(job.added * 1e6)} {name}")
+        effect = Effect(str(id_), job.item, name, job.attempt)
+        worker.begin(job, self._time_limit)
+        try:
+            if isinstance(self._node, Group):
+                async with asyncio.timeout(self._time_limit):
+                    await self._handler(effect)
+            elif inspect.isawaitable(result := self._handler(effect)):
+                raise TypeError(f"the handler has returned {result!r:.80}, but threads have no event loop")
+        except BaseException as error:
+            if isinstance(error, Exception):
+                logger.warning("attempt %d at the effect %s of the group %r has failed", job.attempt, id_, name, exc_info=True)  # fmt: skip
+            await worker.end(job, error)
+            if not isinstance(error, Exception):
+                raise
+        else:
+            with contextlib.suppress(PaxosError):  # the worker tries on, and at worst the effect runs again
+                await worker.end(job, None)

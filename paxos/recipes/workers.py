@@ -1,0 +1,240 @@
+"""The calls of a worker at a queue or an outbox, and those of an operator. They serve asyncio and threads."""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import math
+import secrets
+import traceback
+from dataclasses import dataclass
+from typing import Any, Final, Generic
+
+from typing_extensions import TypeVar
+
+from paxos import Command, ConfigError, EventsLost, NotAvailable, OutcomeUnknown, PaxosError, ResultNotKept
+from paxos.recipes.handle import TEMPORARY_ERRORS, AnyGroup, Handle
+from paxos.recipes.jobs import CALLS, LONGEST_ERROR, Counts, DeadLetter, Job, JobMachine
+from paxos.recipes.waiting import Flag, blocking
+
+__all__ = ["AsyncJobs", "Jobs", "Rules", "SyncJobs", "Worker", "logger"]
+
+T = TypeVar("T", default=Any)
+
+logger: Final = logging.getLogger("paxos")
+#: The longest pause between two attempts in seconds, unless the first pause is longer.
+LONGEST_PAUSE: Final = 600.0
+#: Seconds for which a clean-up may hold up a cancellation or an error. It then goes on in the background.
+CLEAN_UP: Final = 1.0
+
+_renewed: Final[dict[str, Flag]] = {}  # by ticket: the jobs in the blocks of this process. The flag ends the renewals
+
+
+@dataclass(frozen=True)
+class Rules:
+    """How a worker treats its jobs; see :meth:`Queue.on`. Raises InvalidValue or ConfigError."""
+
+    visibility: float
+    attempts: int | None
+    pause: float
+
+    def __post_init__(self) -> None:
+        JobMachine.take_job("", "0" * 32, self.visibility, self.attempts, False)
+        if isinstance(self.pause, bool) or not isinstance(self.pause, int | float) or not 0 <= self.pause <= 86400:
+            raise ConfigError(f"pause={self.pause!r:.80} must be a number of seconds from 0 to 86,400")
+
+    def pause_after(self, attempt: int) -> float:
+        return min(self.pause * 2.0 ** min(attempt - 1, 60), max(LONGEST_PAUSE, self.pause))
+
+
+class Jobs(Handle):
+    """One queue of a state machine of the class ``kind``."""
+
+    def __init__(
+        self, kind: type[JobMachine[Any]], group: AnyGroup, name: str, machine: int | None, timeout: float
+    ) -> None:
+        super().__init__(group, machine, timeout)
+        self._kind, self._name = kind, name
+        self._count = kind.count_jobs(name)  # also checks the name
+
+
+class AsyncJobs(Jobs, Generic[T]):
+    """The calls of an operator at a queue or an outbox, for asyncio."""
+
+    async def counts(self) -> Counts:
+        """Returns the numbers of items that are ready, delayed, taken and dead."""
+        return await self._read(self._count)
+
+    async def dead_letters(self, limit: int = 100) -> list[DeadLetter[T]]:
+        """Returns the oldest dead letters, at most 1,000. Retry or delete them to see the next ones."""
+        return await self._read(self._kind.dead_jobs(self._name, limit))
+
+    async def retry(self, id: int) -> bool:
+        """Gives a dead letter all its attempts again. Returns False if there is no dead letter with this id."""
+        return await self._execute(self._kind.retry_job(self._name, id))
+
+    async def delete(self, id: int) -> bool:
+        """Deletes a dead letter or any other item. Returns whether it was there. A worker that has it is not interrupted."""
+        return await self._execute(self._kind.delete_job(self._name, id))
+
+
+class SyncJobs(Jobs, Generic[T]):
+    """Is :class:`AsyncJobs` for threads."""
+
+    counts = blocking(AsyncJobs.counts)
+    retry = blocking(AsyncJobs.retry)
+    delete = blocking(AsyncJobs.delete)
+
+    def dead_letters(self, limit: int = 100) -> list[DeadLetter[T]]:
+        """Returns the oldest dead letters; see :meth:`AsyncJobs.dead_letters`."""
+        return blocking(AsyncJobs.dead_letters)(self, limit)
+
+
+class Worker(Jobs):
+    """Takes jobs, and ends their attempts. Each of its clean-up commands may be applied twice without harm."""
+
+    def __init__(
+        self, kind: type[JobMachine[Any]], group: AnyGroup, name: str, machine: int | None, timeout: float, rules: Rules
+    ) -> None:
+        super().__init__(kind, group, name, machine, timeout)
+        self.rules = rules
+
+    async def take(self, seconds: float) -> Job[Any] | None:
+        """Returns the next job, or None if there is none for ``seconds``."""
+        until = self._runner.now() + seconds
+        while True:
+            with contextlib.suppress(ResultNotKept):  # the job has been given back, and is the next one
+                return await self._take(secrets.token_hex(16), until, seconds > 0)
+
+    async def _take(self, ticket: str, until: float, wait: bool) -> Job[Any] | None:
+        take = self._kind.take_job(self._name, ticket, self.rules.visibility, self.rules.attempts, wait)
+        unsure = True
+        try:
+            while (job := await self._execute(take)) is None and wait:
+                unsure = False
+                if not await self._wait_for_call(ticket, until):
+                    break
+                unsure = True
+            else:
+                return job
+        except GeneratorExit:
+            raise  # the event loop is gone
+        except BaseException as error:
+            await self._clean_up(self._kind.void_ticket(self._name, ticket, unsure))
+            if type(error) is OutcomeUnknown:
+                raise NotAvailable(f"the queue {self._name!r} has not answered in time. No job was taken") from error
+            raise
+        await self._clean_up(self._kind.void_ticket(self._name, ticket, False))
+        return None
+
+    async def _wait_for_call(self, ticket: str, until: float) -> bool:
+        """Returns whether the ticket was called before the time ``until``."""
+        while True:
+            waits, cursor = await self._read_with_cursor(self._kind.ticket_waits(ticket))
+            if not waits:
+                return True
+            with contextlib.suppress(EventsLost):
+                with contextlib.closing(self._subscribe(self._kind, CALLS + ticket, cursor)) as calls:
+                    return await self._next_event(calls, max(until - self._runner.now(), 0)) is not None
+
+    async def _clean_up(self, call: Command[Any]) -> None:
+        """Executes a command, although the caller may be cancelled again, and although the node may be cut off."""
+        try:
+            await self._runner.result(self._group.execute(call, timeout=CLEAN_UP, machine=self._machine))
+        except TEMPORARY_ERRORS:
+            self._runner.spawn(self._insist(call), "paxos-queue")
+        except (PaxosError, TypeError) as error:  # the same error has usually ended the call before
+            logger.debug("%r has failed: %s", call, error)
+        except GeneratorExit:
+            raise
+        except BaseException:
+            self._runner.spawn(self._insist(call), "paxos-queue")
+            raise
+
+    async def _insist(self, call: Command[Any]) -> None:
+        """Executes a command in the background, as long as it can matter."""
+        until = self._runner.now() + self.rules.visibility + min(self._timeout, 600)
+        while True:
+            try:
+                await self._execute(call)
+            except TEMPORARY_ERRORS:
+                if self._runner.now() < until:
+                    await self._runner.sleep(0.1)
+                    continue
+            except (PaxosError, TypeError) as error:
+                logger.debug("%r has failed: %s", call, error)
+            return
+
+    async def _settle(self, job: Job[Any], call: Command[bool]) -> bool:
+        """Ends an attempt. Its block, if it has one, then does nothing at its end."""
+        if (ended := _renewed.pop(job.ticket, None)) is not None:
+            ended.set()
+        try:
+            return await self._execute(call)
+        except GeneratorExit:
+            raise
+        except BaseException:
+            self._runner.spawn(self._insist(call), "paxos-queue")
+            raise
+
+    async def ack(self, job: Job[Any]) -> bool:
+        return await self._settle(job, self._kind.delete_job(self._name, _checked(job).id))
+
+    async def nack(self, job: Job[Any], delay: float, error: str) -> bool:
+        return await self._settle(job, self._kind.nack_job(_checked(job).ticket, delay, _short(error)))
+
+    async def extend(self, job: Job[Any], seconds: float | None) -> bool:
+        seconds = self.rules.visibility if seconds is None else seconds
+        return await self._execute(self._kind.extend_job(_checked(job).ticket, seconds))
+
+    # -- blocks
+
+    def begin(self, job: Job[Any], limit: float = math.inf) -> None:
+        """Gives a job more time until :meth:`end`, but for no more than ``limit`` seconds."""
+        ended = _renewed[job.ticket] = self._runner.flag()
+        self._runner.spawn(self._renew(job, ended, self._runner.now() + limit), "paxos-queue")
+
+    async def _renew(self, job: Job[Any], ended: Flag, until: float) -> None:
+        period, extend = self.rules.visibility / 4, self._kind.extend_job(job.ticket, self.rules.visibility)
+        while not await ended.wait_for(period) and self._runner.now() < until:
+            try:
+                holds = await self._runner.result(self._group.execute(extend, timeout=period, machine=self._machine))
+            except TEMPORARY_ERRORS:
+                continue
+            except PaxosError:
+                return  # the end of the block meets the same error
+            if not holds:
+                if not ended.is_set():
+                    logger.warning("job %d was deleted, or its time ran out. Another worker may have it now", job.id)
+                return
+
+    async def end(self, job: Job[Any], error: BaseException | None) -> None:
+        """Ends the block of a job. An exception of the block is a failed attempt."""
+        if error is None:
+            if job.ticket in _renewed:
+                await self.ack(job)
+        elif (ended := _renewed.pop(job.ticket, None)) is not None:
+            ended.set()
+            # A worker that is only being stopped says nothing about the job, so the next worker need not wait.
+            delay = self.rules.pause_after(job.attempt) if isinstance(error, Exception) else 0
+            nack = self._kind.nack_job(job.ticket, delay, _short(_described(error)))
+            if not isinstance(error, GeneratorExit):
+                await self._clean_up(nack)
+            else:  # a coroutine that is being closed must not wait, and its event loop may be gone
+                with contextlib.suppress(RuntimeError):
+                    self._runner.now()  # raises without an event loop
+                    self._runner.spawn(self._insist(nack), "paxos-queue")
+
+
+def _checked(job: Job[Any]) -> Job[Any]:
+    if not isinstance(job, Job):
+        raise TypeError(f"this method takes the Job that the queue has given, not {job!r:.80}")
+    return job
+
+
+def _described(error: BaseException) -> str:
+    return "".join(traceback.format_exception_only(error)).strip()  # this also works if str() of the error fails
+
+
+def _short(error: str) -> str:
+    return error[:LONGEST_ERROR] if isinstance(error, str) else error
