@@ -7,6 +7,7 @@ python examples/worker.py --demo              a node, a worker that dies, and on
 from __future__ import annotations
 
 import asyncio
+import logging
 import os
 import subprocess
 import sys
@@ -24,10 +25,13 @@ def send_mail(to: str) -> None:
 
 async def work(address: str) -> None:
     async with paxos.connect(address) as node:
-        mails = Queue.on(node, "mails", visibility=1)  # choose more seconds than the longest task takes
-        async for job in mails:
-            await asyncio.to_thread(send_mail, job.item)
-            await mails.ack(job)
+        mails = Queue.on(node, "mails", visibility=1)  # a task comes back one second after the death of its worker
+        while True:
+            try:
+                async with mails.job() as job:
+                    await asyncio.to_thread(send_mail, job.item)
+            except Exception:  # the task gets another attempt after a pause, or the cluster is not available
+                logging.exception("a task has failed")
 
 
 def demo() -> None:

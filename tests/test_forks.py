@@ -32,6 +32,7 @@ def calls(node):
         "promote": lambda: admin.promote(2), "remove": lambda: admin.remove(1),
         "replace": lambda: admin.replace(1, 2, "127.0.0.1:1"), "memberships": admin.memberships,
         "on_members_change": lambda: admin.on_members_change(print), "checkpoint": admin.checkpoint,
+        "group_changes": admin.group_changes,
         "skip": lambda: admin.skip(0, 0, "00000000"), "upgrade": admin.upgrade, "reset_time": admin.reset_time,
         "set_key_limit": lambda: admin.set_key_limit(5), "set_key_lifetime": lambda: admin.set_key_lifetime(5),
         "set_event_limit": lambda: admin.set_event_limit(1 << 20), "events": lambda: node.events().get(),

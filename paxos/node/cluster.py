@@ -28,9 +28,9 @@ from paxos.status import GroupInfo
 from paxos.system.epochs import epoch_at
 from paxos.system.group_table import GroupAnswer, GroupRow, checked_name
 from paxos.system.records import EMPTY, CreateGroup, KnownKinds, SetVoters
-from paxos.tasks.subscriptions import Subscriptions
 from paxos.tasks.completion import Completion, nanoseconds
 from paxos.tasks.runner import Task, Tasks
+from paxos.tasks.subscriptions import Subscriptions
 
 __all__ = ["Cluster"]
 

@@ -1,30 +1,41 @@
-"""Ready-made parts for services, built on the public API alone: a dict, counters, locks, queues, and a job for one node."""
+"""Ready-made parts for services, on the public API alone: a dict, counters, locks, queues, an outbox, and a job for one node."""
 
 from __future__ import annotations
 
 from paxos.recipes.counter import AsyncCounter, Counter, SyncCounter
 from paxos.recipes.dictionary import AsyncDict, AsyncWatch, Change, Dict, SyncDict, SyncWatch
+from paxos.recipes.jobs import Counts, DeadLetter, Job
 from paxos.recipes.leader import run_on_master
 from paxos.recipes.lock import AsyncLock, Lock, LockBusy, LockLost, SyncLock
-from paxos.recipes.queue import AsyncQueue, Job, Queue
+from paxos.recipes.outbox import Effect, Outbox, run_outbox
+from paxos.recipes.queue import AsyncQueue, Queue, SyncQueue
+from paxos.recipes.workers import AsyncJobs, SyncJobs
 
 __all__ = [
     "AsyncCounter",
     "AsyncDict",
+    "AsyncJobs",
     "AsyncLock",
     "AsyncQueue",
     "AsyncWatch",
     "Change",
     "Counter",
+    "Counts",
+    "DeadLetter",
     "Dict",
+    "Effect",
     "Job",
     "Lock",
     "LockBusy",
     "LockLost",
+    "Outbox",
     "Queue",
     "SyncCounter",
     "SyncDict",
+    "SyncJobs",
     "SyncLock",
+    "SyncQueue",
     "SyncWatch",
     "run_on_master",
+    "run_outbox",
 ]

@@ -23,15 +23,13 @@ from paxos import (
 )
 from paxos.recipes.waiting import runner_for
 
-__all__ = ["POLL_PERIOD", "TEMPORARY_ERRORS", "AnyGroup", "AnySubscription", "Handle", "Seconds"]
+__all__ = ["TEMPORARY_ERRORS", "AnyGroup", "AnySubscription", "Handle", "Seconds"]
 
 R = TypeVar("R")
 
 AnyGroup: TypeAlias = Group | SyncGroup
 AnySubscription: TypeAlias = Subscription | SyncSubscription
 Seconds: TypeAlias = Annotated[float, msgspec.Meta(ge=0.1, le=365 * 86400)]
-#: Seconds between two reads of the state, while a recipe waits for a change.
-POLL_PERIOD: Final = 0.05
 #: The errors after which a recipe that waits tries again.
 TEMPORARY_ERRORS: Final = NotAvailable, OutcomeUnknown, Overloaded
 

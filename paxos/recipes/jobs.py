@@ -15,7 +15,7 @@ import typing
 from collections import OrderedDict
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
-from typing import Annotated, Any, Final, Generic, Self, TypeAlias
+from typing import Annotated, Any, ClassVar, Final, Generic, Self, TypeAlias
 
 import msgspec
 from sortedcontainers import SortedList
@@ -168,7 +168,7 @@ class JobMachine(Replicated, Generic[T]):
     A subclass need not call ``__init__``, ``wake_at`` or ``wake`` of this class.
     """
 
-    emits = JobReady
+    emits: ClassVar[Any] = JobReady
 
     _jobs: _JobStore
 

@@ -150,18 +150,22 @@ def run_outbox(
     classes = list(kinds) if isinstance(kinds, Sequence) else [kinds]
     if not classes or not all(isinstance(each, type) and issubclass(each, Outbox) for each in classes):
         raise TypeError(f"run_outbox() takes your subclass of Outbox, or a list of such classes, not {kinds!r:.80}")
-    if not callable(handler) or (isinstance(node, SyncGroup) and inspect.iscoroutinefunction(handler)):
-        wanted = "an `async def`" if isinstance(node, Group) else "a plain"
-        raise TypeError(f"the handler for this node or client must be {wanted} function, not {handler!r:.80}")
-    if isinstance(node, Group) and inspect.isfunction(handler) and handler.__name__ != "<lambda>":
-        if not inspect.iscoroutinefunction(handler) and not hasattr(handler, "__wrapped__"):
-            raise TypeError(f"with asyncio the handler must be an `async def` function, not {handler!r:.80}")
+    _check_handler(handler, isinstance(node, Group))
     if isinstance(time_limit, bool) or not isinstance(time_limit, int | float) or not 0 < time_limit <= 365 * 86400:
         raise ConfigError(f"time_limit={time_limit!r:.80} must be a number of seconds above 0, and at most a year")
     if type(concurrency) is not int or concurrency < 1:
         raise ConfigError(f"concurrency={concurrency!r:.80} must be a whole number above 0")
     delivery = _Delivery(node, classes, handler, Rules(visibility, attempts, pause), time_limit, concurrency)
     return delivery.run() if isinstance(node, Group) else finish(delivery.run())
+
+
+def _check_handler(handler: object, with_asyncio: bool) -> None:
+    # A lambda, a decorator or an object may return a coroutine. Only a call would show that.
+    is_plain = inspect.isfunction(handler) and handler.__name__ != "<lambda>" and not hasattr(handler, "__wrapped__")
+    is_async = inspect.iscoroutinefunction(handler)
+    if not callable(handler) or (is_plain and not is_async if with_asyncio else is_async):
+        wanted = "an `async def`" if with_asyncio else "a plain"
+        raise TypeError(f"the handler for this node or client must be {wanted} function, not {handler!r:.80}")
 
 
 @dataclass(eq=False)
@@ -205,10 +209,11 @@ class _Delivery:
 
     async def run(self) -> None:
         changes = self._node.admin.group_changes()
+        step = anext if isinstance(self._node, Group) else next
         self._runner.spawn(self._dispatch(), "paxos-outbox")
         try:
             self._post(partial(self._add, 0, ""))
-            while await self._runner.result((anext if isinstance(self._node, Group) else next)(changes, None)) is not None:  # fmt: skip
+            while await self._runner.result(step(changes, None)) is not None:
                 while not await self._list_groups():
                     await self._runner.sleep(1)
                 await self._runner.sleep(_PAUSES[0])  # many new groups share one list
@@ -398,7 +403,9 @@ class _Delivery:
                 raise TypeError(f"the handler has returned {result!r:.80}, but threads have no event loop")
         except BaseException as error:
             if isinstance(error, Exception):
-                logger.warning("attempt %d at the effect %s of the group %r has failed", job.attempt, id_, name, exc_info=True)  # fmt: skip
+                logger.warning(
+                    "attempt %d at the effect %s of the group %r has failed", job.attempt, id_, name, exc_info=True
+                )
             await worker.end(job, error)
             if not isinstance(error, Exception):
                 raise

@@ -124,7 +124,7 @@ class AsyncQueue(_QueueHandle, AsyncJobs[T]):
         return await self._worker.nack(job, delay, error)
 
     async def extend(self, job: Job[T], seconds: float | None = None) -> bool:
-        """Hides a job for ``seconds`` from now, or for ``visibility``. Returns False, and changes nothing, if the attempt was over."""
+        """Hides a job for ``seconds`` from now, or for ``visibility``. Returns False if the attempt was over."""
         return await self._worker.extend(job, seconds)
 
     def __aiter__(self) -> Self:

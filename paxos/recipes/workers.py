@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import logging
 import math
-import secrets
 import traceback
 from dataclasses import dataclass
 from typing import Any, Final, Generic
@@ -104,7 +103,7 @@ class Worker(Jobs):
         until = self._runner.now() + seconds
         while True:
             with contextlib.suppress(ResultNotKept):  # the job has been given back, and is the next one
-                return await self._take(secrets.token_hex(16), until, seconds > 0)
+                return await self._take(self._runner.new_id().hex(), until, seconds > 0)
 
     async def _take(self, ticket: str, until: float, wait: bool) -> Job[Any] | None:
         take = self._kind.take_job(self._name, ticket, self.rules.visibility, self.rules.attempts, wait)
@@ -133,9 +132,11 @@ class Worker(Jobs):
             waits, cursor = await self._read_with_cursor(self._kind.ticket_waits(ticket))
             if not waits:
                 return True
-            with contextlib.suppress(EventsLost):
-                with contextlib.closing(self._subscribe(self._kind, CALLS + ticket, cursor)) as calls:
-                    return await self._next_event(calls, max(until - self._runner.now(), 0)) is not None
+            with (
+                contextlib.suppress(EventsLost),
+                contextlib.closing(self._subscribe(self._kind, CALLS + ticket, cursor)) as calls,
+            ):
+                return await self._next_event(calls, max(until - self._runner.now(), 0)) is not None
 
     async def _clean_up(self, call: Command[Any]) -> None:
         """Executes a command, although the caller may be cancelled again, and although the node may be cut off."""

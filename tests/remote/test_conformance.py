@@ -110,7 +110,10 @@ class Script:
             keywords.setdefault("timeout", DEADLINE)
         begin = partial(method, *arguments, **keywords)
         try:
-            if name.rpartition(".")[2] in ("group", "masters", "memberships", "open_backup") or "on_" in name:
+            if (
+                name.rpartition(".")[2] in ("group", "masters", "memberships", "group_changes", "open_backup")
+                or "on_" in name
+            ):
                 return begin()
             if name == "events" and not self.threads:
                 return await begin().__aenter__()
@@ -232,6 +235,8 @@ async def use_cluster(script: Script, node: Any, peer: paxos.Node, path: Path) -
     assert await expect(paxos.Members, node, "members") == await peer.members()
     heard: list[paxos.Members] = []
     stop = await script.call(node, "admin.on_members_change", heard.append)
+    changes = await script.call(node, "admin.group_changes")
+    assert isinstance(await script.next(changes), int)
     memberships = await script.call(node, "admin.memberships")
     assert (await script.next(memberships)).ids == (1, 2)
     assert (await expect(paxos.Members, node, "admin.add", 3, "127.0.0.1:3", follower=True)).followers == (3,)

@@ -83,7 +83,17 @@ def test_each_call_and_command_needs_its_right() -> None:
     """Tries all rows of the tables, so also those that are added later."""
     known = {*rights.ServeGate.port.rights, rights.ANY_USER, rights.EVERYBODY}
     assert {call.right for call in server._CALLS.values()} <= known
-    harmless = {b"HELLO", b"READY", b"STATUS", b"MASTER", b"MEMBERS", b"GROUPS", b"NEXTMASTER", b"NEXTMEMBERS"}
+    harmless = {
+        b"HELLO",
+        b"READY",
+        b"STATUS",
+        b"MASTER",
+        b"MEMBERS",
+        b"GROUPS",
+        b"NEXTMASTER",
+        b"NEXTMEMBERS",
+        b"NEXTGROUPS",
+    }
     admin = set(
         b"BACKUP CHANGEMEMBERS CHECKPOINT DROPGROUP RESETTIME SETEVENTLIMIT SETKEYLIFETIME SETKEYLIMIT SETLEASE "
         b"SETVOTERS SKIP TRANSFER TRANSFERALL UPGRADE".split()
