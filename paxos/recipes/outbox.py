@@ -35,7 +35,7 @@ from paxos import (
     UnknownGroup,
     VersionRefused,
 )
-from paxos.recipes.handle import AnyGroup, AnySubscription
+from paxos.recipes.handle import TEMPORARY_ERRORS, AnyGroup, AnySubscription
 from paxos.recipes.jobs import Counts, Job, JobMachine, JobReady, named_classes
 from paxos.recipes.waiting import finish, runner_for
 from paxos.recipes.workers import AsyncJobs, Rules, SyncJobs, Worker, logger
@@ -208,38 +208,36 @@ class _Delivery:
         self._numbers = itertools.count()
 
     async def run(self) -> None:
-        changes = self._node.admin.group_changes()
-        step = anext if isinstance(self._node, Group) else next
         self._runner.spawn(self._dispatch(), "paxos-outbox")
         try:
             self._post(partial(self._add, 0, ""))
-            while await self._runner.result(step(changes, None)) is not None:
-                while not await self._list_groups():
-                    await self._runner.sleep(1)
-                await self._runner.sleep(_PAUSES[0])  # many new groups share one list
-        except NodeClosed:
-            return
+            while not await self._follow_groups():
+                await self._runner.sleep(1)
         finally:
             self._stopped = True
             self._news.set()
             await self._idle.wait_for(_TIMEOUT)  # the visits give their effects back meanwhile
 
-    async def _list_groups(self) -> bool:
-        """Returns whether the list was up to date. A client may have moved to a node that lags behind."""
-        result, confirmed = self._runner.result, False
-        with contextlib.suppress(PaxosError):  # a failed first group must not hold up the others
-            await result(self._node.read_many((), timeout=1))
-            confirmed = True
+    async def _follow_groups(self) -> bool:
+        """Returns True when the node or the client is closed, and False after an error."""
+        result, changes = self._runner.result, self._node.admin.group_changes()
+        step = anext if isinstance(self._node, Group) else next
         try:
-            infos = await result(self._node.groups())
-        except NodeClosed:
-            raise
-        except PaxosError as error:
-            logger.warning("the outbox cannot list the groups, and tries again: %s", error)
+            while await result(step(changes, None)) is not None:
+                confirmed = False
+                with contextlib.suppress(PaxosError):  # a failed first group must not hold up the others
+                    await result(self._node.read_many((), timeout=1))  # a client may have moved to a node that lags
+                    confirmed = True
+                infos = await result(self._node.groups())
+                held = [each for each in infos if each.instance is not None or not self._node.in_process]
+                self._post(partial(self._follow, {0: ""} | {each.id: each.name for each in held}))
+                if not confirmed:
+                    return False
+                await self._runner.sleep(_PAUSES[0])  # many new groups share one list
+        except (NodeClosed, *TEMPORARY_ERRORS) as error:
+            logger.debug("the outbox cannot list the groups, and tries again: %s", error)
             return False
-        held = [each for each in infos if each.instance is not None or not self._node.in_process]
-        self._post(partial(self._follow, {0: ""} | {each.id: each.name for each in held}))
-        return confirmed
+        return True
 
     # -- the dispatcher
 
@@ -402,13 +400,13 @@ class _Delivery:
             elif inspect.isawaitable(result := self._handler(effect)):
                 raise TypeError(f"the handler has returned {result!r:.80}, but threads have no event loop")
         except BaseException as error:
-            if isinstance(error, Exception):
-                logger.warning(
-                    "attempt %d at the effect %s of the group %r has failed", job.attempt, id_, name, exc_info=True
-                )
-            await worker.end(job, error)
+            stopped = self._stopped or isinstance(error, GeneratorExit)
+            if not stopped:
+                text = "attempt %d at the effect %s of the group %r has failed"
+                logger.warning(text, job.attempt, id_, name, exc_info=True)
+            await worker.end(job, error, stopped=stopped)
             if not isinstance(error, Exception):
                 raise
         else:
             with contextlib.suppress(PaxosError):  # the worker tries on, and at worst the effect runs again
-                await worker.end(job, None)
+                await worker.end(job, None, stopped=False)

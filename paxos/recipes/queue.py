@@ -187,7 +187,7 @@ class AsyncJobBlock(_JobBlock[T]):
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        await self._worker.end(self._job, error)
+        await self._worker.end(self._job, error, stopped=not isinstance(error, Exception))
 
 
 class SyncJobBlock(_JobBlock[T]):
@@ -199,4 +199,4 @@ class SyncJobBlock(_JobBlock[T]):
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        finish(self._worker.end(self._job, error))
+        finish(self._worker.end(self._job, error, stopped=not isinstance(error, Exception)))

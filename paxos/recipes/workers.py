@@ -209,15 +209,15 @@ class Worker(Jobs):
                     logger.warning("job %d was deleted, or its time ran out. Another worker may have it now", job.id)
                 return
 
-    async def end(self, job: Job[Any], error: BaseException | None) -> None:
-        """Ends the block of a job. An exception of the block is a failed attempt."""
+    async def end(self, job: Job[Any], error: BaseException | None, *, stopped: bool) -> None:
+        """Ends the block of a job. An exception of the block is a failed attempt. ``stopped``: it came from outside."""
         if error is None:
             if job.ticket in _renewed:
                 await self.ack(job)
         elif (ended := _renewed.pop(job.ticket, None)) is not None:
             ended.set()
             # A worker that is only being stopped says nothing about the job, so the next worker need not wait.
-            delay = self.rules.pause_after(job.attempt) if isinstance(error, Exception) else 0
+            delay = 0 if stopped else self.rules.pause_after(job.attempt)
             nack = self._kind.nack_job(job.ticket, delay, _short(_described(error)))
             if not isinstance(error, GeneratorExit):
                 await self._clean_up(nack)
