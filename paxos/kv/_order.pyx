@@ -19,23 +19,46 @@ cdef struct Entry:
 
 
 @cython.final
+@cython.internal
 cdef class Block:
+    """Entries that lie between those of the neighbours. They are sorted late, so that a new one touches little memory."""
+
     cdef Py_ssize_t size
+    cdef Py_ssize_t in_order        # this many entries at the start are sorted
     cdef Entry entries[ROOM]
 
     def __dealloc__(self):
         for i in range(self.size):
             Py_XDECREF(self.entries[i].key)
 
+    cdef int sort(self) except -1:
+        cdef Entry entry
+        cdef Py_ssize_t at
+        while self.in_order < self.size:
+            entry = self.entries[self.in_order]
+            at = self.in_order
+            while at and self.entries[at - 1].number > entry.number:
+                at -= 1
+            while at and self.entries[at - 1].number == entry.number and <bytes>self.entries[at - 1].key > <bytes>entry.key:
+                at -= 1
+            memmove(self.entries + at + 1, self.entries + at, (self.in_order - at) * sizeof(Entry))
+            self.entries[at] = entry
+            self.in_order += 1
+        return 0
+
     cdef void move_to(self, Block other, Py_ssize_t start) noexcept:
         """Appends the entries from `start` on to another block, which has room for them."""
+        if other.in_order == other.size and self.in_order == self.size:
+            other.in_order += self.size - start
+        self.in_order = min(self.in_order, start)
         memcpy(other.entries + other.size, self.entries + start, (self.size - start) * sizeof(Entry))
         other.size += self.size - start
         self.size = start
 
     cdef Py_ssize_t find(self, int64_t number, bytes key) except -1:
-        """Returns the index of the first entry that is not before this one."""
+        """Sorts the block. Returns the index of the first entry that is not before this one."""
         cdef Py_ssize_t low = 0, high = 0, middle, i
+        self.sort()
         for i in range(self.size):      # without branches, the processor loads all entries at once
             low += self.entries[i].number < number
             high += self.entries[i].number <= number
@@ -62,7 +85,7 @@ cdef class Order:
     """See the stub _order.pyi."""
 
     cdef list blocks        # in order; none is empty
-    cdef int64_t *lasts     # the last number of each block, so that a search reads few cache lines
+    cdef int64_t *lasts     # the highest number of each block, so that a search reads few cache lines
     cdef Py_ssize_t room    # in `lasts`
 
     def __cinit__(self):
@@ -72,7 +95,7 @@ cdef class Order:
         PyMem_Free(self.lasts)
 
     cdef Block insert_block(self, Py_ssize_t index):
-        """Returns a new block. The caller must fill it, and call `note_last`."""
+        """Returns a new block. The caller must fill it, and set its place in `lasts`."""
         cdef Block block = Block.__new__(Block)
         cdef Py_ssize_t count = len(self.blocks)
         cdef void *larger
@@ -89,6 +112,7 @@ cdef class Order:
         """Call this after a block has changed. Drops the block if it is empty."""
         cdef Block block = <Block>self.blocks[index]
         if block.size:
+            block.sort()
             self.lasts[index] = block.entries[block.size - 1].number
         else:
             del self.blocks[index]
@@ -105,29 +129,25 @@ cdef class Order:
             before = self.lasts[low + half - 1] < number
             if self.lasts[low + half - 1] == number:
                 block = <Block>self.blocks[low + half - 1]
+                block.sort()
                 before = <bytes>block.entries[block.size - 1].key < key
             low += half * before
             count -= half
         return low
 
     cpdef add(self, int64_t number, bytes key):
-        cdef Block block, upper
-        cdef Py_ssize_t index = self.block_of(number, key), at
-        block = <Block>self.blocks[index] if self.blocks else self.insert_block(0)
-        at = block.find(number, key)
+        cdef Py_ssize_t index = self.block_of(number, key)
+        cdef Block block = <Block>self.blocks[index] if self.blocks else self.insert_block(0)
         if block.size == ROOM:
-            upper = self.insert_block(index + 1)
-            block.move_to(upper, ROOM // 2)
+            block.sort()
+            block.move_to(self.insert_block(index + 1), ROOM // 2)
             self.note_last(index)
             self.note_last(index + 1)
-            if at > block.size:
-                at -= block.size
-                block, index = upper, index + 1
-        memmove(block.entries + at + 1, block.entries + at, (block.size - at) * sizeof(Entry))
+            return self.add(number, key)
+        self.lasts[index] = max(self.lasts[index], number) if block.size else number
         Py_INCREF(key)
-        block.entries[at] = Entry(number, <PyObject *>key)
+        block.entries[block.size] = Entry(number, <PyObject *>key)
         block.size += 1
-        self.note_last(index)
 
     def add_key(self, bytes key not None):
         self.add(place_of(key), key)
@@ -143,6 +163,7 @@ cdef class Order:
             raise KeyError(key)
         Py_XDECREF(block.entries[at].key)
         block.size -= 1
+        block.in_order -= 1
         memmove(block.entries + at, block.entries + at + 1, (block.size - at) * sizeof(Entry))
         # Blocks that are nearly empty would take memory that no key accounts for.
         if index and (<Block>self.blocks[index - 1]).size + block.size <= ROOM // 2:
@@ -157,6 +178,7 @@ cdef class Order:
         if not self.blocks:
             return None
         cdef Block block = <Block>self.blocks[0]
+        block.sort()
         return block.entries[0].number, <bytes>block.entries[0].key
 
     def page(self, int64_t start, Py_ssize_t count):

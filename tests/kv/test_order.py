@@ -18,10 +18,13 @@ from paxos.kv.patterns import compiled
 def test_an_order_is_a_sorted_set(numbers: int) -> None:
     dice, order = random.Random(numbers), Order()
     model: list[tuple[int, bytes]] = []
-    for round_, (added, removed) in enumerate([(1500, 1400), (300, 100), (0, 300)]):
+    for round_, (added, removed) in enumerate([(1500, 1400), (300, 100), (0, 280)]):
         for number in range(added):
             model.append((dice.randrange(-numbers, numbers), b"%d-%d" % (number, round_)))
             order.add(*model[-1])
+            if number % 97 == 0:
+                assert order.first() == min(model)
+                order.remove(*model.pop(dice.randrange(len(model))))
         dice.shuffle(model)
         for _ in range(removed):
             pair = model.pop()
