@@ -194,7 +194,7 @@ def test_the_demo_load_keeps_acknowledged_values_and_survives_errors() -> None:
         keys = list(load.acknowledged)
         assert await client.call("MGET", *keys) == list(load.acknowledged.values())
         with pytest.raises(ReplyError, match="syntax error") as caught:
-            await client.call("SET", "k", "v", "EX", "1")
+            await client.call("SET", "k", "v", "EX")
         assert caught.value.code == "ERR"
         assert (await client.info())["paxos_master_id"] == "1"
         client.close()
