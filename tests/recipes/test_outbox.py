@@ -1,0 +1,343 @@
+"""The recipe ``Outbox``. It shares its state and its worker with ``Queue``, so ``test_queue.py`` has the model of the state."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import math
+import queue
+import threading
+from collections import Counter
+from collections.abc import AsyncIterator
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+import paxos
+from cancelling import at_every_await
+from nodes import book
+from paxos.recipes import Counts, Dict, Effect, Outbox, run_outbox
+from paxos.testing import SimCluster, simulate
+from process_cluster import wait_until
+
+
+@dataclass
+class MailV1:
+    to: str
+
+
+class SeatsV1(Outbox[MailV1]):
+    hold: float | None
+
+    def __init__(self) -> None:
+        self.hold = None
+
+    @paxos.command
+    def book(self, to: str) -> None:
+        self.add_effect(mail := MailV1(to))
+        mail.to = "changed afterwards"
+
+    @paxos.command
+    def remind(self, seconds: float) -> None:
+        self.hold = self.paxos.steady + seconds
+
+    @paxos.command
+    def anything(self, item: Any) -> None:
+        self.add_effect(item)
+
+    def wake_at(self) -> float | None:
+        return self.hold
+
+    def wake(self) -> None:
+        self.hold = None
+        self.book("reminder")
+
+
+@dataclass
+class Mail:
+    to: str
+    language: str
+
+
+class Forgetful(Outbox[Mail]):
+    versions = (1, 2)
+
+    def upgrade_from(self, old: SeatsV1) -> None:
+        _ = old.hold
+
+
+class Seats(Outbox[Mail]):
+    versions = (1, 2)
+
+    def upgrade_from(self, old: SeatsV1) -> None:
+        _ = old.hold
+
+    def upgrade_item(self, old: MailV1) -> Mail:
+        return Mail(old.to, "en")
+
+    @paxos.command
+    def book(self, to: str) -> None:
+        self.add_effect(Mail(to, "de"))
+
+
+class Orders(Outbox[str]):
+    @paxos.command
+    def order(self, what: str) -> None:
+        self.add_effect(what)
+
+
+KINDS: dict[str, Any] = {"seats": SeatsV1, "orders": Orders, "dict": Dict}
+QUIET: dict[str, Any] = {"seeds": 1, "faults": "none", "check_results": False, "kinds": KINDS}
+
+
+class Receiver:
+    """A handler that fails for the address "fails", and hangs for "hangs"."""
+
+    def __init__(self) -> None:
+        self.got: list[Effect] = []
+        self.times: list[float] = []
+
+    async def __call__(self, effect: Effect) -> None:
+        self.got.append(effect)
+        self.times.append(asyncio.get_running_loop().time())
+        if effect.item == MailV1("fails"):
+            raise ConnectionError("no mail server")
+        if effect.item == MailV1("hangs"):
+            await asyncio.Event().wait()
+
+
+@contextlib.asynccontextmanager
+async def serving(*nodes: Any, kinds: Any = (SeatsV1, Orders), **options: Any) -> AsyncIterator[Receiver]:
+    receiver = Receiver()
+    tasks = [asyncio.create_task(run_outbox(node, kinds, receiver, **options)) for node in nodes]
+    try:
+        yield receiver
+    finally:
+        for task in tasks:
+            task.cancel()
+        await asyncio.wait(tasks)
+    assert all(task.cancelled() or task.result() is None for task in tasks)
+
+
+@pytest.mark.parametrize("at_clients", [False, True])
+def test_one_handler_serves_groups_that_come_and_go(at_clients: bool, caplog: pytest.LogCaptureFixture) -> None:
+    async def main(world: SimCluster) -> None:
+        node = world.node(3)
+        await (await node.create_group("early", kind="seats")).execute(SeatsV1.book("ada"))
+        await node.create_group("no outbox", kind="dict")
+        places = [await world.connect(1, 2, 3) for _ in range(3)] if at_clients else world.nodes
+        async with serving(*places) as receiver:
+            await node.execute(SeatsV1.book("ada"))
+            await (await node.create_group("orders", kind="orders", voters=[3])).execute(Orders.order("tea"))
+            for _ in range(2):
+                await (await node.create_group("late", kind="seats")).execute(SeatsV1.book("ada"))
+                await world.sleep(1)
+                await node.drop_group("late")
+            assert sorted(effect.group for effect in receiver.got) == ["", "early", "late", "late", "orders"]
+            assert {repr(effect.item) for effect in receiver.got} == {"MailV1(to='ada')", "'tea'"}
+            assert len({effect.id for effect in receiver.got}) == 5
+            await world.sleep(5)
+            before, tasks = await node.groups(), asyncio.all_tasks()
+            await world.sleep(30)
+            assert await node.groups() == before, "idle groups get no write"
+            assert sum(task.get_name() == "paxos-outbox" for task in tasks) == 3, "and no task"
+
+    with SimCluster(SeatsV1, kinds=KINDS, check_results=False) as world:
+        world.run(main(world))
+    assert "outbox" not in caplog.text.replace("test_outbox", "").replace("no outbox", "")
+
+
+@simulate(SeatsV1, **QUIET)
+async def test_pauses_grow_and_the_id_stays_until_the_dead_letter(world: SimCluster) -> None:
+    node = world.node(1)
+    async with serving(node, attempts=4) as receiver:
+        await node.execute(SeatsV1.book("fails"))
+        await world.sleep(30)
+        assert [round(time - receiver.times[0]) for time in receiver.times] == [0, 1, 3, 7], "despite an own timer"
+        (letter,) = await SeatsV1.outbox(node).dead_letters()
+        assert (letter.item, letter.error) == (MailV1("fails"), "ConnectionError: no mail server")
+        assert await SeatsV1.outbox(node).retry(letter.id)
+        await node.execute(SeatsV1.remind(0.5))
+        await world.sleep(0.8)
+        assert [effect.attempt for effect in receiver.got] == [1, 2, 3, 4, 1, 1]
+        assert (len({effect.id for effect in receiver.got[:5]}), receiver.got[5].item) == (1, MailV1("reminder"))
+
+
+@pytest.mark.proof
+@simulate(**QUIET)
+async def test_hanging_effects_and_groups_hold_up_no_others(world: SimCluster) -> None:
+    node = world.node(1)
+    for number in range(40):
+        await node.create_group(f"lost {number}", kind="seats", voters=[3])
+    bad, good = [await node.create_group(name, kind="seats") for name in ("bad", "good")]
+    await bad.execute_many([SeatsV1.book("hangs")] * 60)
+    await good.execute_many([SeatsV1.book(to) for to in ("hangs", "fails", "ada")])
+    await world.crash(3)
+    await world.sleep(3)
+    async with serving(await world.connect(1, 2, 3), time_limit=5, visibility=1, concurrency=40) as receiver:
+        await world.sleep(1)
+        assert MailV1("ada") in [effect.item for effect in receiver.got]
+        await world.sleep(3)
+        assert await SeatsV1.outbox(bad).counts() == Counts(ready=20, taken=40)
+        assert sum(effect.group == "bad" for effect in receiver.got) == 40, "a living handler keeps its effects"
+        await world.sleep(2)
+        assert len({effect.id for effect in receiver.got if effect.group == "bad"}) == 60
+    assert (await SeatsV1.outbox(bad).counts()).taken == 0
+
+
+@simulate(SeatsV1, **QUIET)
+async def test_a_cancelled_call_leaves_no_effect_hidden(world: SimCluster) -> None:
+    node, done = world.node(2), []
+
+    async def handle(effect: Effect) -> None:
+        await asyncio.sleep(0.01)
+        done.append(effect)
+
+    async def serve() -> None:
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(0.05):
+                await run_outbox(node, SeatsV1, handle)
+
+    await node.execute(SeatsV1.book("ada"))
+    async for _ in at_every_await(serve, twice=False):
+        await world.sleep(0.1)
+        assert await SeatsV1.outbox(node).counts() == Counts(ready=1 - len(done))
+        assert not [task for task in asyncio.all_tasks() if task.get_name().startswith(("paxos-outbox", "paxos-queue"))]
+        if done:
+            await node.execute(SeatsV1.book(done.pop().item.to))
+
+
+STEPS = st.tuples(st.sampled_from(["book", "book", "create", "drop", "restart", "crash", "wait"]), st.integers(1, 3))
+
+
+@pytest.mark.proof
+@settings(max_examples=15, deadline=None, derandomize=True)
+@given(st.lists(STEPS, min_size=10, max_size=25))
+def test_the_effects_follow_a_model(steps: list[tuple[str, int]]) -> None:
+    """The model: each effect of a living group arrives, and ids and effects match one to one."""
+
+    async def main(world: SimCluster) -> None:
+        client, receiver = await world.connect(breaks=0.05), Receiver()
+        owed: dict[str, set[str]] = {"1": set()}
+        await client.create_group("1", kind="orders", timeout=60)
+        task = asyncio.create_task(run_outbox(client, Orders, receiver, visibility=1))
+        for at, (kind, number) in enumerate(steps):
+            if kind == "book" and (name := str(number)) in owed:
+                await client.group(name).execute(Orders.order(str(at)))
+                owed[name].add(str(at))
+            elif kind == "create":
+                await world.node(1).create_group(str(number), kind="orders")
+                owed.setdefault(str(number), set())
+            elif kind == "drop" and owed.pop(str(number), None) is not None:
+                await world.node(1).drop_group(str(number))
+            elif kind == "restart":
+                task.cancel()
+                task = asyncio.create_task(run_outbox(client, Orders, receiver, visibility=1))
+            elif kind == "crash":
+                await world.crash(number)
+                await world.start(number)
+                await world.sleep(3)
+            else:
+                await world.sleep(number / 1000)
+        await world.sleep(20)
+        pairs = {(effect.id, effect.item) for effect in receiver.got}
+        assert len(pairs) == len(dict(pairs)) == len(set(dict(pairs).values()))
+        for name, items in owed.items():
+            assert items <= {effect.item for effect in receiver.got if effect.group == name}
+            assert await Orders.outbox(client.group(name)).counts() == Counts()
+        await client.close()
+        await task
+
+    with SimCluster(kinds=KINDS, checkpoint_instances=10, limit=600) as world:
+        world.run(main(world))
+
+
+@simulate(SeatsV1, **QUIET | {"checkpoint_instances": 5})
+async def test_effects_outlive_an_upgrade(world: SimCluster) -> None:
+    client = await world.connect()
+    await client.execute(SeatsV1.book("fails"))
+    for node in 1, 2, 3:
+        await world.deploy(node, Seats)
+    async with serving(client, kinds=Seats) as receiver:
+        await world.sleep(5)
+        await world.node(1).admin.upgrade()
+        await client.execute(Seats.book("ada"))
+        await world.sleep(20)
+    assert receiver.got[0].item == MailV1("fails")
+    ids = {repr(effect.item): effect.id for effect in receiver.got}
+    assert ids.keys() == {repr(each) for each in (MailV1("fails"), Mail("fails", "en"), Mail("ada", "de"))}
+    assert sorted(Counter(ids.values()).values()) == [1, 2]
+    with pytest.raises(paxos.ConfigError, match=r"class MailV1.*upgrade_item"):
+        Forgetful().check()
+
+
+@simulate(SeatsV1, **QUIET)
+async def test_bad_input_is_refused_with_its_value(world: SimCluster) -> None:
+    node, receiver = world.node(1), Receiver()
+    async with serving(node) as served:
+        await world.sleep(1)
+        with pytest.raises(paxos.EventRefused, match="17"):
+            await node.execute(SeatsV1.anything(17))
+        await node.execute(SeatsV1.book("x" * 50_000))
+        await world.sleep(1)
+        assert len(served.got) == 1
+    for option in "attempts", "pause", "time_limit", "visibility", "concurrency":
+        for bad in -1, math.nan:
+            with pytest.raises((paxos.ConfigError, paxos.InvalidValue), match=f"{option}.*{bad}"):
+                await run_outbox(node, SeatsV1, receiver, **{option: bad})  # type: ignore[call-overload]
+    wrong: Any = (node.group("a"), SeatsV1, receiver), (node, Dict, receiver), (node, SeatsV1, wait_until)
+    for arguments in wrong:
+        with pytest.raises(TypeError, match=r"run_outbox|handler"):
+            await run_outbox(*arguments)
+
+
+@pytest.mark.parametrize("at_client", [False, True])
+def test_threads_serve_all_groups_until_the_end(tmp_path: Path, at_client: bool) -> None:
+    serve, got, free = f"unix:{tmp_path}/socket", queue.Queue[Effect](), threading.Event()
+
+    def handle(effect: Effect) -> None:
+        if (effect.item, effect.attempt) == ("hangs", 1):
+            free.wait()
+        got.put(effect)
+
+    def own_threads() -> int:
+        return sum(thread.name in ("paxos-outbox", "paxos-queue") for thread in threading.enumerate())
+
+    with (
+        paxos.SyncNode.open(tmp_path / "1", node_id=1, cluster=book(1), kinds=KINDS, serve=serve) as node,
+        paxos.connect_sync(serve) as client,
+    ):
+        options = {"time_limit": 0.1, "visibility": 0.3, "concurrency": 1}
+        runner = threading.Thread(target=run_outbox, args=([node, client][at_client], Orders, handle), kwargs=options)
+        runner.start()
+        try:
+            for name in "a", "b", "hangs":
+                node.create_group(name, kind="orders").execute(Orders.order(name))
+                while got.get(timeout=30).item != name:  # on a slow machine, an effect may come twice
+                    pass
+        finally:
+            free.set()
+        wait_until(lambda: own_threads() == 1, "idle groups have no threads")
+    runner.join()
+    wait_until(lambda: not own_threads(), "all threads end")
+
+
+@simulate(**QUIET)
+async def test_group_changes_yields_only_after_a_change(world: SimCluster) -> None:
+    for place in world.node(2), await world.connect(3):
+        changes = place.admin.group_changes()
+        await anext(changes)
+        for change in world.node(1).create_group("a", kind="dict"), world.node(1).drop_group("a"):
+            before = len(await place.groups())
+            await change
+            while len(await place.groups()) == before:
+                await anext(changes)
+            await world.sleep(5)
+            with contextlib.suppress(TimeoutError):
+                await asyncio.wait_for(anext(changes), 1)
+            with pytest.raises(TimeoutError):
+                await asyncio.wait_for(anext(changes), 20)
