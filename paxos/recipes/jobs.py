@@ -1,4 +1,4 @@
-"""The state of queues and outboxes: jobs that are delivered at least once.
+"""The state of queues and outboxes: jobs that are delivered at least once (rule 53).
 
 A worker names each request for a job with a random *ticket*. The ticket gets a job, or it waits in the line of its queue. A new
 job *calls* one ticket with an event, and its worker asks again. Nothing is reserved for a called worker, because it may be dead.

@@ -40,7 +40,7 @@ from paxos.recipes.jobs import Counts, Job, JobMachine, JobReady, named_classes
 from paxos.recipes.waiting import finish, runner_for
 from paxos.recipes.workers import AsyncJobs, Rules, SyncJobs, Worker, logger
 
-__all__ = ["Effect", "Outbox", "run_outbox"]
+__all__ = ["Effect", "Outbox", "effect_id", "run_outbox"]
 
 T = TypeVar("T", default=Any)
 
@@ -106,6 +106,11 @@ class Outbox(JobMachine[T]):
     def outbox(cls, group: AnyGroup, *, timeout: float = 10.0) -> AsyncJobs[T] | SyncJobs[T]:
         """Returns the outbox of one group for an operator: its counts, and its dead letters."""
         return (AsyncJobs if isinstance(group, Group) else SyncJobs)(cls, group, _NAME, None, timeout)
+
+
+def effect_id(group: str, job: Job[Any]) -> str:
+    """Returns the id of an effect. Two clusters count alike, so the time belongs to it. A restore keeps all three parts."""
+    return str(uuid.uuid5(_IDS, f"{job.id} {round(job.added * 1e6)} {group}"))
 
 
 def _listed(classes: Any) -> tuple[Any, ...]:
@@ -389,9 +394,8 @@ class _Delivery:
         return await tenant.worker.take(0)
 
     async def _carry_out(self, name: str, worker: Worker, job: Job[Any]) -> None:
-        # Two clusters count alike, so the time belongs to the id. A restore keeps all three parts.
-        id_ = uuid.uuid5(_IDS, f"{job.id} {round(job.added * 1e6)} {name}")
-        effect = Effect(str(id_), job.item, name, job.attempt)
+        id_ = effect_id(name, job)
+        effect = Effect(id_, job.item, name, job.attempt)
         worker.begin(job, self._time_limit)
         try:
             if isinstance(self._node, Group):

@@ -18,6 +18,7 @@ from proof.mutants_groups import GROUPS
 from proof.mutants_lock import LOCK
 from proof.mutants_mastership import MASTERSHIP
 from proof.mutants_members import MEMBERS
+from proof.mutants_queue import QUEUE
 from proof.mutants_reads import READING
 from proof.mutants_running import RUNNING
 from proof.mutants_segments import SEGMENTS
@@ -696,6 +697,7 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     *AGREED,
     *CLIENTS,
     *DICT,
+    *QUEUE,
     *EVENTS,
     *STATE,
     *EXPIRY,

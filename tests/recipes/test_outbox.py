@@ -20,7 +20,8 @@ from hypothesis import strategies as st
 import paxos
 from cancelling import at_every_await
 from nodes import book
-from paxos.recipes import Counts, Dict, Effect, Outbox, run_outbox
+from paxos.recipes import Counts, Dict, Effect, Job, Outbox, run_outbox
+from paxos.recipes.outbox import effect_id
 from paxos.testing import SimCluster, simulate
 from process_cluster import wait_until
 
@@ -149,6 +150,11 @@ def test_one_handler_serves_groups_that_come_and_go(at_clients: bool, caplog: py
     with SimCluster(SeatsV1, kinds=KINDS, check_results=False) as world:
         world.run(main(world))
     assert "outbox" not in caplog.text.replace("test_outbox", "").replace("no outbox", "")
+
+
+def test_ids_differ_in_all_their_parts() -> None:
+    ids = {effect_id(group, Job(id_, 0, 1, added, "")) for group in "ab" for id_ in (1, 2) for added in (1.0, 1.001)}
+    assert len(ids) == 8
 
 
 @simulate(SeatsV1, **QUIET)

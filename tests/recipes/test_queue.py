@@ -1,4 +1,4 @@
-"""The recipe ``Queue``: its state machine against a model, and its workers."""
+"""The recipe ``Queue``: its state machine against a model, and its workers (rule 53)."""
 
 from __future__ import annotations
 
@@ -136,7 +136,8 @@ def test_the_state_machine_follows_a_model(steps: list[tuple[str, str, int, int,
         elif kind == "delete":
             assert machine.delete_job(queue, id_) == bool(there and model.jobs.pop(id_))
         elif kind == "retry":
-            assert machine.retry_job(queue, id_) == (dead := id_ in model.having(queue, "dead"))
+            dead = id_ in model.having(queue, "dead")
+            assert machine.retry_job(queue, id_) == dead
             if dead:
                 model.offer(id_, 0).attempts = 0
         elif kind == "time":
@@ -285,6 +286,19 @@ async def test_a_request_that_comes_after_its_clean_up_takes_nothing(world: SimC
     assert (await cancel_at(queue.get, 0)).cancelled
     assert await world.node(2).execute(calls[0]) is None
     assert await queue.counts() == Counts(ready=1)
+
+
+@simulate(Queue, **QUIET)
+async def test_a_call_before_the_subscription_is_not_missed(world: SimCluster) -> None:
+    node = world.node(1)
+
+    async def overtaken(call: Any, **options: Any) -> Any:
+        if (job := await world.node(2).execute(call, **options)) is None:
+            await world.node(2).execute(Queue.put("q", 0))
+        return job
+
+    node.execute = overtaken  # type: ignore[assignment, method-assign]
+    assert await Queue.on(node, "q").get(1) is not None
 
 
 @simulate(Queue, **QUIET)
