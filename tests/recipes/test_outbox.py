@@ -332,18 +332,17 @@ def test_threads_serve_all_groups_until_the_end(tmp_path: Path, at_client: bool)
     wait_until(lambda: not own_threads(), "all threads end")
 
 
-@simulate(**QUIET)
+@simulate(Orders, **QUIET)
 async def test_group_changes_yields_only_after_a_change(world: SimCluster) -> None:
+    node = world.node(1)
+    await node.execute(Orders.order("tea"))
     for place in world.node(2), await world.connect(3):
-        changes = place.admin.group_changes()
-        await anext(changes)
-        for change in world.node(1).create_group("a", kind="dict"), world.node(1).drop_group("a"):
-            before = len(await place.groups())
-            await change
-            while len(await place.groups()) == before:
-                await anext(changes)
+        for change in lambda: node.create_group("a", kind="dict"), lambda: node.drop_group("a"):
             await world.sleep(5)
-            with contextlib.suppress(TimeoutError):
-                await asyncio.wait_for(anext(changes), 1)
-            with pytest.raises(TimeoutError):
-                await asyncio.wait_for(anext(changes), 20)
+            changes = place.admin.group_changes()
+            await anext(changes)
+            waiting = asyncio.ensure_future(anext(changes))
+            await world.sleep(20)
+            assert not waiting.done()
+            await change()  # type: ignore[no-untyped-call]
+            await asyncio.wait_for(waiting, 1)
