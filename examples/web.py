@@ -1,97 +1,178 @@
-"""A poll on the web, with FastAPI. Each machine has one node of the cluster, and two workers that use this node.
+"""A booking service with FastAPI. Each machine has one node of the cluster, and two workers that use this node.
 
     ME=1 python examples/web.py      in three terminals: 1, 2 and 3
 
-    curl localhost:27181/votes --json '{"choice": "tea", "comment": "with milk"}'
-    curl localhost:27182/votes
+    curl -X PUT localhost:27181/opera
+    curl -N localhost:27182/opera/tosca/events
+    curl localhost:27183/opera/tosca/bookings --json '{"seat": "12A", "email": "ada@example.com"}'
+
+Each venue is a tenant with a group of its own. A browser follows the seats of a show with server-sent events. If its connection
+breaks, it continues at any worker of any machine, and misses nothing. Each booking gets an e-mail, even if its worker dies.
 
 The first process of a machine opens the node. The workers are processes of their own, and connect to this node. The same
-pydantic models are the bodies of the requests, the arguments and results of the commands, and the state.
+pydantic model is the body of a request, the argument of a command, and a part of the state.
 """
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import logging
 import os
+import pathlib
 from collections.abc import AsyncIterator
-from pathlib import Path
+from dataclasses import dataclass
 from typing import Annotated
 
 import uvicorn
-from fastapi import FastAPI, Header, Request
+from fastapi import FastAPI, Header, Path, Request
 from fastapi.responses import JSONResponse
+from fastapi.sse import EventSourceResponse, ServerSentEvent
 from pydantic import BaseModel, Field
 
 import paxos
+from paxos.recipes import Effect, Outbox, run_outbox
 
 CLUSTER = {1: "127.0.0.1:27171", 2: "127.0.0.1:27172", 3: "127.0.0.1:27173"}
+KEEP_ALIVE = float(os.environ.get("KEEP_ALIVE", "10"))  # seconds
 node: paxos.Client  # how a worker uses the node of its machine
 
-
-class Vote(BaseModel):
-    choice: str = Field(max_length=100)
-    comment: str = Field("", max_length=1000)
+# -- the state of one venue
 
 
-class Choice(BaseModel):
-    count: int
-    last: Vote
+class Booking(BaseModel):
+    seat: str = Field(max_length=10)
+    email: str = Field(max_length=200, pattern=r"^\S+@\S+$")
 
 
-class Poll(paxos.Replicated):
-    choices: dict[str, Choice]
+@dataclass
+class Booked:
+    seat: str
+
+
+@dataclass
+class Mail:
+    to: str
+    text: str
+
+
+class SeatTaken(Exception):
+    pass
+
+
+class Venue(Outbox[Mail]):
+    emits = Booked
+    shows: dict[str, dict[str, Booking]]
 
     def __init__(self) -> None:
-        self.choices = {}
+        super().__init__()
+        self.shows = {}
 
-    @paxos.command
-    def vote(self, vote: Vote) -> Choice:
-        choice = self.choices.setdefault(vote.choice, Choice(count=0, last=vote))
-        choice.count += 1
-        choice.last = vote
-        return choice
+    @paxos.command(raises=SeatTaken)
+    def book(self, show: str, booking: Booking) -> None:
+        """The booking, its event and its e-mail are in one instance. So there are all three, or none."""
+        seats = self.shows.setdefault(show, {})
+        if booking.seat in seats:
+            raise SeatTaken(f"the seat {booking.seat} is taken")
+        seats[booking.seat] = booking
+        self.emit(f"shows/{show}/", Booked(booking.seat))
+        self.add_effect(Mail(booking.email, f"You have the seat {booking.seat} for {show}."))
 
     @paxos.query
-    def result(self) -> dict[str, Choice]:
-        return self.choices
+    def taken(self, show: str) -> list[str]:
+        return list(self.shows.get(show, ()))
+
+
+# -- a worker
+
+
+async def send(effect: Effect[Mail]) -> None:
+    """A folder stands in for a provider of e-mail. An effect may come twice, so give the provider its id as well."""
+    file = pathlib.Path("mails", f"{effect.id}.eml")
+    await asyncio.to_thread(file.write_text, f"From: {effect.group}\nTo: {effect.item.to}\n\n{effect.item.text}\n")
 
 
 @contextlib.asynccontextmanager
 async def connected(app: FastAPI) -> AsyncIterator[None]:
-    """Connects a worker to the node of its machine."""
+    """Connects a worker to the node of its machine. All workers share the e-mails of all venues."""
     global node
-    async with paxos.connect(os.environ["PAXOS_NODE"], timeout=30) as node:
+    async with paxos.connect(os.environ["PAXOS_NODE"], timeout=30) as node, asyncio.TaskGroup() as tasks:
+        mailer = tasks.create_task(run_outbox(node, Venue, send))
         yield
+        mailer.cancel()
 
 
 app = FastAPI(lifespan=connected)
+Name = Annotated[str, Path(pattern=r"^[a-z0-9-]{1,50}$")]
 
 
-@app.post("/votes")
-async def vote(
-    vote: Vote, idempotency_key: Annotated[str | None, Header(min_length=1, max_length=200)] = None
-) -> Choice:
-    """A request that is repeated with the same header Idempotency-Key counts once, also at another machine."""
-    return await node.execute(Poll.vote(vote), key=idempotency_key)
+@app.put("/{venue}", status_code=204)
+async def add_venue(venue: Name) -> None:
+    await node.create_group(venue, kind="venue")
 
 
-@app.get("/votes")
-async def result() -> dict[str, Choice]:
-    return await node.read(Poll.result())
+@app.post("/{venue}/{show}/bookings", status_code=204)
+async def book(
+    venue: Name,
+    show: Name,
+    booking: Booking,
+    idempotency_key: Annotated[str | None, Header(min_length=1, max_length=100)] = None,
+) -> None:
+    """A request that is repeated with the same header Idempotency-Key gets the first answer, also at another machine."""
+    await node.group(venue).execute(Venue.book(show, booking), key=idempotency_key)
 
 
+@app.get("/{venue}/{show}/bookings")
+async def taken(venue: Name, show: Name) -> list[str]:
+    return await node.group(venue).read(Venue.taken(show))
+
+
+@app.get("/{venue}/{show}/events", response_class=EventSourceResponse)
+async def follow(
+    venue: Name, show: Name, last_event_id: Annotated[str | None, Header()] = None
+) -> AsyncIterator[ServerSentEvent]:
+    """Sends the seats that are taken, and then each booking. A browser that connects again sends the last id by itself."""
+    group, cursor = node.group(venue), last_event_id
+    while True:
+        try:
+            if cursor is None:
+                seats, cursor = await group.read(Venue.taken(show), with_cursor=True)
+                yield ServerSentEvent(event="taken", data=seats, id=cursor)
+            async with group.events(f"shows/{show}/", after=cursor) as events:
+                while True:
+                    if event := await events.get(KEEP_ALIVE):
+                        yield ServerSentEvent(event="booked", data=event.value, id=event.cursor)
+                    else:  # this id keeps up with the other shows, so it does not become too old
+                        yield ServerSentEvent(id=events.cursor)
+        except (paxos.EventsLost, paxos.InvalidCursor):  # the id is too old, or garbled
+            cursor = None
+        except paxos.Refused as error:  # such as a node that is cut off; the browser connects again
+            yield ServerSentEvent(event="failed", data=str(error))
+            return
+
+
+STATUS: dict[type, int] = {SeatTaken: 409, paxos.UnknownGroup: 404, paxos.KeyReused: 422}
+
+
+@app.exception_handler(SeatTaken)
 @app.exception_handler(paxos.Refused)
-async def refused(request: Request, error: Exception) -> JSONResponse:
-    """This request has counted no vote, and never will."""
-    return JSONResponse({"error": str(error)}, 422 if isinstance(error, paxos.KeyReused) else 503)
+@app.exception_handler(paxos.OutcomeUnknown)
+async def failed(request: Request, error: Exception) -> JSONResponse:
+    """After the status 503, the caller repeats its request with the same key."""
+    return JSONResponse({"error": str(error)}, STATUS.get(type(error), 503))
+
+
+# -- the first process of a machine
 
 
 def main(me: int) -> None:
     logging.basicConfig(level="INFO", format="%(asctime)s %(levelname)s %(message)s")  # also for the node
-    os.environ["PAXOS_NODE"] = serve = f"unix:{Path(f'web-{me}.sock').absolute()}"
-    with paxos.SyncNode.open(f"web-{me}", node_id=me, cluster=CLUSTER, state_machine=Poll, serve=serve):
-        uvicorn.run("web:app", app_dir=str(Path(__file__).parent), port=27180 + me, workers=2)
+    pathlib.Path("mails").mkdir(exist_ok=True)
+    os.environ["PAXOS_NODE"] = serve = f"unix:{pathlib.Path(f'web-{me}.sock').absolute()}"
+    with paxos.SyncNode.open(f"web-{me}", node_id=me, cluster=CLUSTER, kinds={"venue": Venue}, serve=serve):
+        folder = str(pathlib.Path(__file__).parent)
+        # A stream of events never ends by itself, so uvicorn must not wait for it.
+        uvicorn.run("web:app", app_dir=folder, port=27180 + me, workers=2, timeout_graceful_shutdown=2)
 
 
 if __name__ == "__main__":

@@ -3,44 +3,39 @@
 from __future__ import annotations
 
 import ast
+import asyncio
 import contextlib
+import importlib
 import inspect
 import io
+import itertools
+import json
 import os
 import re
 import signal
 import subprocess
 import sys
 import time
-import urllib.error
-import urllib.request
+from collections.abc import Callable, Iterator
+from http.client import HTTPConnection, HTTPResponse
 from pathlib import Path
-from typing import Any
+from typing import Any, Self
 
 import pytest
 
-from marks import proofs
-from paxos.cli import main
+import paxos
+from nodes import until
 from paxos.machine.statemachine import has_snapshot
 
 TOP = Path(__file__).resolve().parent.parent
 EXAMPLES = sorted((TOP / "examples").glob("*.py"))
 DEMOS = [path for path in EXAMPLES if "--demo" in path.read_text()]
-#: The examples for the web: the command and the ports of the machines, the path and the body of a POST, the path of a GET,
-#: and its answer after four POSTs.
-WEB = {
-    "web.py": (
-        [str(TOP / "examples" / "web.py")], 27180, "/votes", b'{"choice":"tea"}', "/votes",
-        b'{"tea":{"count":4,"last":{"choice":"tea","comment":""}}}',
-    ),
-    "wsgi.py": (["-m", "gunicorn", "-c", "python:wsgi", "wsgi:app"], 27190, "/", b"Ada", "/", b"Ada\nAda\nAda\nAda\n"),
-}  # fmt: skip
 
 
 @pytest.mark.processes
 def test_the_example_programs_exist() -> None:
     assert {path.name for path in DEMOS} >= {"echo.py", "election.py"}
-    assert {path.name for path in EXAMPLES} == {path.name for path in DEMOS} | set(WEB)
+    assert {path.name for path in EXAMPLES} == {path.name for path in DEMOS} | {"web.py", "wsgi.py"}
 
 
 @pytest.mark.processes
@@ -57,62 +52,166 @@ def test_each_example_program_works(path: Path, tmp_path: Path) -> None:
     assert not list(tmp_path.iterdir()), "the program leaves no files"
 
 
-def ask(server: subprocess.Popen[bytes], port: int, path: str, body: bytes | None = None) -> bytes:
-    """Sends a request, again and again until the server has started."""
-    until = time.monotonic() + 60
-    request = urllib.request.Request(f"http://127.0.0.1:{port}{path}", body, {"Content-Type": "application/json"})
-    while True:
-        assert server.poll() is None, "the server has ended: see its output. `make build` installs what it needs"
+class Machines:
+    """The machines of an example for the web. The machine ``me`` listens on the port ``port + me``."""
+
+    def __init__(self, folder: Path, port: int, *command: str) -> None:
+        self.folder, self.port, self.command = folder, port, command
+        self.running: dict[int, subprocess.Popen[bytes]] = {}
+
+    def start(self, me: int) -> None:
+        search = os.pathsep.join(filter(None, [str(TOP), str(TOP / "examples"), os.environ.get("PYTHONPATH", "")]))
+        settings = {"PYTHONPATH": search, "ME": str(me), "XDG_RUNTIME_DIR": str(self.folder), "KEEP_ALIVE": "0.2"}
+        self.running[me] = subprocess.Popen(
+            [sys.executable, *self.command], cwd=self.folder, env=os.environ | settings, start_new_session=True
+        )
+
+    def stop(self, me: int) -> int:
+        machine = self.running.pop(me)
+        machine.terminate()
         try:
-            with urllib.request.urlopen(request, timeout=30) as answer:
-                return bytes(answer.read())
-        except urllib.error.URLError as error:
-            if not isinstance(error.reason, ConnectionRefusedError) or time.monotonic() > until:
-                raise
-            time.sleep(0.02)
+            return machine.wait(60)
+        finally:
+            with contextlib.suppress(ProcessLookupError):
+                os.killpg(machine.pid, signal.SIGKILL)  # its workers, if there are any left
+
+    @contextlib.contextmanager
+    def all_running(self) -> Iterator[Self]:
+        with contextlib.ExitStack() as stack:
+            for me in (1, 2, 3):
+                self.start(me)
+                stack.callback(lambda me=me: me in self.running and self.stop(me))
+            yield self
+
+    def open(self, me: int, request: str, body: bytes | None = None, **headers: str) -> HTTPResponse:
+        """Sends a request such as ``GET /``, again and again until the server has started."""
+        end = time.monotonic() + 60
+        headers = {name.replace("_", "-"): value for name, value in headers.items()}
+        headers |= {"Content-Type": "application/json", "Connection": "close"}
+        while True:
+            assert self.running[me].poll() is None, "the server has ended. `make build` installs what it needs"
+            with contextlib.closing(HTTPConnection("127.0.0.1", self.port + me, timeout=60)) as connection:
+                try:
+                    connection.request(*request.split(), body, headers)
+                    return connection.getresponse()
+                except ConnectionRefusedError:
+                    assert time.monotonic() < end, "the server does not start"
+                    time.sleep(0.02)
+
+    def ask(self, me: int, request: str, body: bytes | None = None, **headers: str) -> tuple[int, bytes]:
+        with self.open(me, request, body, **headers) as answer:
+            return answer.status, answer.read()
+
+    def worker_of(self, me: int, answer: HTTPResponse) -> int:
+        """Returns the process that has the other end of a connection."""
+        rows = [line.split() for line in Path("/proc/net/tcp").read_text().splitlines()]
+        own = next(row for row in rows if row[9] == str(os.fstat(answer.fileno()).st_ino))
+        other = next(f"socket:[{row[9]}]" for row in rows if (row[2], row[1]) == (own[1], own[2]))
+        pid = self.running[me].pid
+        for child in Path(f"/proc/{pid}/task/{pid}/children").read_text().split():
+            if any(Path(os.path.realpath(file)).name == other for file in Path(f"/proc/{child}/fd").iterdir()):
+                return int(child)
+        raise AssertionError("no worker has the connection")
 
 
 @pytest.mark.processes
-@pytest.mark.parametrize("name", [pytest.param("web.py", marks=pytest.mark.programs), *proofs("wsgi.py")])
-def test_web_workers_use_the_node_of_their_machine(
-    name: str, tmp_path: Path, capfd: pytest.CaptureFixture[str]
+@pytest.mark.proof
+def test_wsgi_workers_use_the_node_of_their_machine(tmp_path: Path) -> None:
+    with Machines(tmp_path, 27190, "-m", "gunicorn", "-c", "python:wsgi", "wsgi:app").all_running() as machines:
+        for me in (1, 2, 3):
+            machines.ask(me, "POST /", b"Ada")
+        assert machines.stop(1) == 0, "the service ends in order"
+        machines.ask(2, "POST /", b"Ada")
+        assert machines.ask(3, "GET /") == (200, b"Ada\n" * 4)
+
+
+def messages(stream: HTTPResponse) -> Iterator[dict[str, str]]:
+    """Yields the fields of each server-sent event."""
+    end = time.monotonic() + 60
+    while lines := list(itertools.takewhile(str.strip, map(bytes.decode, stream))):
+        assert time.monotonic() < end, "the expected event does not come"
+        yield dict(line.strip().split(": ", 1) for line in lines)
+
+
+def next_event(stream: HTTPResponse) -> tuple[str, Any, str | None]:
+    found = next(each for each in messages(stream) if "event" in each)
+    return found["event"], json.loads(found["data"]), found.get("id")
+
+
+@pytest.mark.processes
+@pytest.mark.programs
+def test_the_booking_service(
+    tmp_path: Path, capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    command, port, post, body, get, expected = WEB[name]
-    search = os.pathsep.join(filter(None, [str(TOP), str(TOP / "examples"), os.environ.get("PYTHONPATH", "")]))
-    machines: list[subprocess.Popen[bytes]] = []
+    monkeypatch.syspath_prepend(TOP / "examples")
+    web = importlib.import_module("web")
+    machines, events = Machines(tmp_path, 27180, web.__file__), "GET /opera/tosca/events"
+    mails, output = tmp_path / "mails", ""
 
-    def start(me: int) -> None:
-        environment = {**os.environ, "PYTHONPATH": search, "ME": str(me), "XDG_RUNTIME_DIR": str(tmp_path)}
-        machines.append(
-            subprocess.Popen([sys.executable, *command], cwd=tmp_path, env=environment, start_new_session=True)
-        )
+    def book(me: int, seat: str, venue: str = "opera", **headers: str) -> int:
+        body = json.dumps({"seat": seat, "email": "ada@example.com"}).encode()
+        return machines.ask(me, f"POST /{venue}/tosca/bookings", body, **headers)[0]
 
-    try:
-        for me in (1, 2, 3):
-            start(me)
-        for me in (1, 2, 3):
-            ask(machines[me - 1], port + me, post, body)
-        if name == "web.py":
-            assert main(["checkpoint", f"unix:{tmp_path}/web-1.sock"]) == 0
-        machines[0].terminate()
-        assert machines[0].wait(60) == 0, "the service ends in order"
-        ask(machines[1], port + 2, post, body)
-        assert ask(machines[2], port + 3, get) == expected
-        if name == "web.py":
-            assert " INFO node 2: the cluster is formed\n" in capfd.readouterr().err, (
-                "uvicorn leaves the log of the node on"
-            )
-            start(1)
-            assert ask(machines[3], port + 1, get) == expected, "the node has started from its checkpoint"
-    finally:
-        for machine in machines:
-            machine.terminate()
-        for machine in machines:
-            try:
-                machine.wait(30)
-            finally:
-                with contextlib.suppress(ProcessLookupError):
-                    os.killpg(machine.pid, signal.SIGKILL)  # its workers, if there are any left
+    def wait_for(condition: Callable[[], object], what: str) -> None:
+        asyncio.run(until(condition, what, 60))
+
+    def printed() -> str:
+        nonlocal output
+        return (output := output + capfd.readouterr().err)
+
+    with machines.all_running(), paxos.connect_sync(f"unix:{tmp_path}/web-1.sock", timeout=60) as client:
+        # Tenants are apart, and a repeated request counts once.
+        for me, venue in ((1, "opera"), (2, "opera"), (3, "cinema")):
+            assert machines.ask(me, f"PUT /{venue}")[0] == 204
+        mails.rmdir()  # the provider of e-mail is down
+        assert [book(me, "1", Idempotency_Key="a") for me in (1, 2)] == [204, 204]
+        assert [book(3, "1"), book(3, "2", Idempotency_Key="a"), book(3, "1", "circus")] == [409, 422, 404]
+        assert book(1, "1", "cinema") == 204
+        with machines.open(2, "GET /circus/tosca/events") as stream:
+            assert next_event(stream)[0] == "failed"
+        wait_for(lambda: "FileNotFoundError" in printed(), "an e-mail fails")
+        mails.mkdir()
+
+        # A stream continues at another worker, after its own was killed.
+        with machines.open(2, events) as stream:
+            assert next_event(stream)[:2] == ("taken", ["1"])
+            assert [book(1, "2", "cinema"), book(1, "2")] == [204, 204]
+            *event, last = next_event(stream)
+            assert event == ["booked", {"seat": "2"}]
+            os.kill(machines.worker_of(2, stream), signal.SIGKILL)
+        assert [book(1, "3"), book(3, "4")] == [204, 204]
+        for me in (2, 3):
+            with machines.open(me, events, Last_Event_ID=last) as stream:
+                assert [next_event(stream)[:2] for _ in "34"] == [("booked", {"seat": seat}) for seat in "34"]
+
+        # Each booking has one e-mail.
+        sent = [("cinema", seat) for seat in "12"] + [("opera", seat) for seat in "1234"]
+        texts = [f"From: {venue}\nTo: ada@example.com\n\nYou have the seat {seat} for tosca.\n" for venue, seat in sent]
+        wait_for(lambda: sorted(path.read_text() for path in mails.iterdir()) == texts, "all e-mails are sent")
+
+        # Another show pushes the old events out. A garbled or an old id begins again, but that of a keep-alive does not.
+        def begins_again(last: str) -> bool:
+            with machines.open(3, events, Last_Event_ID=last) as stream:
+                first = next(messages(stream))
+            assert first.get("data") in (None, '["1", "2", "3", "4"]')
+            return "data" in first
+
+        with machines.open(1, events, Last_Event_ID=last) as stream:
+            *_, last = [next_event(stream) for _ in "34"][-1]
+            assert [begins_again(each) for each in (last, last[:-1], "?")] == [False, True, True]
+            for seat in range(24):
+                booking = web.Booking.model_construct(seat=f"{seat:200000}", email="ada@example.com")
+                client.group("opera").execute(web.Venue.book("aida", booking))
+            assert begins_again(last)
+            assert any(not begins_again(each["id"]) for each in messages(stream))
+
+            # A machine ends in order, although it has a stream. It starts again from its checkpoint.
+            client.group("opera").admin.checkpoint()
+            assert machines.stop(1) == 0
+        assert book(2, "5") == 204
+        machines.start(1)
+        assert machines.ask(1, "GET /opera/tosca/bookings") == (200, b'["1","2","3","4","5"]')
+    assert " INFO node 2: the cluster is formed\n" in printed(), "uvicorn leaves the log of the node on"
 
 
 #: Values that no example expects.
