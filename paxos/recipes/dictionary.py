@@ -8,7 +8,7 @@ import zlib
 from collections import deque
 from dataclasses import dataclass
 from itertools import islice
-from typing import Annotated, Any, Final, Generic, Literal, Self, TypeAlias, overload
+from typing import Annotated, Any, Final, Generic, Literal, Self, TypeAlias, cast, overload
 
 import msgspec
 from sortedcontainers import SortedList
@@ -28,7 +28,7 @@ from paxos import (
     query,
 )
 from paxos.recipes.handle import AnyGroup, AnySubscription, Handle, Seconds
-from paxos.recipes.waiting import blocking
+from paxos.recipes.waiting import blocking, finish
 
 __all__ = ["AsyncDict", "AsyncWatch", "Change", "Dict", "SyncDict", "SyncWatch"]
 
@@ -313,11 +313,19 @@ class SyncDict(_DictHandle, Generic[V]):
     """Is :class:`AsyncDict` for threads. Several threads may use it at once."""
 
     set = blocking(AsyncDict.set)
-    get = blocking(AsyncDict.get)
     delete = blocking(AsyncDict.delete)
     compare_and_set = blocking(AsyncDict.compare_and_set)
     touch = blocking(AsyncDict.touch)
-    items = blocking(AsyncDict.items)
+
+    # `blocking` would lose the type of the values.
+
+    def get(self, key: str) -> V | None:
+        """Is :meth:`AsyncDict.get` for threads."""
+        return finish(AsyncDict.get(cast("AsyncDict[V]", self), key))
+
+    def items(self, prefix: str = "", *, after: str | None = None, limit: int | None = None) -> list[tuple[str, V]]:
+        """Is :meth:`AsyncDict.items` for threads."""
+        return finish(AsyncDict.items(cast("AsyncDict[V]", self), prefix, after=after, limit=limit))
 
     def watch(self, prefix: str = "", *, after: str | None = None) -> SyncWatch[V]:
         """Is :meth:`AsyncDict.watch` for threads."""
@@ -479,7 +487,9 @@ class AsyncWatch(_AnyWatch[V]):
 class SyncWatch(_AnyWatch[V]):
     """Is :class:`AsyncWatch` for threads: ``for change in watch``. One thread at a time may wait, but any may close it."""
 
-    get = blocking(AsyncWatch.get)
+    def get(self, timeout: float | None = None) -> Change[V] | None:
+        """Is :meth:`AsyncWatch.get` for threads."""
+        return finish(self._next(timeout))
 
     def __iter__(self) -> Self:
         return self
