@@ -40,7 +40,7 @@ def demo() -> None:
         with paxos.SyncNode.open(f"{data}/1", node_id=1, cluster=cluster, state_machine=Queue, serve=serve) as node:
             left = {"ada", "grace"}
             for to in sorted(left):
-                node.execute(Queue.put("mails", to), key=f"welcome {to}")
+                Queue.on(node, "mails").put(to, key=f"welcome {to}")
             command = [sys.executable, __file__, serve]
             subprocess.run(command, env={**os.environ, "DIE": "1"}, check=False)
             with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as worker:

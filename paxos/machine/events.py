@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import sys
 from collections.abc import Callable, Sequence
 from typing import Final, TypeAlias
@@ -104,6 +105,9 @@ def loaded_class(names: ClassNames) -> type:
     ]
     for module, name in names:
         named = [kind for kind in loaded if plain_name(kind) == name]
+        # A script that starts uvicorn is imported again by its name, and that copy does the work.
+        imported = {_file(kind) for kind in named if kind.__module__ not in _SCRIPT} - {None}
+        named = [kind for kind in named if kind.__module__ not in _SCRIPT or _file(kind) not in imported]
         near = [kind for kind in named if kind.__module__ == module]
         near = near or [kind for kind in named if module in _SCRIPT or kind.__module__ in _SCRIPT]
         named = near or named
@@ -118,6 +122,11 @@ def loaded_class(names: ClassNames) -> type:
         f"this process has not loaded the class {names[0][1] if names else 'of the state machine'}, which declares the "
         "event. Import it"
     )
+
+
+def _file(kind: type) -> str | None:
+    path = getattr(sys.modules.get(kind.__module__), "__file__", None)
+    return os.path.realpath(path) if isinstance(path, str) else None
 
 
 def _older(kind: type) -> list[type]:

@@ -108,7 +108,7 @@ class Dict(Replicated, Generic[V]):
         self._by_deadline = SortedList(zip(self._deadlines.values(), self._deadlines, strict=True))
 
     @command
-    def set(self, key: Key, value: V | None, ttl: Seconds | None = None) -> None:
+    def set(self, key: Key, value: Any, ttl: Seconds | None = None) -> None:
         """Stores a value, for ``ttl`` seconds or for ever. ``None`` deletes the key."""
         if value is None:
             self.delete(key)
@@ -130,10 +130,10 @@ class Dict(Replicated, Generic[V]):
         return lives
 
     @command
-    def compare_and_set(self, key: Key, expected: V | None, value: V | None, ttl: Seconds | None = None) -> bool:
+    def compare_and_set(self, key: Key, expected: Any, value: Any, ttl: Seconds | None = None) -> bool:
         """Is :meth:`set` if the present value equals ``expected``. Returns whether it did. ``None`` stands for no value."""
         try:
-            same = self.get(key) == expected
+            same: bool = self.get(key) == expected
         except ArithmeticError:  # Decimal("sNaN") refuses to be compared
             same = False
         if same:
@@ -196,7 +196,7 @@ class Dict(Replicated, Generic[V]):
         """Does nothing. A call of it has the bytes of a value."""
 
     @query
-    def get(self, key: Key, newest: int | None = None) -> V | None:
+    def get(self, key: Key, newest: int | None = None) -> Any:
         """Returns the value of a key, or None. A value does not count if a change after the number ``newest`` has stored it."""
         number, value = self._entries.get(key, (0, None))
         return None if self._is_due(key) or (newest is not None and number > newest) else value
@@ -255,7 +255,7 @@ class AsyncDict(_DictHandle, Generic[V]):
 
     async def get(self, key: str) -> V | None:
         """Returns the value of a key, or None. All writes that have returned before, at any node, are visible."""
-        return await self._read(self._kind.get(key, None))
+        return cast("V | None", await self._read(self._kind.get(key, None)))
 
     async def delete(self, key: str) -> bool:
         """Deletes a key. Returns whether it had a value."""

@@ -27,7 +27,7 @@ class Queue(JobMachine[T]):
     """
 
     @command
-    def put(self, name: Name, item: T, delay: Delay = 0) -> int:
+    def put(self, name: Name, item: Any, delay: Delay = 0) -> int:
         """Adds an item to a queue, and returns its id. A worker can take it after ``delay`` seconds."""
         return self._add_job(name, item, delay)
 
