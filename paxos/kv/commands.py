@@ -63,6 +63,8 @@ _ANY: Final = 1 << 30
 _MAX_WATCHED: Final = 1000
 #: ``SCAN`` looks at about this many keys at most, whatever its ``COUNT`` is.
 _MAX_SCANNED: Final = 1000
+#: The most ``SCAN`` commands in a transaction. Each may take milliseconds, and the node does nothing else meanwhile.
+_MAX_SCANS: Final = 16
 #: The options for a deadline: from when their number counts, and its unit in ms.
 _TIMES: Final = {b"EX": (v.AFTER, 1000), b"PX": (v.AFTER, 1), b"EXAT": (v.AT, 1000), b"PXAT": (v.AT, 1)}
 
@@ -173,6 +175,8 @@ def _keep(session: Session, multi: Multi, words: Words) -> Entry:
                 f"ERR {name.decode()} is not allowed inside a transaction, because the keys are in several groups"
             )
         )
+    elif isinstance(entry, bytes) and entry[1] == v.OP_SCAN and multi.scans >= _MAX_SCANS:
+        entry = Local(ErrorReply(f"ERR a transaction has at most {_MAX_SCANS} SCAN commands: send the others alone"))
     elif multi.size + size > session.server.max_value:
         entry = Local(ErrorReply(f"ERR a transaction has at most {session.server.max_value} bytes"))
     if isinstance(entry, Local) and isinstance(entry.reply, ErrorReply):

@@ -25,6 +25,7 @@ from paxos.kv.lanes import BATCH_BYTES, BATCH_VALUES, Parts, error_reply
 from paxos.kv.replies import ErrorReply, Local, Reply, encode, size_of
 from paxos.kv.session import Service, Session, Work
 from paxos.kv.transactions import Transaction
+from paxos.kv.values import OP_SCAN
 from paxos.remote._requests import ProtocolError, RequestReader
 from paxos.remote.strangers import Stranger
 from paxos.remote.tls import Certificates, Handshakes, Tunnel, reason_of
@@ -405,6 +406,8 @@ class Connection(asyncio.Protocol):
             elif type(entry) is not Local:
                 break
             batch.append(queue.popleft())
+            if type(entry) is bytes and entry[1] == OP_SCAN:
+                break  # it may take milliseconds, so other clients come before the next one
         self._batch_size = size
         if len(lanes) == 1:
             self._transaction = lanes[0].submit(self, values, size)

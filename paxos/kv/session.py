@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Protocol
 from paxos.kv.info import Usage
 from paxos.kv.lanes import Lane
 from paxos.kv.replies import ErrorReply, Local, Map, Reply
+from paxos.kv.values import OP_SCAN
 from paxos.remote.operators import Operator
 from paxos.remote.users import User, digest_of
 
@@ -65,12 +66,15 @@ class Multi:
     """The memory that the commands need, in bytes."""
     refused: bool = False
     """Whether a command was refused. ``EXEC`` then executes none."""
+    scans: int = 0
+    """The number of ``SCAN`` commands among the entries."""
 
     def add(self, entry: bytes | Local, size: int) -> None:
         """Keeps a command that needs ``size`` bytes for ``EXEC``."""
         if not self.refused:
             self.entries.append(entry)
             self.size += size
+            self.scans += isinstance(entry, bytes) and entry[1] == OP_SCAN
 
 
 class Session:

@@ -151,3 +151,19 @@ def test_config_set_changes_the_memory_limit() -> None:
         assert info == b"# Memory\r\nused_memory:154\r\nmaxmemory:120\r\nmaxmemory_policy:noeviction\r\n"
 
     with_server(body)
+
+
+def test_many_scans_of_one_client_let_other_clients_in_between() -> None:
+    """A few bytes of ``SCAN`` take milliseconds, and a user who may only read can send them."""
+
+    async def body(node: FakeNode, kv: KvServer, connect: Connect) -> None:
+        wire = await connect()
+        wire.send(*["GET k", "SCAN 0"] * 20)
+        assert await wire.replies(40) == [None, [b"0", []]] * 20
+        assert max(len(queries) for _, queries in node.reads) <= 2
+        wire.send("MULTI", *["SCAN 0"] * 16, "EXEC", "MULTI", *["SCAN 0"] * 17, "EXEC")
+        assert (await wire.replies(18))[-1] == [[b"0", []]] * 16
+        *_, refused, aborted = await wire.replies(19)
+        assert ("at most 16 SCAN" in str(refused), "EXECABORT" in str(aborted)) == (True, True)
+
+    with_server(body)
