@@ -102,6 +102,8 @@ class Callers:
         self.at_nodes = Caller("a node", False)
         self.clients = [Caller(f"client {number}", True) for number in range(clients)]
         self.all = [self.at_nodes, *self.clients]
+        #: The groups that certainly exist.
+        self.groups = [FIRST]
         self._dice = sim.random
         self._breaks = breaks
         self._majorities = Majorities(sim.cluster, sim.faults, changing=changing)
@@ -137,6 +139,7 @@ class Callers:
         """Tries once to make a group on all nodes."""
         self._majorities.note_new_group(None)
         await self.any_node().create_group(name, kind=kind, timeout=1)
+        self.groups.append(name)
 
     def handle(self, caller: Caller, group: str) -> Group:
         """Returns the handle for the next call. Raises NotAvailable."""

@@ -9,14 +9,19 @@ from __future__ import annotations
 import asyncio
 import random
 from collections.abc import Callable, Sequence
-from functools import partial
 from typing import Any, Final
 
+from paxos.api.group import Group
 from paxos.errors import OutcomeUnknown, Refused
-from paxos.testing.callers import FIRST, SERVED_WITHIN, Caller, Callers, CallersCluster
+from paxos.machine.replicated import Replicated
+from paxos.recipes import Lock, Queue
+from paxos.testing.callers import SERVED_WITHIN, Caller, Callers, CallersCluster
+from paxos.testing.dict_users import Board, Watchers
 from paxos.testing.faults import Fault
+from paxos.testing.job_users import Handlers, Shop, Workers
+from paxos.testing.lock_users import LockUsers
 from paxos.testing.member_changes import ASKED_FOR
-from paxos.testing.scene import PASSING, PROMPT, Scene
+from paxos.testing.scene import KIND, PASSING, PROMPT, Scene
 from paxos.testing.subscribers import Herald, Subscribers
 
 __all__ = ["Events", "EventsCluster"]
@@ -25,7 +30,6 @@ __all__ = ["Events", "EventsCluster"]
 CALM: Final = 4.5
 #: The share of the runs in which a node is cut off for a long time, after the other faults.
 CUT_OFF: Final = 0.15
-KIND: Final = "features"
 
 
 class ThreadHerald(Herald):
@@ -33,11 +37,16 @@ class ThreadHerald(Herald):
 
 
 #: The state machine of each scene. The herald has the id 0.
-SCENES: Final[dict[Callable[[Callers, str], Scene], Any]] = {Subscribers: Herald}
+SCENES: Final[dict[type[Scene], type[Replicated]]] = {
+    Subscribers: Herald, LockUsers: Lock, Workers: Queue, Watchers: Board, Handlers: Shop,
+}  # fmt: skip
 
 
-def _scenes_of(seed: int) -> list[Callable[[Callers, str], Scene]]:
-    return list(SCENES)
+def _scenes_of(seed: int) -> list[type[Scene]]:
+    """The scenes share the operations. So most runs have few of them, and each gets many."""
+    dice = random.Random(f"scenes {seed}")
+    scenes = dice.sample(list(SCENES), dice.choice([1, 1, 1, 2, 2, len(SCENES)]))
+    return [scene for scene in SCENES if scene in scenes or (scene is Subscribers and dice.random() < 0.15)]
 
 
 class EventsCluster(CallersCluster):
@@ -79,13 +88,18 @@ class Events:
             *(callers.live(client, self._begin, 3) for client in callers.clients),
         )  # fmt: skip
         await self._calm_down()
+        await self._all(lambda scene: scene.recover())
         await self._all(lambda scene: scene.probe(SERVED_WITHIN))  # it also shows the clients their dead connections
         for scene in self._scenes * 2:
             await scene.probe(PROMPT)
             await asyncio.sleep(self._dice.uniform(0, 0.1))
         if self._dice.random() < CUT_OFF and not callers.changing and len(sim.nodes) >= 3:
             await self._cut_off()
+        if self._dice.random() < 0.2:  # this may take 20 s
+            await asyncio.sleep(max(sim.connections.quiet_at - sim.loop.time(), 0))
         await self._all(lambda scene: scene.judge())
+        for scene in self._scenes:
+            scene.end()
         await callers.finish()
 
     async def _all(self, step: Callable[[Scene], Any]) -> None:
@@ -93,19 +107,20 @@ class Events:
 
     async def _make_scenes(self) -> None:
         """Makes the groups. Each scene plays in one of them."""
-        groups = [FIRST]
+        callers = self._callers
         for number in range(self._groups):
             try:
-                await self._callers.make_group(f"g{number}", KIND)
-                groups.append(f"g{number}")
+                await callers.make_group(f"g{number}", KIND)
             except (Refused, OutcomeUnknown):
                 self.hits["groups not prepared"] += 1
+        group = self._dice.choice(callers.groups)
         for make in _scenes_of(self._sim.seed):
-            for group in self._dice.sample(groups, min(len(groups), 2 if make is Subscribers else 1)):
-                self._scenes.append(scene := make(self._callers, group))
-                for caller in self._callers.all:
-                    if caller.up:
-                        scene.begin(caller)
+            if self._dice.random() < 0.3:
+                group = self._dice.choice(callers.groups)
+            self._scenes.append(scene := make(callers, group))
+            for caller in callers.all:
+                if caller.up:
+                    scene.begin(caller)
 
     def _begin(self, caller: Caller) -> None:
         for scene in self._scenes:
@@ -137,18 +152,17 @@ class Events:
         await asyncio.sleep(max(sim.seconds + (ASKED_FOR + CALM if callers.changing else CALM) - sim.now, 0))
         if not callers.changing:
             await sim.settle()
-        for caller in filter(callers.can_be_served, callers.clients):  # only a call shows that its connection is dead
-            await callers.repeat("a barrier", partial(self._reach, caller))
-
-    async def _reach(self, caller: Caller) -> None:
-        await self._callers.handle(caller, FIRST).status()
 
     async def _cut_off(self) -> None:
         """Cuts a node off until all who wait there have noticed it."""
         sim = self._sim
         node, *others = self._dice.sample([each.id for each in sim.cluster.replicas], len(sim.cluster.replicas))
-        sim.partition([node], others)
-        other = sim.node(others[0])
-        await self._all(lambda scene: scene.cut_off(node, other.group(scene.group) if scene.group else other))
+        cut = asyncio.Event()
+
+        def at(id_: int, scene: Scene) -> Group:
+            return sim.node(id_).group(scene.group) if scene.group else sim.node(id_)
+
+        sim.loop.call_later(self._dice.uniform(0.1, 0.6), lambda: (sim.partition([node], others), cut.set()))
+        await asyncio.gather(cut.wait(), self._all(lambda each: each.cut_off(at(node, each), at(others[0], each), cut)))
         sim.heal()
         self.hits["nodes cut off for long"] += 1

@@ -7,14 +7,19 @@ from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, Final, TypeVar
 
 from paxos.api.group import Group
-from paxos.errors import DiskFull, NodeClosed, NotAvailable, OutcomeUnknown, Overloaded, UnknownGroup
+from paxos.errors import DiskFull, EventsLost, NodeClosed, NotAvailable, OutcomeUnknown, Overloaded, UnknownGroup
+from paxos.tasks.cursors import parse_cursor
 from paxos.testing.callers import SERVED_WITHIN, Caller, Callers
 from paxos.testing.cluster import Violation
 
-__all__ = ["NOTICED_WITHIN", "PASSING", "PROMPT", "Scene"]
+__all__ = ["KIND", "NEVER", "NOTICED_WITHIN", "PASSING", "PROMPT", "Scene"]
 
 T = TypeVar("T")
 
+#: The kind of all groups.
+KIND: Final = "features"
+#: More seconds than any run takes.
+NEVER: Final = 1000.0
 #: The errors that faults may cause. A node that is no member does not know the named groups.
 PASSING: Final = DiskFull, NotAvailable, NodeClosed, OutcomeUnknown, Overloaded, UnknownGroup
 #: When all is calm, a change must reach those who wait for it within this many simulated seconds. Usually this takes 1 to
@@ -33,7 +38,9 @@ class Scene:
         self.sim = callers.sim
         self.dice = callers.sim.random
         self.hits = callers.hits
+        #: Whether the users pause, fail and give up. This ends with the faults.
         self.restless = True
+        self._lasting: dict[object, asyncio.Task[None]] = {}
 
     def begin(self, caller: Caller) -> None:
         """Starts the lasting tasks of a process that has just started."""
@@ -46,16 +53,27 @@ class Scene:
         """Notes the end of the faults. The users no longer pause or give up."""
         self.restless = False
 
+    async def recover(self) -> None:
+        """Waits until the users have made up for the faults."""
+
     async def probe(self, within: float) -> None:
         """Checks that a change reaches all who wait for it, within so many seconds."""
         raise NotImplementedError
 
-    async def cut_off(self, node: int, other: Group) -> None:
-        """Checks that nobody waits in silence at a node that was just cut off. ``other`` is the group at another node."""
+    async def cut_off(self, here: Group, other: Group, cut: asyncio.Event) -> None:
+        """Checks that nobody waits in silence at a node that is cut off. ``cut`` is set a little later, when this happens.
+
+        ``here`` is the group at this node, and ``other`` is the group at another one.
+        """
 
     async def judge(self) -> None:
-        """Ends the lasting tasks, and checks all that the users have seen."""
+        """Checks all that the users have seen."""
         raise NotImplementedError
+
+    def end(self) -> None:
+        """Ends the lasting tasks."""
+        for task in self._lasting.values():
+            task.cancel()
 
     # -- for the subclasses
 
@@ -63,11 +81,36 @@ class Scene:
         """Returns the group at a caller, or at a random node. Raises NotAvailable."""
         return self.callers.handle(caller or self.callers.at_nodes, self.group)
 
+    async def working_handle(self, caller: Caller) -> Group:
+        """Returns the group at a caller, after it has answered a read."""
+
+        async def read() -> Group:
+            await (handle := self.handle(caller)).read_many((), timeout=1)
+            return handle
+
+        return await self.callers.repeat(f"a read of {caller.name}", read)
+
+    def served(self) -> list[Caller]:
+        return list(filter(self.callers.can_be_served, self.callers.all))
+
+    def judge_loss(self, cursor: str | None, error: EventsLost) -> None:
+        """Checks that a node has dropped the event after a cursor. None: any event."""
+        self.hits["events lost"] += 1
+        if (0 if cursor is None else parse_cursor(cursor)[1]) >= self.sim.dropped_events(self.group):
+            raise self.violation(f"a subscriber has got EventsLost, but no node has dropped its next event: {error}")
+
+    def fail(self, text: str) -> None:
+        """Ends the run from code whose exceptions the library catches."""
+        self.sim.loop.call_exception_handler({"exception": self.violation(text)})
+
     def violation(self, text: str) -> Violation:
         return Violation(f"at {self.sim.now:.3f} s in group {self.group!r}, {text}")
 
-    def lasting(self, caller: Caller, step: Callable[[Group], Awaitable[object]]) -> asyncio.Task[None]:
-        """Repeats ``step`` while this process of a caller lives. At nodes, the step after an error is at a random node."""
+    def lasting(self, caller: Caller, step: Callable[[Group], Awaitable[object]], user: object = None) -> None:
+        """Repeats ``step`` while this process of a caller lives. At nodes, the step after an error is at a random node.
+
+        This ends the earlier task of the same ``user``, which is the caller by default.
+        """
         client = caller.client
 
         async def work() -> None:
@@ -82,7 +125,9 @@ class Scene:
                     pause = 0.02 if self.sim.now > begun + 1 else min(2 * pause, 0.5)
                     await asyncio.sleep(pause)
 
-        return self.callers.start(caller, work())
+        if (earlier := self._lasting.get(user or caller)) is not None:
+            earlier.cancel()
+        self._lasting[user or caller] = self.callers.start(caller, work())
 
     async def until(self, missing: Callable[[], object], seconds: float = SERVED_WITHIN) -> None:
         """Waits until ``missing`` returns nothing. Its text is the violation after ``seconds``."""
@@ -91,6 +136,17 @@ class Scene:
             if self.sim.now >= end:
                 raise self.violation(f"{what} after {seconds:g} s")
             await asyncio.sleep(min(pause := 2 * pause, 0.5, end - self.sim.now + 1e-6))
+
+    async def until_true(self, holds: Callable[[], Awaitable[bool]], otherwise: str, seconds: float) -> None:
+        """Like ``until``, for a condition that makes calls."""
+        end, pause = self.sim.now + seconds, 0.001
+        while True:
+            late = self.sim.now >= end
+            if await holds():
+                return
+            if late:
+                raise self.violation(f"{otherwise} after {seconds:g} s")
+            await asyncio.sleep(pause := min(2 * pause, 1))
 
     async def surely(self, what: str, call: Callable[[Group], Coroutine[Any, Any, T]]) -> T:
         """Repeats a call at random nodes until it succeeds."""

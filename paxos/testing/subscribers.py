@@ -124,7 +124,6 @@ class _Subscriber:
     slow: bool
     reading: Reading | None = None
     events: Subscription | None = None
-    task: asyncio.Task[None] | None = None
     errors: int = 0
 
 
@@ -152,6 +151,8 @@ class Subscribers(Scene):
     async def operate(self, caller: Caller) -> None:
         dice, handle = self.dice, self.handle(caller)
         chance = dice.random()
+        if self._large and chance < 0.1:
+            await handle.admin.set_event_limit(dice.choice([1 << 20, 2 << 20]), timeout=1)
         if chance < 0.1:
             await handle.execute(Herald.announce_later(self._items([dice.choice(TOPICS)])[0]), timeout=1)
         elif chance < 0.2 and not caller.is_client:
@@ -185,9 +186,7 @@ class Subscribers(Scene):
     def begin(self, caller: Caller) -> None:
         for each in self._subscribers:
             if each.caller is caller:
-                if each.task is not None:
-                    each.task.cancel()
-                each.task = self.lasting(caller, partial(self._subscribe, each))
+                self.lasting(caller, partial(self._subscribe, each), each)
 
     async def _subscribe(self, each: _Subscriber, handle: Group) -> None:
         """Takes the events of one subscription."""
@@ -212,7 +211,7 @@ class Subscribers(Scene):
                 each.reading, each.events = reading, events
                 await self._take(each, reading, events)
         except EventsLost as error:
-            self._judge_loss(events.cursor, error)
+            self.judge_loss(events.cursor, error)
             each.reading = None
         except NotAvailable:
             each.errors += 1
@@ -249,13 +248,6 @@ class Subscribers(Scene):
                 reading.places.append(event.value.place)
                 reading.cursor = event.cursor
                 self.hits[f"events at {'clients' if each.caller.is_client else 'nodes'}"] += 1
-
-    def _judge_loss(self, cursor: str | None, error: EventsLost) -> None:
-        """Checks that the group has emitted about as many bytes as it keeps, since a cursor."""
-        self.hits["events lost"] += 1
-        number = 0 if cursor is None else parse_cursor(cursor)[1]
-        if number >= self.sim.dropped_events(self.group):
-            raise self.violation(f"a subscriber has got EventsLost, but no node has dropped its next event: {error}")
 
     # -- after the faults
 
@@ -295,12 +287,14 @@ class Subscribers(Scene):
         if any((each.reading, each.events) != before for each, before in readings.items()):
             raise self.violation("a subscription has ended while all was calm")
         caller = self.dice.choice(self._served()).caller
+        handle = await self.working_handle(caller)
         begun = self.sim.now
-        async with self.handle(caller).events(QUIET):
+        async with handle.events(QUIET):
             if self.sim.now > begun + within:
                 raise self.violation(f"a subscription of {caller.name} has taken {self.sim.now - begun:.3f} s to begin")
 
-    async def cut_off(self, node: int, other: Group) -> None:
+    async def cut_off(self, here: Group, other: Group, cut: asyncio.Event) -> None:
+        await cut.wait()
         errors = {each: each.errors for each in self._subscribers}
         wanted = await self.callers.repeat("a command", lambda: self._announce(other))
         movable = {each for each in wanted if len(each.caller.nodes) > 1}
@@ -326,9 +320,7 @@ class Subscribers(Scene):
     async def judge(self) -> None:
         if self.dice.random() < 0.15:
             await self._judge_cursors()
-        for each in self._subscribers:
-            if each.task is not None:
-                each.task.cancel()
+        self.end()  # the last read must have all that they have got
         _, items = await self.surely("the last read", lambda handle: handle.read(Herald.since(0)))
         try:
             for reading in self._readings:
