@@ -29,7 +29,7 @@ __all__ = ["Events", "EventsCluster"]
 #: So many simulated seconds after the last fault, the last delayed frames have arrived, and the nodes are connected again.
 CALM: Final = 4.5
 #: The share of the runs in which a node is cut off for a long time, after the other faults.
-CUT_OFF: Final = 0.15
+CUT_OFF: Final = 0.12
 
 
 class ThreadHerald(Herald):
@@ -45,8 +45,8 @@ SCENES: Final[dict[type[Scene], type[Replicated]]] = {
 def _scenes_of(seed: int) -> list[type[Scene]]:
     """The scenes share the operations. So most runs have few of them, and each gets many."""
     dice = random.Random(f"scenes {seed}")
-    scenes = dice.sample(list(SCENES), dice.choice([1, 1, 1, 2, 2, len(SCENES)]))
-    return [scene for scene in SCENES if scene in scenes or (scene is Subscribers and dice.random() < 0.15)]
+    scenes = dice.sample(list(SCENES), dice.choices([1, 2, len(SCENES)], [16, 3, 1])[0])
+    return [scene for scene in SCENES if scene in scenes or (scene is Subscribers and dice.random() < 0.1)]
 
 
 class EventsCluster(CallersCluster):
@@ -90,7 +90,7 @@ class Events:
         await self._calm_down()
         await self._all(lambda scene: scene.recover())
         await self._all(lambda scene: scene.probe(SERVED_WITHIN))  # it also shows the clients their dead connections
-        for scene in self._scenes * 2:
+        for scene in self._scenes * (2 if len(self._scenes) == 1 else 1):
             await scene.probe(PROMPT)
             await asyncio.sleep(self._dice.uniform(0, 0.1))
         if self._dice.random() < CUT_OFF and not callers.changing and len(sim.nodes) >= 3:
@@ -138,8 +138,11 @@ class Events:
 
         while sim.now + (pause := dice.expovariate(self._rate)) < sim.seconds:
             await asyncio.sleep(pause)
-            if self._scenes and (caller := dice.choice(self._callers.all)).up:
-                task = self._callers.start(caller, operate(dice.choice(self._scenes), caller))
+            if not self._scenes:
+                continue
+            scene, caller = dice.choice(self._scenes), dice.choice(self._callers.all)
+            if caller.up and dice.random() < scene.share:
+                task = self._callers.start(caller, operate(scene, caller))
                 if dice.random() < 0.15:
                     for _ in range(dice.choice([1, 1, 2])):
                         sim.loop.call_later(dice.choice([0, 0.0003, 0.002, 0.1]) * dice.random(), task.cancel)

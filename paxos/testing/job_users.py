@@ -34,6 +34,8 @@ class Workers(Scene):
     left it behind.
     """
 
+    share = 0.5
+
     def __init__(self, callers: Callers, group: str) -> None:
         super().__init__(callers, group)
         self._attempts = self.dice.choice([None, 2])
@@ -185,6 +187,8 @@ class Shop(Outbox[Mail]):
 
 class Handlers(Scene):
     """One caller or all run the outboxes of all groups. Some groups are made later."""
+
+    share = 0.35
 
     def __init__(self, callers: Callers, group: str) -> None:
         super().__init__(callers, FIRST)

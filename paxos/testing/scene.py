@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine
-from typing import Any, Final, TypeVar
+from typing import Any, ClassVar, Final, TypeVar
 
 from paxos.api.group import Group
 from paxos.errors import DiskFull, EventsLost, NodeClosed, NotAvailable, OutcomeUnknown, Overloaded, UnknownGroup
@@ -31,6 +31,9 @@ NOTICED_WITHIN: Final = 9.0
 
 class Scene:
     """The users of one feature in one group, and their judge. All methods may raise Violation."""
+
+    #: The share of its operations that a scene makes. It is lower if each one causes many commands.
+    share: ClassVar[float] = 1.0
 
     def __init__(self, callers: Callers, group: str) -> None:
         self.callers = callers

@@ -138,7 +138,7 @@ class Subscribers(Scene):
             for caller in callers.all
             for _ in range(dice.choice([1, 2, 3]))
         ]
-        self._large = dice.random() < 0.1
+        self._large = dice.random() < 0.25
         self._readings: list[Reading] = []
         self._requests = 0
 
