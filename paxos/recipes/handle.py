@@ -10,6 +10,7 @@ import msgspec
 from paxos import (
     Command,
     Consistency,
+    DiskFull,
     Event,
     Group,
     NotAvailable,
@@ -31,7 +32,7 @@ AnyGroup: TypeAlias = Group | SyncGroup
 AnySubscription: TypeAlias = Subscription | SyncSubscription
 Seconds: TypeAlias = Annotated[float, msgspec.Meta(ge=0.1, le=365 * 86400)]
 #: The errors after which a recipe that waits tries again.
-TEMPORARY_ERRORS: Final = NotAvailable, OutcomeUnknown, Overloaded
+TEMPORARY_ERRORS: Final = DiskFull, NotAvailable, OutcomeUnknown, Overloaded
 
 
 class Handle:

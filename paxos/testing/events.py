@@ -24,7 +24,7 @@ from paxos.testing.member_changes import ASKED_FOR
 from paxos.testing.scene import KIND, PASSING, PROMPT, Scene
 from paxos.testing.subscribers import Herald, Subscribers
 
-__all__ = ["Events", "EventsCluster"]
+__all__ = ["Events", "EventsCluster", "scenes_of"]
 
 #: So many simulated seconds after the last fault, the last delayed frames have arrived, and the nodes are connected again.
 CALM: Final = 4.5
@@ -42,8 +42,8 @@ SCENES: Final[dict[type[Scene], type[Replicated]]] = {
 }  # fmt: skip
 
 
-def _scenes_of(seed: int) -> list[type[Scene]]:
-    """The scenes share the operations. So most runs have few of them, and each gets many."""
+def scenes_of(seed: int) -> list[type[Scene]]:
+    """Returns the scenes of a seed. They share the operations. So most runs have few of them, and each gets many."""
     dice = random.Random(f"scenes {seed}")
     scenes = dice.sample(list(SCENES), dice.choices([1, 2, len(SCENES)], [16, 3, 1])[0])
     return [scene for scene in SCENES if scene in scenes or (scene is Subscribers and dice.random() < 0.1)]
@@ -54,7 +54,7 @@ class EventsCluster(CallersCluster):
 
     def __init__(self, seed: int, nodes: int, first: int, seconds: float, schedule: Sequence[Fault]) -> None:
         dice = random.Random(f"events options {seed}")
-        machines = {id_: machine for id_, (scene, machine) in enumerate(SCENES.items()) if scene in _scenes_of(seed)}
+        machines = {id_: machine for id_, (scene, machine) in enumerate(SCENES.items()) if scene in scenes_of(seed)}
         if 0 in machines and dice.random() < 0.2:
             machines[0] = ThreadHerald
         super().__init__(
@@ -114,7 +114,7 @@ class Events:
             except (Refused, OutcomeUnknown):
                 self.hits["groups not prepared"] += 1
         group = self._dice.choice(callers.groups)
-        for make in _scenes_of(self._sim.seed):
+        for make in scenes_of(self._sim.seed):
             if self._dice.random() < 0.3:
                 group = self._dice.choice(callers.groups)
             self._scenes.append(scene := make(callers, group))

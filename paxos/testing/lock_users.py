@@ -37,12 +37,12 @@ class LockUsers(Scene):
         if dice.random() < 0.4:
             name, lease = self._own.setdefault(handle, f"own {len(self._own)}"), NEVER
         else:
-            name, lease = dice.choice(NAMES), dice.choice([0.3, 1, 2])
+            name, lease = dice.choice(NAMES), dice.choice([0.5, 0.5, 2])
         # A process that has ended may have left its own lock behind.
         wait = dice.choice([0, 0.002, 0.05, 0.5, 2 if lease == NEVER else math.inf])
         self._attempts += 1
         try:
-            await self._hold(handle, name, lease, wait, dice.choice([0, 0, 0.003, 0.05, 0.4]))
+            await self._hold(handle, name, lease, wait, dice.choice([0, 0, 0.003, 0.05, 0.3, 1.2]))
         except (LockBusy, LockLost) as error:
             self.hits[f"ended with {type(error).__name__}"] += 1
         finally:
@@ -53,7 +53,7 @@ class LockUsers(Scene):
         async with Lock.on(handle, name, lease=lease, wait=wait, timeout=self.dice.choice([1, 5])) as token:
             self._enter(name, token)
             try:
-                await asyncio.sleep(seconds)
+                await asyncio.sleep(seconds if self.restless or seconds == NEVER else 0)
             except asyncio.CancelledError:
                 self._leave(name, token)
                 if self.dice.random() < 0.7:

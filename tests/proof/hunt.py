@@ -4,7 +4,7 @@
     python -m proof.hunt explore SCOPE 0 0       # explores a scope
     python -m proof.hunt test FILE::NAME 0 0     # runs one test of the project
 
-KIND is cluster, groups, leases, moves, service, clients, events, idle or log; see ``Mutant.hunt``. One line on stdout has the
+KIND is cluster, groups, leases, moves, service, clients, "events SCENE", idle or log; see ``Mutant.hunt``. One line on stdout has the
 result. The exit status is CAUGHT if something was found. The variable PAXOS_LIKELY_SEED names a seed of the range that is
 played first.
 """
@@ -60,9 +60,13 @@ def _clients(seed: int) -> str | None:
     return run(Plan(seconds=3, groups=None, workload="clients"), seed).violation
 
 
-def _events(seed: int) -> str | None:
+def _events(scene: str, seed: int) -> str | None:
+    """Plays a seed only if it has this scene, and no other one."""
     from paxos.testing.campaign import Plan, run
+    from paxos.testing.events import scenes_of
 
+    if [each.__name__ for each in scenes_of(seed)] != [scene]:
+        return None
     return run(Plan(seconds=3, groups=None, workload="events"), seed).violation
 
 
@@ -109,7 +113,7 @@ def main(arguments: Sequence[str]) -> int:
         return _test(scope[0])
     plays = {
         "cluster": _cluster, "groups": _groups, "idle": _idle, "leases": _leases, "log": _log, "moves": _moves,
-        "service": _service, "clients": _clients, "events": _events,
+        "service": _service, "clients": _clients, "events": lambda seed: _events(scope[0], seed),
     }  # fmt: skip
     play = plays[kind]
     likely = int(os.environ.get("PAXOS_LIKELY_SEED", first))

@@ -36,7 +36,7 @@ class Mutant:
     - ``moves``: campaigns of clusters whose membership changes;
     - ``service``: campaigns with typed state machines, ``execute``, timers, tenants and a rolling upgrade;
     - ``clients``: campaigns with clients whose connections break;
-    - ``events``: campaigns with subscriptions and recipes, also at such clients;
+    - ``events SCENE``: campaigns with subscriptions or a recipe, also at such clients; SCENE is the name of a class;
     - ``idle``: idle clusters whose master is paused, cut off or killed;
     - ``log``: random tests of a log on its disk (see ``logs``);
     - ``explore SCOPE``: every order of events in a small scope of the bare core. Some bugs of the core appear only

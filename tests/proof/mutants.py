@@ -10,6 +10,7 @@ from typing import Final
 
 from proof.mutant import Mutant
 from proof.mutants_agreed import AGREED
+from proof.mutants_campaign import CAMPAIGN
 from proof.mutants_clients import CLIENTS
 from proof.mutants_dict import DICT
 from proof.mutants_events import EVENTS
@@ -704,4 +705,5 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     *LOCK,
     *TLS,
     *GROUPS,
+    *CAMPAIGN,
 )

@@ -1,0 +1,95 @@
+"""The workload ``events`` and its judges. ``proof/mutants_campaign.py`` has the bugs that they must find."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+
+import pytest
+
+from paxos.errors import DiskFull
+from paxos.recipes import Counter, Lock, Queue
+from paxos.testing import SimCluster
+from paxos.testing.campaign import Outcome, Plan, run
+from paxos.testing.cluster import Violation
+from paxos.testing.events import SCENES, scenes_of
+from paxos.testing.subscribers import REFUSED, Item, Reading, judge_reading
+
+FEATURES = (
+    "events at clients", "events at nodes", "events lost", "events refused", "read, then subscribed",
+    "subscribed, then written", "resumed after a stored cursor", "waits for events cancelled", "locks taken",
+    "holders paused", "ended with LockBusy", "ended with LockLost", "jobs done", "jobs taken again", "dead letters",
+    "effects carried out", "effects tried again", "changes of the kind present", "changes of the kind expired",
+    "nodes cut off for long", "clients killed", "fail-overs",
+)  # fmt: skip
+
+
+def play(seed: int, spares: int = 0) -> Outcome:
+    outcome = run(Plan(seconds=3, rate=20, spares=spares, groups=None, workload="events"), seed)
+    command = f"paxos sim --seeds {seed} --minutes 0.05 --rate 20 --spares {spares} --workload events"
+    assert outcome.violation is None, f"{command}: {outcome.violation}"
+    return outcome
+
+
+@pytest.mark.parametrize("scene", SCENES, ids=lambda scene: scene.__name__)
+def test_one_seed_of_each_feature(scene: type) -> None:
+    play(next(seed for seed in range(100) if scenes_of(seed) == [scene]))
+
+
+@pytest.mark.proof
+@pytest.mark.parametrize(("spares", "first", "seeds"), [(0, 100, 100), (2, 300, 10)])
+def test_subscriptions_and_recipes_keep_their_promises_under_all_faults(spares: int, first: int, seeds: int) -> None:
+    total = Outcome()
+    for seed in range(first, first + seeds):
+        total.add(play(seed, spares))
+    if not spares:
+        assert [name for name in FEATURES if not total.operations[name]] == []
+
+
+@pytest.mark.proof
+def test_a_seed_with_all_features_gives_the_same_run_twice() -> None:
+    seed = next(seed for seed in range(200) if scenes_of(seed) == list(SCENES))
+    first, second = play(seed), play(seed)
+    assert (first.hash, first.operations) == (second.hash, second.operations)
+
+
+ITEMS = [Item("a", 1), Item("b", 2), Item("a", 3), Item("a", 4, refused=True), Item("a", 5)]
+
+
+@pytest.mark.parametrize(
+    ("first", "places", "right"),
+    [
+        (0, [0, 2, REFUSED, 4], True),
+        (1, [2], True),
+        (0, [2], False),
+        (1, [0, 2], False),
+        (0, [0, 0], False),
+        (0, [0, 1], False),
+        (0, [0, 2, 4], False),
+        (None, [0, 2], True),
+        (None, [2, REFUSED], True),
+        (None, [2, 0], False),
+        (None, [4], False),
+    ],
+)
+def test_the_judge_of_a_reading(first: int | None, places: list[int], right: bool) -> None:
+    with contextlib.nullcontext() if right else pytest.raises(Violation, match="in place of"):
+        judge_reading(Reading("a subscriber", "a", first, owed=[3, 4, 5], places=places), ITEMS)
+
+
+def test_a_full_disk_only_delays_the_end_of_a_block() -> None:
+    async def story(cluster: SimCluster) -> None:
+        node = cluster.node(1)
+        queue = Queue.on(node, "a", visibility=1000)
+        await queue.put(1)
+        with pytest.raises(DiskFull):  # noqa: PT012
+            async with Lock.on(node, "a", lease=1000), queue.job():
+                cluster.cluster.world.disk(0, full=True, room=0)
+                for _ in range(10_000):
+                    await node.execute(Counter.add("x" * 900, 1))
+        cluster.cluster.world.disk(0, full=False)
+        async with asyncio.timeout(60), Lock.on(cluster.node(2), "a"), Queue.on(cluster.node(2), "a").job():
+            pass
+
+    with SimCluster({0: Lock, 1: Queue, 2: Counter}) as cluster:
+        cluster.run(story(cluster))
