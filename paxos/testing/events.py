@@ -7,12 +7,14 @@ faults, all users must recover. Then each change must reach them at once, so tha
 from __future__ import annotations
 
 import asyncio
+import itertools
 import random
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from typing import Any, Final
 
 from paxos.api.group import Group
-from paxos.errors import OutcomeUnknown, Refused
+from paxos.errors import OutcomeUnknown, PaxosError, Refused
 from paxos.machine.replicated import Replicated
 from paxos.recipes import Lock, Queue
 from paxos.testing.callers import SERVED_WITHIN, Caller, Callers, CallersCluster
@@ -21,7 +23,7 @@ from paxos.testing.faults import Fault
 from paxos.testing.job_users import Handlers, Shop, Workers
 from paxos.testing.lock_users import LockUsers
 from paxos.testing.member_changes import ASKED_FOR
-from paxos.testing.scene import KIND, PASSING, PROMPT, Scene
+from paxos.testing.scene import KIND, NOTICED_WITHIN, PASSING, PROMPT, Scene
 from paxos.testing.subscribers import Herald, Subscribers
 
 __all__ = ["Events", "EventsCluster", "scenes_of"]
@@ -30,6 +32,8 @@ __all__ = ["Events", "EventsCluster", "scenes_of"]
 CALM: Final = 4.5
 #: The share of the runs in which a node is cut off for a long time, after the other faults.
 CUT_OFF: Final = 0.12
+#: The share of the runs in which a node misses the values of a checkpoint.
+LEFT_BEHIND: Final = 0.3
 
 
 class ThreadHerald(Herald):
@@ -84,7 +88,7 @@ class Events:
         """Runs the workload until the faults end, and judges all groups. Raises Violation."""
         sim, callers = self._sim, self._callers
         await asyncio.gather(
-            callers.end_faults(), self._make_scenes(), self._operate(),
+            callers.end_faults(), self._make_scenes(), self._operate(), self._leave_a_node_behind(),
             *(callers.live(client, self._begin, 3) for client in callers.clients),
         )  # fmt: skip
         await self._calm_down()
@@ -147,6 +151,29 @@ class Events:
                     for _ in range(dice.choice([1, 1, 2])):
                         sim.loop.call_later(dice.choice([0, 0.0003, 0.002, 0.1]) * dice.random(), task.cancel)
 
+    async def _leave_a_node_behind(self) -> None:
+        """In some runs, cuts a node off until the others have made checkpoints. It may then need one, while its callers wait."""
+        sim, dice = self._sim, self._dice
+        if dice.random() >= LEFT_BEHIND or len(sim.cluster.replicas) < 3 or sim.seconds < 1.5:
+            return
+        await asyncio.sleep(dice.uniform(0, sim.seconds - 1.2))
+        node, *others = dice.sample([each.id for each in sim.cluster.replicas], len(sim.cluster.replicas))
+        sim.partition([node], others)
+        await asyncio.sleep(dice.uniform(0.3, 1))
+
+        async def checkpoint(id_: int, group: str) -> None:
+            with suppress(PaxosError, OSError):  # a checkpoint passes on the errors of its disk
+                await self._at(id_, group).admin.checkpoint()
+
+        for id_, group in itertools.product(others, self._callers.groups):
+            sim.loop.call_later(0.1, self._callers.start(self._callers.at_nodes, checkpoint(id_, group)).cancel)
+        await asyncio.sleep(0.1)
+        sim.heal()
+        self.hits["nodes left behind"] += 1
+
+    def _at(self, node: int, group: str) -> Group:
+        return self._sim.node(node).group(group) if group else self._sim.node(node)
+
     async def _calm_down(self) -> None:
         """Waits until no fault has an effect any more."""
         sim, callers = self._sim, self._callers
@@ -157,15 +184,21 @@ class Events:
             await sim.settle()
 
     async def _cut_off(self) -> None:
-        """Cuts a node off until all who wait there have noticed it."""
+        """Cuts a node off until all who wait there have noticed it. Afterwards they must be served again."""
         sim = self._sim
         node, *others = self._dice.sample([each.id for each in sim.cluster.replicas], len(sim.cluster.replicas))
         cut = asyncio.Event()
 
-        def at(id_: int, scene: Scene) -> Group:
-            return sim.node(id_).group(scene.group) if scene.group else sim.node(id_)
+        async def partition() -> None:
+            await asyncio.sleep(self._dice.uniform(0.1, 0.6))
+            sim.partition([node], others)
+            cut.set()
+            await asyncio.sleep(NOTICED_WITHIN)
 
-        sim.loop.call_later(self._dice.uniform(0.1, 0.6), lambda: (sim.partition([node], others), cut.set()))
-        await asyncio.gather(cut.wait(), self._all(lambda each: each.cut_off(at(node, each), at(others[0], each), cut)))
+        checks = [
+            each.cut_off(self._at(node, each.group), self._at(others[0], each.group), cut) for each in self._scenes
+        ]
+        await asyncio.gather(partition(), *checks)
         sim.heal()
+        await self._all(lambda scene: scene.probe(SERVED_WITHIN))
         self.hits["nodes cut off for long"] += 1

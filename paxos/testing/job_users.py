@@ -224,32 +224,30 @@ class Handlers(Scene):
         handle = self.callers.handle(caller, self.dice.choice(self.callers.groups))
         await handle.execute(Shop.order(next(self._numbers), self.dice.choice([0, 0, 0, 0.3])), timeout=1)
 
-    async def _in(self, group: str, call: Any) -> Any:
-        """Repeats ``call(handle)`` in a group until it succeeds."""
-        return await self.callers.repeat("a call", lambda: call(self.callers.handle(self.callers.at_nodes, group)))
-
     async def recover(self) -> None:
         async def is_empty(group: str) -> bool:
-            return bool(await self._in(group, lambda handle: Shop.outbox(handle).counts()) == Counts())
+            return await self.surely("a read", lambda handle: Shop.outbox(handle).counts(), group) == Counts()
 
         for group in self.callers.groups:
             await self.until_true(partial(is_empty, group), f"the outbox of {group!r} still has effects", SERVED_WITHIN)
 
     async def probe(self, within: float) -> None:
+        async def order(group: str) -> None:
+            call = Shop.order(number := next(self._numbers), 0)
+            await self.surely("a command", lambda handle: handle.execute(call, key=f"order {number}"), group)
+            await self.until(lambda: number not in self._done and f"an effect of {group!r} waits", within)
+
         for group in self.callers.groups:
-            number = next(self._numbers)
-            await self._in(group, partial(Group.execute, value=Shop.order(number, 0), key=f"order {number}"))
-            await self.until(lambda: number not in self._done and f"an effect of {group!r} waits", within)  # noqa: B023
+            await order(group)
 
     async def judge(self) -> None:
-        listed = {}
-        while not listed or listed.keys() - self._done.keys():  # a late request may have added an order
-            before = listed
-            await self.recover()
-            listed = {n: g for g in self.callers.groups for n in await self._in(g, lambda h: h.read(Shop.listed()))}
-            if listed == before:
-                break
-        if lost := sorted(listed.items() - self._done.items()):
+        orders: dict[int, str] = {}
+        for group in self.callers.groups:
+            orders |= dict.fromkeys(
+                await self.surely("a read", lambda handle: handle.read(Shop.listed()), group), group
+            )
+        await self.recover()
+        if lost := sorted(orders.items() - self._done.items()):
             raise self.violation(f"the effects of these orders are lost: {lost}")
         if len(set(self._ids.values())) < len(self._ids):
             raise self.violation(f"two effects have one id: {self._ids}")

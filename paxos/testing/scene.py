@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Coroutine
-from typing import Any, ClassVar, Final, TypeVar
+from collections.abc import Awaitable, Callable
+from typing import ClassVar, Final, TypeVar
 
 from paxos.api.group import Group
 from paxos.errors import DiskFull, EventsLost, NodeClosed, NotAvailable, OutcomeUnknown, Overloaded, UnknownGroup
@@ -80,15 +80,16 @@ class Scene:
 
     # -- for the subclasses
 
-    def handle(self, caller: Caller | None = None) -> Group:
-        """Returns the group at a caller, or at a random node. Raises NotAvailable."""
-        return self.callers.handle(caller or self.callers.at_nodes, self.group)
+    def handle(self, caller: Caller) -> Group:
+        """Returns the group at a caller. Raises NotAvailable."""
+        return self.callers.handle(caller, self.group)
 
-    async def working_handle(self, caller: Caller) -> Group:
-        """Returns the group at a caller, after it has answered a read."""
+    async def working_handle(self, caller: Caller, group: str | None = None) -> Group:
+        """Returns the group at a caller, after it has answered a read. A node that is no member would only let calls wait."""
 
         async def read() -> Group:
-            await (handle := self.handle(caller)).read_many((), timeout=1)
+            handle = self.callers.handle(caller, self.group if group is None else group)
+            await handle.read_many((), timeout=0.5)
             return handle
 
         return await self.callers.repeat(f"a read of {caller.name}", read)
@@ -151,6 +152,10 @@ class Scene:
                 raise self.violation(f"{otherwise} after {seconds:g} s")
             await asyncio.sleep(pause := min(2 * pause, 1))
 
-    async def surely(self, what: str, call: Callable[[Group], Coroutine[Any, Any, T]]) -> T:
-        """Repeats a call at random nodes until it succeeds."""
-        return await self.callers.repeat(f"{what} in group {self.group!r}", lambda: call(self.handle()))
+    async def surely(self, what: str, call: Callable[[Group], Awaitable[T]], group: str | None = None) -> T:
+        """Repeats a call at random nodes until it succeeds. ``group`` replaces the group of this scene."""
+
+        async def attempt() -> T:
+            return await call(await self.working_handle(self.callers.at_nodes, group))
+
+        return await self.callers.repeat(what, attempt)

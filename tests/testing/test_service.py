@@ -90,7 +90,12 @@ def test_a_seed_of_the_service_gives_the_same_run_twice() -> None:
 
 
 def test_a_mixed_campaign_has_all_workloads() -> None:
-    assert {workload_of(Plan(workload="mixed"), seed) for seed in range(20)} == {"registers", "service", "clients", "events"}
+    assert {workload_of(Plan(workload="mixed"), seed) for seed in range(20)} == {
+        "registers",
+        "service",
+        "clients",
+        "events",
+    }
 
 
 FIRST = Entry(0, "a", 7, 2, NOW)
