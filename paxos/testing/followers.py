@@ -67,8 +67,7 @@ class Follower:
             self._readings.append(self._reading)
         async with handle.events(TOPIC, after=self._reading.cursor, timeout=1) as events:
             async for event in events:
-                self._reading.places.append(event.value.place)
-                self._reading.cursor = event.cursor
+                self._reading.note(event)
                 self._hits["events"] += 1
 
     async def judge(self, requests: Sequence[str]) -> None:

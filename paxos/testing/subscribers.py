@@ -13,7 +13,7 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from paxos.api.group import Group
-from paxos.api.subscription import Subscription
+from paxos.api.subscription import Event, Subscription
 from paxos.errors import EventRefused, EventsLost, NotAvailable
 from paxos.machine.commands import command, query
 from paxos.machine.replicated import Replicated
@@ -101,6 +101,10 @@ class Reading:
     cursor: str | None = None
     """The cursor that the subscriber keeps on its disk."""
 
+    def note(self, event: Event) -> None:
+        self.places.append(event.value.place)
+        self.cursor = event.cursor
+
 
 def judge_reading(reading: Reading, items: Sequence[Item]) -> None:
     """Checks that no event is lost, doubled or out of order."""
@@ -173,7 +177,7 @@ class Subscribers(Scene):
         try:
             await node.execute(Herald.announce(items, 0), timeout=1)
             if (event := await events.get(2)) is not None:
-                reading.places.append(event.value.place)
+                reading.note(event)
                 self._readings.append(reading)
                 self.hits["subscribed, then written"] += 1
         except EventsLost:
@@ -245,8 +249,7 @@ class Subscribers(Scene):
                 reading.cursor = events.cursor
                 continue
             if event is not None:
-                reading.places.append(event.value.place)
-                reading.cursor = event.cursor
+                reading.note(event)
                 self.hits[f"events at {'clients' if each.caller.is_client else 'nodes'}"] += 1
 
     # -- after the faults

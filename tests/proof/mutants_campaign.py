@@ -122,7 +122,7 @@ CAMPAIGN: Final[tuple[Mutant, ...]] = (
         "if number < max(log.begin, log.end - 20):",
     ),
     _events(
-        "own-write-overtakes-a-subscription",
+        "subscriber-misses-its-own-write",
         "49: a subscription misses the next command of its own node",
         "group/publisher.py:_present_number",
         "self._engine.submitted() > arrival.ended",
@@ -213,7 +213,7 @@ CAMPAIGN: Final[tuple[Mutant, ...]] = (
         "_Listing(start, newest, page.items[-1][0])",
     ),
     _watch(
-        "watch-misses-an-expiry",
+        "copy-keeps-an-expired-key",
         "51: a key expires without an event",
         "recipes/dictionary.py:_remove",
         "self.emit(",
