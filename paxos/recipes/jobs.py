@@ -426,6 +426,9 @@ def _share_timer(kind: Any) -> None:
     """Lets a class have a timer of its own. Without this, a forgotten ``super().wake()`` would hide jobs for ever."""
     own_at, own_wake = kind.wake_at, kind.wake
     if own_at is JobMachine.wake_at and own_wake is JobMachine.wake:
+        later: Any = super(JobMachine, kind)  # a later base may have a timer, as in `class Seats(Outbox[Mail], Dict)`
+        own_at, own_wake = later.wake_at, later.wake
+    if own_at is Replicated.wake_at:
         return
 
     def wake_at(self: JobMachine[Any]) -> float | None:

@@ -45,7 +45,7 @@ __all__ = ["Effect", "Outbox", "effect_id", "run_outbox"]
 T = TypeVar("T", default=Any)
 
 _TOPIC: Final = "outbox/"
-_NAME: Final = ""  # of the only queue of an outbox
+_NAME: Final = "\0outbox"  # of its queue; the class may also be a Queue
 _IDS: Final = uuid.UUID("5c0b1f0e-7d0a-4c55-9a43-6f7574626f78")
 #: Seconds that a call of a group may take.
 _TIMEOUT: Final = 5.0

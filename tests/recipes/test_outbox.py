@@ -346,3 +346,29 @@ async def test_group_changes_yields_only_after_a_change(world: SimCluster) -> No
             assert not waiting.done()
             await change()  # type: ignore[no-untyped-call]
             await asyncio.wait_for(waiting, 1)
+
+
+def test_a_later_base_keeps_its_timer() -> None:
+    class Both(Outbox[str], Dict):
+        """Has two timers."""
+
+    machine = Both()
+    machine.set("a", 1, 5)
+    machine.paxos.steady = 5
+    assert machine.wake_at() == 5
+    machine.wake()
+    assert machine.wake_at() is None
+
+
+@simulate(Orders, **QUIET)
+async def test_when_ready_calls_once_and_misses_nothing(world: SimCluster) -> None:
+    node, calls = world.node(1), []
+    async with node.events() as events:
+        events.when_ready(lambda: 1 / 0)
+        events.when_ready(lambda: calls.append("later"))
+        await world.sleep(5)
+        assert not calls
+        await node.execute(Orders.order("tea"))
+        await world.sleep(1)
+        events.when_ready(lambda: calls.append("at once"))
+    assert calls == ["later", "at once"]
