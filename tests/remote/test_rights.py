@@ -107,9 +107,11 @@ def test_each_call_and_command_needs_its_right() -> None:
     with serving(serve_acl_file="acl") as port:
         for user, names in allowed.items():
             for group in ("", "some"):
-                with socket.create_connection(("127.0.0.1", port), DEADLINE) as sock:
-                    assert not user or ask(sock, "AUTH", user, f"hunter2-{user}") == b"OK"
-                    replies = {name: ask(sock, "CALL", 1, group, name, 5)[1] for name in calls}
+                replies = {}
+                for some in sorted(calls)[::2], sorted(calls)[1::2]:  # a stranger may send only 32 commands
+                    with socket.create_connection(("127.0.0.1", port), DEADLINE) as sock:
+                        assert not user or ask(sock, "AUTH", user, f"hunter2-{user}") == b"OK"
+                        replies |= {name: ask(sock, "CALL", 1, group, name, 5)[1] for name in some}
                 assert {name for name, reply in replies.items() if "AccessDenied" not in str(reply)} == names
             if user != "operator":
                 with socket.create_connection(("127.0.0.1", port), DEADLINE) as sock:
