@@ -42,6 +42,7 @@ def test_hand_overs(report: Report, places: dict[str, Member], place: str, waite
         "hand-overs/s": count / ended["seconds"],
         "writes each, with renewals": (values(places) - before) / (count + 1),
     }
+    figures["plain writes/s, one at a time"] = 1 / places[place].call(locks.write_alone, count=count)
     report.times("lock", [ended["seconds"] / count], figures)
 
 

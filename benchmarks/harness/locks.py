@@ -31,6 +31,14 @@ async def line_up(node: paxos.Node, count: int, in_order: bool) -> None:
             await asyncio.sleep(0)
 
 
+async def write_alone(node: paxos.Node, count: int) -> float:
+    """Returns the seconds of one write that waits for no lock."""
+    began = time.monotonic()
+    for _ in range(count):
+        await node.execute(Lock.renew(NAME, 0))
+    return (time.monotonic() - began) / count
+
+
 async def hand_over(node: paxos.Node) -> dict[str, float]:
     """Ends the block of the holder. Returns the seconds until all waiters have had their turn, and whether in order."""
     began = time.monotonic()

@@ -51,6 +51,8 @@ SURE: Final = 0.75
 ANSWER: Final = 2.0
 #: A waiter need not confirm its turn if it has sent a command within so many seconds, and within a quarter of its lease.
 RECENT: Final = 5.0
+#: If a holder has kept the lock for less than so many seconds, the next one probably does so, too.
+BRIEF: Final = 0.1
 #: For so many seconds, a caller tries to withdraw a claim, and the lock refuses a claim that was withdrawn.
 WITHDRAWAL: Final = 600.0
 #: A caller that is cancelled waits at most so many seconds for its withdrawal. Then the withdrawal goes on without it.
@@ -71,9 +73,13 @@ class LockBusy(PaxosError, TimeoutError):
 
 @dataclass(frozen=True, slots=True)
 class Turn:
-    """Tells a waiter that it has the lock, with a lease from its last ``acquire``. No token: it must call that again."""
+    """Tells a waiter that it has the lock, with a lease from its ``acquire`` with this ``number``.
+
+    Without a token, the waiter must call ``acquire`` again.
+    """
 
     token: int | None
+    number: int = 0
 
 
 @dataclass(slots=True)
@@ -82,6 +88,7 @@ class _Entry:
 
     lease: float
     heard: float  # the time of its last `acquire`
+    number: int = 0  # the number of that `acquire`
     until: float | None = None  # the time at which it ends; None: it waits, and owes no answer
     asked: bool = False  # whether it owes an answer
     called: bool = False  # whether it owes that answer to a roll call
@@ -93,6 +100,7 @@ class _Line:
 
     holder: bytes
     token: int = 0  # 0 is lower than the tokens of any epoch
+    since: float = 0.0
     waiters: OrderedDict[bytes, None] = field(default_factory=OrderedDict)
     roll: OrderedDict[bytes, None] = field(default_factory=OrderedDict)  # the same; a roll call rotates this one
 
@@ -125,10 +133,11 @@ class Lock(Replicated):
         self._ends = SortedList((each.until, *key) for key, each in self._entries.items() if each.until is not None)
 
     @command
-    def acquire(self, name: Name, claim: ClaimId, lease: Seconds, wait: bool = False) -> int | None:
+    def acquire(self, name: Name, claim: ClaimId, lease: Seconds, wait: bool = False, number: int = 0) -> int | None:
         """Takes a lock for ``lease`` seconds from now. Returns its fencing token, or None if another claim holds the lock.
 
         With ``wait``, the claim then waits in line. You may repeat the call: the claim keeps its token, or its place.
+        ``number`` tells these calls apart. The event about the turn of the claim names the last one.
         """
         if claim in self._withdrawn:
             return None
@@ -142,7 +151,7 @@ class Lock(Replicated):
                     return None
                 line.waiters[claim] = line.roll[claim] = None
             entry = self._entries[name, claim] = _Entry(lease, self.paxos.steady)
-        entry.heard, entry.asked, entry.called = self.paxos.steady, False, False
+        entry.heard, entry.number, entry.asked, entry.called = self.paxos.steady, number, False, False
         holds = claim == line.holder
         self._end_at(name, claim, self.paxos.steady + entry.lease if holds else None)
         return line.token if holds else None
@@ -163,10 +172,10 @@ class Lock(Replicated):
         With ``for_good``, an ``acquire`` of this claim that is still on its way does nothing.
         """
         if for_good:
-            self._withdrawn.setdefault(claim, self.paxos.steady + WITHDRAWAL)
             for _ in range(2):  # each new one removes old ones, so they need no timer
-                if next(iter(self._withdrawn.values())) < self.paxos.steady:
+                if next(iter(self._withdrawn.values()), math.inf) < self.paxos.steady:
                     self._withdrawn.popitem(last=False)
+            self._withdrawn.setdefault(claim, self.paxos.steady + WITHDRAWAL)
         return self._remove(name, claim) if (name, claim) in self._entries else None
 
     @query
@@ -188,7 +197,7 @@ class Lock(Replicated):
         line = self._lines[name]
         if claim != line.holder:
             return None
-        return Turn(None if self._is_outdated(line.token) else line.token)
+        return Turn(None) if self._is_outdated(line.token) else Turn(line.token, entry.number)
 
     def wake_at(self) -> float | None:
         if self._roll_calls:
@@ -211,7 +220,7 @@ class Lock(Replicated):
 
     def _give(self, line: _Line, claim: bytes) -> None:
         self._token = self.paxos.next_number(self._token)
-        line.holder, line.token = claim, self._token
+        line.holder, line.token, line.since = claim, self._token, self.paxos.steady
 
     def _end_at(self, name: str, claim: bytes, until: float | None) -> None:
         entry = self._entries[name, claim]
@@ -238,13 +247,21 @@ class Lock(Replicated):
     def _hand_over(self, name: str, line: _Line) -> None:
         claim, _ = line.waiters.popitem(last=False)
         del line.roll[claim]
+        if line.waiters and self.paxos.steady - line.since < BRIEF:
+            # The waiter after this one confirms now. So its command shares an instance with the next release.
+            after = next(iter(line.waiters))
+            if not (self._entries[name, after].asked or self._is_recent(self._entries[name, after])):
+                self.emit(_topic(after), Turn(None))
         self._give(line, claim)
         entry = self._entries[name, claim]
-        if not entry.asked and self.paxos.steady - entry.heard < min(RECENT, entry.lease / 4):
+        if not entry.asked and self._is_recent(entry):
             self._end_at(name, claim, entry.heard + entry.lease)
-            self.emit(_topic(claim), Turn(line.token))
+            self.emit(_topic(claim), Turn(line.token, entry.number))
         else:
             self._ask(name, claim)
+
+    def _is_recent(self, entry: _Entry) -> bool:
+        return self.paxos.steady - entry.heard < min(RECENT, entry.lease / 4)
 
     def _ask(self, name: str, claim: bytes) -> None:
         entry = self._entries[name, claim]
@@ -342,6 +359,7 @@ class _Claim(Handle):
         super().__init__(terms.group, terms.machine, terms.timeout)
         self._terms = terms
         self._id = self._runner.new_id()
+        self._number, self._asked = 0, 0.0  # the number of the last `acquire`, and a time before it was sent
         self._unsure = False  # whether an `acquire` may still be on its way
         self._ended = self._runner.flag()
         self._lost = False
@@ -369,17 +387,23 @@ class _Claim(Handle):
             self._ended.set()
             if isinstance(error, GeneratorExit):  # the coroutine is destroyed, so it must not await
                 self._withdraw_later()
-            elif not (isinstance(error, LockBusy) and not self._terms.wait):  # a try has left nothing
-                await self._release(self._terms.lease / 4 if isinstance(error, LockBusy) else FAREWELL)
+            elif self._may_exist(error):
+                await self._release(ROUND_TRIP if isinstance(error, LockBusy) else FAREWELL)
             raise
         return self.token
 
+    def _may_exist(self, error: BaseException) -> bool:
+        """A try leaves no claim in the state, and neither does a call that does not fit the group."""
+        if isinstance(error, LockBusy):
+            return self._terms.wait > 0
+        return not isinstance(error, TypeError | ConfigError)
+
     async def _wait(self) -> None:
         terms, now = self._terms, self._now
-        begun = now()
+        until = now() + terms.wait
         events: AnySubscription | None = None
         try:
-            while (got := await self._acquire(begun + terms.wait)) is None:
+            while (token := await self._acquire(until)) is None:
                 if not terms.wait:
                     raise self._busy()
                 try:
@@ -388,39 +412,43 @@ class _Claim(Handle):
                         turn, cursor = await self._read_with_cursor(Lock.turn(terms.name, self._id))
                         events = self._subscribe(Lock, _topic(self._id), cursor) if turn is None else None
                     if events is not None:
-                        event = await self._next_event(events, max(begun + terms.wait - now(), 0))
+                        event = await self._next_event(events, max(until - now(), 0))
                         turn = None if event is None else event.value
                 except EventsLost:  # `acquire` tells the present state, and joins the line again after a restore
                     events, turn = None, Turn(None)
                 if turn is None:
                     raise self._busy()
-                # The event may be old, and so belong to any `acquire` of this claim. Only `begun` is before all of them.
-                if turn.token is not None and now() < begun + terms.lease / 2:
-                    got = turn.token, begun
+                # The event may be old. The claim may even have lost that turn, and joined the line again.
+                if turn.token is not None and turn.number == self._number and self._is_fresh():
+                    token = turn.token
                     break
         finally:
             if events is not None:
                 events.close()
-        self.token, self.sure = got[0], got[1] + SURE * terms.lease
+        self.token, self.sure = token, self._asked + SURE * terms.lease
 
-    async def _acquire(self, until: float) -> tuple[int, float] | None:
-        """Returns the token, and a time before the lease began (rule 52). None: another claim holds the lock."""
+    def _is_fresh(self) -> bool:
+        """Returns whether a lease from the last ``acquire`` leaves time for its first renewal (rule 52)."""
+        return self._now() < self._asked + self._terms.lease / 2
+
+    async def _acquire(self, until: float) -> int | None:
+        """Returns the token, or None if another claim holds the lock."""
         terms, now = self._terms, self._now
         self._timeout = min(terms.timeout, max(until - now(), ROUND_TRIP))
         give_up = now() + self._timeout
-        while (asked := now()) < give_up:
+        while now() < give_up:
+            self._number, self._asked = self._number + 1, now()
+            call = Lock.acquire(terms.name, self._id, terms.lease, terms.wait > 0, self._number)
             self._unsure = True
             try:
-                token = await self._execute(Lock.acquire(terms.name, self._id, terms.lease, terms.wait > 0))
+                token = await self._execute(call)
             except OutcomeUnknown as error:  # the claim is withdrawn, so the outcome does not matter to the caller
                 raise NotAvailable(
                     f"the lock {terms.name!r:.80} was not taken, because no answer came in time"
                 ) from error
             self._unsure = False
-            if token is None:
-                return None
-            if now() < asked + terms.lease / 2:
-                return token, asked
+            if token is None or self._is_fresh():
+                return token
         raise NotAvailable(
             f"the lock {terms.name!r:.80} was not taken, because each answer needed more than half of lease={terms.lease!r}. "
             "Try again, or use a longer lease"

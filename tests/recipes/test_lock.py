@@ -113,7 +113,7 @@ def test_waiters_are_silent_and_get_the_lock_in_order(sim_cluster: Any, where: s
             before = len(network.sent)
         await asyncio.gather(*tasks)
         assert order == list(range(10))
-        assert network.sent[before:] == ["release"] + ["acquire", "release"] * 10
+        assert sorted(network.sent[before:]) == ["acquire"] * 10 + ["release"] * 11
 
     world.run(story())
 
@@ -166,6 +166,15 @@ def test_bad_input_is_refused_at_once(option: str, value: Any) -> None:
     assert repr(value)[:10] in str(refusal.value)
     with pytest.raises(TypeError, match="not 5"):
         Lock.on(5, "a")  # type: ignore[call-overload]
+
+
+@simulate(Counter, kinds={"locks": Lock}, seeds=1, faults="none")
+async def test_odd_names_work_and_a_wrong_group_is_refused(world: SimCluster) -> None:
+    with pytest.raises((TypeError, paxos.ConfigError), match="Lock"):
+        await hold(Lock.on(world.node(1), "a"), 0)
+    group = await world.node(1).create_group("tenant", kind="locks")
+    for name in "", "\ud800/\0", "\U0001f512" * 1000:
+        await asyncio.gather(*[hold(Lock.on(group, name, timeout=math.inf), 0.1) for _ in range(2)])
 
 
 # -- cancelling
@@ -284,6 +293,7 @@ def test_a_lost_lock_always_shows(sim_cluster: Any, reaction: str) -> None:
         await node.wait_ready()
         Network(node).delays = "renew"
         lock, begun = Lock.on(node, "a", lease=4), world.now
+        held: list[bool] = []  # LockLost would hide a failed assertion in the block
         assert task is not None
 
         async def rows() -> AsyncIterator[int]:
@@ -294,17 +304,18 @@ def test_a_lost_lock_always_shows(sim_cluster: Any, reaction: str) -> None:
             if reaction == "generator":
                 async for _ in rows():
                     await world.sleep(3.2)  # a cancellation here would never reach the block
-                    assert not lock.is_held()
+                    held.append(lock.is_held())
             async with contextlib.asynccontextmanager(rows)() if reaction == "context manager" else lock:
                 try:
                     await world.sleep(100)
                 except asyncio.CancelledError:
-                    assert not lock.is_held()
+                    held.append(lock.is_held())
                     if reaction == "raises":
                         raise ValueError from None
                     if reaction == "is cancelled, too":
                         task.cancel()
                         await world.sleep(1)
+        assert held == [False]
         assert 3 <= world.now - begun < 3.3
         assert task.cancelling() == (reaction == "is cancelled, too")
 
@@ -334,32 +345,41 @@ def test_a_lease_counts_from_before_its_command(sim_cluster: Any, late: str) -> 
         node = world.node(1)
         await node.wait_ready()
         Network(node).answers_late = late
-        with pytest.raises(LockLost):  # noqa: PT012
+        with pytest.raises(LockLost) as lost:  # noqa: PT012
             async with Lock.on(node, "a", lease=4) as token:
-                while True:
-                    assert world.machine(1).holder("a") == token
+                while world.machine(1).holder("a") == token:
                     await world.sleep(0.05)
+        assert isinstance(lost.value.__context__, asyncio.CancelledError), "the block has outlived the lease"
 
     world.run(story())
 
 
-@simulate(Lock, seeds=1, faults="none")
-async def test_a_waiter_does_not_trust_an_old_turn(world: SimCluster) -> None:
-    node = world.node(await follower(world))
-    await node.execute(Lock.acquire("a", b"first", 100))
-    tokens: list[int] = []
-    waiter = asyncio.create_task(hold(Lock.on(node, "a", lease=2), 0, tokens))
-    await world.sleep(0.1)
-    majority = cut_off(world, (await node.status()).node_id)
-    await majority.execute(Lock.release("a", b"first"))
-    await world.sleep(2.5)
-    assert await majority.execute(Lock.acquire("a", b"next", 100)) == 3
-    world.heal()
-    await world.sleep(3)
-    assert (tokens, await state(node)) == ([], (3, 1))
-    await majority.execute(Lock.release("a", b"next"))
-    await waiter
-    assert tokens == [4]
+@pytest.mark.parametrize("joins_again", [False, True])
+def test_a_waiter_does_not_trust_an_old_turn(sim_cluster: Any, joins_again: bool) -> None:
+    world = sim_cluster(Lock)
+
+    async def story() -> None:
+        lost, tokens = await follower(world), list[int]()
+        node, other = world.node(lost), world.node(lost % 3 + 1)
+        await node.execute_many([Lock.acquire("a", each, 100, True) for each in (b"zeroth", b"first", b"second")])
+        waiter = asyncio.create_task(hold(Lock.on(node, "a", lease=2), 0, tokens))
+        await world.sleep(1 if joins_again else 0.1)
+        cut_off(world, lost)
+        await other.execute_many([Lock.release("a", each) for each in (b"zeroth", b"first")])
+        if joins_again:  # the waiter is told to confirm early, and an earlier command of it counts as its answer
+            *_, claim = world.machine(lost)._lines["a"].waiters
+            await other.execute(Lock.acquire("a", claim, 2, True, 1))
+        await other.execute(Lock.release("a", b"second"))
+        await world.sleep(2.5)
+        assert await other.execute(Lock.acquire("a", b"next", 100)) == 5
+        world.heal()
+        await world.sleep(3)
+        assert (tokens, await state(node)) == ([], (5, 1))
+        await other.execute(Lock.release("a", b"next"))
+        await waiter
+        assert tokens == [6]
+
+    world.run(story())
 
 
 @simulate(Lock, seeds=1, faults="none")
@@ -455,6 +475,7 @@ def test_callers_behave_as_in_a_queue(plans: list[tuple[float, float, float, lis
 async def test_a_lock_never_has_two_holders(world: SimCluster) -> None:
     inside: list[int] = []
     tokens: list[int] = []
+    met: list[int] = []
     client = None
     while client is None:
         with contextlib.suppress(paxos.NotAvailable):
@@ -465,7 +486,7 @@ async def test_a_lock_never_has_two_holders(world: SimCluster) -> None:
             with contextlib.suppress(paxos.PaxosError, TimeoutError):
                 lock = Lock.on(world.node(node) if node else client, "a", lease=1)
                 async with asyncio.timeout(world.random.choice([0.003, 1, None, None])), lock as token:
-                    assert not inside
+                    met.extend(inside)  # LockLost could hide a failed assertion
                     tokens.append(token)
                     inside.append(token)
                     try:
@@ -476,7 +497,7 @@ async def test_a_lock_never_has_two_holders(world: SimCluster) -> None:
 
     world.set_clock(2, 3600)
     await asyncio.gather(*map(work, (0, 0, 1, 2, 3)))
-    assert tokens == sorted(set(tokens))
+    assert (met, tokens) == ([], sorted(set(tokens)))
 
 
 # -- threads, and real time
@@ -557,7 +578,8 @@ def test_a_thread_renews_and_learns_that_its_lock_is_lost(group: Any) -> None:
     with pytest.raises(LockLost, match="no master"), lock:  # noqa: PT012
         assert renewals.acquire(timeout=DEADLINE)
         with Lock.on(group, "a", lease=1000, wait=DEADLINE):  # this one begins when the lease has ended
-            assert not lock.is_held()
+            held = lock.is_held()
+    assert not held
 
 
 def test_a_block_that_blocks_the_event_loop_gets_lock_lost(tmp_path: Path) -> None:

@@ -5,11 +5,11 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Any
 
-from hypothesis import given, settings
+from hypothesis import Phase, given, settings
 from hypothesis import strategies as st
 
 from paxos.recipes import Lock
-from paxos.recipes.lock import ANSWER, PIECE, RECENT, WITHDRAWAL, Turn
+from paxos.recipes.lock import ANSWER, BRIEF, PIECE, RECENT, WITHDRAWAL, Turn
 from paxos.testing import check_determinism
 
 
@@ -28,6 +28,9 @@ class Claim:
     asked: str = ""
     token: int | None = None
 
+    def is_recent(self, now: float) -> bool:
+        return now - self.heard < min(RECENT, self.lease / 4)
+
 
 class Model:
     """One lock as a list, whose first claim holds it."""
@@ -36,7 +39,7 @@ class Model:
         self.line: list[Claim] = []
         self.withdrawn: set[bytes] = set()
         self.events: list[tuple[str, Turn]] = []
-        self.now, self.token = 0.0, 0
+        self.now, self.since, self.token = 0.0, 0.0, 0
 
     def find(self, id_: bytes) -> Claim | None:
         return next((each for each in self.line if each.id == id_), None)
@@ -50,6 +53,7 @@ class Model:
             self.line.append(claim := Claim(id_, lease, self.now))
             if len(self.line) == 1:
                 claim.token = self.token = self.token + 1
+                self.since = self.now
         claim.heard, claim.asked, claim.until = self.now, "", self.now + claim.lease if claim.token else None
         return claim.token
 
@@ -65,9 +69,12 @@ class Model:
             return None
         self.line.remove(claim)
         if claim.token and self.line:
-            first = self.line[0]
+            for second in self.line[1:2] if self.now - self.since < BRIEF else ():
+                if not (second.asked or second.is_recent(self.now)):
+                    self.events.append((f"locks/{second.id.hex()}/", Turn(None)))
+            first, self.since = self.line[0], self.now
             first.token = self.token = self.token + 1
-            if not first.asked and self.now - first.heard < min(RECENT, first.lease / 4):
+            if not first.asked and first.is_recent(self.now):
                 first.until = first.heard + first.lease
                 self.events.append((f"locks/{first.id.hex()}/", Turn(first.token)))
             else:
@@ -111,7 +118,7 @@ STEPS = st.lists(
 )
 
 
-@settings(max_examples=60, deadline=None, derandomize=True)
+@settings(max_examples=60, deadline=None, derandomize=True, phases=[Phase.generate])  # shrinking takes minutes
 @given(STEPS)
 def test_the_state_machine_follows_the_model(steps: list[tuple[Any, ...]]) -> None:
     locks, model = Lock(), Model()
@@ -151,12 +158,30 @@ def test_wake_does_a_bounded_piece_and_asks_each_waiter_once() -> None:
     assert not locks._lines
 
 
+def test_after_a_brief_holder_the_next_waiter_confirms_early() -> None:
+    locks = Lock()
+    for claim in b"abcd":
+        locks.acquire("a", bytes([claim]), 100, True)
+    locks.paxos.steady = 50
+    locks.release("a", b"a")
+    locks.acquire("a", b"b", 100, True)
+    locks.release("a", b"b")
+    locks.acquire("a", b"d", 100, True)
+    locks.release("a", b"c")
+    asked = [(f"locks/{claim.hex()}/", Turn(None)) for claim in (b"b", b"d", b"c")]
+    assert locks.paxos.emitted == [*asked, ("locks/64/", Turn(4))]
+
+
 def test_withdrawn_claims_are_forgotten() -> None:
     locks = Lock()
     for each in range(100):
         locks.release("a", b"%d" % each, True)
         locks.paxos.steady += WITHDRAWAL / 10
     assert len(locks._withdrawn) == 11
+    for _ in range(10):  # the same claim again, when all have ended
+        locks.paxos.steady += 2 * WITHDRAWAL
+        locks.release("a", b"again", True)
+    assert list(locks._withdrawn) == [b"again"]
 
 
 def test_a_turn_from_before_a_restore_gets_a_new_token() -> None:
