@@ -1,9 +1,9 @@
 """The messages of the call EVENTS. All subscriptions of a client to one group share a *channel*.
 
-A channel has one call under way, which the node keeps until it has news, or for ``HOLD`` seconds. So idle subscriptions cost
-one call in that time, however many they are. If the client has more to ask, it sends a second call, and the node answers the
-first one at once. All calls of a channel use one connection. After any error, the client begins a new channel with the
-cursors that it has. The bytes of both messages are MessagePack.
+A channel has one call under way, which the node keeps until it has news. Every ``HOLD`` seconds, the node answers at least one
+such call of the connection. So idle subscriptions cost almost nothing, however many they are. If the client has more to ask, it
+sends a second call, and the node answers the first one at once. All calls of a channel use one connection. After any error, the
+client begins a new channel with the cursors that it has. The bytes of both messages are MessagePack.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from paxos.tasks.feeds import Entry
 
 __all__ = ["HOLD", "MOST_ADDED", "Added", "FeedNews", "News", "Request", "read_news", "read_request"]
 
-#: Seconds for which a node keeps a call without news. Its answer then shows the client that the node still works.
+#: The most seconds between two answers on a connection. They show the client that the node still works.
 HOLD: Final = 3.0
 #: The most new feeds in one call.
 MOST_ADDED: Final = 1000

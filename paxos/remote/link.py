@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import itertools
+import math
 import os
 import socket
 import ssl
@@ -277,8 +278,13 @@ class Link:
             del self._waiting[call]
             call.end(NotAvailable(f"no node could be reached in time ({self._all_reasons()})"))
         for wire in list(self._wires):
-            for number in [number for number, call in wire.calls.items() if now >= call.until + call.hold + GRACE]:
-                call = wire.calls.pop(number)
+            late = [number for number, call in wire.calls.items() if now >= call.until + call.hold + GRACE]
+            for number in late:
+                call = wire.calls[number]
+                if call.follows is not None and call.until < wire.heard_at + call.timeout:
+                    call.until = wire.heard_at + call.timeout  # the answer to one such call speaks for all
+                    continue
+                del wire.calls[number]
                 kind = OutcomeUnknown if call.changes else NotAvailable
                 self._leave(wire)  # perhaps its machine has died; first, because the completion may try again at once
                 call.end(kind(f"the node at {wire.address} has not answered within {call.timeout:g} s"))
@@ -319,6 +325,8 @@ class Link:
 
     def answered(self, wire: _Wire, call: Call, result: object) -> None:
         """Receives the result of a call, which may be an error."""
+        if call.follows is not None and type(result) is bytes:
+            wire.heard_at = self.loop.time()
         if isinstance(result, NodeClosed | NotAvailable):  # the call was not executed, so another node may try
             closed = isinstance(result, NodeClosed)
             if closed or len(self._places) > 1:
@@ -485,6 +493,7 @@ class _Wire(asyncio.BufferedProtocol):
         self._buffer = memoryview(bytearray(_RECEIVED))  # the TLS transport writes into slices of it
         self._out: list[bytes] = []  # calls that `_flush` will send
         self._left = False
+        self.heard_at = -math.inf  # the time of the last result of a call that follows another one
         self.open = False
         self.cluster: str | None = None  # the signature that the node has named; empty if it has no cluster yet
         self.why = ""  # why this side has ended the connection

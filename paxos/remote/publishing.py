@@ -28,6 +28,8 @@ _LONGEST_REQUEST: Final = 2 * MOST_ADDED * LONGEST_TOPIC
 _PATIENCE: Final = 0.5
 #: Seconds for the read with which a feed begins.
 _START: Final = 2.0
+#: Each idle channel gets an answer in this many ticks. Its client then removes the feeds that were closed.
+_TURNS: Final = 20
 #: A result takes the events of no more feeds after this many bytes.
 _RESULT_BYTES: Final = 4 << 20
 #: The errors that concern only one feed. All others end its channel.
@@ -44,6 +46,8 @@ class Channels:
         #: The number of feeds in all channels.
         self.feeds = 0
         self._closed = False
+        self._ticking = False  # whether `_tick` will be called
+        self._ticks = 0
 
     def call(self, group: Group, reply: Completion, data: bytes) -> None:
         """Begins a call. Raises the errors that are certain at once."""
@@ -73,6 +77,22 @@ class Channels:
             complete_with(reply, NotAvailable("this node has ended the channel: begin it again"))
         else:
             channel.take(reply, request, arrival)
+
+    def hold(self) -> None:
+        """Call this when a channel keeps a call."""
+        if not self._ticking:
+            self._ticking = True
+            self.background.later(HOLD, self._tick)
+
+    def _tick(self) -> None:
+        """Answers at least one call, which shows the client that this node works. So idle groups cost almost nothing."""
+        self._ticking, self._ticks = False, self._ticks + 1
+        waiting = [channel for channel in self.by_id.values() if channel.waits]
+        turns = min(len(waiting), _TURNS)
+        for index, channel in enumerate(waiting):
+            channel.answer_if_due((index + self._ticks) % turns == 0)
+        if waiting:
+            self.hold()
 
     def close(self) -> None:
         """Ends all channels, because the connection has ended."""
@@ -107,9 +127,9 @@ class _Channel:
         self._feeds: dict[int, _RemoteFeed] = {}
         self._changed: OrderedDict[_RemoteFeed, None] = OrderedDict()  # in order, so that each feed gets its turn
         self._reply: Completion | None = None  # of the call that waits
-        self._held_until = 0  # ns
+        self._told = 0  # the newest `News.number`
         self._error: BaseException | None = None  # for the next call
-        self._answering = self._timing = False  # whether `_answer_news` and `_answer_late` will be called
+        self._answering = False  # whether `_answer_news` will be called
 
     def take(self, reply: Completion, request: Request, arrival: Arrival) -> None:
         """Changes the feeds as a call asks, and answers it or keeps it."""
@@ -131,7 +151,7 @@ class _Channel:
         elif self._changed or not self._feeds:
             self._answer()
         else:
-            self._hold()
+            self._owner.hold()
         if not self._feeds and not request.added:
             self._owner.by_id.pop(self._id, None)
 
@@ -179,18 +199,14 @@ class _Channel:
 
     # -- answers
 
-    def _hold(self) -> None:
-        self._held_until = self.group.engine.now() + int(HOLD * 1e9)
-        if not self._timing:  # a busy channel has many calls, but only one timer
-            self._timing = True
-            self._owner.background.later(HOLD, self._answer_late)
+    @property
+    def waits(self) -> bool:
+        """Whether a call of the client waits here."""
+        return self._reply is not None
 
-    def _answer_late(self) -> None:
-        left = (self._held_until - self.group.engine.now()) / 1e9
-        self._timing = self._reply is not None and left > 0.01
-        if self._timing:
-            self._owner.background.later(left, self._answer_late)
-        elif self._reply is not None:
+    def answer_if_due(self, turn: bool) -> None:
+        """Answers the waiting call if the cursors of the client are out of date, or if it is the ``turn`` of this channel."""
+        if self._reply is not None and (turn or self._told != self.group.publisher.number):
             self._answer()
 
     def _answer_news(self) -> None:
@@ -217,7 +233,7 @@ class _Channel:
             if not feed.attached:
                 self._forget(feed.id)
         if not self._changed:
-            news.number = self.group.publisher.number
+            news.number = self._told = self.group.publisher.number
         self._send(news)
 
     def _send(self, news: News) -> None:

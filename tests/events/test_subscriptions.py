@@ -264,6 +264,24 @@ def test_a_group_whose_subscribers_wait_stays_idle(where: str) -> None:
     simulated(story, check_results=False)
 
 
+def test_idle_groups_of_a_client_share_the_sign_of_life_of_their_node() -> None:
+    async def story(sim: SimCluster) -> None:
+        client = await sim.connect(1, 2)
+        groups = [await client.create_group(str(number), kind="board") for number in range(20)]
+        subscriptions = [await group.events().__aenter__() for group in groups]
+        await sim.sleep(1)
+        wire = client._link._wire
+        calls = wire._number
+        await sim.sleep(30)
+        assert client._link._wire is wire
+        assert wire._number - calls <= 11
+        await sim.crash(1, power=True)  # its connections fall silent
+        await sim.node(2).group("7").execute(Board.say())
+        assert await subscriptions[7].get(6) is not None
+
+    simulated(story)
+
+
 # -- ends
 
 
