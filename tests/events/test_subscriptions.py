@@ -275,7 +275,7 @@ def test_idle_groups_of_a_client_share_the_sign_of_life_of_their_node() -> None:
         await sim.sleep(30)
         assert client._link._wire is wire
         assert wire._number - calls <= 11
-        await sim.crash(1, power=True)  # its connections fall silent
+        wire.transport.silence()
         await sim.node(2).group("7").execute(Board.say())
         assert await subscriptions[7].get(6) is not None
 
