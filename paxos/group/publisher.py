@@ -9,6 +9,7 @@ A group with waiting subscribers sends no message. It relies on the check that i
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
@@ -27,6 +28,11 @@ from paxos.tasks.feeds import EACH_EVENT, ROOM, Entry, Feed, size_of
 __all__ = ["Arrival", "Publisher"]
 
 _START_AGAIN: Final = "Read the state again with with_cursor=True, and subscribe after the cursor of that read"
+#: A feed that must search more events than this waits for its turn. After a restart, a thousand of them may come at once.
+_FEW: Final = 100
+#: One turn searches about this many events. The node then does its other work for `_PAUSE` seconds.
+_TURN: Final = 20_000
+_PAUSE: Final = 0.001
 
 
 class Arrival(NamedTuple):
@@ -38,6 +44,15 @@ class Arrival(NamedTuple):
     """So many proposals of this process have ended."""
 
 
+class _Start(NamedTuple):
+    """A feed that is to begin, and the id of the state machine that it wants."""
+
+    feed: Feed
+    machine: int | None
+    arrival: Arrival
+    done: Completion
+
+
 class Publisher:
     """The subscribers of one group. ``arrival`` and ``attach`` may be called on any thread.
 
@@ -46,8 +61,8 @@ class Publisher:
 
     # A node may have thousands of groups, and most of them have no subscribers.
     __slots__ = (
-        "_applier", "_background", "_by_prefix", "_choice", "_engine", "_history", "_lengths", "_log", "_mastership",
-        "_origin", "_reads", "_seen", "_stalled_since", "_state", "feeds", "number",
+        "_applier", "_background", "_by_prefix", "_choice", "_engine", "_history", "_late", "_lengths", "_log",
+        "_mastership", "_origin", "_reads", "_seen", "_stalled_since", "_state", "feeds", "number",
     )  # fmt: skip
 
     def __init__(
@@ -69,6 +84,7 @@ class Publisher:
         self.number = 0
         self._by_prefix: dict[bytes, dict[Feed, int | None]] = {}
         self._lengths: dict[int, int] = {}  # how many of these prefixes have each length
+        self._late: deque[_Start] | None = None  # the feeds that wait for their turn; None: no turn has just been
         self._history: object = None  # what `_origin` was made of
         self._origin = ""
         self._seen = -1  # the last applied instance at the last check
@@ -116,7 +132,7 @@ class Publisher:
             raise refusal
         machine = self._choice.of_subscriber(feed.machine, names)
         first = next(iter(self._applier.by_id)) if machine is None else machine
-        confirmed = _Confirmed(done, lambda: self._start(feed, machine, arrival), self._explain)
+        confirmed = _Confirmed(done, lambda: self._admit(_Start(feed, machine, arrival, done)), self._explain)
         self._reads.submit(confirmed, (), False, first, "linearizable", None, timeout)
 
     def _explain(self, error: BaseException) -> BaseException:
@@ -130,6 +146,41 @@ class Publisher:
                 "lost: go on with this subscription, or subscribe at another node after its cursor"
             )
         )
+
+    def _behind(self, feed: Feed) -> int:
+        """Returns the number of events that the start of a feed searches."""
+        number = feed.reached()
+        return self._log.end - number if feed.origin and self._log.begin <= number <= self._log.end else 0
+
+    def _admit(self, start: _Start) -> None:
+        if self._behind(start.feed) <= _FEW:
+            self._try(start)
+        elif self._late is not None:
+            self._late.append(start)
+        else:
+            self._late = deque([start])
+            self._take_turn()
+
+    def _take_turn(self) -> None:
+        if not self._late:
+            self._late = None
+            return
+        searched = 0
+        try:
+            while self._late and searched < _TURN:
+                if not (start := self._late.popleft()).done.done():
+                    searched += _FEW + self._behind(start.feed)
+                    self._try(start)
+        finally:  # only now, or the next turn would be due at once
+            self._background.later(_PAUSE, self._take_turn)
+
+    def _try(self, start: _Start) -> None:
+        try:
+            self._start(start.feed, start.machine, start.arrival)
+        except PaxosError as error:
+            complete_with(start.done, error)
+        else:
+            complete(start.done, None)
 
     def _start(self, feed: Feed, machine: int | None, arrival: Arrival) -> None:
         if not self.classes():
@@ -260,6 +311,8 @@ class Publisher:
         """Ends all feeds with an error. Call this when the group takes no calls any more."""
         for feed in list(self.feeds):
             self._remove(feed, self._state.refusal(None, "subscribe"))
+        while self._late and (refusal := self._state.refusal(None, "subscribe")) is not None:
+            complete_with(self._late.popleft().done, refusal)
 
 
 class _Confirmed:
@@ -276,12 +329,7 @@ class _Confirmed:
         return self._done.done()
 
     def set_result(self, answers: object, /) -> None:
-        try:
-            self._start()
-        except PaxosError as error:
-            complete_with(self._done, error)
-        else:
-            complete(self._done, None)
+        self._start()
 
     def set_exception(self, error: BaseException, /) -> None:
         complete_with(self._done, self._explain(error))

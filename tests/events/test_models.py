@@ -151,6 +151,20 @@ TestLog, TestFeed = LogModel.TestCase, FeedModel.TestCase
 TestLog.settings = TestFeed.settings = settings(max_examples=30, stateful_step_count=30)
 
 
+def test_the_last_subscriber_may_leave_while_another_thread_adds_an_event() -> None:
+    class Interrupted(list[Entry]):
+        def append(self, entry: Entry) -> None:
+            log.listen(None)
+            log._news = self
+            super().append(entry)
+
+    log = EventLog(paxos.Context(), Tally(True))
+    log.listen(lambda: None)
+    log._news = Interrupted()
+    log.add(0, b"topic", b"value")
+    assert log.end == 1
+
+
 def test_damaged_events_in_a_checkpoint_are_refused() -> None:
     log = EventLog(paxos.Context(), Tally(True))
     for _ in range(2):

@@ -242,6 +242,29 @@ def test_an_event_costs_nothing_for_the_subscribers_of_other_topics(where: str, 
 
 
 @everywhere
+def test_many_late_subscribers_take_turns_with_the_writes(where: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("paxos.group.publisher._TURN", 1)
+
+    async def story(sim: SimCluster) -> None:
+        writer, group = await handles(sim, where)
+        first = await cursor_of(group)
+        await writer.execute(Board.say("noise", 200))
+        late = [group.events("a", after=first) for _ in range(100)]
+        await late[0].__aenter__()
+        await group.execute(Board.say())
+        assert (await group.status()).subscribers < 100
+        assert [await numbers(each, 1) for each in late] == [[201]] * 100
+
+        late = [group.events("a", after=first, timeout=1) for _ in range(100)]
+        await late[0].__aenter__()
+        await sim.node(3).close()
+        with pytest.raises((paxos.NodeClosed, paxos.NotAvailable)):
+            await late[-1].get(30)
+
+    simulated(story, ThreadBoard)
+
+
+@everywhere
 def test_a_group_whose_subscribers_wait_stays_idle(where: str) -> None:
     async def story(sim: SimCluster) -> None:
         writer, group = await handles(sim, where)

@@ -154,6 +154,14 @@ EVENTS: Final[tuple[Mutant, ...]] = (
         hunt="test events/test_subscriptions.py::test_a_slow_subscriber_costs_bounded_memory_and_delays_nobody",
     ),
     Mutant(
+        "late-subscribers-stall-a-node",
+        "liveness: all late subscribers search the kept events at once",
+        "group/publisher.py:_admit",
+        "self._behind(start.feed) <= _FEW",
+        "True",
+        hunt="test events/test_subscriptions.py::test_many_late_subscribers_take_turns_with_the_writes",
+    ),
+    Mutant(
         "cut-off-subscriber-waits",
         "liveness: a subscriber at a node that is cut off hears nothing",
         "group/publisher.py:check",
