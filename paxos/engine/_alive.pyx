@@ -7,7 +7,8 @@ sends ALIVE to all other nodes. If a node falls silent, the others treat this li
 has led elects a new master. And a sleeping master that no longer hears a majority wakes, so that it steps down.
 
 ALIVE only says that the process lives, and not that it still leads a certain group. If another node has taken over a
-group, that node sends heartbeats, and these heartbeats end the sleep of the group.
+group, that node sends heartbeats, and these heartbeats end the sleep of the group. They may not arrive. So a sleeping
+master also wakes from time to time while one of its members is silent, and when that member is back.
 
 ALIVE also carries the wall clock of its sender; see _walls. For this purpose, a node with only one group sends ALIVE, too,
 but only once in a second.
@@ -40,6 +41,8 @@ from paxos.protocol._replica cimport ROLE_MASTER
 from paxos.protocol._types cimport Alive, EFFECT_SEND, Effect, FRAME_ALIVE, HEARTBEAT_MAX, NOWHERE, Outbox, bit, is_quorum
 
 cdef int64_t WALL_EVERY = 1000000000    # ns between two ALIVE frames of a node with only one group
+cdef uint32_t DOUBT_EVERY = 40          # heartbeats between two checks of a sleeping master that misses a member
+cdef uint32_t DOUBTS_AT_ONCE = 8        # with many groups, the checks are rarer: about so many in each heartbeat
 
 
 cdef inline int64_t _period(const Host *h) noexcept nogil:
@@ -68,6 +71,36 @@ cdef void _send(Host *h, uint32_t peers, bint asks) noexcept nogil:
     h.link.send(h.link.context, peers & ~bit(h.formation.self), out, sizeof(out), NULL)
 
 
+cdef void _rouse(Host *h, Group *g, uint32_t place) noexcept nogil:
+    """Makes a sleeping master talk to a member, as after a new connection. One of the two may have missed an election."""
+    if place != NOWHERE and g.replica.asleep and g.replica.role == ROLE_MASTER:
+        replica_peer(g.replica, h.now, place, True)
+        execute_effects(h, &g.replica.out, g)
+
+
+cdef void _doubt(Host *h) noexcept nogil:
+    """Wakes a few sleeping masters that do not hear all their members. A silent member may have taken over with the others."""
+    cdef uint32_t turns = max(DOUBT_EVERY, h.group_count // DOUBTS_AT_ONCE)
+    cdef uint32_t k = <uint32_t>(h.now // _period(h) % turns) + 1
+    cdef uint32_t i, heard
+    cdef bint silent
+    cdef Group *g
+    while k < h.group_count:
+        g = h.groups[k]
+        k += turns
+        if g.replica == NULL:
+            continue
+        heard, silent = NOWHERE, False
+        for i in range(g.replica.members.count):
+            if i != g.replica.self and g.places[i] != NOWHERE:
+                if h.alive[g.places[i]] == 0:
+                    silent = True
+                else:
+                    heard = i
+        if silent:
+            _rouse(h, g, heard)
+
+
 cdef void alive_heard(Host *h, const Frame *frame) noexcept nogil:
     cdef Alive body
     cdef uint32_t i, place
@@ -75,6 +108,10 @@ cdef void alive_heard(Host *h, const Frame *frame) noexcept nogil:
         return
     memcpy(&body, frame + 1, sizeof(Alive))
     place = membership_place(&h.formation.members, frame.sender)
+    if h.alive[place] == 0:
+        for i in range(1, h.group_count):
+            if h.groups[i].replica != NULL:
+                _rouse(h, h.groups[i], group_place(h.groups[i], place))
     # The sender may have other options than this node.
     h.alive[place] = h.now + max(h.options.election_min, 3 * <int64_t>min(body.every, <uint64_t>HEARTBEAT_MAX))
     if body.asks:
@@ -129,6 +166,7 @@ cdef void alive_check(Host *h) noexcept nogil:
         _send(h, h.formation.members.present, False)
         if h.wall_known and h.groups[0].begun:
             walls_check_own(h)
+        _doubt(h)
     for i in range(h.formation.members.count):
         if h.alive[i] != 0 and h.now >= h.alive[i]:
             h.alive[i] = 0

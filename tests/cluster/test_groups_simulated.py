@@ -600,6 +600,23 @@ def test_a_master_that_is_cut_off_steps_down_before_or_during_its_sleep(cluster:
     assert cluster.run_until(lambda: master.status(group).role != "master", 3)
 
 
+@pytest.mark.parametrize("heals", [True, False])
+def test_a_sleeping_master_learns_that_it_was_replaced(cluster: Cluster, heals: bool) -> None:
+    """It still hears a majority, but not its successor. Its subscribers would wait in silence."""
+    group = make(cluster, 1, 2, 3)
+    cluster.run(2)
+    old = cluster.master(group)
+    assert old is not None
+    new = cluster.replicas[old.id % 3]
+    cluster.cut([old], [new])
+    if cluster.run_until(lambda: new.status(group).role == "master", 5):
+        cluster.run(0.6)
+    if heals:
+        cluster.world.heal()
+    cluster.run(0.2 if heals else 3)
+    assert [replica.status(group).role for replica in cluster.replicas].count("master") == 1
+
+
 @pytest.mark.parametrize("kind", [ChangeKind.REMOVE, ChangeKind.REPLACE])
 def test_the_first_group_keeps_its_majority_if_a_voter_leaves_at_the_same_moment(kind: ChangeKind) -> None:
     """Without groups, a change of the members does not wait for any. So try each delay between the two calls."""

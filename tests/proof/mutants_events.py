@@ -177,4 +177,12 @@ EVENTS: Final[tuple[Mutant, ...]] = (
         "pass",
         hunt="test events/test_subscriptions.py::test_a_sleeping_master_that_is_cut_off_steps_down",
     ),
+    Mutant(
+        "replaced-master-sleeps-on",
+        "liveness: a sleeping master never asks whether a silent member has replaced it",
+        "engine/_alive.pyx:alive_check",
+        "_doubt(h)",
+        "pass",
+        hunt="test cluster/test_groups_simulated.py::test_a_sleeping_master_learns_that_it_was_replaced",
+    ),
 )
