@@ -211,9 +211,8 @@ class Publisher:
         """
         index = self._reads.index()
         has_written = self._engine.submitted() > arrival.ended
-        for instance in (min(arrival.chosen, index), index) if has_written else (index,):
-            if (number := self._log.end_before(instance)) is not None:
-                return number
+        if (number := self._log.end_before(min(arrival.chosen, index) if has_written else index)) is not None:
+            return number
         raise EventsLost(
             f"{group_title(self._state.name)} has emitted more events than it keeps while this subscription began: try again"
         )

@@ -156,6 +156,23 @@ def test_a_write_that_overtakes_the_start_of_a_subscription_is_not_lost(monkeypa
     simulated(story)
 
 
+def test_a_subscription_says_if_the_write_that_has_overtaken_it_is_not_kept(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def story(sim: SimCluster) -> None:
+        node = sim.node(3)
+        await node.admin.set_event_limit(MIB)
+        reads, held = node._calls.group.reads, []
+        with monkeypatch.context() as patch:
+            patch.setattr(type(reads), "submit", lambda *arguments: held.append(arguments))
+            events = node.events("mine")
+        await node.execute(Board.say("mine"))
+        await flood(node, 2)
+        type(reads).submit(*held[0])
+        with pytest.raises(EventsLost, match="while this subscription began"):
+            await events.get(1)
+
+    simulated(story)
+
+
 # -- limits
 
 
@@ -450,7 +467,7 @@ def test_a_sleeping_master_that_is_cut_off_steps_down() -> None:
         await sim.sleep(10)
         masters = group.masters()
         assert (await anext(masters)).node_id == 3  # type: ignore[union-attr]
-        sim.partition([1], [3])  # a majority is left
+        sim.partition([1], [3], both=False)  # node 3 still hears a majority
         await sim.sleep(5)
         assert (await group.status()).role == "master"
         sim.partition([1, 2], [3])
