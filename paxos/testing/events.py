@@ -11,6 +11,7 @@ import itertools
 import random
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Any, Final
 
 from paxos.api.group import Group
@@ -93,7 +94,7 @@ class Events:
         )  # fmt: skip
         await self._calm_down()
         await self._all(lambda scene: scene.recover())
-        await self._all(lambda scene: scene.probe(SERVED_WITHIN))  # it also shows the clients their dead connections
+        await self._all(lambda scene: scene.probe(SERVED_WITHIN))
         for scene in self._scenes * (2 if len(self._scenes) == 1 else 1):
             await scene.probe(PROMPT)
             await asyncio.sleep(self._dice.uniform(0, 0.1))
@@ -137,6 +138,7 @@ class Events:
         async def operate(scene: Scene, caller: Caller) -> None:
             try:
                 await scene.operate(caller)
+                self.hits["answered"] += 1
             except PASSING as error:
                 self.hits[f"ended with {type(error).__name__}"] += 1
 
@@ -182,6 +184,14 @@ class Events:
         await asyncio.sleep(max(sim.seconds + (ASKED_FOR + CALM if callers.changing else CALM) - sim.now, 0))
         if not callers.changing:
             await sim.settle()
+
+        async def subscribe(caller: Caller, group: str) -> None:
+            async with callers.handle(caller, group).events("none"):
+                self.hits["subscriptions after the faults"] += 1
+
+        # The subscriptions of a client may still use a connection that loses its bytes. Only a call shows this.
+        for caller, scene in itertools.product(filter(callers.can_be_served, callers.clients), self._scenes):
+            await callers.repeat("a subscription", partial(subscribe, caller, scene.group))
 
     async def _cut_off(self) -> None:
         """Cuts a node off until all who wait there have noticed it. Afterwards they must be served again."""

@@ -10,7 +10,7 @@ from functools import partial
 from typing import Any, Final
 
 from paxos.api.group import Group
-from paxos.errors import NodeClosed, NotAvailable, Refused
+from paxos.errors import GroupRefused, NodeClosed, NotAvailable, Refused
 from paxos.machine.commands import command, query
 from paxos.recipes import AsyncQueue, Counts, Effect, Job, Outbox, Queue, run_outbox
 from paxos.testing.callers import FIRST, SERVED_WITHIN, Caller, Callers
@@ -220,7 +220,8 @@ class Handlers(Scene):
 
     async def operate(self, caller: Caller) -> None:
         if self._new_groups and self.dice.random() < 0.05:
-            await self.callers.make_group(self._new_groups.pop(), KIND)
+            with contextlib.suppress(GroupRefused):  # a node that is cut off may not have told its kinds yet
+                await self.callers.make_group(self._new_groups.pop(), KIND)
         handle = self.callers.handle(caller, self.dice.choice(self.callers.groups))
         await handle.execute(Shop.order(next(self._numbers), self.dice.choice([0, 0, 0, 0.3])), timeout=1)
 
