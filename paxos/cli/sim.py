@@ -311,7 +311,8 @@ Examples:
               show_default=True,
               help="registers: clients propose bytes. service: clients execute typed commands in groups, with keys, timers, "
               "large values and a rolling upgrade. clients: every call that writes, over connections that break. "
-              "events: subscriptions and the recipes, over such connections. mixed: one of them, depending on the seed.")  # fmt: skip
+              "events: subscriptions and the recipes, over such connections. "
+              "mixed: one of them, depending on the seed.")  # fmt: skip
 @click.option("--faults", metavar="all|none|KIND,…", callback=parsed(parse_faults), default="all", show_default=True,
               help="Kinds of faults, or groups of kinds. A wrong name prints a list of all names.")  # fmt: skip
 @click.option(

@@ -167,7 +167,7 @@ def test_a_subscription_says_if_the_write_that_has_overtaken_it_is_not_kept(monk
         await node.execute(Board.say("mine"))
         await flood(node, 2)
         type(reads).submit(*held[0])
-        with pytest.raises(EventsLost, match="while this subscription began"):
+        with pytest.raises(paxos.EventsLost, match="while this subscription began"):
             await events.get(1)
 
     simulated(story)
