@@ -190,6 +190,9 @@ class Publisher:
         self._publish()
         number = self._checked_number(feed) if feed.origin else self._present_number(arrival)
         feed.start(self.origin(), number, self.classes().__getitem__)
+        if feed.full:  # the feeds of a client share a budget
+            feed.detach()
+            return
         entries, size, prefix = [], 0, feed.prefix
         for entry in self._log.after(number):
             if entry[3].startswith(prefix) and machine in (None, entry[2]):

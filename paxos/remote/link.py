@@ -374,7 +374,9 @@ class Link:
                         self._wire = wire
                         waiting, self._waiting = self._waiting, {}
                         for call in waiting:
-                            if not call.completion.done():  # the caller may have cancelled it
+                            if call.name == "HELLO":  # the node has answered one just now
+                                call.end(None)
+                            elif not call.completion.done():  # the caller may have cancelled it
                                 wire.send(call, max(call.until - self.loop.time(), 0))
                         return
                     self._next = (self._next + 1) % len(self._places)

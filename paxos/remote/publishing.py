@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final
 
@@ -22,6 +22,8 @@ __all__ = ["Channels"]
 
 #: The most feeds of one connection.
 MOST_FEEDS: Final = 50_000
+#: The feeds of one connection take no more events while they refer to this many. Each reference takes 8 bytes.
+MOST_WAITING: Final = 4 << 20
 #: The most bytes in the argument of a call. They are enough for the longest prefixes.
 _LONGEST_REQUEST: Final = 2 * MOST_ADDED * LONGEST_TOPIC
 #: Seconds for which a node may be without a master before its client should try another node. Checks are a second apart.
@@ -45,6 +47,8 @@ class Channels:
         self.by_id: dict[int, _Channel] = {}
         #: The number of feeds in all channels.
         self.feeds = 0
+        #: The number of events that wait in them.
+        self.waiting = 0
         self._closed = False
         self._ticking = False  # whether `_tick` will be called
         self._ticks = 0
@@ -78,6 +82,10 @@ class Channels:
         else:
             channel.take(reply, request, arrival)
 
+    def count(self, events: int) -> None:
+        """Adds to ``waiting``."""
+        self.waiting += events
+
     def hold(self) -> None:
         """Call this when a channel keeps a call."""
         if not self._ticking:
@@ -107,11 +115,24 @@ class Channels:
 class _RemoteFeed(Feed):
     """A feed whose subscriber is a channel."""
 
-    __slots__ = ("_changed", "id")
+    __slots__ = ("_changed", "_owner", "id")
 
-    def __init__(self, added: Added, changed: Callable[[_RemoteFeed], None]) -> None:
+    def __init__(self, added: Added, owner: Channels, changed: Callable[[_RemoteFeed], None]) -> None:
         super().__init__(added.prefix, added.machine, added.after, _PATIENCE)
         self.id, self._changed, self.attached = added.id, changed, True
+        self._owner = owner
+
+    @property
+    def full(self) -> bool:
+        return super().full or self._owner.waiting >= MOST_WAITING
+
+    def put(self, entries: Sequence[Entry], size: int, number: int) -> None:
+        super().put(entries, size, number)
+        self._owner.count(len(entries))
+
+    def take_all(self) -> list[Entry]:
+        self._owner.count(-len(self.entries))
+        return super().take_all()
 
     def wake(self) -> None:
         if not self.closed:
@@ -160,7 +181,7 @@ class _Channel:
             raise ConfigError(f"the feed {added.id} has too long a prefix, or its id is in use")
         if max(self._owner.feeds, len(self._owner.by_id)) >= 2 * MOST_FEEDS:
             raise ConfigError("this client adds feeds, but does not take the answers")
-        feed = self._feeds[added.id] = _RemoteFeed(added, self._note)
+        feed = self._feeds[added.id] = _RemoteFeed(added, self._owner, self._note)
         self._owner.feeds += 1
         try:
             if self._owner.feeds > MOST_FEEDS:
@@ -174,6 +195,7 @@ class _Channel:
     def _forget(self, id_: int) -> None:
         if (feed := self._feeds.pop(id_, None)) is not None:
             feed.close()
+            feed.take_all()
             self._owner.feeds -= 1
             self._changed.pop(feed, None)
 

@@ -113,3 +113,26 @@ def test_a_client_that_asks_no_more_costs_bounded_memory() -> None:
         assert channels(sim).feeds == 0
 
     simulated(story, nodes=1)
+
+
+def test_the_feeds_of_one_connection_share_a_budget(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(publishing, "MOST_WAITING", 25)
+
+    async def story(sim: SimCluster) -> None:
+        node, client = sim.node(1), await sim.connect()
+        before = await cursor_of(node)
+        await send(client, Request(7, True, feeds(*range(20)), []))
+        await until(lambda: node.status().result().subscribers, "the feeds have begun")
+        await node.execute(Board.say("a", 10))
+        await send(client, Request(8, True, [Added(id_, b"", before, None, ()) for id_ in range(20)], []))
+        await sim.sleep(1)
+        assert channels(sim).waiting == 30
+        await client.close()
+
+        client = await sim.connect()  # subscribers that take their events only need more turns
+        subscriptions = [client.events(after=before) for _ in range(20)]
+        await node.execute(Board.say("a", 10))
+        assert await asyncio.gather(*[numbers(each, 20) for each in subscriptions]) == [[*range(1, 21)]] * 20
+        assert channels(sim).waiting == 0
+
+    simulated(story, nodes=1)

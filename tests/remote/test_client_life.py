@@ -64,6 +64,16 @@ def test_a_dropped_client_frees_its_thread_and_descriptors_after_its_last_call(a
     asyncio.run(main())
 
 
+def test_connect_needs_no_answer_after_the_greeting(tmp_path: Path) -> None:
+    """A node that fell silent then would take the whole time limit, although other nodes work."""
+
+    async def main() -> None:
+        async with Fake(tmp_path / "1", done) as node, paxos.connect(node.address):
+            assert node.calls == [b"HELLO"]
+
+    asyncio.run(main())
+
+
 def test_a_dropped_client_of_asyncio_ends_its_connection_after_its_last_call(tmp_path: Path) -> None:
     async def main() -> None:
         async with Fake(tmp_path / "1", done) as node:
