@@ -151,9 +151,9 @@ class _AnySubscription:
         feed = self._feed
         if not entry[4]:
             raise EventsLost(
-                f"an event of the topic {topic_text(entry[3])!r:.200} was refused, because it was too large or its class was "
-                "not declared. The state has changed nevertheless, so read it again. This subscription goes on after that "
-                f"event, at the cursor {cursor_text(feed.origin, entry[0])!r}"
+                f"an event of the topic {topic_text(entry[3])!r:.200} was refused, perhaps because it was too large or "
+                "its class was not declared. The state has changed nevertheless, so read it again. This subscription goes on "
+                f"after that event, at the cursor {cursor_text(feed.origin, entry[0])!r}"
             )
         machine = feed.machine
         return Event(entry, feed.origin, (lambda _: machine) if isinstance(machine, type) else feed.class_of)

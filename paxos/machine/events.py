@@ -13,7 +13,7 @@ from paxos.codec.errors import Unstorable
 from paxos.codec.table import Table
 from paxos.codec.texts import brief, path_to
 from paxos.machine import outcomes
-from paxos.machine.rules import Rules, classes_of, rules_of, subclasses
+from paxos.machine.rules import Rules, classes_of, own_events, rules_of, subclasses
 from paxos.machine.statemachine import StateMachine
 
 __all__ = [
@@ -64,7 +64,8 @@ def encoded(rules: Rules, topic: object, event: object) -> tuple[bytes, bytes]:
     if len(name) > LONGEST_TOPIC:
         raise Unfit(f"has the topic {brief(topic)} of {len(name):,} bytes, but the limit is {LONGEST_TOPIC:,}")
     if type(event) not in rules.events:
-        wanted = " | ".join(["None" if each is type(None) else each.__name__ for each in (*rules.events, type(event))])
+        kinds = *own_events(rules.owner), type(event)  # a base, such as a recipe, may have classes that are not public
+        wanted = " | ".join(["None" if each is type(None) else each.__name__ for each in kinds])
         raise Unfit(
             f"has a class that is not declared. Write `emits = {wanted}` into the body of {rules.owner.__name__}"
         )

@@ -9,13 +9,14 @@ from __future__ import annotations
 import inspect
 from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from enum import Enum
 from types import GenericAlias
 from typing import Any, ClassVar, Final, NamedTuple, get_args, get_origin
 
 from paxos.codec._shapes import Misfit, Shape, first_misfit
 from paxos.codec.annotations import Annotations, Place
 from paxos.codec.classes import annotations_of, is_immutable
-from paxos.codec.errors import Malformed, Unknown, Unstorable
+from paxos.codec.errors import Malformed, Undeclared, Unknown, Unstorable
 from paxos.codec.table import Table
 from paxos.codec.texts import brief, path_text, path_to
 from paxos.errors import Applied, InvalidValue
@@ -199,12 +200,24 @@ class Method:
             raise TypeError(f"{self.what}: {error}") from None
 
     def _where(self, form: _Form, values: tuple[object, ...], error: Unstorable) -> str:
-        for name, value in zip(form.names, values, strict=True):
+        for name, shape, value in zip(form.names, form.shapes, values, strict=True):
             try:
                 self.table.encode_arguments(b"", (value,), None)
             except Unstorable as own:
-                return f"the argument {name}{path_to(own.value, value)} {own}"
+                return f"the argument {name}{path_to(own.value, value)} {self._why(own, shape)}"
         return f"the call {error}"
+
+    def _why(self, error: Unstorable, shape: Shape) -> str:
+        """The method may be that of a library, such as a recipe. Its caller cannot change the annotation."""
+        if not isinstance(error, Undeclared):
+            return str(error)
+        name, base = error.kind.__name__, next(each for each in self.owner.__mro__ if self.name in vars(each))
+        if shape.text == "Any" and vars(base).get("__parameters__"):
+            return (
+                f"needs the class {name}, which {self.owner.__name__} does not name. Name it in a subclass, as in "
+                f"`class Mine({base.__name__}[{name}])`, and use that subclass for the nodes and for the call"
+            )
+        return f"{error}, or give the `.value` of the member" if isinstance(error.value, Enum) else str(error)
 
     def _invalid(self, why: str) -> InvalidValue:
         return InvalidValue(f"{self.what}: {why}. Nothing was proposed")

@@ -20,7 +20,7 @@ from paxos.machine.inspection import UNVERSIONED, known_versions
 from paxos.machine.methods import Calls, Declaration, Method, Signature
 from paxos.machine.statemachine import StateMachine
 
-__all__ = ["CONVERT", "Rules", "classes_of", "rules_of", "subclasses", "unnamed_subclasses"]
+__all__ = ["CONVERT", "Rules", "classes_of", "own_events", "rules_of", "subclasses", "unnamed_subclasses"]
 
 #: The name of the method that converts the state of the older class.
 CONVERT: Final = "upgrade_from"
@@ -51,8 +51,9 @@ class Rules:
         self.hints, self.attributes = self._state(self.logged)
         commands = {name: each for name, each in declarations.items() if not each.is_query}
         signatures = {name: Signature(owner, name, each, self.logged) for name, each in commands.items()}
+        emitted = [kind for base in owner.__mro__[::-1] for kind in own_events(base)]
         #: The classes of the events, with their annotations.
-        self.events = {kind: self.logged.shape(kind, Place(f"{owner.__name__}.emits", False)) for kind in _emits(owner)}
+        self.events = {kind: self.logged.shape(kind, Place(f"{owner.__name__}.emits", False)) for kind in emitted}
         # Whether a command fits must depend only on the schema. So its table has no other classes.
         arguments = Table(self.logged.classes, self.logged.fields)
 
@@ -120,19 +121,18 @@ def _all(lowest: int, highest: int) -> tuple[object, ...]:
     return versions, tuple(versions), list(versions)
 
 
-def _emits(owner: type) -> Iterator[type]:
-    """Yields the classes of the events that a class and its bases declare."""
-    for base in owner.__mro__[::-1]:
-        declared = vars(base).get("emits", ())
-        if get_origin(declared) in (types.UnionType, Union):
-            declared = get_args(declared)
-        for kind in declared if isinstance(declared, tuple) else (declared,):
-            if not isinstance(kind, type) or kind in (object, Any) or typing_extensions.is_typeddict(kind):
-                raise TypeError(
-                    f"{base.__name__}.emits must name the classes of the events, as in `emits = Booked | Cancelled`, but it "
-                    f"has {kind!r:.80}. A dataclass is a good class for an event"
-                )
-            yield kind
+def own_events(owner: type) -> Iterator[type]:
+    """Yields the classes of the events that a class declares, without those of its bases."""
+    declared = vars(owner).get("emits", ())
+    if get_origin(declared) in (types.UnionType, Union):
+        declared = get_args(declared)
+    for kind in declared if isinstance(declared, tuple) else (declared,):
+        if not isinstance(kind, type) or kind in (object, Any) or typing_extensions.is_typeddict(kind):
+            raise TypeError(
+                f"{owner.__name__}.emits must name the classes of the events, as in `emits = Booked | Cancelled`, but it "
+                f"has {kind!r:.80}. A dataclass is a good class for an event"
+            )
+        yield kind
 
 
 def _older_rules(owner: type) -> Rules | None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final, overload
 
 from paxos import Group, Replicated, SyncGroup, command, query
-from paxos.recipes.handle import AnyGroup, Handle
+from paxos.recipes.handle import AnyGroup, Handle, check_subclass
 from paxos.recipes.waiting import blocking
 
 __all__ = ["AsyncCounter", "Counter", "SyncCounter"]
@@ -23,6 +23,11 @@ class Counter(Replicated):
 
     def __init__(self) -> None:
         self._totals = {}
+
+    def check(self) -> None:
+        """Also raises ConfigError if a subclass hides a method of this class, and does not call it."""
+        check_subclass(self, Counter)
+        super().check()
 
     @command(raises=OverflowError)
     def add(self, name: str, amount: int) -> int:

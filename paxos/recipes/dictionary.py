@@ -8,7 +8,7 @@ import zlib
 from collections import deque
 from dataclasses import dataclass
 from itertools import islice
-from typing import Annotated, Any, Final, Generic, Literal, Self, TypeAlias, cast, overload
+from typing import Annotated, Any, ClassVar, Final, Generic, Literal, Self, TypeAlias, cast, overload
 
 import msgspec
 from sortedcontainers import SortedList
@@ -27,7 +27,7 @@ from paxos import (
     command,
     query,
 )
-from paxos.recipes.handle import AnyGroup, AnySubscription, Handle, Seconds
+from paxos.recipes.handle import AnyGroup, AnySubscription, Handle, Seconds, check_subclass
 from paxos.recipes.waiting import blocking, finish
 
 __all__ = ["AsyncDict", "AsyncWatch", "Change", "Dict", "SyncDict", "SyncWatch"]
@@ -89,7 +89,7 @@ class Dict(Replicated, Generic[V]):
     :meth:`on` returns the dict of a group. The commands of a subclass may call ``self.set``, ``self.get`` and so on.
     """
 
-    emits = KeyChanged
+    emits: ClassVar[Any] = KeyChanged
 
     _entries: dict[str, tuple[int, Any]]  # the number of the change that has stored the value, and the value
     _deadlines: dict[str, float]  # steady times
@@ -102,6 +102,11 @@ class Dict(Replicated, Generic[V]):
         self._deadlines = {}
         self._newest = 0
         self._keys, self._by_deadline = SortedList(), SortedList()
+
+    def check(self) -> None:
+        """Also raises ConfigError if a subclass hides a method of this class, and does not call it."""
+        check_subclass(self, Dict)
+        super().check()
 
     def after_restore(self) -> None:
         self._keys = SortedList(self._entries)
@@ -181,7 +186,8 @@ class Dict(Replicated, Generic[V]):
         if ttl is None:
             self._deadlines.pop(key, None)
         else:
-            self._deadlines[key] = deadline = self.paxos.steady + ttl
+            # A command of a subclass may pass on any number. NaN would break the order of the deadlines.
+            self._deadlines[key] = deadline = self.paxos.steady + (min(ttl, 1e9) if ttl > 0 else 0)
             self._by_deadline.add((deadline, key))
 
     def _size(self, value: object) -> float:

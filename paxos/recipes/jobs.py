@@ -322,7 +322,7 @@ class JobMachine(Replicated, Generic[T]):
 
     def _add_job(self, name: str, item: T, delay: float) -> int:
         id_ = self._jobs.add(name, item, self.paxos.now, self.paxos.next_number)
-        self._offer(id_, delay)
+        self._offer(id_, min(delay, 1e9))  # a command of a subclass may pass on any number
         return id_
 
     def _offer(self, id_: int, delay: float) -> None:

@@ -12,6 +12,7 @@ import asyncio
 import contextlib
 import inspect
 import math
+import os
 import sys
 import threading
 import weakref
@@ -19,7 +20,7 @@ from collections import OrderedDict
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from types import FrameType, TracebackType
-from typing import Annotated, Final, TypeAlias, overload
+from typing import Annotated, Any, ClassVar, Final, TypeAlias, overload
 
 import msgspec
 from sortedcontainers import SortedList
@@ -37,7 +38,7 @@ from paxos import (
     command,
     query,
 )
-from paxos.recipes.handle import TEMPORARY_ERRORS, AnyGroup, AnySubscription, Handle, Seconds
+from paxos.recipes.handle import TEMPORARY_ERRORS, AnyGroup, AnySubscription, Handle, Seconds, check_subclass
 from paxos.recipes.waiting import finish, runner_for
 
 __all__ = ["AsyncLock", "Lock", "LockBusy", "LockLost", "SyncLock"]
@@ -112,7 +113,7 @@ def _topic(claim: bytes) -> str:
 class Lock(Replicated):
     """A state machine with any number of locks. :meth:`on` returns one of them."""
 
-    emits = Turn
+    emits: ClassVar[Any] = Turn
 
     _lines: dict[str, _Line]
     _entries: dict[tuple[str, bytes], _Entry]
@@ -128,6 +129,11 @@ class Lock(Replicated):
         self._withdrawn = OrderedDict()
         self._token = 0
         self.after_restore()
+
+    def check(self) -> None:
+        """Also raises ConfigError if a subclass hides a method of this class, and does not call it."""
+        check_subclass(self, Lock)
+        super().check()
 
     def after_restore(self) -> None:
         self._ends = SortedList((each.until, *key) for key, each in self._entries.items() if each.until is not None)
@@ -363,6 +369,7 @@ class _Claim(Handle):
         self._unsure = False  # whether an `acquire` may still be on its way
         self._ended = self._runner.flag()
         self._lost = False
+        self._process = os.getpid()
         self._now = asyncio.get_running_loop().time if isinstance(terms.group, Group) else self._runner.now
         self.user = user
         self.token = 0
@@ -374,7 +381,7 @@ class _Claim(Handle):
 
     def holds(self) -> bool:
         """Any thread may call this. After False it never returns True."""
-        if self._now() >= self.sure:
+        if self._now() >= self.sure or self._process != os.getpid():
             self._lost = True
         return not (self._lost or self._ended.is_set())
 
@@ -483,6 +490,8 @@ class _Claim(Handle):
 
     async def leave(self) -> LockLost | None:
         """Releases the lock. Returns the error for the caller if the lock was not held all the time."""
+        if self._process != os.getpid():  # a fork has copied the block, and the parent still relies on the lock
+            return LockLost(f"the lock {self._terms.name!r:.80} (token {self.token}) belongs to the parent process")
         held = self.holds()
         self._ended.set()
         if await self._release(min(self._terms.lease / 4, self._terms.timeout)) and held:

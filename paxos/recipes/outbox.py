@@ -34,6 +34,7 @@ from paxos import (
     SyncNode,
     UnknownGroup,
     VersionRefused,
+    command,
 )
 from paxos.recipes.handle import TEMPORARY_ERRORS, AnyGroup, AnySubscription
 from paxos.recipes.jobs import Counts, Job, JobMachine, JobReady, named_classes
@@ -86,10 +87,15 @@ class Outbox(JobMachine[T]):
         """Records a copy of a side effect, to be carried out after ``delay`` seconds. Call it in a command or in ``wake``.
 
         A delay that is not above 0 is over already. If the class of ``item`` is not declared, nothing is recorded, and the
-        caller of the command gets :exc:`paxos.EventRefused`.
+        caller of the command gets :exc:`paxos.EventRefused`. In a query, this method raises TypeError.
         """
+        self._add_effect(item, delay)
+
+    @command
+    def _add_effect(self, item: Any, delay: float) -> None:
+        """Is a command, so that a query cannot call it. The effect would exist on one node only."""
         if any(type(item) in _listed(vars(base).get("emits", ())) for base in type(self).__mro__):
-            self._add_job(_NAME, copy.deepcopy(item), min(delay, 1e9))
+            self._add_job(_NAME, copy.deepcopy(item), delay)
         else:
             self.emit(_TOPIC, item)  # an exception would stop all nodes, and the item would break each checkpoint
 
@@ -114,7 +120,7 @@ def effect_id(group: str, job: Job[Any]) -> str:
 
 
 def _listed(classes: Any) -> tuple[Any, ...]:
-    if isinstance(classes, types.UnionType):
+    if typing.get_origin(classes) in (types.UnionType, typing.Union):
         return typing.get_args(classes)
     return classes if isinstance(classes, tuple) else (classes,)
 

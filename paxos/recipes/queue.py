@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import os
 from types import TracebackType
 from typing import Any, Generic, Self, overload
 
@@ -194,9 +195,11 @@ class SyncJobBlock(_JobBlock[T]):
     """The result of :meth:`SyncQueue.job`."""
 
     def __enter__(self) -> Job[T]:
+        self._process = os.getpid()
         return finish(self._enter())
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        finish(self._worker.end(self._job, error, stopped=not isinstance(error, Exception)))
+        if self._process == os.getpid():  # after a fork in the block, the job belongs to the parent
+            finish(self._worker.end(self._job, error, stopped=not isinstance(error, Exception)))

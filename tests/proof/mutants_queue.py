@@ -153,7 +153,7 @@ QUEUE: Final[tuple[Mutant, ...]] = (
     _mutant(
         "outbox-keeps-an-alias",
         "a later change of the state changes a recorded effect",
-        "recipes/outbox.py:add_effect",
+        "recipes/outbox.py:_add_effect",
         "copy.deepcopy(item)",
         "item",
         "test_pauses_grow_and_the_id_stays_until_the_dead_letter",
