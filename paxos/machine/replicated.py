@@ -8,7 +8,7 @@ import struct
 import sys
 import weakref
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, ClassVar, Final, TypeVar
@@ -94,7 +94,8 @@ class Replicated(StateMachine):
                 )
 
     def emit(self, topic: str, event: object) -> None:
-        """Tells the subscribers of a topic about a change; see :meth:`Group.events`. Call it in a command or in ``wake``.
+        """Tells the subscribers of a topic about a change; see :meth:`Group.events`. Call it in a command, in ``wake``, or in
+        ``upgrade_from``.
 
         The subscribers get a copy of ``event``, after the instance has been applied. As with changes of the state, they also
         get it if the command raises an exception afterwards. Without a node, the event goes to ``self.paxos.emitted``.
@@ -104,7 +105,7 @@ class Replicated(StateMachine):
 
         :param topic: text of up to 8 KiB, such as ``f"seats/{seat}"``. Subscribers name its beginning.
         :param event: an object of a class in :attr:`emits`, of up to 256 KiB.
-        :raises TypeError: neither a command nor ``wake`` runs now.
+        :raises TypeError: none of these methods runs now.
         :raises EventRefused: the event is bad, and this object has no node.
         """
         running = _running.get(id(self))
@@ -309,15 +310,20 @@ def wake(root: StateMachine) -> None:
     if not isinstance(machine, Replicated):
         machine.wake()
         return
+    _call_without_caller(machine, "wake", machine.wake)
+
+
+def _call_without_caller(machine: Replicated, name: str, call: Callable[[], object]) -> None:
+    """Calls a method that may emit, but is no command. All nodes must call it at the same place of the log."""
     emitting = _running_of(machine).emitting
     emitting.allowed, emitting.refusal = True, None
     try:
-        machine.wake()
+        call()
     finally:
         emitting.allowed = False
     if emitting.refusal is not None:
         try:
-            outcomes.decoded(emitting.refusal, f"{type(machine).__name__}.wake", (), ())
+            outcomes.decoded(emitting.refusal, f"{type(machine).__name__}.{name}", (), ())
         except EventRefused as error:  # no caller can get it
             logger.error("%s", error)
 
@@ -337,7 +343,8 @@ def _not_in_command(machine: Replicated, event: object) -> TypeError:
     query = ANSWERING.get(id(machine))
     who = f"code outside the commands of {type(machine).__name__}" if query is None else f"the query {query.what}"
     return TypeError(
-        f"{who} emits {brief(event)}. All nodes must have the same events, so only a command or wake() may call emit()"
+        f"{who} emits {brief(event)}. All nodes must have the same events, so only a command or wake() "
+        f"or {CONVERT}() may call emit()"
     )
 
 
@@ -383,8 +390,6 @@ def _rehearse(machine: Replicated, running: _Running, older: Rules) -> None:
             object.__setattr__(trial, name, value.copy() if isinstance(value, dict | list | set) else value)
     running.state.read(trial, io.BytesIO(running.new))
     rehearse(old, _running_of(old).state, trial, running.state)
-    if read_without_node(trial) and trial.paxos.emitted:
-        raise _not_in_command(trial, trial.paxos.emitted[0][1])
     _rehearsed.add(running.state)
 
 
@@ -430,7 +435,7 @@ def _take_over(machine: Replicated, running: _Running, old: Replicated) -> None:
     running.state.read(machine, io.BytesIO(running.new))
     # Code that has retired the old class begins such a group with a new object. So all nodes must.
     if before.changed:
-        convert(old, before.state, machine, running.state)
+        _call_without_caller(machine, CONVERT, partial(convert, old, before.state, machine, running.state))
     running.old, running.changed = None, before.changed
     machine.after_restore()
 

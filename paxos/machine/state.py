@@ -158,6 +158,7 @@ def state_of(machine: object, *, newest: bool) -> State:
         _check_abstract(state)
         _check_subclasses(rules)
         _check_constructors(state)
+        _check_nested(state)
     # Only such a value does not show what the attribute will hold.
     open_ended = [name for name in unannotated if own[name] is None or not is_immutable(own[name]) or own[name] == ()]
     # Pydantic adds these, and the author cannot annotate them. They stay None unless the model allows further attributes.
@@ -188,6 +189,20 @@ def _check_abstract(state: State) -> None:
                 f"{place} could not hold any {kind.__name__}: a node makes only classes that annotations name. Write "
                 f"`{' | '.join(names)}` in place of {kind.__name__} there"
             )
+
+
+def _check_nested(state: State) -> None:
+    """Raises TypeError if the state may hold a state machine with events or a timer. No node would serve these."""
+    owner = state.rules.owner
+    for kind in state.stored.in_state:
+        if kind is not owner and issubclass(kind, StateMachine):
+            has_events = any(vars(base).get("emits") for base in kind.__mro__)
+            if has_events or kind.wake_at is not StateMachine.wake_at:
+                raise TypeError(
+                    f"the state of {owner.__name__} holds a {kind.__name__}, which has events or a timer. A node serves these "
+                    f"only for the state machines of a group. Derive {owner.__name__} from {kind.__name__}, or write "
+                    f"`state_machine={{0: {owner.__name__}, 1: {kind.__name__}}}`"
+                )
 
 
 def _check_subclasses(rules: Rules) -> None:

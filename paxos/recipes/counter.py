@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from typing import Final, overload
 
-from paxos import Group, Replicated, SyncGroup, command, query
-from paxos.recipes.handle import AnyGroup, Handle, check_subclass
+from paxos import Group, SyncGroup, command, query
+from paxos.recipes.base import Recipe
+from paxos.recipes.handle import AnyGroup, Handle
 from paxos.recipes.waiting import blocking
 
 __all__ = ["AsyncCounter", "Counter", "SyncCounter"]
@@ -13,7 +14,7 @@ __all__ = ["AsyncCounter", "Counter", "SyncCounter"]
 _LARGEST: Final = (1 << 63) - 1  # larger numbers could not be in a checkpoint
 
 
-class Counter(Replicated):
+class Counter(Recipe):
     """A state machine with any number of counters. A counter that nobody has changed is 0.
 
     :meth:`on` returns one of them.
@@ -21,13 +22,8 @@ class Counter(Replicated):
 
     _totals: dict[str, int]
 
-    def __init__(self) -> None:
+    def _set_up(self) -> None:
         self._totals = {}
-
-    def check(self) -> None:
-        """Also raises ConfigError if a subclass hides a method of this class, and does not call it."""
-        check_subclass(self, Counter)
-        super().check()
 
     @command(raises=OverflowError)
     def add(self, name: str, amount: int) -> int:

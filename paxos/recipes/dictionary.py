@@ -20,14 +20,14 @@ from paxos import (
     Group,
     InvalidCursor,
     InvalidValue,
-    Replicated,
     Subscription,
     SyncGroup,
     Transient,
     command,
     query,
 )
-from paxos.recipes.handle import AnyGroup, AnySubscription, Handle, Seconds, check_subclass
+from paxos.recipes.base import Recipe
+from paxos.recipes.handle import AnyGroup, AnySubscription, Handle, Seconds
 from paxos.recipes.waiting import blocking, finish
 
 __all__ = ["AsyncDict", "AsyncWatch", "Change", "Dict", "SyncDict", "SyncWatch"]
@@ -80,7 +80,7 @@ class Page:
     """The number of the newest change of any key."""
 
 
-class Dict(Replicated, Generic[V]):
+class Dict(Recipe, Generic[V]):
     """A state machine that is a dict. Keys are strings of up to 1,000 characters. ``None`` means that there is no value.
 
     Values are plain data, such as numbers, strings, bytes, dates, tuples, lists and dicts. They come back exactly. Name classes
@@ -97,20 +97,23 @@ class Dict(Replicated, Generic[V]):
     _keys: Transient[SortedList]
     _by_deadline: Transient[SortedList]  # pairs of a deadline and a key
 
-    def __init__(self) -> None:
+    def _set_up(self) -> None:
         self._entries = {}
         self._deadlines = {}
         self._newest = 0
         self._keys, self._by_deadline = SortedList(), SortedList()
 
-    def check(self) -> None:
-        """Also raises ConfigError if a subclass hides a method of this class, and does not call it."""
-        check_subclass(self, Dict)
-        super().check()
-
     def after_restore(self) -> None:
         self._keys = SortedList(self._entries)
         self._by_deadline = SortedList(zip(self._deadlines.values(), self._deadlines, strict=True))
+
+    def upgrade_item(self, old: Any) -> V:
+        """Converts one stored value at an upgrade, before ``upgrade_from``. Override it if the class of the values changes."""
+        return cast("V", old)
+
+    def _upgrade_items(self) -> None:
+        for key, (number, value) in self._entries.items():
+            self._entries[key] = number, self.upgrade_item(value)
 
     @command
     def set(self, key: Key, value: Any, ttl: Seconds | None = None) -> None:

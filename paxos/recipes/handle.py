@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import inspect
 import math
 from typing import Annotated, Any, Final, TypeAlias, TypeVar, cast
 
@@ -10,7 +9,6 @@ import msgspec
 
 from paxos import (
     Command,
-    ConfigError,
     Consistency,
     DiskFull,
     Event,
@@ -24,10 +22,9 @@ from paxos import (
     SyncGroup,
     SyncSubscription,
 )
-from paxos.recipes.jobs import JobMachine
 from paxos.recipes.waiting import runner_for
 
-__all__ = ["TEMPORARY_ERRORS", "AnyGroup", "AnySubscription", "Handle", "Seconds", "check_subclass"]
+__all__ = ["TEMPORARY_ERRORS", "AnyGroup", "AnySubscription", "Handle", "Seconds"]
 
 R = TypeVar("R")
 
@@ -36,28 +33,6 @@ AnySubscription: TypeAlias = Subscription | SyncSubscription
 Seconds: TypeAlias = Annotated[float, msgspec.Meta(ge=0.1, le=365 * 86400)]
 #: The errors after which a recipe that waits tries again.
 TEMPORARY_ERRORS: Final = DiskFull, NotAvailable, OutcomeUnknown, Overloaded
-
-
-def check_subclass(machine: Replicated, recipe: type[Replicated]) -> None:
-    """Raises ConfigError if a subclass hides a method that its recipe needs. It would stop all nodes, or keep leases for ever."""
-    kinds, name = type(machine).__mro__, recipe.__name__
-    apart = f"Or let {name} be a state machine of its own, as in `state_machine={{0: ..., 1: {name}}}`"
-    for kind in kinds[: kinds.index(recipe)]:
-        for method in [each for each in ("after_restore", "wake_at", "wake") if each in vars(recipe)]:
-            own = inspect.unwrap(vars(kind)[method]) if method in vars(kind) else None
-            # A queue or an outbox shares its timer by itself.
-            if (
-                inspect.isfunction(own)
-                and own.__module__ != JobMachine.__module__
-                and method not in own.__code__.co_names
-            ):
-                raise ConfigError(
-                    f"{kind.__name__}.{method} hides {name}.{method}. Call `super().{method}()` in it. {apart}"
-                )
-    if not all(hasattr(machine, each) for each in inspect.get_annotations(recipe)):
-        raise ConfigError(
-            f"{kinds[0].__name__} has not made the state of {name}. Call `{name}.__init__(self)` in its __init__. {apart}"
-        )
 
 
 class Handle:

@@ -7,23 +7,21 @@ If the job stays, more and more tickets are called.
 
 from __future__ import annotations
 
-import functools
-import inspect
 import itertools
-import types
 import typing
 from collections import OrderedDict
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import Annotated, Any, ClassVar, Final, Generic, Self, TypeAlias
+from typing import Annotated, Any, ClassVar, Final, Generic, TypeAlias
 
 import msgspec
 from sortedcontainers import SortedList
 from typing_extensions import TypeVar
 
-from paxos import ConfigError, Replicated, Transient, command, query
+from paxos import Transient, command, query
+from paxos.recipes.base import Recipe
 
-__all__ = ["CALLS", "LONGEST_ERROR", "Counts", "DeadLetter", "Delay", "Job", "JobMachine", "Name", "named_classes"]
+__all__ = ["CALLS", "LONGEST_ERROR", "Counts", "DeadLetter", "Delay", "Job", "JobMachine", "Name"]
 
 T = TypeVar("T", default=Any)
 
@@ -149,68 +147,23 @@ class _JobStore:
         return self.newest
 
 
-def named_classes(owner: type) -> Iterator[type]:
-    """Yields the classes that a class of state machines names in brackets, as in ``class Mails(Queue[Mail | Sms])``."""
-    for each in owner.__mro__:
-        for base in vars(each).get("__orig_bases__", ()):
-            if isinstance(origin := typing.get_origin(base), type) and issubclass(origin, JobMachine):
-                for hint in typing.get_args(base):
-                    is_union = typing.get_origin(hint) in (typing.Union, types.UnionType)
-                    for choice in typing.get_args(hint) if is_union else (hint,):
-                        kind = dict if typing.is_typeddict(choice) else typing.get_origin(choice) or choice
-                        if isinstance(kind, type) and kind not in (Any, object):
-                            yield kind
-
-
-class JobMachine(Replicated, Generic[T]):
-    """What :class:`Queue` and :class:`Outbox` share. Their handles call these commands and queries.
-
-    A subclass need not call ``__init__``, ``wake_at`` or ``wake`` of this class.
-    """
+class JobMachine(Recipe, Generic[T]):
+    """What :class:`Queue` and :class:`Outbox` share. Their handles call these commands and queries."""
 
     emits: ClassVar[Any] = JobReady
 
     _jobs: _JobStore
 
-    def __new__(cls, *args: Any, **kwargs: Any) -> Self:
-        machine = super().__new__(cls)
-        machine._jobs = _JobStore()
-        return machine
-
-    def __init_subclass__(cls, **kwargs: Any) -> None:
-        super().__init_subclass__(**kwargs)
-        _share_timer(cls)
-        if inspect.isfunction(convert := vars(cls).get("upgrade_from")):
-
-            @functools.wraps(convert)
-            def upgrade_from(self: JobMachine[Any], old: object) -> None:
-                if "upgrade_item" in vars(cls):  # an inherited one is meant for an earlier upgrade
-                    for job in self._jobs.jobs.values():
-                        job.item = self.upgrade_item(job.item)
-                convert(self, old)
-
-            cls.upgrade_from = upgrade_from  # type: ignore[attr-defined]
+    def _set_up(self) -> None:
+        self._jobs = _JobStore()
 
     def upgrade_item(self, old: Any) -> T:
         """Converts one stored item at an upgrade, before ``upgrade_from``. Override it if the class of the items changes."""
         return typing.cast("T", old)
 
-    def check(self) -> None:
-        """Also raises ConfigError if an upgrade would leave items of a class that the new version lacks."""
-        super().check()
-        kind = next((each for each in type(self).__mro__ if "upgrade_from" in vars(each)), None)
-        if kind is None or "upgrade_item" in vars(kind):
-            return
-        try:
-            hints = typing.get_type_hints(vars(kind)["upgrade_from"])
-        except NameError:  # a local class; the upgrade itself then names such an item
-            return
-        old = next(hint for name, hint in hints.items() if name not in ("self", "return"))
-        if lost := [each for each in named_classes(old) if each not in [*named_classes(type(self))]]:
-            raise ConfigError(
-                f"{old.__name__} may hold items of the class {lost[0].__name__}, which {kind.__name__} does not name. Give "
-                f"{kind.__name__} a method `upgrade_item(self, old)` that returns the new form of an item"
-            )
+    def _upgrade_items(self) -> None:
+        for job in self._jobs.jobs.values():
+            job.item = self.upgrade_item(job.item)
 
     # -- the calls of workers
 
@@ -420,23 +373,3 @@ class JobMachine(Replicated, Generic[T]):
             else:
                 self._detach(key)
                 self._offer(key, 0)
-
-
-def _share_timer(kind: Any) -> None:
-    """Lets a class have a timer of its own. Without this, a forgotten ``super().wake()`` would hide jobs for ever."""
-    own_at, own_wake = kind.wake_at, kind.wake
-    if own_at is JobMachine.wake_at and own_wake is JobMachine.wake:
-        later: Any = super(JobMachine, kind)  # a later base may have a timer, as in `class Seats(Outbox[Mail], Dict)`
-        own_at, own_wake = later.wake_at, later.wake
-    if own_at is Replicated.wake_at:
-        return
-
-    def wake_at(self: JobMachine[Any]) -> float | None:
-        return min((at for at in (own_at(self), JobMachine.wake_at(self)) if at is not None), default=None)
-
-    def wake(self: JobMachine[Any]) -> None:
-        if (at := own_at(self)) is not None and at <= self.paxos.steady:
-            own_wake(self)
-        JobMachine.wake(self)
-
-    kind.wake_at, kind.wake = wake_at, wake

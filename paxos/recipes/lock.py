@@ -32,13 +32,13 @@ from paxos import (
     NotAvailable,
     OutcomeUnknown,
     PaxosError,
-    Replicated,
     SyncGroup,
     Transient,
     command,
     query,
 )
-from paxos.recipes.handle import TEMPORARY_ERRORS, AnyGroup, AnySubscription, Handle, Seconds, check_subclass
+from paxos.recipes.base import Recipe
+from paxos.recipes.handle import TEMPORARY_ERRORS, AnyGroup, AnySubscription, Handle, Seconds
 from paxos.recipes.waiting import finish, runner_for
 
 __all__ = ["AsyncLock", "Lock", "LockBusy", "LockLost", "SyncLock"]
@@ -110,7 +110,7 @@ def _topic(claim: bytes) -> str:
     return f"locks/{claim.hex()}/"
 
 
-class Lock(Replicated):
+class Lock(Recipe):
     """A state machine with any number of locks. :meth:`on` returns one of them."""
 
     emits: ClassVar[Any] = Turn
@@ -122,18 +122,13 @@ class Lock(Replicated):
     _token: int
     _ends: Transient[SortedList[tuple[float, str, bytes]]]
 
-    def __init__(self) -> None:
+    def _set_up(self) -> None:
         self._lines = {}
         self._entries = {}
         self._roll_calls = OrderedDict()
         self._withdrawn = OrderedDict()
         self._token = 0
-        self.after_restore()
-
-    def check(self) -> None:
-        """Also raises ConfigError if a subclass hides a method of this class, and does not call it."""
-        check_subclass(self, Lock)
-        super().check()
+        self._ends = SortedList()
 
     def after_restore(self) -> None:
         self._ends = SortedList((each.until, *key) for key, each in self._entries.items() if each.until is not None)

@@ -36,8 +36,9 @@ from paxos import (
     VersionRefused,
     command,
 )
+from paxos.recipes.base import named_classes
 from paxos.recipes.handle import TEMPORARY_ERRORS, AnyGroup, AnySubscription
-from paxos.recipes.jobs import Counts, Job, JobMachine, JobReady, named_classes
+from paxos.recipes.jobs import Counts, Job, JobMachine, JobReady
 from paxos.recipes.waiting import finish, runner_for
 from paxos.recipes.workers import AsyncJobs, Rules, SyncJobs, Worker, logger
 
@@ -80,7 +81,7 @@ class Outbox(JobMachine[T]):
 
     def __init_subclass__(cls, **kwargs: Any) -> None:
         # As classes of events they are in the schema, so all nodes agree on what `add_effect` takes.
-        cls.emits = (*_listed(vars(cls).get("emits", ())), *named_classes(cls))
+        cls.emits = (*_listed(vars(cls).get("emits", ())), *named_classes(cls, JobMachine))
         super().__init_subclass__(**kwargs)
 
     def add_effect(self, item: T, *, delay: float = 0.0) -> None:

@@ -265,13 +265,33 @@ def test_the_events_belong_to_the_schema(emits: object) -> None:
     simulated(story, RollV1)
 
 
-def test_a_conversion_cannot_emit() -> None:
+def test_the_events_of_a_conversion_come_once_and_in_the_order_of_the_ids() -> None:
     class Noisy(Roll):
         def upgrade_from(self, old: RollV1) -> None:
-            self.emit("a", Named("a", "b"))
+            self.emit("a", Named("converted", str(self.paxos.instance)))
 
-    with pytest.raises(paxos.ConfigError, match="only a command or wake"):
-        Noisy().check()
+    async def story(sim: SimCluster) -> None:
+        first = (await sim.node(1).read_many([], with_cursor=True))[1]
+        for machine in 0, 1:
+            await sim.node(1).execute(RollV1.add("a"), machine=machine)
+        for node in 1, 2, 3:
+            await sim.deploy(node, dict.fromkeys((0, 1) if node == 1 else (1, 0), Noisy))
+        await sim.node(1).admin.upgrade(timeout=30)
+        await sim.node(2).admin.checkpoint()
+        for node in 1, 2:  # one replays the upgrade, and one restores a later checkpoint
+            await sim.crash(node)
+            await sim.start(node)
+        await sim.settle()
+        seen = set()
+        for node in sim.nodes:
+            events = node.events(after=first, machine=0)
+            _, converted = await taken(events, 2)
+            assert await events.get(1) is None
+            seen.add(repr(converted))
+        assert len(seen) == 1
+
+    with SimCluster({0: RollV1, 1: RollV1}) as sim:
+        sim.run(story(sim))
 
 
 # -- real disks

@@ -137,7 +137,7 @@ QUEUE: Final[tuple[Mutant, ...]] = (
     _mutant(
         "outbox-own-timer-hides-retries",
         "the timer of a subclass replaces that of the outbox",
-        "recipes/jobs.py:__init_subclass__",
+        "recipes/base.py:__init_subclass__",
         "_share_timer(cls)",
         "pass",
         "test_pauses_grow_and_the_id_stays_until_the_dead_letter",

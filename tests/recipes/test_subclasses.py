@@ -10,7 +10,7 @@ from typing import Any, Union
 import pytest
 
 import paxos
-from paxos.recipes import Counter, Dict, Lock, Outbox, Queue
+from paxos.recipes import Dict, Lock, Outbox, Queue
 from paxos.testing import SimCluster, simulate
 
 
@@ -50,27 +50,12 @@ class Shop(Outbox[Mail]):
         self.add_effect(Mail("ada"), delay=1)
 
 
-@pytest.mark.parametrize(
-    ("recipe", "method"),
-    [(Counter, "__init__")]
-    + [(recipe, method) for recipe in (Dict, Lock) for method in ("__init__", "after_restore", "wake_at", "wake")],
-)
-def test_a_subclass_that_hides_a_method_of_its_recipe_is_refused(recipe: Any, method: str) -> None:
-    with pytest.raises(paxos.ConfigError, match=f"Mine.*Call `.*{method}"):
-        type("Mine", (recipe,), {method: lambda self: None})().check()
-
-
 def test_a_subclass_that_calls_its_recipe_is_taken() -> None:
     class Seats(Outbox[Mail], Dict):
         pass
 
     Settings().check()
     Seats().check()
-
-
-def test_two_recipes_with_timers_in_one_class_are_refused() -> None:
-    with pytest.raises(paxos.ConfigError, match="Lock be a state machine of its own"):
-        type("Both", (Dict, Lock), {})().check()
 
 
 @pytest.mark.parametrize("seconds", [math.nan, -math.inf, math.inf, 10**400], ids=["nan", "-inf", "inf", "huge"])

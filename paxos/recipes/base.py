@@ -1,0 +1,168 @@
+"""The base class of the state machines of recipes. Users derive classes from them, also from several at once."""
+
+from __future__ import annotations
+
+import functools
+import inspect
+import types
+import typing
+from collections.abc import Iterator
+from typing import Any, Final, Self
+
+from paxos import ConfigError, Replicated
+
+__all__ = ["Recipe", "named_classes"]
+
+#: Private names that several bases of a class may have.
+_SHARED: Final = frozenset({"_abc_impl", "_became_ready", "_set_up", "_upgrade_items"})
+
+
+class Recipe(Replicated):
+    """Keeps each recipe among the bases of a class working, whatever that class overrides.
+
+    So a subclass need not call ``__init__``, ``after_restore``, ``wake_at`` or ``wake`` of its bases. A forgotten call would
+    show only much later: a lock would never expire, or a node would stop after a restart.
+    """
+
+    def __new__(cls, *args: Any, **kwargs: Any) -> Self:
+        machine = super().__new__(cls)
+        for recipe in _recipes(cls):
+            recipe._set_up(machine)
+        return machine
+
+    def __init_subclass__(cls, **kwargs: Any) -> None:
+        super().__init_subclass__(**kwargs)
+        _check_names(cls)
+        if len(cls.__bases__) > 1 or {"wake_at", "wake"} & vars(cls).keys():
+            _share_timer(cls)
+        if len(cls.__bases__) > 1 or "after_restore" in vars(cls):
+            _share_restore(cls)
+        if inspect.isfunction(vars(cls).get("upgrade_from")):
+            _share_upgrade(cls)
+
+    def _set_up(self) -> None:
+        """Sets the attributes of one recipe in a new object."""
+
+    def _upgrade_items(self) -> None:
+        """Calls ``upgrade_item`` for each item of one recipe."""
+
+    def check(self) -> None:
+        """Also raises ConfigError if a subclass replaces the data of a recipe, or if an upgrade would lose a class of items."""
+        new = Recipe.__new__(type(self))
+        for recipe in _recipes(type(self)):
+            for name in inspect.get_annotations(recipe):
+                if name.startswith("_") and type(getattr(self, name, None)) is not type(getattr(new, name)):
+                    raise ConfigError(_in_use(type(self), name, recipe))
+        super().check()
+        _check_items(type(self))
+
+
+def named_classes(owner: type, recipe: type = Recipe) -> Iterator[type]:
+    """Yields the classes that a class names in the brackets of a ``recipe``, as in ``class Mails(Queue[Mail | Sms])``."""
+    for each in owner.__mro__:
+        for base in vars(each).get("__orig_bases__", ()):
+            if isinstance(origin := typing.get_origin(base), type) and issubclass(origin, recipe):
+                for hint in typing.get_args(base):
+                    is_union = typing.get_origin(hint) in (typing.Union, types.UnionType)
+                    for choice in typing.get_args(hint) if is_union else (hint,):
+                        kind = dict if typing.is_typeddict(choice) else typing.get_origin(choice) or choice
+                        if isinstance(kind, type) and kind not in (Any, object):
+                            yield kind
+
+
+def _recipes(kind: type, method: str = "_set_up") -> list[Any]:
+    """Returns the recipes among a class and its bases that have a method."""
+    return [each for each in kind.__mro__ if Recipe in each.__bases__ and method in vars(each)]
+
+
+def _own(kind: type, method: str) -> Any:
+    """Returns the method that a class would have without its recipes, or None. A later base may have it."""
+    others = [each for each in kind.__mro__ if Recipe not in each.__bases__ and each not in Recipe.__mro__]
+    return next((vars(each)[method] for each in others if method in vars(each)), None)
+
+
+def _private_names(kind: type) -> set[str]:
+    names = {*vars(kind), *inspect.get_annotations(kind)}
+    return {name for name in names if name.startswith("_") and not name.startswith("__")} - _SHARED
+
+
+def _check_names(kind: type) -> None:
+    """Raises TypeError if a recipe and another base would share an attribute or a method by chance."""
+    for recipe in _recipes(kind):
+        for other in kind.__mro__:
+            if other not in recipe.__mro__ and (both := _private_names(recipe) & _private_names(other)):
+                if Recipe not in other.__bases__:
+                    raise TypeError(_in_use(other, min(both), recipe))
+                first, second = recipe.__name__, other.__name__
+                raise TypeError(
+                    f"{kind.__name__} cannot derive from both {first} and {second}, because each has {min(both)}. Give the "
+                    f"group two state machines instead, as in `state_machine={{0: {first}, 1: {second}}}`"
+                )
+
+
+def _in_use(kind: type, name: str, recipe: type) -> str:
+    return f"{kind.__name__} has {name}, which {recipe.__name__} needs for itself. Use another name"
+
+
+def _check_items(owner: type) -> None:
+    kind = next((each for each in owner.__mro__ if "upgrade_from" in vars(each)), None)
+    if kind is None or "upgrade_item" in vars(kind):
+        return
+    try:
+        hints = typing.get_type_hints(vars(kind)["upgrade_from"])
+    except NameError:  # a local class; the upgrade itself then names such an item
+        return
+    old = next(hint for name, hint in hints.items() if name not in ("self", "return"))
+    for recipe in _recipes(owner, "_upgrade_items"):
+        if lost := [each for each in named_classes(old, recipe) if each not in [*named_classes(owner)]]:
+            raise ConfigError(
+                f"{old.__name__} may hold items of the class {lost[0].__name__}, which {kind.__name__} does not name. Give "
+                f"{kind.__name__} a method `upgrade_item(self, old)` that returns the new form of an item"
+            )
+
+
+def _share_timer(kind: Any) -> None:
+    timers = [(each.wake_at, each.wake) for each in _recipes(kind, "wake_at")]
+    own_at, own_wake = _own(kind, "wake_at"), _own(kind, "wake")
+    if timers and (own_at or own_wake):
+        timers.insert(0, (own_at or kind.wake_at, own_wake or kind.wake))
+    if len(timers) < 2:
+        return
+
+    def wake_at(self: Recipe) -> float | None:
+        return min((at for due, _ in timers if (at := due(self)) is not None), default=None)
+
+    def wake(self: Recipe) -> None:
+        for due, call in timers:
+            if (at := due(self)) is not None and at <= self.paxos.steady:
+                call(self)
+
+    kind.wake_at, kind.wake = wake_at, wake
+
+
+def _share_restore(kind: Any) -> None:
+    steps = [each.after_restore for each in _recipes(kind, "after_restore")]
+    steps += filter(None, [_own(kind, "after_restore")])
+    if len(steps) < 2:
+        return
+
+    def after_restore(self: Recipe) -> None:
+        for step in steps:
+            step(self)
+
+    kind.after_restore = after_restore
+
+
+def _share_upgrade(kind: Any) -> None:
+    convert = kind.upgrade_from
+
+    @functools.wraps(convert)
+    def upgrade_from(self: Recipe, old: object) -> None:
+        if "upgrade_item" in vars(kind):  # an inherited one is meant for an earlier upgrade
+            for recipe in _recipes(kind, "_upgrade_items"):
+                recipe._upgrade_items(self)
+        for recipe in _recipes(kind, "after_restore"):  # the conversion may call commands, which need the indexes
+            recipe.after_restore(self)
+        convert(self, old)
+
+    kind.upgrade_from = upgrade_from
