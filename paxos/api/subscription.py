@@ -10,8 +10,8 @@ from types import TracebackType
 from typing import Any, Final, Self
 
 from paxos.api.calls import GroupCalls
-from paxos.api.waiting import Waiter, blocking
-from paxos.errors import ConfigError, EventsLost, NodeClosed
+from paxos.api.waiting import GRACE, STUCK, Waiter, blocking
+from paxos.errors import ConfigError, EventsLost, NodeClosed, NotAvailable
 from paxos.logs import logger
 from paxos.machine.choice import machine_id
 from paxos.machine.events import LONGEST_TOPIC, event_value, topic_bytes, topic_text
@@ -143,8 +143,12 @@ class _AnySubscription:
                     feed.waiters.remove(done)
 
     async def _started(self) -> Self:
+        # The source ends a start in time, unless it runs on an applying thread that is blocked.
+        until = self._waiter.now() + (self._feed.timeout + GRACE if self._calls.in_process else math.inf)
         while not (self._feed.started or self._feed.closed):
-            await self._change(math.inf, for_start=True)
+            if (left := until - self._waiter.now()) <= 0 and self._feed.attached:
+                raise NotAvailable(STUCK)
+            await self._change(max(left, 0), for_start=True)
         return self
 
     def _event(self, entry: Entry) -> Event:

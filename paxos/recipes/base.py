@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import functools
 import inspect
+import math
 import types
 import typing
 from collections.abc import Iterator
 from typing import Any, Final, Self
 
-from paxos import ConfigError, Replicated
+from paxos import ConfigError, InvalidValue, Replicated, query
 
 __all__ = ["Recipe", "named_classes"]
 
@@ -45,6 +46,17 @@ class Recipe(Replicated):
 
     def _upgrade_items(self) -> None:
         """Calls ``upgrade_item`` for each item of one recipe."""
+
+    def _size(self, value: object) -> float:
+        """Returns about the bytes that a value takes in an event or in an answer."""
+        try:
+            return len(type(self)._carry(value).data)
+        except InvalidValue:  # a command of a subclass has made a value that no argument may be
+            return math.inf
+
+    @query
+    def _carry(self, value: Any) -> None:
+        """Does nothing. A call of it has the bytes of a value."""
 
     def check(self) -> None:
         """Also raises ConfigError if a subclass replaces the data of a recipe, or if an upgrade would lose a class of items."""
@@ -90,7 +102,9 @@ def _check_names(kind: type) -> None:
     """Raises TypeError if a recipe and another base would share an attribute or a method by chance."""
     for recipe in _recipes(kind):
         for other in kind.__mro__:
-            if other not in recipe.__mro__ and (both := _private_names(recipe) & _private_names(other)):
+            if other not in recipe.__mro__ and (
+                both := (_private_names(recipe) | _private_names(Recipe)) & _private_names(other)
+            ):
                 if Recipe not in other.__bases__:
                     raise TypeError(_in_use(other, min(both), recipe))
                 first, second = recipe.__name__, other.__name__

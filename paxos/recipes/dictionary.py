@@ -19,7 +19,6 @@ from paxos import (
     Event,
     Group,
     InvalidCursor,
-    InvalidValue,
     Subscription,
     SyncGroup,
     Transient,
@@ -192,17 +191,6 @@ class Dict(Recipe, Generic[V]):
             # A command of a subclass may pass on any number. NaN would break the order of the deadlines.
             self._deadlines[key] = deadline = self.paxos.steady + (min(ttl, 1e9) if ttl > 0 else 0)
             self._by_deadline.add((deadline, key))
-
-    def _size(self, value: object) -> float:
-        """Returns about the bytes that a value takes in an event or in an answer."""
-        try:
-            return len(type(self)._carry(value).data)
-        except InvalidValue:  # a command of a subclass has made a value that no argument may be
-            return math.inf
-
-    @query
-    def _carry(self, value: Any) -> None:
-        """Does nothing. A call of it has the bytes of a value."""
 
     @query
     def get(self, key: Key, newest: int | None = None) -> Any:

@@ -35,6 +35,8 @@ AT_ONCE: Final = 32
 TICKET_LIFE: Final = 3600.0
 #: The most characters of an error that a job keeps.
 LONGEST_ERROR: Final = 1000
+#: A list of dead letters ends with the item that passes this many bytes.
+LETTER_BYTES: Final = 1 << 20
 
 Name: TypeAlias = Annotated[str, msgspec.Meta(max_length=1000)]
 Ticket: TypeAlias = Annotated[str, msgspec.Meta(min_length=32, max_length=32)]
@@ -264,7 +266,14 @@ class JobMachine(Recipe, Generic[T]):
         """Returns the first dead letters of a queue, in the order in which they have died."""
         store = self._jobs
         ids = itertools.islice(store.queues[name].dead, limit) if name in store.queues else ()
-        return [DeadLetter(id_, (job := store.jobs[id_]).item, job.attempts, job.error) for id_ in ids]
+        letters: list[DeadLetter[T]] = []
+        size = 0.0
+        for id_ in ids:
+            job = store.jobs[id_]
+            letters.append(DeadLetter(id_, job.item, job.attempts, job.error))
+            if (size := size + self._size(job.item)) > LETTER_BYTES:
+                break
+        return letters
 
     @query
     def ticket_waits(self, ticket: Ticket) -> bool:

@@ -403,7 +403,7 @@ class _Delivery:
     async def _carry_out(self, name: str, worker: Worker, job: Job[Any]) -> None:
         id_ = effect_id(name, job)
         effect = Effect(id_, job.item, name, job.attempt)
-        worker.begin(job, self._time_limit)
+        worker.begin(job, effect, self._time_limit)
         try:
             if isinstance(self._node, Group):
                 async with asyncio.timeout(self._time_limit):

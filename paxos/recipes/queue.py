@@ -175,7 +175,7 @@ class _JobBlock(Generic[T]):
         job = await self._worker.take(math.inf)
         assert job is not None
         self._job = job
-        self._worker.begin(job)
+        self._worker.begin(job, self)
         return job
 
 

@@ -6,6 +6,7 @@ import contextlib
 import logging
 import math
 import traceback
+import weakref
 from dataclasses import dataclass
 from typing import Any, Final, Generic
 
@@ -65,7 +66,7 @@ class AsyncJobs(Jobs, Generic[T]):
         return await self._read(self._count)
 
     async def dead_letters(self, limit: int = 100) -> list[DeadLetter[T]]:
-        """Returns the oldest dead letters, at most 1,000. Retry or delete them to see the next ones."""
+        """Returns the oldest dead letters, at most 1,000, and about 1 MiB of items. Retry or delete them to see the next ones."""
         return await self._read(self._kind.dead_jobs(self._name, limit))
 
     async def retry(self, id: int) -> bool:
@@ -190,14 +191,17 @@ class Worker(Jobs):
 
     # -- blocks
 
-    def begin(self, job: Job[Any], limit: float = math.inf) -> None:
-        """Gives a job more time until :meth:`end`, but for no more than ``limit`` seconds."""
+    def begin(self, job: Job[Any], block: object, limit: float = math.inf) -> None:
+        """Gives a job more time until :meth:`end`, but for no more than ``limit`` seconds, and only while ``block`` exists."""
         ended = _renewed[job.ticket] = self._runner.flag()
-        self._runner.spawn(self._renew(job, ended, self._runner.now() + limit), "paxos-queue")
+        self._runner.spawn(self._renew(job, weakref.ref(block), ended, self._runner.now() + limit), "paxos-queue")
 
-    async def _renew(self, job: Job[Any], ended: Flag, until: float) -> None:
+    async def _renew(self, job: Job[Any], block: weakref.ref[object], ended: Flag, until: float) -> None:
         period, extend = self.rules.visibility / 4, self._kind.extend_job(job.ticket, self.rules.visibility)
         while not await ended.wait_for(period) and self._runner.now() < until:
+            if block() is None:  # nobody can call `end` any more, for example after a KeyboardInterrupt
+                _renewed.pop(job.ticket, None)
+                return
             try:
                 holds = await self._runner.result(self._group.execute(extend, timeout=period, machine=self._machine))
             except TEMPORARY_ERRORS:

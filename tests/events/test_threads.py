@@ -5,6 +5,7 @@ from __future__ import annotations
 import itertools
 import subprocess
 import sys
+import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -141,3 +142,25 @@ with paxos.connect_sync(ADDRESS, timeout=30) as client, client.events(timeout=30
 @pytest.mark.usefixtures("node")
 def test_the_workers_of_a_web_server_subscribe(program: str, address: str) -> None:
     run(program, address)
+
+
+def test_the_start_does_not_wait_for_a_blocked_node(tmp_path: Path) -> None:
+    blocked, free = threading.Event(), threading.Event()
+
+    class Blocking(Board):
+        @paxos.command
+        def block(self) -> None:
+            blocked.set()
+            free.wait(DEADLINE)
+
+    with (
+        paxos.SyncNode.open(tmp_path, node_id=1, cluster=book(1), state_machine=Blocking, **SMALL) as node,
+        ThreadPoolExecutor(1) as pool,
+    ):
+        pool.submit(node.execute, Blocking.block(), timeout=DEADLINE)
+        assert blocked.wait(DEADLINE)
+        try:
+            with pytest.raises(paxos.NotAvailable, match="is blocked"):
+                node.events(timeout=0.01)
+        finally:
+            free.set()

@@ -420,3 +420,28 @@ def test_threads_share_the_work_and_keep_a_job_while_they_live(tmp_path: Path) -
             raise KeyboardInterrupt
         assert [letter.error for letter in mails.dead_letters()] == ["KeyboardInterrupt"]
         assert (mails.get(0.01), mails.counts()) == (None, Counts(dead=1))
+
+
+@simulate(Queue, **QUIET)
+async def test_a_block_that_nobody_can_leave_gives_its_job_back(world: SimCluster) -> None:
+    """A KeyboardInterrupt just before or after the block leaves it so."""
+    queue = Queue.on(world.node(1), "q", visibility=1)
+    await queue.put("work")
+    block = queue.job()
+    await block.__aenter__()
+    assert await queue.get(5) is None
+    del block
+    job = await queue.get(5)
+    assert job is not None
+    assert job.attempt == 2
+
+
+def test_a_read_of_dead_letters_is_bounded_in_bytes() -> None:
+    machine: Queue[bytes] = Queue()
+    for size in 4 << 20, 400_000, 400_000, 400_000, 400_000:
+        machine.put("q", bytes(size))
+        machine.take_job("q", "0" * 32, 1, 1, False)
+        machine.nack_job("0" * 32, 0, "")
+    (first,) = machine.dead_jobs("q", 1000)
+    machine.delete_job("q", first.id)
+    assert len(machine.dead_jobs("q", 1000)) == 3
