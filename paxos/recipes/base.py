@@ -47,7 +47,7 @@ class Recipe(Replicated):
     def _upgrade_items(self) -> None:
         """Calls ``upgrade_item`` for each item of one recipe."""
 
-    def _size(self, value: object) -> float:
+    def _item_bytes(self, value: object) -> float:
         """Returns about the bytes that a value takes in an event or in an answer."""
         try:
             return len(type(self)._carry(value).data)

@@ -125,7 +125,7 @@ class Dict(Recipe, Generic[V]):
         self._newest = self.paxos.next_number(self._newest)
         self._entries[key] = self._newest, value
         self._set_deadline(key, ttl)
-        fits = self._size(value) <= LARGEST_IN_EVENT
+        fits = self._item_bytes(value) <= LARGEST_IN_EVENT
         self.emit(_TOPIC + key, KeyChanged("set", self._newest, value if fits else None))
         self._expire(2)  # an instance may bring more keys than its `wake` removes
 
@@ -214,7 +214,7 @@ class Dict(Recipe, Generic[V]):
                 return Page(items, last, self._newest)
             if (value := self.get(key, newest)) is not None:
                 items.append((key, value))
-                size += self._size(value)
+                size += self._item_bytes(value)
             last = key
         return Page(items, None, self._newest)
 

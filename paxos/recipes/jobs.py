@@ -271,7 +271,7 @@ class JobMachine(Recipe, Generic[T]):
         for id_ in ids:
             job = store.jobs[id_]
             letters.append(DeadLetter(id_, job.item, job.attempts, job.error))
-            if (size := size + self._size(job.item)) > LETTER_BYTES:
+            if (size := size + self._item_bytes(job.item)) > LETTER_BYTES:
                 break
         return letters
 
