@@ -23,6 +23,8 @@ from paxos.tasks.feeds import Entry, Feed
 __all__ = ["Event", "Subscription", "SyncSubscription"]
 
 _UNREAD: Final = object()
+#: Seconds for which a subscriber bears a blocked node, at least. A node that works shows this once in a second.
+_LEAST_PATIENCE: Final = 2.0
 
 
 class Event:
@@ -151,6 +153,10 @@ class _AnySubscription:
             await self._change(max(left, 0), for_start=True)
         return self
 
+    def _watch_node(self) -> float:
+        """Returns the seconds after which a waiting caller must call this again. Raises NotAvailable."""
+        return math.inf
+
     def _event(self, entry: Entry) -> Event:
         feed = self._feed
         if not entry[4]:
@@ -212,7 +218,7 @@ class Subscription(_AnySubscription):
                 return self._event(entry)
             if left < 0:
                 break
-            await self._change(left)
+            await self._change(min(left, self._watch_node()))
             if (left := until - self._waiter.now()) <= 0:
                 left = -1
         return None
@@ -252,7 +258,22 @@ class SyncSubscription(_AnySubscription):
     loses no event: the next wait tries again.
     """
 
+    _checked: tuple[int | None, float] = -1, 0.0  # `checks` of the feed, and since when it has this value
+
     get = blocking(Subscription.get)
+
+    def _watch_node(self) -> float:
+        # An applying thread that is blocked cannot tell its subscribers so.
+        if not self._calls.in_process:
+            return math.inf
+        feed, now = self._feed, self._waiter.now()
+        patience = max(feed.timeout, _LEAST_PATIENCE)
+        if (checks := feed.checks()) != self._checked[0] or not feed.attached:
+            self._checked = checks, now
+        elif now - self._checked[1] > patience + GRACE:
+            self._checked = checks, now
+            raise NotAvailable(STUCK)
+        return patience / 4
 
     def __iter__(self) -> Self:
         return self

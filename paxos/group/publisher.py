@@ -10,7 +10,7 @@ A group with waiting subscribers sends no message. It relies on the check that i
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Final, NamedTuple
 
 from paxos.engine._node_engine import GroupEngine
@@ -33,6 +33,10 @@ _FEW: Final = 100
 #: One turn searches about this many events. The node then does its other work for `_PAUSE` seconds.
 _TURN: Final = 20_000
 _PAUSE: Final = 0.001
+
+
+#: A publisher tries so many lengths of prefixes without a look at the topics.
+_FEW_LENGTHS: Final = 8
 
 
 class Arrival(NamedTuple):
@@ -62,7 +66,7 @@ class Publisher:
     # A node may have thousands of groups, and most of them have no subscribers.
     __slots__ = (
         "_applier", "_background", "_by_prefix", "_choice", "_engine", "_history", "_late", "_lengths", "_log",
-        "_mastership", "_origin", "_reads", "_seen", "_stalled_since", "_state", "feeds", "number",
+        "_mastership", "_origin", "_reads", "_seen", "_stalled_since", "_state", "checks", "feeds", "number",
     )  # fmt: skip
 
     def __init__(
@@ -82,6 +86,8 @@ class Publisher:
         self.feeds: dict[Feed, int | None] = {}
         #: These feeds have got their events up to this number.
         self.number = 0
+        #: Rises in each second, unless the applying thread is blocked.
+        self.checks = 0
         self._by_prefix: dict[bytes, dict[Feed, int | None]] = {}
         self._lengths: dict[int, int] = {}  # how many of these prefixes have each length
         self._late: deque[_Start] | None = None  # the feeds that wait for their turn; None: no turn has just been
@@ -276,7 +282,7 @@ class Publisher:
                 self._remove(feed)
             return
         matched: dict[bytes, list[Entry]] = {}
-        for length in self._lengths:
+        for length in self._useful_lengths(news):
             for entry in news:
                 if (prefix := entry[3][:length]) in self._by_prefix and len(prefix) == length:
                     matched.setdefault(prefix, []).append(entry)
@@ -294,6 +300,12 @@ class Publisher:
                     feed.wake()
         self.number = end
 
+    def _useful_lengths(self, news: list[Entry]) -> Iterable[int]:
+        """Returns the lengths of the prefixes that may match. A client could subscribe to thousands of longer ones."""
+        if len(self._lengths) <= _FEW_LENGTHS:
+            return self._lengths
+        return [n for n in range(max([len(entry[3]) for entry in news], default=0) + 1) if n in self._lengths]
+
     # -- the end of feeds
 
     def check(self) -> None:
@@ -304,7 +316,7 @@ class Publisher:
             self._stalled_since = None
         elif self._stalled_since is None:
             self._stalled_since = now
-        self._seen = applied
+        self._seen, self.checks = applied, self.checks + 1
         stalled = 0.0 if self._stalled_since is None else (now - self._stalled_since) / 1e9
         for feed in [feed for feed in self.feeds if feed.closed or feed.timeout < stalled]:
             self._remove(feed, self._cut_off())

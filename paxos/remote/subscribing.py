@@ -73,6 +73,8 @@ class _Classes:
 class _Channel:
     """The feeds of a client in one group, and their source. ``key`` has the word and the moves of the group."""
 
+    checks = 0
+
     def __init__(self, link: Link, key: tuple[str, int]) -> None:
         self._link, self._key = link, key
         self._id = next(link.channel_ids)

@@ -40,6 +40,8 @@ class Source(Protocol):
 
     number: int
     """Each feed that follows this source has got its events up to this number."""
+    checks: int
+    """In a node, this number rises in each second. A client watches its node in another way."""
 
 
 class Feed:
@@ -77,10 +79,10 @@ class Feed:
         """Whether the source must detach the feed before it adds events."""
         return self._put - self._taken >= ROOM
 
-    @property
-    def follows(self) -> bool:
-        """Whether the feed has caught up with its source."""
-        return self._source is not None
+    def checks(self) -> int | None:
+        """Returns ``checks`` of the source. None: the feed follows no source."""
+        source = self._source
+        return None if source is None else source.checks
 
     def reached(self) -> int:
         """Returns the number up to which the feed has got its events."""

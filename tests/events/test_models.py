@@ -113,9 +113,9 @@ class FeedModel(RuleBasedStateMachine):
         entry = self.source.number + 1, 0, 0, b"", bytes(size)
         if size:
             self.wanted.append(entry)
-            if self.feed.follows and self.feed.full:
+            if self.feed._source is not None and self.feed.full:
                 self.feed.detach()
-            elif self.feed.follows:
+            elif self.feed._source is not None:
                 self.feed.put([entry], size_of([entry]), entry[0])
         self.source.number += 1
 
@@ -143,7 +143,7 @@ class FeedModel(RuleBasedStateMachine):
         _, number = parse_cursor(self.feed.cursor())
         assert sum(entry[0] <= number for entry in self.wanted) == self.taken
         assert self.feed.full == (size_of([*self.feed.entries]) >= ROOM)
-        if self.feed.follows and not self.feed.entries:
+        if self.feed._source is not None and not self.feed.entries:
             assert number == self.source.number
 
 

@@ -109,6 +109,16 @@ def test_a_read_and_then_a_subscription_miss_nothing_and_repeat_nothing(where: s
     simulated(story, ThreadBoard)
 
 
+def test_each_prefix_of_a_topic_matches_among_many_longer_ones() -> None:
+    async def story(sim: SimCluster) -> None:
+        node = sim.node(1)
+        subscriptions = [await node.events("a" * length).__aenter__() for length in range(20)]
+        await node.execute(Board.say("aaa"))
+        assert [await each.get(0.1) is not None for each in subscriptions] == [True] * 4 + [False] * 16
+
+    simulated(story, nodes=1)
+
+
 def test_a_node_that_is_behind_a_cursor_waits() -> None:
     async def story(sim: SimCluster) -> None:
         await leader(sim, sim.node(1), 1)

@@ -144,7 +144,7 @@ def test_the_workers_of_a_web_server_subscribe(program: str, address: str) -> No
     run(program, address)
 
 
-def test_the_start_does_not_wait_for_a_blocked_node(tmp_path: Path) -> None:
+def test_no_wait_outlasts_a_blocked_node(tmp_path: Path) -> None:
     blocked, free = threading.Event(), threading.Event()
 
     class Blocking(Board):
@@ -157,10 +157,16 @@ def test_the_start_does_not_wait_for_a_blocked_node(tmp_path: Path) -> None:
         paxos.SyncNode.open(tmp_path, node_id=1, cluster=book(1), state_machine=Blocking, **SMALL) as node,
         ThreadPoolExecutor(1) as pool,
     ):
+        node.wait_ready(DEADLINE)
+        begun = node.events(timeout=1.0)
         pool.submit(node.execute, Blocking.block(), timeout=DEADLINE)
         assert blocked.wait(DEADLINE)
         try:
             with pytest.raises(paxos.NotAvailable, match="is blocked"):
                 node.events(timeout=0.01)
+            with pytest.raises(paxos.NotAvailable, match="is blocked"):
+                begun.get(DEADLINE / 2)
         finally:
             free.set()
+        node.execute(Blocking.say())
+        assert begun.get(DEADLINE) is not None
