@@ -335,7 +335,7 @@ class Group:
         :param machine: the id or the class of a state machine, to get only its events. None: those of all in the group.
         :raises EventsLost: the group no longer has the next event, or the cursor is of another epoch, or an event was refused.
         :raises InvalidCursor: the cursor is garbled, or belongs to another group.
-        :raises NotAvailable: the node is cut off, or its state machine has failed or is blocked. You may go on, or use another node.
+        :raises NotAvailable: the node is cut off, or its state machine has failed or is blocked. Go on, or use another node.
         :raises UnknownGroup: the group was dropped.
         :raises NodeClosed: the node or the client was closed.
         """

@@ -33,8 +33,6 @@ _FEW: Final = 100
 #: One turn searches about this many events. The node then does its other work for `_PAUSE` seconds.
 _TURN: Final = 20_000
 _PAUSE: Final = 0.001
-
-
 #: A publisher tries so many lengths of prefixes without a look at the topics.
 _FEW_LENGTHS: Final = 8
 
