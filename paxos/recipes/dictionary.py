@@ -26,7 +26,7 @@ from paxos import (
     query,
 )
 from paxos.recipes.base import Recipe
-from paxos.recipes.handle import AnyGroup, AnySubscription, Handle, Seconds
+from paxos.recipes.handle import AnyGroup, AnySubscription, Handle, Seconds, wait_limit
 from paxos.recipes.waiting import blocking, finish
 
 __all__ = ["AsyncDict", "AsyncWatch", "Change", "Dict", "SyncDict", "SyncWatch"]
@@ -401,9 +401,7 @@ class _AnyWatch(_DictHandle, Generic[V]):
             self._events.close()
 
     async def _next(self, timeout: float | None) -> Change[V] | None:
-        if timeout is not None and not timeout >= 0:
-            raise ConfigError(f"timeout={timeout!r} must be a number of seconds from 0 on, or None")
-        until = self._runner.now() + (math.inf if timeout is None else timeout)
+        until = self._runner.now() + wait_limit(timeout)
         while not self._closed:
             if self._start is None:
                 page, self._start = await self._read_with_cursor(self._kind.page(self._prefix))

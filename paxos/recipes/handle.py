@@ -9,6 +9,7 @@ import msgspec
 
 from paxos import (
     Command,
+    ConfigError,
     Consistency,
     DiskFull,
     Event,
@@ -24,7 +25,16 @@ from paxos import (
 )
 from paxos.recipes.waiting import runner_for
 
-__all__ = ["TEMPORARY_ERRORS", "AnyGroup", "AnySubscription", "Handle", "Seconds"]
+__all__ = [
+    "TEMPORARY_ERRORS",
+    "AnyGroup",
+    "AnySubscription",
+    "Handle",
+    "Seconds",
+    "check_options",
+    "is_number",
+    "wait_limit",
+]
 
 R = TypeVar("R")
 
@@ -35,6 +45,26 @@ Seconds: TypeAlias = Annotated[float, msgspec.Meta(ge=0.1, le=365 * 86400)]
 TEMPORARY_ERRORS: Final = DiskFull, NotAvailable, OutcomeUnknown, Overloaded
 
 
+def is_number(value: object) -> bool:
+    """Returns whether a value can be a number of seconds."""
+    return isinstance(value, int | float) and not isinstance(value, bool)
+
+
+def check_options(machine: int | None, timeout: float) -> None:
+    """Raises ConfigError or TypeError for the options that each ``on`` has. They would otherwise fail only in a later call."""
+    if not (is_number(timeout) and timeout > 0):
+        raise ConfigError(f"timeout={timeout!r:.80} must be a number of seconds above 0")
+    if not isinstance(machine, int | None):
+        raise TypeError(f"machine={machine!r:.80} must be the id of a state machine, or None")
+
+
+def wait_limit(timeout: float | None) -> float:
+    """Returns the seconds that a ``get`` may wait. Raises ConfigError."""
+    if timeout is not None and not (is_number(timeout) and timeout >= 0):
+        raise ConfigError(f"timeout={timeout!r:.80} must be a number of seconds from 0 on, or None")
+    return math.inf if timeout is None or timeout >= 1e9 else timeout
+
+
 class Handle:
     """Makes calls of the state machine ``machine`` in ``group``. Each call may take ``timeout`` seconds.
 
@@ -43,6 +73,7 @@ class Handle:
 
     def __init__(self, group: AnyGroup, machine: int | None, timeout: float) -> None:
         self._runner = runner_for(group)
+        check_options(machine, timeout)
         self._group = group
         self._machine = machine
         self._timeout = timeout

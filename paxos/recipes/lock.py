@@ -18,6 +18,7 @@ import threading
 import weakref
 from collections import OrderedDict
 from collections.abc import Callable
+from contextvars import ContextVar
 from dataclasses import dataclass, field
 from types import FrameType, TracebackType
 from typing import Annotated, Any, ClassVar, Final, TypeAlias, overload
@@ -38,7 +39,7 @@ from paxos import (
     query,
 )
 from paxos.recipes.base import Recipe
-from paxos.recipes.handle import TEMPORARY_ERRORS, AnyGroup, AnySubscription, Handle, Seconds
+from paxos.recipes.handle import TEMPORARY_ERRORS, AnyGroup, AnySubscription, Handle, Seconds, check_options, is_number
 from paxos.recipes.waiting import finish, runner_for
 
 __all__ = ["AsyncLock", "Lock", "LockBusy", "LockLost", "SyncLock"]
@@ -329,16 +330,11 @@ class Lock(Recipe):
         """
         runner_for(group)
         Lock.acquire(name, b"", lease)  # checks the arguments
-        if not (_is_number(wait) and wait >= 0):
+        if not (is_number(wait) and wait >= 0):
             raise ConfigError(f"wait={wait!r:.80} must be a number of seconds, at least 0. math.inf is no limit")
-        if not (_is_number(timeout) and timeout > 0):
-            raise ConfigError(f"timeout={timeout!r:.80} must be a number of seconds above 0")
+        check_options(machine, timeout)
         terms = _Terms(group, machine, name, lease, wait if wait < 1e9 else math.inf, timeout)
         return AsyncLock(terms) if isinstance(group, Group) else SyncLock(terms)
-
-
-def _is_number(value: object) -> bool:
-    return isinstance(value, int | float) and not isinstance(value, bool)
 
 
 @dataclass(frozen=True, slots=True)
@@ -367,6 +363,8 @@ class _Claim(Handle):
         self._process = os.getpid()
         self._now = asyncio.get_running_loop().time if isinstance(terms.group, Group) else self._runner.now
         self.user = user
+        #: Names the call of the function that has the block, if that is known.
+        self.place: object = None
         self.token = 0
         #: The time until which the lock is certainly held.
         self.sure = -math.inf
@@ -532,6 +530,16 @@ class _Claim(Handle):
 
 #: The claims whose blocks run now, by their task or thread and their lock.
 _blocks: Final[weakref.WeakValueDictionary[object, _Claim]] = weakref.WeakValueDictionary()
+#: The blocks that this task or thread has entered. A new task inherits them, and so does ``asyncio.to_thread``.
+_entered: Final[ContextVar[tuple[weakref.ref[_Claim], ...]]] = ContextVar("paxos-lock", default=())
+#: These functions enter a block for their caller.
+_ENTERING: Final = frozenset({"__enter__", "__aenter__", "enter_context", "enter_async_context"})
+_ASYNC: Final = inspect.CO_COROUTINE | inspect.CO_ASYNC_GENERATOR
+
+
+def _place(frame: FrameType) -> object:
+    """Names a frame without a reference to it, which would keep an abandoned lock alive."""
+    return id(frame), frame.f_code
 
 
 class _AnyLock:
@@ -541,10 +549,7 @@ class _AnyLock:
         self._terms = terms
         self._claims: list[_Claim] = []  # there are several only if the earlier ones have lost the lock
 
-    def _user(self) -> object:
-        raise NotImplementedError
-
-    async def _enter(self, user: object) -> _Claim:
+    async def _enter(self, user: object, frame: FrameType | None) -> _Claim:
         terms = self._terms
         key = user, terms.group, terms.machine, terms.name
         if terms.wait == math.inf and (other := _blocks.get(key)) is not None and other.holds():
@@ -552,19 +557,40 @@ class _AnyLock:
                 f"this task or thread holds the lock {terms.name!r:.80} already, so it would wait for itself"
             )
         claim = _Claim(terms, user)
+        while frame is not None and frame.f_code.co_name in _ENTERING:
+            frame = frame.f_back
+        if frame is not None and (isinstance(terms.group, SyncGroup) or frame.f_code.co_flags & _ASYNC):
+            claim.place = _place(frame)  # otherwise a task does nothing but enter the block
+        del frame
         await claim.take(self)
         self._claims.append(claim)
+        _entered.set((*[each for each in _entered.get() if each() is not None], weakref.ref(claim)))
         if user is not None:
             _blocks[key] = claim
         return claim
 
-    def _own(self) -> _Claim | None:
-        """Returns the claim of the caller. A stranger gets the oldest one, so it never ends a later holder by mistake."""
-        claims, user = self._claims[:], self._user()
-        return next((each for each in reversed(claims) if each.user == user), claims[0] if claims else None)
+    def _own(self, *, leaves: bool = False) -> _Claim | None:
+        """Returns the claim of the innermost block around the caller.
+
+        The task or thread does not tell it, because generators share them, and because a block may have helpers. A stranger
+        gets the oldest claim, so it never relies on a later holder. If it ``leaves``, a block without a function goes first.
+        """
+        claims = self._claims[:]
+        if len(claims) < 2:
+            return claims[0] if claims else None
+        places = {each.place: each for each in claims}
+        frame: FrameType | None = sys._getframe(1)
+        while frame is not None:
+            if (claim := places.get(_place(frame))) is not None:
+                return claim
+            frame = frame.f_back
+        for entered in reversed(_entered.get()):
+            if (claim := entered()) in claims:
+                return claim
+        return claims[0] if not leaves else next((each for each in claims if each.place is None), claims[0])
 
     def _take_own(self) -> _Claim:
-        if (claim := self._own()) is None:
+        if (claim := self._own(leaves=True)) is None:
             raise RuntimeError(f"no block of this object holds the lock {self._terms.name!r:.80}")
         self._claims.remove(claim)
         return claim
@@ -584,11 +610,8 @@ class SyncLock(_AnyLock):
     :exc:`LockLost` comes at the end of the block.
     """
 
-    def _user(self) -> object:
-        return threading.current_thread()
-
     def __enter__(self) -> int:
-        return finish(self._enter(self._user())).token
+        return finish(self._enter(threading.current_thread(), sys._getframe(1))).token
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
@@ -613,14 +636,9 @@ class AsyncLock(_AnyLock):
         super().__init__(terms)
         self._guards: dict[_Claim, _Guard] = {}
 
-    def _user(self) -> object:
-        with contextlib.suppress(RuntimeError):  # another thread may ask `is_held`
-            return asyncio.current_task()
-        return threading.current_thread()
-
     async def __aenter__(self) -> int:
         task = None if _in_generator(sys._getframe()) else asyncio.current_task()
-        claim = await self._enter(task)
+        claim = await self._enter(task, sys._getframe().f_back)
         if task is not None:
             self._guards[claim] = _Guard(claim, task)
         return claim.token
@@ -640,7 +658,7 @@ class AsyncLock(_AnyLock):
 
 def _in_generator(frame: FrameType | None) -> bool:
     """Returns whether a coroutine runs in an asynchronous generator. That of a context manager does not count."""
-    while frame is not None and frame.f_code.co_flags & (inspect.CO_COROUTINE | inspect.CO_ASYNC_GENERATOR):
+    while frame is not None and frame.f_code.co_flags & _ASYNC:
         is_generator, frame = frame.f_code.co_flags & inspect.CO_ASYNC_GENERATOR, frame.f_back
         if is_generator and (frame is None or frame.f_code.co_name != "__aenter__"):
             return True

@@ -9,8 +9,8 @@ from typing import Any, Generic, Self, overload
 
 from typing_extensions import TypeVar
 
-from paxos import ConfigError, Group, SyncGroup, command
-from paxos.recipes.handle import AnyGroup
+from paxos import Group, SyncGroup, command
+from paxos.recipes.handle import AnyGroup, wait_limit
 from paxos.recipes.jobs import Delay, Job, JobMachine, Name
 from paxos.recipes.waiting import blocking, finish
 from paxos.recipes.workers import AsyncJobs, Jobs, Rules, SyncJobs, Worker
@@ -107,11 +107,7 @@ class AsyncQueue(_QueueHandle, AsyncJobs[T]):
 
         A call that is cancelled or fails hides no job, and uses up no attempt.
         """
-        if timeout is not None and (
-            isinstance(timeout, bool) or not isinstance(timeout, int | float) or not timeout >= 0
-        ):
-            raise ConfigError(f"timeout={timeout!r:.80} must be a number of seconds from 0 on, or None")
-        return await self._worker.take(math.inf if timeout is None else timeout)
+        return await self._worker.take(wait_limit(timeout))
 
     async def ack(self, job: Job[T]) -> bool:
         """Deletes an item, because its work is done. Late work counts, too. Returns False if the item was gone."""

@@ -322,6 +322,64 @@ def test_a_lost_lock_always_shows(sim_cluster: Any, reaction: str) -> None:
     world.run(story())
 
 
+@pytest.mark.parametrize("first_to_end", [0, 1])
+@pytest.mark.parametrize("kinds", ["generator generator", "stack stack", "task task", "task handed", "generator task"])
+def test_blocks_that_share_an_object_keep_their_own_claims(sim_cluster: Any, kinds: str, first_to_end: int) -> None:
+    """The first block has lost the lock, and still runs beside the second."""
+    world = sim_cluster(Lock)
+
+    async def story() -> None:
+        node = world.node(1)
+        await node.wait_ready()
+        network, lock = Network(node), Lock.on(node, "a", lease=4)
+        held: dict[int, bool] = {}
+
+        async def ask() -> bool:
+            return lock.is_held()
+
+        async def rows(number: int, kind: str) -> AsyncIterator[None]:
+            if kind == "generator":
+                async with lock:
+                    yield
+                    held[number] = lock.is_held()
+            else:
+                async with contextlib.AsyncExitStack() as stack:
+                    entering = stack.enter_async_context(lock)
+                    await (asyncio.create_task(entering) if kind == "handed" else entering)
+                    yield
+                    held[number] = kind == "handed" or lock.is_held()
+
+        async def block(number: int, inside: asyncio.Event, go_on: asyncio.Event) -> None:
+            async with lock:
+                inside.set()
+                while not go_on.is_set():
+                    with contextlib.suppress(asyncio.CancelledError):
+                        await go_on.wait()
+                held[number] = await asyncio.create_task(ask())
+
+        async def begin(number: int, kind: str) -> Any:
+            if kind != "task":
+                await anext(begun := rows(number, kind))
+                return lambda: anext(begun, None)
+            inside, go_on = asyncio.Event(), asyncio.Event()
+            task = asyncio.create_task(block(number, inside, go_on))
+            await inside.wait()
+            return lambda: go_on.set() or task
+
+        network.delays = "renew"
+        ends = [await begin(0, kinds.split()[0])]
+        await world.sleep(5)
+        network.delays = ""
+        ends.append(await begin(1, kinds.split()[1]))
+        for number in first_to_end, 1 - first_to_end:
+            with contextlib.nullcontext() if number else pytest.raises(LockLost, match="token 1"):
+                await ends[number]()
+            assert await state(node) == (2 if number == first_to_end == 0 else None, 0)
+        assert held == {0: False, 1: True}
+
+    world.run(story())
+
+
 @pytest.mark.parametrize("seconds", [0, 100])
 def test_a_lock_that_was_taken_away_is_lost(sim_cluster: Any, seconds: float) -> None:
     world = sim_cluster(Lock)
@@ -580,6 +638,23 @@ def test_a_thread_renews_and_learns_that_its_lock_is_lost(group: Any) -> None:
         with Lock.on(group, "a", lease=1000, wait=DEADLINE):  # this one begins when the lease has ended
             held = lock.is_held()
     assert not held
+
+
+def test_generators_on_one_thread_keep_their_own_claims(group: paxos.SyncGroup) -> None:
+    lock = Lock.on(group, "a", lease=100, wait=DEADLINE)
+
+    def rows() -> Iterator[int]:
+        with lock as token:
+            yield token
+
+    first, second = rows(), rows()
+    next(first)
+    group.execute(Lock.release("a", lock._claims[0]._id))
+    token = next(second)
+    with pytest.raises(LockLost):
+        next(first)
+    assert group.read(Lock.holder("a")) == token
+    assert list(second) == []
 
 
 def test_a_block_that_blocks_the_event_loop_gets_lock_lost(tmp_path: Path) -> None:

@@ -10,6 +10,7 @@ import math
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -20,7 +21,7 @@ from hypothesis import strategies as st
 import paxos
 from cancelling import at_every_await, cancel_at
 from nodes import book
-from paxos.recipes import Counts, DeadLetter, Queue
+from paxos.recipes import Counts, DeadLetter, Dict, Lock, Queue
 from paxos.recipes.jobs import AT_ONCE, TICKET_LIFE
 from paxos.testing import SimCluster, simulate
 from process_cluster import wait_until
@@ -386,6 +387,12 @@ async def test_bad_input_is_refused_with_its_value(world: SimCluster) -> None:
                 await call
     with pytest.raises(paxos.ConfigError, match="timeout=-1"):
         await queue.get(-1)
+    for on in partial(Queue.on, node, "q"), partial(Lock.on, node, "l"), partial(Dict.on, node):
+        for option, bad in ("timeout", -1), ("timeout", math.nan), ("timeout", "1"), ("machine", "1"):
+            with pytest.raises((TypeError, paxos.ConfigError), match=f"{option}={bad!r}"):
+                on(**{option: bad})
+    with pytest.raises(paxos.ConfigError, match="timeout='1'"):
+        await Dict.on(node).watch().get("1")  # type: ignore[arg-type]
     with pytest.raises(paxos.InvalidValue, match="name"):
         Queue.on(node, "q" * 1001)
     with pytest.raises(paxos.InvalidValue, match="Mail"):
