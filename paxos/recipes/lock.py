@@ -378,6 +378,15 @@ class _Claim(Handle):
             self._lost = True
         return not (self._lost or self._ended.is_set())
 
+    def has_ended(self) -> bool:
+        return self._ended.is_set()
+
+    def stands_in_way(self, terms: _Terms, user: object) -> bool:
+        """Returns whether ``user`` holds the lock of ``terms`` with this claim."""
+        own = self._terms
+        same = (own.group, own.machine, own.name) == (terms.group, terms.machine, terms.name)
+        return same and user is not None and user is self.user and self.holds()
+
     async def take(self, lock: object) -> int:
         """Waits for the lock. It is then renewed until ``leave`` is called, or until nothing refers to ``lock``."""
         try:
@@ -528,8 +537,6 @@ class _Claim(Handle):
                     return
 
 
-#: The claims whose blocks run now, by their task or thread and their lock.
-_blocks: Final[weakref.WeakValueDictionary[object, _Claim]] = weakref.WeakValueDictionary()
 #: The blocks that this task or thread has entered. A new task inherits them, and so does ``asyncio.to_thread``.
 _entered: Final[ContextVar[tuple[weakref.ref[_Claim], ...]]] = ContextVar("paxos-lock", default=())
 #: These functions enter a block for their caller.
@@ -551,10 +558,12 @@ class _AnyLock:
 
     async def _enter(self, user: object, frame: FrameType | None) -> _Claim:
         terms = self._terms
-        key = user, terms.group, terms.machine, terms.name
-        if terms.wait == math.inf and (other := _blocks.get(key)) is not None and other.holds():
+        # The thread alone does not tell: one of a pool may have begun a block for another request, which has its own context.
+        around = [other for each in _entered.get() if (other := each()) is not None and not other.has_ended()]
+        if terms.wait == math.inf and any(each.stands_in_way(terms, user) for each in around):
             raise RuntimeError(
-                f"this task or thread holds the lock {terms.name!r:.80} already, so it would wait for itself"
+                f"this task or thread holds the lock {terms.name!r:.80} already, so it would wait for itself. If another "
+                "one ends that block, give Lock.on() a limit with wait="
             )
         claim = _Claim(terms, user)
         while frame is not None and frame.f_code.co_name in _ENTERING:
@@ -564,9 +573,7 @@ class _AnyLock:
         del frame
         await claim.take(self)
         self._claims.append(claim)
-        _entered.set((*[each for each in _entered.get() if each() is not None], weakref.ref(claim)))
-        if user is not None:
-            _blocks[key] = claim
+        _entered.set(tuple(weakref.ref(each) for each in (*around, claim)))
         return claim
 
     def _own(self, *, leaves: bool = False) -> _Claim | None:
@@ -611,7 +618,7 @@ class SyncLock(_AnyLock):
     """
 
     def __enter__(self) -> int:
-        return finish(self._enter(threading.current_thread(), sys._getframe(1))).token
+        return finish(self._enter(threading.current_thread(), sys._getframe().f_back)).token
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import contextvars
 import gc
 import math
 import signal
@@ -655,6 +656,18 @@ def test_generators_on_one_thread_keep_their_own_claims(group: paxos.SyncGroup) 
         next(first)
     assert group.read(Lock.holder("a")) == token
     assert list(second) == []
+
+
+def test_a_thread_of_a_pool_may_wait_for_a_block_that_it_has_begun(group: paxos.SyncGroup) -> None:
+    """FastAPI begins a dependency with ``yield`` on any thread, in the context of its request, and ends it on another one."""
+    first, second = contextlib.ExitStack(), contextlib.ExitStack()
+    with ThreadPoolExecutor(1) as pool, second, first:
+        token = pool.submit(contextvars.Context().run, first.enter_context, Lock.on(group, "a")).result(DEADLINE)
+        waiting = pool.submit(contextvars.Context().run, second.enter_context, Lock.on(group, "a"))
+        while not (waiting.done() or group.read(Lock.waiting("a"))):
+            time.sleep(0.005)
+        first.close()
+        assert waiting.result(DEADLINE) == token + 1
 
 
 def test_a_block_that_blocks_the_event_loop_gets_lock_lost(tmp_path: Path) -> None:
