@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 import logging
 import shutil
+import threading
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
@@ -13,6 +15,7 @@ import pytest
 import paxos
 from mirror_machines import Bare, Filed, Journal
 from nodes import DEADLINE, SMALL, VALUE, Cluster, book, flip, other_than, run, until
+from paxos.tasks.background import Threads
 from paxos.tasks.messages import AskOffer, Piece
 
 
@@ -585,7 +588,14 @@ class Failing(Journal):
         return values
 
 
-def test_closing_a_node_ends_a_call_that_waits_for_a_checkpoint(tmp_path: Path) -> None:
+def test_closing_a_node_ends_a_call_that_waits_for_a_checkpoint(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    closing, run = threading.Event(), Threads.run
+
+    def held_back(threads: Threads, work: Callable[[], object], done: Any) -> None:
+        run(threads, lambda: closing.wait(DEADLINE) and work(), done)
+
     async def main() -> None:
         asyncio.get_running_loop().set_debug(True)  # then touching a future from another thread is an error
         node = await paxos.Node.open(
@@ -594,9 +604,12 @@ def test_closing_a_node_ends_a_call_that_waits_for_a_checkpoint(tmp_path: Path) 
         async with node, asyncio.timeout(DEADLINE):
             await node.wait_ready(DEADLINE)
             await node.propose(VALUE, timeout=DEADLINE)
+            group = node._calls.group
+            group.state.watch(lambda _: group.closed and closing.set())
+            monkeypatch.setattr(Threads, "run", held_back)  # so that the checkpoint cannot end first
             waiting = asyncio.ensure_future(node.admin.checkpoint())
-            while not node._calls.group.checkpoints._progress.running and not waiting.done():
-                await asyncio.sleep(0)  # a longer pause could miss the whole checkpoint
+            while not group.checkpoints._progress.running:
+                await asyncio.sleep(0.001)
         with pytest.raises(paxos.NodeClosed):
             await waiting
 
