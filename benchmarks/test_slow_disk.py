@@ -47,6 +47,8 @@ def slow_disks(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SlowDisks]:
 def test_slow_disk(
     report: Report, slow_disks: SlowDisks, tiny: bool, where: str, delay: int, clients: int, batch: int
 ) -> None:
+    # A slow follower may lag behind the last load. Several of its writes with the old delay would then count in this window.
+    slow_disks.nodes.wait_for_idle_logs()
     slow_disks.set(**{where: delay})
     seconds, warmup = (0.05, 0.0) if tiny else (1.5, 0.5)
     call = "propose(bytes)" if batch == 1 else "propose_many(bytes)"
