@@ -368,8 +368,7 @@ class _Claim(Handle):
         self.token = 0
         #: The time until which the lock is certainly held.
         self.sure = -math.inf
-        #: Is called when the lock turns out to be lost before that time.
-        self.refused: Callable[[], None] = lambda: None
+        self._on_loss: Callable[[], None] | None = None
         self._trouble: PaxosError | None = None
 
     def holds(self) -> bool:
@@ -377,6 +376,10 @@ class _Claim(Handle):
         if self._now() >= self.sure or self._process != os.getpid():
             self._lost = True
         return not (self._lost or self._ended.is_set())
+
+    def on_loss(self, call: Callable[[], None] | None) -> None:
+        """Calls ``call`` if a renewal shows that the lock was lost before the time ``sure``. None: calls nothing."""
+        self._on_loss = call
 
     def has_ended(self) -> bool:
         return self._ended.is_set()
@@ -488,7 +491,8 @@ class _Claim(Handle):
                 self.sure, self._trouble = asked + SURE * lease, None
             else:
                 self._lost = True
-                self.refused()
+                if self._on_loss is not None:
+                    self._on_loss()
 
     async def leave(self) -> LockLost | None:
         """Releases the lock. Returns the error for the caller if the lock was not held all the time."""
@@ -680,7 +684,7 @@ class _Guard:
         self._earlier = task.cancelling()
         self._cancelled = False
         self._timer = task.get_loop().call_at(claim.sure, self._check)
-        claim.refused = self._check
+        claim.on_loss(self._check)
 
     def _check(self) -> None:
         self._timer.cancel()
@@ -692,5 +696,5 @@ class _Guard:
     def end(self) -> bool:
         """Returns whether only this guard has cancelled the task."""
         self._timer.cancel()
-        self._claim.refused = lambda: None
+        self._claim.on_loss(None)
         return self._cancelled and self._task.uncancel() <= self._earlier
