@@ -664,7 +664,9 @@ def test_a_thread_of_a_pool_may_wait_for_a_block_that_it_has_begun(group: paxos.
     with ThreadPoolExecutor(1) as pool, second, first:
         token = pool.submit(contextvars.Context().run, first.enter_context, Lock.on(group, "a")).result(DEADLINE)
         waiting = pool.submit(contextvars.Context().run, second.enter_context, Lock.on(group, "a"))
+        give_up = time.monotonic() + DEADLINE
         while not (waiting.done() or group.read(Lock.waiting("a"))):
+            assert time.monotonic() < give_up
             time.sleep(0.005)
         first.close()
         assert waiting.result(DEADLINE) == token + 1
