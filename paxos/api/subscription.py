@@ -83,7 +83,7 @@ class _Ready:
 
 
 class _AnySubscription:
-    """What the classes for asyncio and for threads share. The arguments are those of :meth:`Group.events`."""
+    """The base of the subscriptions for asyncio and for threads. The arguments are those of :meth:`Group.events`."""
 
     def __init__(
         self,

@@ -65,7 +65,7 @@ class Plan:
 
 @final
 class Emitting:
-    """What ``emit`` and the caller of a command tell each other."""
+    """The state that ``emit`` shares with the code that runs a command."""
 
     allowed: bool
     """Whether a command or ``wake`` runs now."""

@@ -47,13 +47,13 @@ Key: TypeAlias = Annotated[str, msgspec.Meta(max_length=1000)]
 
 @dataclass(frozen=True)
 class Change(Generic[V]):
-    """What a watch tells about one key."""
+    """A change of one key, as a watch gives it."""
 
     key: str
     value: V | None
     """The new value. None: the key is gone."""
     kind: Literal["present", "set", "deleted", "expired"]
-    """What has happened. ``"present"``: the key had this value when the watch began."""
+    """The kind of the change. ``"present"``: the key had this value when the watch began."""
     cursor: str
     """The place after this change, for ``after`` of ``watch``. It is ASCII text, and it works at any node."""
 
@@ -362,7 +362,7 @@ class _Listing:
 
 
 class _AnyWatch(_DictHandle, Generic[V]):
-    """What the watches for asyncio and for threads share. Each step stores its result at once, so any wait may be cancelled."""
+    """The base of the watches for asyncio and threads. Each step stores its result at once, so any wait may be cancelled."""
 
     def __init__(
         self,

@@ -150,7 +150,7 @@ class _JobStore:
 
 
 class JobMachine(Recipe, Generic[T]):
-    """What :class:`Queue` and :class:`Outbox` share. Their handles call these commands and queries."""
+    """The base of :class:`Queue` and :class:`Outbox`. Their handles call these commands and queries."""
 
     emits: ClassVar[Any] = JobReady
 

@@ -554,7 +554,7 @@ def _place(frame: FrameType) -> object:
 
 
 class _AnyLock:
-    """What the classes for asyncio and for threads share."""
+    """The base of the locks for asyncio and for threads."""
 
     def __init__(self, terms: _Terms) -> None:
         self._terms = terms

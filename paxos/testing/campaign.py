@@ -96,7 +96,7 @@ class Plan:
     """The number of groups besides the first one. None: a part of the seeds has 2 to 20, a service has 1
     to 3, and the workloads "clients" and "events" have 0 to 2."""
     workload: str = "registers"
-    """What the clients do: "registers", "service", "clients", "events", or "mixed" for one of them, by the seed."""
+    """The workload: "registers", "service", "clients", "events", or "mixed" for one of them, by the seed."""
 
 
 @dataclass(slots=True)

@@ -25,7 +25,7 @@ PASSING: Final = DiskFull, NotAvailable, NodeClosed, OutcomeUnknown, Overloaded,
 #: When all is calm, a change must reach those who wait for it within this many simulated seconds. Usually this takes 1 to
 #: 4 ms. All timers that could cover for a lost wake-up are longer.
 PROMPT: Final = 0.04
-#: Whoever waits at a node that is cut off must move, or get an error, within this many simulated seconds.
+#: A caller that waits at a node that is cut off must move, or get an error, within this many simulated seconds.
 NOTICED_WITHIN: Final = 9.0
 
 

@@ -1,4 +1,4 @@
-"""What a class declares, and what ``emit`` takes."""
+"""The declaration of events, and the arguments of ``emit``."""
 
 from __future__ import annotations
 
