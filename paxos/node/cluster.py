@@ -62,6 +62,7 @@ class Cluster:
         self._groups = groups
         #: A number that changes with the groups, and the callbacks for each new one.
         self.groups_mark = 0
+        self._told_revision = self._told_running = -1
         self.group_changes: Subscriptions[int] = Subscriptions("groups", groups.first.alarms)
         self._first = first = groups.first
         self._table = groups.table
@@ -107,8 +108,11 @@ class Cluster:
     def notice(self, first: Group) -> None:
         """Call this after the first group has handled events."""
         self.versions.notice(first)
-        self._groups.follow_table()
-        self._tell_of_groups()
+        groups = self._groups
+        groups.follow_table()
+        # Each read of the first group comes here, so the check must be cheap.
+        if groups.table.revision != self._told_revision or len(groups.running) != self._told_running:
+            self._tell_of_groups()
         self._drops.follow_table()
         if self.versions.starting:
             self.versions.continue_start()
@@ -118,10 +122,9 @@ class Cluster:
     def _tell_of_groups(self) -> None:
         # The first two numbers name the set of groups at any node. The others change when a group moves or starts here.
         table = self._groups.table
-        mark = hash((table.newest, len(table.rows), table.revision, len(self._groups.running)))
-        if mark != self.groups_mark:
-            self.groups_mark = mark
-            self.group_changes.tell(mark)
+        self._told_revision, self._told_running = table.revision, len(self._groups.running)
+        self.groups_mark = hash((table.newest, len(table.rows), self._told_revision, self._told_running))
+        self.group_changes.tell(self.groups_mark)
 
     def tend_members(self, active: Mapping[int, None]) -> None:
         """Makes the members of the named groups follow those of the cluster. Call this every second.
