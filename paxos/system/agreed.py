@@ -102,8 +102,6 @@ class Agreed:
             attach(machine, self._context)
         self._machines = bare
         self._with_timers = {id_: machine for id_, machine in bare.items() if _has_timers(machine)}
-        #: Whether a state machine has ``wake_at``.
-        self.has_timers = bool(self._with_timers)
         self._last = last
         self._instance = -1
         #: Whether the state has changed since the last call of :meth:`clear_news`.
@@ -133,6 +131,11 @@ class Agreed:
     def plain(self) -> bool:
         """Whether an instance without records or a new version needs only ``times.take``, ``pass_time`` and ``plan_wake``."""
         return self.known[0] <= self.in_force and not self.unbound
+
+    @property
+    def has_timers(self) -> bool:
+        """Whether a state machine has ``wake_at``."""
+        return bool(self._with_timers)
 
     @property
     def context(self) -> Context:
