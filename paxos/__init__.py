@@ -151,7 +151,7 @@ if not TYPE_CHECKING:  # if a type checker saw this function, it would accept an
                 if found is not None:
                     globals()[name] = found
                     return found
-        if name in _MODULES:  # such as paxos.errors
+        if name in (*_MODULES, "sql"):  # such as paxos.errors
             return importlib.import_module(f"{__name__}.{name}")
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
 
