@@ -24,10 +24,10 @@ AGAIN: Final = 60.0
 class DroppedFiles:
     """The files of dropped groups on one node. Use it on the applying thread only.
 
-    The state machines of groups may have files in ``directory``; None: the disk is simulated.
+    The state machines of groups may have files in ``directory``.
     """
 
-    def __init__(self, engine: NodeEngine, table: GroupTable, tasks: Tasks, directory: Path | None) -> None:
+    def __init__(self, engine: NodeEngine, table: GroupTable, tasks: Tasks, directory: Path) -> None:
         self._engine = engine
         self._table = table
         self._tasks = tasks
@@ -65,7 +65,7 @@ class DroppedFiles:
         for name in names:
             with contextlib.suppress(FileNotFoundError):  # a checkpoint that was under way removes its own files
                 files.remove_in_steps(name)
-        for folder in self._directory.glob("group-*") if self._directory is not None else ():
+        for folder in self._directory.glob("group-*"):
             if folder.name[6:].isdecimal() and gone(int(folder.name[6:])):
                 shutil.rmtree(folder)
         return len(names)

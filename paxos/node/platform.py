@@ -57,7 +57,7 @@ class Platform:
     # Only a simulation sets the following fields.
 
     simulated: bool = False
-    """Whether ``directory`` is only a name. Simulated nodes also do not compare their code."""
+    """Whether the log and the checkpoints are on a simulated disk. ``directory`` may then be missing until it is needed."""
     strict: bool = False
     """Whether an unexpected exception is raised, and not only reported as an alarm."""
     manager: type[CheckpointManager] = CheckpointManager

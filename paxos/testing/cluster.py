@@ -1,6 +1,6 @@
 """A simulated cluster, with checks of everything that its nodes apply.
 
-Only time, the network, the disks and process exits are simulated (in ``_world``). All other layers below
+Only time, the network, the disks and process exits are simulated (in ``_world`` and ``folders``). All other layers below
 :class:`paxos.Node` run as in production, and the same function builds them: see :mod:`paxos.node.assemble`. The
 whole cluster runs in one thread, and no call blocks.
 """
@@ -8,9 +8,11 @@ whole cluster runs in one thread, and no call blocks.
 from __future__ import annotations
 
 import logging
+import random
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
+from functools import cache
 from pathlib import Path
 from typing import Any, Final, TypeAlias, cast
 
@@ -34,6 +36,7 @@ from paxos.machine.statemachine import (
     SnapshotWriter,
     StateMachine,
     StateMachineFactory,
+    has_files,
     has_snapshot,
 )
 from paxos.members.mastership import Master
@@ -47,6 +50,7 @@ from paxos.tasks.background import Background
 from paxos.tasks.completion import Completion
 from paxos.testing._sim import SimEngine, Violation, World
 from paxos.testing.background import SimBackground, SimMaker, SimWorkers
+from paxos.testing.folders import Folder, TemporaryFolder, image_of
 
 __all__ = ["MS", "SECOND", "Callback", "Cluster", "Disk", "Diverged", "Replica", "Violation", "quiet"]
 
@@ -82,32 +86,48 @@ class Diverged(Violation):
 
 
 class Watched(StateMachine):
-    """Wraps a state machine. Checks the values that the state machine gets, and the results that it gives."""
+    """Wraps a state machine. Checks the values that the state machine gets, and the results that it gives.
 
-    def __init__(self, cluster: Cluster, node: int, key: tuple[int, int], inner: StateMachine) -> None:
-        self.cluster = cluster
-        self.node = node
+    The node looks at the class for the optional methods. So :func:`watched` adds the subclasses that a state machine needs.
+    """
+
+    def __init__(self, replica: Replica, key: tuple[int, int], inner: StateMachine) -> None:
+        self.replica = replica
+        self.node = replica.id
         self.key = key  # the ids of the group and of its state machine
         self.inner = self.__wrapped__ = inner
-        self.applied = inner.last_applied()
+        self.applied = -1
+        self.directory: Path | None = None  # the folder of the state machine, while it is open
         self.commands_of = inner.commands_of  # type: ignore[misc]
         self.own_thread = inner.own_thread  # type: ignore[misc]
-
-    def last_applied(self) -> int:
-        return self.applied
 
     def apply_batch(self, instance: int, values: Sequence[bytes]) -> Sequence[object]:
         if instance != self.applied + 1:
             raise Violation(f"node {self.node} applied instance {instance} after instance {self.applied}")
         self.applied = instance
         results = self.inner.apply_batch(instance, values)
-        self.cluster.compare(self, instance, values, results)
+        self._changed()
+        if not self.replica.copy:
+            self.replica.cluster.compare(self, instance, values, results)
         return results
 
     def restored(self, instance: int) -> None:
         """Notes that the state machine has restored a checkpoint that ends with this instance."""
         self.applied = instance
-        self.cluster.replicas[self.node - 1].restored += 1
+        self.replica.restored += 1
+
+    def _changed(self) -> None:
+        """Lets a loss of power come back to this moment. It lies before the commit, so it shows what was committed too early."""
+        if self.directory is not None:
+            self.replica.folder.changed(self.directory)
+
+    def _check_snapshot(self) -> None:
+        group = self.replica.side(self.key[0])
+        if group is not None and self.applied != group.applied:
+            raise Violation(
+                f"node {self.node} puts state machine {self.key}, which has applied instance {self.applied}, into a "
+                f"checkpoint that ends at instance {group.applied}"
+            )
 
     def read(self, query: Any) -> object:
         return self.inner.read(query)
@@ -123,20 +143,79 @@ class Watched(StateMachine):
         return getattr(self.inner, "digest", None)
 
 
-class _WatchedSnapshots(Watched):
-    """Like ``Watched``, but for state machines that support snapshots."""
-
-    def snapshot(self, writer: SnapshotWriter) -> None:
-        group = self.cluster.replicas[self.node - 1].side(self.key[0])
-        if group is not None and self.applied != group.applied:
-            raise Violation(
-                f"node {self.node} puts state machine {self.key}, which has applied instance {self.applied}, into a "
-                f"checkpoint that ends at instance {group.applied}"
-            )
-        self.inner.snapshot(writer)
+class _WithStream(Watched):
+    def snapshot(self, writer: SnapshotWriter) -> Any:
+        self._check_snapshot()
+        return self.inner.snapshot(writer)
 
     def restore(self, reader: SnapshotReader) -> None:
         self.inner.restore(reader)  # _Manager then calls ``restored``
+        self._changed()
+
+
+class _WithFiles(Watched):
+    def snapshot_files(self, directory: Path) -> Any:
+        self._check_snapshot()
+        return self.inner.snapshot_files(directory)
+
+    def restore_files(self, directory: Path) -> None:
+        self.inner.restore_files(directory)
+        self._changed()
+
+
+class _WithLastApplied(Watched):
+    def last_applied(self) -> int:
+        self.applied = self.inner.last_applied()
+        return self.applied
+
+
+class _WithFolder(Watched):
+    def open_files(self, directory: Path) -> None:
+        if directory in self.replica.folder.in_use:
+            raise Violation(f"node {self.node} opens state machine {self.key} in a folder that is open")
+        self.directory, self.applied = directory, -1
+        self.replica.folder.opened(directory, self._close)
+        self.inner.open_files(directory)
+        self._changed()
+
+    def close_files(self) -> None:
+        if self.directory is not None:  # None: the process has ended
+            self.replica.folder.closed(self.directory)
+            self._close()
+
+    def _close(self) -> None:
+        self.directory = None
+        self.inner.close_files()
+
+
+class _WithMarks(Watched):
+    def commit_instance(self, instance: int, mark: bytes, oldest: int) -> None:
+        self.inner.commit_instance(instance, mark, oldest)
+
+    def marks(self) -> Iterator[tuple[int, bytes]]:
+        for instance, mark in self.inner.marks():
+            self.applied = instance
+            yield instance, mark
+
+
+#: The subclass for each optional method.
+_OPTIONAL: Final = {
+    "snapshot": _WithStream, "snapshot_files": _WithFiles, "last_applied": _WithLastApplied, "open_files": _WithFolder,
+    "marks": _WithMarks,
+}  # fmt: skip
+
+
+@cache
+def _class_with(bases: tuple[type[Watched], ...]) -> type[Watched]:
+    return type("Watched", (*bases, Watched), {})
+
+
+def watched(replica: Replica, key: tuple[int, int], machine: StateMachine) -> StateMachine:
+    """Returns a :class:`Watched` with the same optional methods as ``machine``."""
+    has_snapshot(machine)  # these two raise an error if one method of a pair is missing
+    has_files(machine)
+    own = [name for name in _OPTIONAL if getattr(type(machine), name, None) is not getattr(StateMachine, name, None)]
+    return _class_with(tuple(_OPTIONAL[name] for name in own))(replica, key, machine)
 
 
 class _Manager(CheckpointManager):
@@ -221,14 +300,7 @@ class _Kinds(Kinds):
         made = replica.machines[group] = cast("Factory", factory)(replica.id, replica.machines.get(group))
         bare = {0: made} if isinstance(made, StateMachine) else dict(made)
         self.check_versions(kind, factory, bare)
-        if replica.copy:
-            return bare
-        return {
-            id_: (_WatchedSnapshots if has_snapshot(machine) else Watched)(
-                replica.cluster, replica.id, (group, id_), machine
-            )
-            for id_, machine in bare.items()
-        }
+        return {id_: watched(replica, (group, id_), machine) for id_, machine in bare.items()}
 
 
 class Replica:
@@ -240,6 +312,7 @@ class Replica:
         self.index = index
         self.copy = index >= cluster.nodes  # whether this process runs on a copy of the node's directory, elsewhere
         self.id = index - cluster.nodes + 1 if self.copy else index + 1
+        self.folder = Folder(cluster.files.path / f"machine-{index}", random.Random(f"folder {cluster.seed} {index}"))
         self.handle: SimEngine | None = None
         self.runtime: NodeRuntime  # the node of the newest process
         self.group: Group | None = None  # its first group, while the process runs
@@ -334,7 +407,7 @@ class Replica:
         return Platform(
             engine=handle, background=threads, workers=SimWorkers(threads),
             wall_clock=lambda: EPOCH + cluster.now + self.skew, new_maker=new_maker, policy=cluster.policy,
-            directory=Path(f"node{self.id}"), addresses={}, simulated=True, strict=not self.copy, manager=_Manager,
+            directory=self.folder.path, addresses={}, simulated=True, strict=not self.copy, manager=_Manager,
             scrub_pause=SCRUB_PAUSE, parts=cluster.parts,
         )  # fmt: skip
 
@@ -351,6 +424,7 @@ class Replica:
 
     def ended(self) -> None:
         """Cleans up after the process has ended. Calls that were under way at this node get no answer."""
+        self.folder.process_ended()
         group, self.group, self.handle = self.group, None, None
         if group is not None:
             self.runtime.abandon()
@@ -426,6 +500,8 @@ class Cluster:
         self.options = options
         self.own = own or {}
         self.nodes = nodes
+        self.seed = seed
+        self.files = TemporaryFolder()
         self.world = World(nodes, seed, first)
         self.replicas = [Replica(self, index) for index in range(nodes)]
         self.copies: dict[int, Replica] = {}  # copies that run beside their nodes, by the index of their machine
@@ -467,6 +543,7 @@ class Cluster:
         for replica in (*self.replicas, *self.copies.values()):
             replica.ended()
         self.world.close()
+        self.files.remove()
 
     # -- callbacks of the world
 
@@ -565,7 +642,13 @@ class Cluster:
 
     def crash(self, replica: Replica, *, power: bool = False, within: int = -1) -> None:
         """Ends a process. :meth:`paxos.testing._sim.World.crash` explains the parameters."""
+        replica.folder.will_lose_power(power)
         self.world.crash(replica.index, power=power, within=within)
+
+    def wipe(self, replica: Replica) -> None:
+        """Gives an empty disk to a node that is down."""
+        self.world.wipe(replica.index)
+        replica.folder.replace({})
 
     def clone(self, nodes: Sequence[int], *, together: bool) -> bool:
         """Copies the directories of running nodes, and starts the copies on other machines.
@@ -582,6 +665,7 @@ class Cluster:
             if copy.up:
                 self.crash(copy)
             self.world.restore(copy.index, self.world.snapshot(copy.id - 1))
+            copy.folder.replace(image_of(self.replicas[copy.id - 1].folder.path))
             self.world.addresses(copy.index, {other.id: other.index for other in running} if together else {})
         return any([copy.start() for copy in running])
 

@@ -18,6 +18,7 @@ from paxos.errors import PaxosError
 from paxos.group.master_calls import hand_over
 from paxos.testing.cluster import MS, SECOND, Callback, Cluster, Replica, Violation
 from paxos.testing.contradictory_logs import contradict
+from paxos.testing.folders import Image, image_of
 from paxos.testing.forged_frames import FORGED
 
 __all__ = ["GROUPS", "KINDS", "Fault", "Faults", "draw", "draw_for_formation", "fewest"]
@@ -218,6 +219,7 @@ class Faults:
         #: for each node that will get an older state of its disk: this state, whether it is already on the disk, and the
         #: members at that time
         self.older: dict[int, tuple[tuple[int, list[tuple[str, bytes]], tuple[int, ...]], bool, tuple[int, ...]]] = {}
+        self._older_files: dict[int, Image] = {}  # the files of the state machines in that state, if they go back, too
         self.down_until: dict[int, int] = {}
         self.held: set[int] = set()  # nodes that a test has stopped, and will start itself
         self.cut_number = 0
@@ -257,7 +259,7 @@ class Faults:
         for replica in self.cluster.replicas:
             self.world.disk(replica.index, low=100_000, high=400_000, hang=0, full=False)
             self.world.disk(replica.index, fails=False, read_fails=False, directory_fails=False)
-            self.world.crash(replica.index, within=1 << 60)
+            self.cluster.crash(replica, within=1 << 60)
         for undo in self.lasting:
             undo()
         self.lasting.clear()
@@ -324,6 +326,8 @@ class Faults:
         self.older[replica.id] = snapshot, True, members
         self.rotten[replica.id] = self.world.incarnation(replica.index)
         self.world.restore(replica.index, snapshot)
+        if replica.id in self._older_files:
+            replica.folder.replace(self._older_files.pop(replica.id))
         self.hits["rollback"] += 1
         return True
 
@@ -553,9 +557,15 @@ class Faults:
             if replica.id in self.older or not world.chosen or replica.group is None:
                 return False
             snapshot, members = world.snapshot(index), replica.group.members.present().ids
+            files = image_of(replica.folder.path)
 
             def go_back() -> None:
                 if replica.up and replica.id not in self.older:
+                    self._older_files.pop(replica.id, None)
+                    if (
+                        fault.number % 3
+                    ):  # otherwise the state machines are on another volume, and stay newer than the log
+                        self._older_files[replica.id] = files
                     self.older[replica.id] = snapshot, False, members
                     self.cluster.crash(replica)
 
@@ -571,7 +581,7 @@ class Faults:
             incarnation = world.incarnation(index)
             if kind == "wipe":
                 self.cluster.crash(replica)
-                world.wipe(index)
+                self.cluster.wipe(replica)
             elif kind == "contradict":
                 self.cluster.crash(replica)
                 if not contradict(world.folder(index), fault.number):

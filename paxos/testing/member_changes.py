@@ -103,7 +103,7 @@ class Moves:
         if replica.up:
             self.cluster.crash(replica)
         replica.forget_error()
-        self.cluster.world.wipe(replica.index)
+        self.cluster.wipe(replica)
         self.cluster.world.call_at(self.cluster.now + 20 * MS, lambda: self.faults.revive(replica))
 
     def _restart(self, replica: Replica) -> None:

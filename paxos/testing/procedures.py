@@ -80,7 +80,7 @@ class SlowOperator:
     async def destroy(self, node: int) -> None:
         """Ends a node and empties its disk. The node stays down until a procedure starts it."""
         await self._sim.crash(node)
-        self._sim.cluster.world.wipe(node - 1)
+        self._sim.cluster.wipe(self._sim.cluster.replicas[node - 1])
         self._sim.cluster.configure(self._voters)
 
     async def _start_late(self, node: int, voters: Collection[int]) -> None:

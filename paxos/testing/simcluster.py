@@ -156,26 +156,16 @@ class _Process:
 
 
 class _Factory:
-    """Makes the user's state machines for one group of a starting node. ``durable``: returns those of the last process."""
+    """Makes the user's state machines for one group of a starting node."""
 
-    def __init__(self, factory: StateMachineFactory, durable: bool, cluster: _Cluster) -> None:
+    def __init__(self, factory: StateMachineFactory) -> None:
         self.source = factory
-        self._durable = durable
-        self._cluster = cluster
         low, high = known_versions(factory)
         self.versions = tuple(range(low, high + 1))
 
     def __call__(self, node: int, before: Machines | None) -> Machines:
-        if before is None or not self._durable:
-            made = make_machines(self.source)
-            return made[0] if callable(self.source) else made
-        for machine in [before] if isinstance(before, StateMachine) else before.values():
-            if machine.last_applied() < 0 and id(machine) in self._cluster.used:
-                raise ConfigError(
-                    f"durable=True: {type(machine).__name__}.last_applied() says -1 after a restart; it must "
-                    "return the last instance that the state machine applied, or omit durable=True"
-                )
-        return before
+        made = make_machines(self.source)
+        return made[0] if callable(self.source) else made
 
 
 class _Cluster(Cluster):
@@ -183,16 +173,14 @@ class _Cluster(Cluster):
 
     def __init__(self, owner: SimCluster, **options: Any) -> None:
         self.owner = owner
-        #: The state machines that have applied an instance, by their `id`.
-        self.used: dict[int, StateMachine] = {}
         super().__init__(self._first_group, **options)
 
     def _first_group(self, node: int, before: Machines | None) -> Machines:
         factory = self.owner._factories[node]
-        return NoMachine() if factory is None else _Factory(factory, self.owner._durable, self)(node, before)
+        return NoMachine() if factory is None else _Factory(factory)(node, before)
 
     def kinds_of(self, node: int) -> Mapping[str, Factory]:
-        return {kind: _Factory(make, self.owner._durable, self) for kind, make in self.owner._kinds[node].items()}
+        return {kind: _Factory(make) for kind, make in self.owner._kinds[node].items()}
 
     def _on_python(self, index: int) -> None:
         process = self.owner._processes.get(index + 1)
@@ -206,19 +194,21 @@ class _Cluster(Cluster):
             super()._on_ended(index)
             return
         replica = self.replicas[index]
+        replica.folder.process_ended()  # before the Node object closes its state machines properly
         self.owner._note_failure(replica)
         self.owner._cut_off(replica)  # first, because the waiting calls must get their errors
         super()._on_ended(index)
 
     def compare(self, machine: Watched, instance: int, values: Sequence[bytes], results: Sequence[object]) -> None:
         super().compare(machine, instance, values, results)
-        if self.owner._durable:
-            self.used[id(machine.inner)] = machine.inner
         self.owner._check(machine.node)
 
 
 class SimCluster:
     """A cluster of ``nodes`` simulated nodes, with ids from 1 on. The nodes and the test share one event loop.
+
+    A node makes new state machines at each start. Those with ``open_files`` get a temporary folder, which outlasts a crash. A
+    loss of power may set this folder back to an earlier moment. :meth:`close` removes it.
 
     :param machine: a :class:`paxos.StateMachine` class or factory, or ``{id: factory}``, as for
         :meth:`paxos.Node.open`. It may be missing if you use only groups.
@@ -228,9 +218,6 @@ class SimCluster:
         first ``seconds`` simulated seconds.
     :param invariant: a function that is called after each instance that a node has applied, and for all nodes after
         :meth:`settle`.
-    :param durable: if true, a restarted node keeps its state machine object, as if the state were on disk. Then the
-        object's ``last_applied`` must return the last instance that it has applied. If false, a restarted node creates
-        a new state machine and replays the log.
     :param limit: the maximum number of simulated seconds for one :meth:`run`.
     :param schedule: faults that replace the faults of the seed.
     :param options: as for :meth:`paxos.Node.open`, except ``require_mount``, ``spin`` and those for ports and TLS.
@@ -250,7 +237,6 @@ class SimCluster:
         faults: str | Sequence[str] = "none",
         seconds: float = 10.0,
         invariant: Invariant | None = None,
-        durable: bool = False,
         limit: float | None = None,
         schedule: Sequence[Fault] | None = None,
         **options: Unpack[NodeOptions],
@@ -266,7 +252,6 @@ class SimCluster:
         self.schedule = list(schedule_for(seed, nodes, seconds, fault_kinds(faults)) if schedule is None else schedule)
         self._factories: dict[int, StateMachineFactory | None] = dict.fromkeys(range(1, nodes + 1), machine)
         self._kinds = {node: dict(kinds or {}) for node in self._factories}
-        self._durable = durable
         self._invariant = invariant
         self._dice = random.Random(seed * 4 + 1)
         self._global_random = random.Random(seed).getstate()

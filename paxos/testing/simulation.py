@@ -139,7 +139,6 @@ class _Plan:
     faults: str | Sequence[str]
     seconds: float
     invariant: Invariant | None
-    durable: bool
     limit: float | None
     options: NodeOptions
 
@@ -158,7 +157,7 @@ class _Plan:
         whole = self.schedule(seed)
         cluster = SimCluster(
             self.machine, kinds=self.kinds, nodes=self.nodes, seed=seed, faults=self.faults, seconds=self.seconds,
-            invariant=self.invariant, durable=self.durable, limit=self.limit,
+            invariant=self.invariant, limit=self.limit,
             schedule=[whole[number] for number in keep], **self.options,
         )  # fmt: skip
         error: BaseException | None = None
@@ -286,7 +285,6 @@ def simulate(
     faults: str | Sequence[str] = "all",
     seconds: float = 10.0,
     invariant: Invariant | None = None,
-    durable: bool = False,
     limit: float | None = None,
     **options: Unpack[NodeOptions],
 ) -> Callable[[Body[P]], Simulated[P]]:
@@ -318,7 +316,7 @@ def simulate(
         at = 1 if parameters and parameters[0].name == "self" else 0
         if len(parameters) <= at:
             raise TypeError(f"@simulate: {body.__name__}() must take the cluster as its first parameter")
-        plan = _Plan(machine, kinds, body, at, chosen_seeds, nodes, faults, seconds, invariant, durable, limit, options)
+        plan = _Plan(machine, kinds, body, at, chosen_seeds, nodes, faults, seconds, invariant, limit, options)
 
         @functools.wraps(body)
         def test(*args: P.args, **kwargs: P.kwargs) -> None:

@@ -98,8 +98,7 @@ def play(call: str, callers: int, side: str, counted: Counted, end: Callable[[],
     with (
         patch.object(SimLoop, "add_reader", autospec=True, side_effect=SimLoop.add_reader) as add_reader,
         # The simulator's wrapper has a method `validate`. With it, proposals would not take the path of a real node.
-        patch("paxos.testing.cluster.Watched", lambda cluster, node, key, machine: machine),
-        patch("paxos.testing.cluster._WatchedSnapshots", lambda cluster, node, key, machine: machine),
+        patch("paxos.testing.cluster.watched", lambda replica, key, machine: machine),
     ):
         cluster = SimCluster(Machine if call == "propose" else Store, **options)
     readers = {node: call.args[2] for node, call in zip((1, 2, 3), add_reader.call_args_list, strict=True)}

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
-from typing import Any
 
 import paxos
 from paxos.testing import SimCluster
@@ -20,23 +19,6 @@ class Counter(paxos.StateMachine):
 
     def digest(self) -> int:
         return self.total
-
-
-class Durable(Counter):
-    """Claims to keep its state on a disk of its own."""
-
-    def __init__(self) -> None:
-        super().__init__()
-        self.instance = -1
-        self.starts = 0
-
-    def last_applied(self) -> int:
-        self.starts += 1
-        return self.instance
-
-    def apply_batch(self, instance: int, values: Any) -> list[int]:
-        self.instance = instance
-        return [self.apply(instance, value) for value in values]
 
 
 async def clients(cluster: SimCluster, number: int = 3) -> None:

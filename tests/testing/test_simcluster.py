@@ -19,7 +19,7 @@ from paxos.testing import NotEnded, NotSimulated, SimCluster, simcluster
 from paxos.testing.background import hang_while
 from paxos.testing.simcluster import schedule_for
 from ports import free_ports
-from user_machines import Counter, Durable
+from user_machines import Counter
 
 MakeSimCluster = Callable[..., SimCluster]
 
@@ -140,32 +140,6 @@ def test_closing_a_node_takes_simulated_time(sim_cluster: MakeSimCluster) -> Non
         await asyncio.gather(waiting, return_exceptions=True)
 
     cluster.run(story())
-
-
-def test_a_durable_state_machine_survives_a_crash(sim_cluster: MakeSimCluster) -> None:
-    cluster = sim_cluster(Durable, durable=True)
-
-    async def story() -> None:
-        await cluster.propose(b"1")
-        await cluster.sleep(0.5)
-        machine = cluster.machine(1)
-        await cluster.crash(1)
-        assert await cluster.node(2).propose(b"1", timeout=30) == 2
-        await cluster.start(1)
-        await cluster.settle()
-        assert cluster.machine(1) is machine
-        assert machine.total == 2
-
-    cluster.run(story())
-
-    async def forgets() -> None:
-        await other.propose(b"1")
-        await other.crash(1)
-        await other.start(1)
-
-    other = sim_cluster(Counter, durable=True)
-    with pytest.raises(ConfigError, match=r"durable=True: Counter.last_applied\(\) says -1"):
-        other.run(forgets())
 
 
 def test_a_simulated_group_may_have_several_state_machines(sim_cluster: MakeSimCluster) -> None:

@@ -26,7 +26,7 @@ from paxos.testing import (
     simulate,
 )
 from paxos.testing.settings import Settings, current
-from user_machines import Counter, Durable, clients
+from user_machines import Counter, clients
 
 TOP = Path(__file__).resolve().parent.parent.parent
 MakeSimCluster = Callable[..., SimCluster]
@@ -97,12 +97,6 @@ def test_a_correct_state_machine_passes() -> None:
     assert report.values > 200
     assert seen == {1, 2, 3}
     assert re.fullmatch(r"10 seeds, [\d.,]+ simulated s, \d+ faults, [\d,]+ values chosen", str(report))
-
-
-def test_a_correct_durable_state_machine_passes() -> None:
-    simulation = simulate(Durable, seeds=5, nodes=5, seconds=8, durable=True)(clients)
-    simulation()
-    assert simulation.report.values > 200
 
 
 def planted(seeds: int = 40) -> Any:
