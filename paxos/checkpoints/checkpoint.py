@@ -12,7 +12,6 @@ import io
 import os
 import shutil
 import struct
-import time
 from collections.abc import Callable, Container, Iterable, Iterator
 from contextlib import closing, contextmanager
 from dataclasses import replace
@@ -37,8 +36,9 @@ from paxos.checkpoints.files import (
     write_manifest,
 )
 from paxos.checkpoints.manifest import INFLATES, PIECE, PLAIN, SMALL, ZSTD, Entry, Manifest, check_path
+from paxos.checkpoints.progress import Copy
 from paxos.checkpoints.receiver import CheckpointReceiver
-from paxos.errors import DamagedCheckpoint, StorageError
+from paxos.errors import CheckpointFailed, DamagedCheckpoint, StorageError
 from paxos.log._data_dir import sync_directory
 from paxos.log._files import File, Files
 from paxos.protocol._codec import checksum
@@ -55,8 +55,6 @@ Source = str | os.PathLike[str] | BinaryIO
 class CheckpointStore:
     """Reads and writes the checkpoints in the directory ``files``. ``DataDir.files()`` returns this directory.
 
-    ``rate`` is the largest speed of a writer, in bytes per second. None: no limit.
-
     Several threads may use a store at the same time. Each thread needs its own writer, reader or transfer. The methods
     raise these errors:
 
@@ -65,11 +63,10 @@ class CheckpointStore:
     - :class:`~paxos.errors.StorageError`: the operation is not possible now.
     """
 
-    def __init__(self, files: Files, *, rate: float | None = None) -> None:
+    def __init__(self, files: Files) -> None:
         self.files = files
         #: The damaged manifests that the last ``list()`` has found, each as (instance, problem).
         self.damaged: list[tuple[int, str]] = []
-        self._rate = rate
         self._busy: set[int] = set()  # instances of checkpoints that are being written, received or removed
         self._pins: dict[object, range] = {}
 
@@ -189,8 +186,10 @@ class CheckpointStore:
 
     # -- writing
 
-    def begin(self, instance: int, chain: int, signature: bytes, membership: bytes) -> CheckpointWriter:
-        """Begins a new checkpoint. An unfinished checkpoint of the same instance is removed first.
+    def begin(
+        self, instance: int, chain: int, signature: bytes, membership: bytes, copy: Copy | None = None
+    ) -> CheckpointWriter:
+        """Begins a new checkpoint, which ``copy`` accompanies. An unfinished checkpoint of the same instance is removed first.
 
         Raises StorageError if the checkpoint of this instance already exists.
         """
@@ -202,7 +201,7 @@ class CheckpointStore:
         except BaseException:
             self._busy.discard(instance)
             raise
-        return CheckpointWriter(self, head)
+        return CheckpointWriter(self, head, copy or Copy())
 
     def incoming(self, manifest: Manifest) -> CheckpointReceiver:
         """Begins to receive a checkpoint, or continues an unfinished transfer of the same checkpoint.
@@ -222,10 +221,10 @@ class CheckpointStore:
 
     def prove(self, manifest: Manifest, progress: Callable[[int, int], object] | None = None) -> Manifest:
         """Reads a new checkpoint from the disk and verifies it. Returns its manifest. Removes the checkpoint if it is
-        damaged. For ``progress``, see :meth:`verify`."""
+        damaged, or if ``progress`` breaks the work off. For ``progress``, see :meth:`verify`."""
         try:
             self.verify(manifest, progress)
-        except (DamagedCheckpoint, OSError):
+        except (DamagedCheckpoint, OSError, CheckpointFailed):
             self.remove(manifest.instance)
             raise
         return manifest
@@ -314,10 +313,6 @@ class CheckpointStore:
     def _piece_file(self, manifest: Manifest, index: int) -> PieceFile:
         return PieceFile(self.files, file_name(manifest.instance, DATA, index), manifest.entries[index])
 
-    def _paced(self, size: int) -> None:
-        if self._rate is not None:
-            time.sleep(size / self._rate)
-
 
 class CheckpointWriter:
     """Writes a new checkpoint. The checkpoint exists only after ``commit()``.
@@ -325,8 +320,9 @@ class CheckpointWriter:
     If the ``with`` block ends without ``commit()``, everything that was written is removed.
     """
 
-    def __init__(self, store: CheckpointStore, head: Manifest) -> None:
+    def __init__(self, store: CheckpointStore, head: Manifest, copy: Copy) -> None:
         self._store = store
+        self._copy = copy
         self._head = head
         self._streams: dict[tuple[int, str], StreamWriter] = {}
         self._ended = False
@@ -398,7 +394,7 @@ class CheckpointWriter:
                 f"checkpoint {self._head.instance} has {path or 'the stream'} of state machine {machine} already"
             )
         name = file_name(self._head.instance, DATA, len(self._streams))
-        stream = StreamWriter(self._store, self._store.files.create(name), machine, path)
+        stream = StreamWriter(self._copy, self._store.files.create(name), machine, path)
         self._streams[machine, path] = stream
         return stream
 
@@ -413,11 +409,11 @@ class StreamWriter:
     The end of the ``with`` block closes the stream. If the block ends with an exception, the stream is discarded.
     """
 
-    def __init__(self, store: CheckpointStore, file: File, machine: int, path: str) -> None:
+    def __init__(self, copy: Copy, file: File, machine: int, path: str) -> None:
         self.machine = machine
         self.path = path
         self.entry: Entry | None = None  # None until the whole stream is written
-        self._store = store
+        self._copy = copy
         self._file = file
         self._open = True
         self._first: bytearray | None = bytearray()  # first bytes of the stream, until `_decide` chooses the codec
@@ -497,6 +493,7 @@ class StreamWriter:
             self.give_up()
 
     def _take(self, data: memoryview) -> None:
+        self._copy.step()
         self._plain += len(data)
         if self._first is None:
             self._feed(data)
@@ -541,4 +538,4 @@ class StreamWriter:
         if self._unsynced >= SYNC_BYTES:
             self._file.sync()
             self._unsynced = 0
-        self._store._paced(len(data))
+        self._copy.wrote(len(data))

@@ -5,6 +5,7 @@ from __future__ import annotations
 import gc
 import logging
 import sys
+import threading
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 from pathlib import Path
@@ -17,6 +18,7 @@ from paxos.alarm import ends_process
 from paxos.checkpoints.checkpoint import CheckpointStore
 from paxos.checkpoints.manifest import Manifest
 from paxos.checkpoints.mirror import Mirror, MirrorDiffers, MirrorJob, OtherCode, obstacle
+from paxos.checkpoints.progress import Copy, FolderWatch
 from paxos.checkpoints.same_code import Code
 from paxos.checkpoints.snapshot import Cut, Held, TooLong, Writing, can_be_held
 from paxos.checkpoints.unapplied import reach, unapplied_in
@@ -26,7 +28,7 @@ from paxos.logs import logger
 from paxos.machine.statemachine import StateMachine, StateMachineFactory, has_files
 from paxos.system import schemas
 from paxos.system.records import Check
-from paxos.tasks.background import Background
+from paxos.tasks.background import Background, Workers
 
 __all__ = ["AppliedState", "Made", "Maker"]
 
@@ -48,6 +50,7 @@ PAUSE = 0.05
 MOST_HELD = 32 << 20
 #: Objects of these types are no state, and lead to the whole program.
 _NO_STATE: Final = (type, ModuleType, FunctionType, BuiltinFunctionType, MethodType, logging.Logger)
+CLOSED: Final = "the node was closed"
 
 
 T = TypeVar("T")
@@ -113,10 +116,11 @@ class Maker:
     The mirror reads the values from the log, so the node continues to apply values. Without a mirror, the state
     machines write their state on the thread that applies values. The checkpoint is then completed and verified in the
     background. If the log is long, and the snapshot takes only a moment, a copy in memory takes the place of the mirror.
+    A state machine may also only pin its state, and return a function that writes it. That function runs on ``workers``.
 
     ``factory`` creates the state machines of the mirror. None: no mirror. A mirror is also impossible if the state
     machines keep their state in files, or if another process cannot create them. ``rate`` limits the bytes per second
-    that the mirror writes.
+    that are written while the node applies values.
 
     If the files of ``code`` have changed, the checkpoint fails with OtherCode, and later ones are made without a mirror. The
     same holds for MirrorDiffers.
@@ -127,6 +131,7 @@ class Maker:
         engine: GroupEngine,
         store: CheckpointStore,
         background: Background,
+        workers: Workers,
         applied: AppliedState,
         directory: Path,
         factory: StateMachineFactory | None = None,
@@ -136,6 +141,7 @@ class Maker:
         self._engine = engine
         self._store = store
         self._background = background
+        self._workers = workers
         self._applied = applied
         self._directory = directory
         self._rate = rate
@@ -143,7 +149,11 @@ class Maker:
         self._large = False  # whether the state was found to be large since the last checkpoint began
         self._holdable = MOST_HELD  # the bytes of the largest snapshot that is worth an attempt in memory
         self._mirror: Mirror | None = None
-        self._verified = 0  # number of pieces that this process has verified, or written from memory
+        self._copy = Copy()  # the work of this process on the newest checkpoint
+        self._writing: Writing | None = None  # the checkpoint that is being made without a mirror
+        self._folders = FolderWatch(background)
+        self._released: list[Callable[[], object]] = []  # the calls of `when_released`
+        self._closing = threading.Lock()  # after `close`, no work may reach the workers
         if any(has_files(machine) or machine.last_applied() >= 0 for machine in applied.by_id.values()):
             factory = None
         elif factory is not None and (why := obstacle(factory)) is not None:
@@ -177,7 +187,7 @@ class Maker:
 
         ``newest`` is the newest checkpoint of this node. If ``here`` is True, no mirror is used.
         """
-        self._large = False
+        self._large, self._copy, self._mirror = False, self.new_copy(), None
         if here or self._factory is None:
             self._make_here(cut, done)
             return
@@ -204,9 +214,14 @@ class Maker:
         else:
             taken(None, None)
 
+    def new_copy(self) -> Copy:
+        """Returns a companion for work on the files of this group."""
+        files = self._engine.node.group(0).files()
+        return Copy(hurried=lambda: files.hurried)
+
     def _tries_memory(self, newest: Manifest | None) -> bool:
         return (
-            self._rate is None  # only the mirror keeps this limit
+            self._rate is None  # this limit would keep the copy in memory for long
             and not self._engine.alone  # no other node checks the results and the state, so the mirror must
             and self._engine.node.log_used() >= LONG_LOG
             and (newest is None or sum(entry.plain for entry in newest.entries) <= self._holdable)
@@ -224,10 +239,10 @@ class Maker:
         return held
 
     def _write_held(self, cut: Cut, held: Held) -> Manifest:
-        with Writing(self._store, cut, self._directory / "snapshot") as writing:
-            writing.put(held, partial(self._verify, 0, 0))
+        with Writing(self._store, cut, self._directory / "snapshot", self._copy) as writing:
+            writing.put(held)
             manifest = writing.commit()
-        return self._store.prove(manifest, self._verify)
+        return self._store.prove(manifest, self._copy.step)
 
     def _make_in_mirror(self, cut: Cut, done: Made, factory: StateMachineFactory, check: Check | None) -> None:
         status = self._engine.status()
@@ -257,45 +272,96 @@ class Maker:
                 raise OtherCode(file) from error
             finally:
                 self._store.files.relist()  # another process has written the files
-            return self._store.prove(manifest, self._verify)
+            return self._store.prove(manifest, self._copy.step)
 
         self._background.run(work, done)
 
     def _make_here(self, cut: Cut, done: Made) -> None:
-        writing = Writing(self._store, cut, self._directory / "snapshot")
+        copy = self._copy
+        writing = self._writing = Writing(self._store, cut, self._directory / "snapshot", copy)
 
-        def finish() -> Manifest:
+        def finish(failure: BaseException | None = None) -> Manifest:
+            copy.limit(self._rate)  # only now, because values had to wait for `take`
             with writing:
+                if failure is not None:
+                    raise failure
                 manifest = writing.commit()
-            return self._store.prove(manifest, self._verify)
+            return self._store.prove(manifest, copy.step)
 
-        def take() -> None:
+        def finished(manifest: Manifest | None, error: BaseException | None) -> None:
+            if writing.pinned:  # the system has refused a thread
+                writing.abort()
+            self._background.soon(partial(done, manifest, error))
+            calls, self._released = self._released, []
+            for call in calls:
+                call()
+
+        def hand_over(failure: BaseException | None) -> bool:
+            """Lets a worker call the functions of the state machines, if there are any. They may hang for ever."""
+            with self._closing:
+                if writing.pinned and copy.ended is None:
+                    self._workers.run(partial(finish, failure), finished)
+                    return True
+            if failure is not None or writing.pinned:
+                writing.abort()
+                raise failure or CheckpointFailed(copy.ended)
+            return False
+
+        def take() -> bool:
+            # The group may close before `taken` is called. So the functions must be on their way when this call ends.
             try:
                 writing.take(self._applied.by_id)
-            except BaseException:
-                writing.abort()
-                raise
+            except BaseException as error:
+                if ends_process(error):
+                    writing.abort()
+                    raise
+                return hand_over(error)
+            return hand_over(None)
 
-        def taken(_: None, error: BaseException | None) -> None:
-            if error is None:
+        def taken(handed_over: bool | None, error: BaseException | None) -> None:
+            if error is not None:
+                done(None, error)
+                if ends_process(error):
+                    raise error
+            elif not handed_over:
                 self._background.run(finish, done)
-                return
-            done(None, error)
-            if ends_process(error):
-                raise error
 
         self._applied.run(take, taken)
 
-    def _verify(self, done: int, total: int) -> None:
-        self._verified += 1
+    @property
+    def in_child(self) -> bool:
+        """Whether a child process makes the newest checkpoint."""
+        return self._mirror is not None
+
+    @property
+    def pinned(self) -> bool:
+        """Whether a function of a state machine still reads the state. Nothing may close or replace the state meanwhile."""
+        return self._writing is not None and self._writing.pinned
+
+    def when_released(self, call: Callable[[], object]) -> None:
+        """Runs ``call`` as soon as ``pinned`` is false, also after ``close``. Never runs it if the node ends before that."""
+        if not self.pinned:
+            call()
+        elif call not in self._released:
+            self._released.append(call)
 
     def progress(self) -> tuple[int, int]:
         """Returns two numbers that grow while a checkpoint is being made: the work that was done, and the CPU time of
         the child process."""
         work, cpu = self._mirror.progress() if self._mirror is not None else (0, 0)
-        return self._verified + work, cpu
+        if self._writing is not None and self._writing.has_folders:
+            work += self._folders.changes(self._writing.folder_bytes)
+        return self._copy.steps + work, cpu
 
     def break_off(self, why: str) -> None:
-        """Ends the child process, if there is one. The unfinished checkpoint fails with the error ``why``."""
+        """Ends the child process, or the function of a state machine. The unfinished checkpoint fails with the error ``why``."""
         if self._mirror is not None:
             self._mirror.cancel(why)
+        elif self.pinned:
+            self._copy.break_off(why)
+
+    def close(self) -> None:
+        """Ends all work on a checkpoint soon, however large the state is."""
+        with self._closing:
+            self._copy.break_off(CLOSED)
+        self.break_off(CLOSED)

@@ -178,6 +178,19 @@ class CheckpointManager:
         """The bytes of this node's newest checkpoint on the disk, or 0 if the node has no checkpoint."""
         return self._kept.newest.stored if self._kept.newest is not None else 0
 
+    def release(self, then: Callable[[], object]) -> bool:
+        """Returns whether the state may be closed or replaced now.
+
+        If a function of a state machine still copies the state, gives that checkpoint up, and returns False. Then calls
+        ``then`` when the function has ended, also after ``close``.
+        """
+        if not self._maker.pinned:
+            return True
+        self._progress.give_up()
+        self._maker.break_off("the checkpoint was given up, because this node replaces its state")
+        self._maker.when_released(then)
+        return False
+
     def budget(self) -> int:
         """Returns the largest desired size of the log of this node, in bytes."""
         return self._schedule.budget()
@@ -355,7 +368,7 @@ class CheckpointManager:
         """
         self._waiting.append(done)
         if self._progress.running:
-            if here:
+            if here and self._maker.in_child:
                 # The child process may wait forever for damaged data.
                 self._progress.give_up()
                 self._maker.break_off(
@@ -596,7 +609,7 @@ class CheckpointManager:
     async def _fetch_instead_of_making(self, applies: bool) -> None:
         # Another node makes a checkpoint when it is asked. Under writes, it could never meet a demand that rises each time.
         needed = self._state.applied + 1 if applies else self._engine.chosen()
-        if self._progress.running and self._state.hangs:
+        if self._progress.running and (self._state.hangs or self._maker.pinned):
             needed = max(needed, self._state.applied + 2)  # a snapshot that hangs occupies the files of its instance
         for _ in range(MASTER_WAITS + 2):
             if self.newest >= needed or await self._fetch(lambda: needed):
@@ -698,11 +711,15 @@ class CheckpointManager:
             return
         state = self._state
         resumes = state.resumes_from is not None and manifest.instance >= state.resumes_from
+        if self._maker.pinned and not state.stopped:
+            state.suspend()  # the function may hang, and the log must go on meanwhile
         if state.suspended or (state.stopped and not resumes):  # the replay or the next start restores the checkpoint
             self.failures.clear()
             self._continue_after(manifest, None)
         elif state.applying:
             state.when_idle(partial(self._install_if_new, manifest))
+        elif not self.release(partial(self._install_if_new, manifest)):
+            return
         elif self._older(manifest):
             self._run_restore(manifest, partial(self._continue_after, manifest))
         else:
@@ -710,7 +727,7 @@ class CheckpointManager:
 
     def _install_if_new(self, manifest: Manifest) -> None:
         if manifest.instance > self.newest and not (
-            self._state.differs or self._state.contains_skipped(manifest.instance)
+            self._closed or self._state.differs or self._state.contains_skipped(manifest.instance)
         ):
             self._install(manifest)
 
@@ -760,7 +777,7 @@ class CheckpointManager:
     def close(self) -> None:
         """Stops making checkpoints, fetching them, and sending them to other nodes."""
         self._closed = True
-        self._maker.break_off("the node was closed")
+        self._maker.close()
         if self._catching_up is not None:
             self._catching_up.cancel()
         self._kept.server.close()

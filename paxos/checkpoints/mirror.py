@@ -41,6 +41,7 @@ from typing import Any, Final
 
 from paxos.checkpoints.checkpoint import CheckpointStore, Manifest
 from paxos.checkpoints.files import MANIFEST, file_name
+from paxos.checkpoints.progress import Copy
 from paxos.checkpoints.same_code import Code
 from paxos.checkpoints.snapshot import Cut, Writing, restore_machines
 from paxos.checkpoints.unapplied import unapplied_in, values_in
@@ -375,13 +376,14 @@ def _import_main(how: str, what: str) -> None:
 def _make_checkpoint(job: MirrorJob) -> Manifest:
     folder = DataDir(job.directory)
     files = job.files(folder)
-    store = CheckpointStore(files, rate=job.rate)
-    with Writing(store, job.cut, job.work) as writing:
+    store = CheckpointStore(files)
+    with Writing(store, job.cut, job.work, Copy(job.rate)) as writing:
         state, first, chain = _restore_newest(job, store, SkipList(files))
         _replay(job, files, state, first, chain)
         if job.check is not None:
             state.compare(job.cut.instance, job.check)
         writing.take(state.machines)
+        writing.fill()
         _check_code(job.code)  # again, because methods may import further modules
         return writing.commit()
 

@@ -4,11 +4,15 @@ from __future__ import annotations
 
 import logging
 import re
+import time
+from collections.abc import Callable
 from typing import Final
 
 from paxos.alarm import Alarms
+from paxos.errors import CheckpointFailed
+from paxos.tasks.background import Background
 
-__all__ = ["HANGS", "STALLS", "Failures", "Progress"]
+__all__ = ["HANGS", "STALLS", "Copy", "Failures", "FolderWatch", "Progress"]
 
 
 #: If a checkpoint makes no progress for this number of seconds, the node gives it up.
@@ -20,6 +24,69 @@ STALLS: Final = 3.0
 COMPUTING: Final = 20
 #: Seconds between two measurements of the progress. A longer pause means that this whole process was stopped.
 EVERY: Final = 1.0
+#: A copy that waits for its rate notices after this many seconds that it was broken off.
+NAP: Final = 0.1
+
+
+class Copy:
+    """Accompanies work that copies a state: counts its progress, limits its speed, and lets another thread end it.
+
+    ``rate`` is the largest speed of writing, in bytes per second. None: no limit. ``hurried`` returns whether the node closes,
+    so that large files must be freed at once.
+    """
+
+    def __init__(self, rate: float | None = None, hurried: Callable[[], bool] = bool) -> None:
+        self._rate = rate
+        self.hurried = hurried
+        #: Grows as long as the work goes on.
+        self.steps = 0
+        #: Why the work was broken off, or None.
+        self.ended: str | None = None
+
+    def limit(self, rate: float | None) -> None:
+        """Changes the largest speed."""
+        self._rate = rate
+
+    def break_off(self, why: str) -> None:
+        """Makes the next step raise CheckpointFailed. May be called on any thread."""
+        self.ended = self.ended or why
+
+    def step(self, *_: object) -> None:
+        """Call this after each piece of the work."""
+        if self.ended is not None:
+            raise CheckpointFailed(self.ended)
+        self.steps += 1
+
+    def wrote(self, size: int) -> None:
+        """Waits as long as the rate demands for ``size`` bytes. This wait counts as progress."""
+        left = size / self._rate if self._rate else 0.0
+        while left > 0:
+            time.sleep(min(left, NAP))
+            left -= NAP
+            self.step()
+
+
+class FolderWatch:
+    """Notices that a state machine fills a folder. Measures in the ``background``, because there may be many files."""
+
+    __slots__ = ("_background", "_changes", "_measuring", "_size")
+
+    def __init__(self, background: Background) -> None:
+        self._background = background
+        self._measuring = False
+        self._size = self._changes = 0
+
+    def changes(self, measure: Callable[[], int]) -> int:
+        """Returns how often the size has changed so far, and begins to ``measure`` it again."""
+        if not self._measuring:
+            self._measuring = True
+            self._background.run(measure, self._measured)
+        return self._changes
+
+    def _measured(self, size: int | None, error: BaseException | None) -> None:
+        self._measuring = False
+        if size is not None and size != self._size:  # a folder that cannot be read shows no progress
+            self._size, self._changes = size, self._changes + 1
 
 
 class Progress:

@@ -7,17 +7,22 @@ import io
 import mmap
 import os
 import shutil
+import tempfile
 import time
+from collections import deque
 from collections.abc import Callable, Container, Iterator, Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, Self
 
 from typing_extensions import Buffer
 
-from paxos.checkpoints.checkpoint import CheckpointStore, Manifest
-from paxos.checkpoints.manifest import PIECE
+from paxos.checkpoints.checkpoint import CheckpointStore, Manifest, StreamWriter
+from paxos.checkpoints.progress import Copy
 from paxos.errors import ConfigError, StorageError
+from paxos.log.freeing import remove_tree
+from paxos.logs import logger
 from paxos.machine.replicated import Replicated
 from paxos.machine.statemachine import StateMachine, has_files, has_snapshot
 from paxos.system.group_table import GroupTable
@@ -30,6 +35,7 @@ __all__ = [
     "Held",
     "TooLong",
     "Writing",
+    "bytes_below",
     "can_be_held",
     "has_checkpoints",
     "restore_machines",
@@ -112,28 +118,41 @@ class Writing:
 
     Call ``take`` on the thread that uses the state machines. At this time, the state machines must have applied exactly
     the instances below ``cut.instance``. They may apply more instances as soon as ``take`` returns. You may call
-    ``commit`` on another thread. If the ``with`` block ends without ``commit``, everything that was written is removed.
+    the other methods on another thread. If the ``with`` block ends without ``commit``, everything that was written is removed.
 
     ``work`` is the path of a temporary directory for the files of state machines. The directory is created if it is
     needed, and removed later. It must be on the same file system as the data directory.
     """
 
-    def __init__(self, store: CheckpointStore, cut: Cut, work: Path) -> None:
+    def __init__(self, store: CheckpointStore, cut: Cut, work: Path, copy: Copy | None = None) -> None:
         self._work = work
+        self._copy = copy or Copy()
         self._taken: list[tuple[int, Path]] = []
-        self._writer = store.begin(cut.instance, cut.chain, cut.signature, cut.membership)
+        # The functions that state machines have returned, each with the stream that it writes to, if it has one.
+        self._functions: deque[tuple[Callable[[], object], StreamWriter | None]] = deque()
+        self._writer = store.begin(cut.instance, cut.chain, cut.signature, cut.membership, self._copy)
+
+    @property
+    def pinned(self) -> bool:
+        """Whether a state machine has returned a function that has not ended yet. ``fill`` and ``abort`` call it."""
+        return bool(self._functions)
 
     def take(self, machines: Mapping[int, StateMachine]) -> None:
         """Calls ``snapshot()`` or ``snapshot_files()`` of every state machine."""
         for id_, machine in machines.items():
             if has_files(machine):
-                directory = self._work / f"taken-{id_}"
-                _make_empty(directory)
+                self._work.mkdir(0o700, parents=True, exist_ok=True)
+                # The name is new, because the function of a closed node may still write into its own folder.
+                directory = Path(tempfile.mkdtemp(prefix=f"taken-{id_}-", dir=self._work))
                 self._taken.append((id_, directory))
-                machine.snapshot_files(directory)
+                if callable(function := machine.snapshot_files(directory)):
+                    self._functions.append((function, None))
             elif has_snapshot(machine):
-                with self._writer.stream(id_) as stream:
-                    machine.snapshot(stream)
+                stream = self._writer.stream(id_)
+                if callable(function := machine.snapshot(stream)):
+                    self._functions.append((function, stream))
+                else:
+                    stream.close()
             else:
                 raise ConfigError(
                     f"{type(machine).__name__} cannot be put into a checkpoint: it has neither snapshot() nor "
@@ -141,13 +160,32 @@ class Writing:
                 )
             self._add_table(_table_of(machine))
 
-    def put(self, held: Held, progress: Callable[[], object]) -> None:
-        """Takes the place of ``take``, on any thread. Calls ``progress`` after each piece."""
+    def fill(self) -> None:
+        """Calls the functions that the state machines have returned. ``commit`` does so, too."""
+        while self._functions:
+            function, stream = self._functions[0]
+            try:
+                function()
+            finally:
+                self._functions.popleft()
+            self._copy.step()  # the function may have caught the error of its writer
+            if stream is not None:
+                stream.close()
+
+    @property
+    def has_folders(self) -> bool:
+        """Whether a state machine fills a folder."""
+        return bool(self._taken)
+
+    def folder_bytes(self) -> int:
+        """Returns the bytes in the folders that the state machines fill. May be called on any thread."""
+        return sum(bytes_below(directory) for _, directory in self._taken)
+
+    def put(self, held: Held) -> None:
+        """Takes the place of ``take``, on any thread."""
         for id_, (data, table) in held.parts.items():
             with self._writer.stream(id_) as stream:
-                for start in range(0, len(data), PIECE):
-                    stream.write(data[start : start + PIECE])
-                    progress()
+                stream.write(data)
             self._add_table(table)
 
     def _add_table(self, table: bytes | None) -> None:
@@ -157,6 +195,10 @@ class Writing:
     def commit(self) -> Manifest:
         """Copies the files of the state machines into the checkpoint, completes the checkpoint, and makes it
         durable."""
+        if self._taken:
+            for left in set(self._work.iterdir()).difference(directory for _, directory in self._taken):
+                remove_tree(left, self._copy.hurried)  # a killed process has left it
+        self.fill()
         for id_, directory in self._taken:
             for path in _files_below(directory):
                 self._writer.add_file(id_, path.relative_to(directory).as_posix(), path)
@@ -166,15 +208,25 @@ class Writing:
 
     def abort(self) -> None:
         """Removes everything that was written. Does nothing after ``commit()``."""
+        self._release()
         self._writer.abort()
         self._clear()
 
+    def _release(self) -> None:
+        """Calls the remaining functions, because only they can release what their state machines have pinned."""
+        while self._functions:
+            self._copy.break_off("the checkpoint has failed")
+            try:
+                self.fill()
+            except Exception as error:
+                logger.debug("a snapshot of a checkpoint that has failed has ended with %r", error)
+
     def _clear(self) -> None:
-        for _, directory in self._taken:
-            shutil.rmtree(directory)
-        if self._taken:
+        taken, self._taken = self._taken, []
+        for _, directory in taken:
+            remove_tree(directory, self._copy.hurried)
+        if taken and self._work.exists() and not any(self._work.iterdir()):
             self._work.rmdir()
-        self._taken = []
 
     def __enter__(self) -> Self:
         return self
@@ -255,6 +307,16 @@ def _make_empty(directory: Path) -> None:
     if directory.exists():
         shutil.rmtree(directory)
     directory.mkdir(0o700, parents=True)
+
+
+def bytes_below(directory: Path) -> int:
+    """Returns the size of all files below a directory. Another thread may change them meanwhile."""
+    size = 0
+    for folder, _, names in os.walk(directory):
+        for name in names:
+            with suppress(FileNotFoundError):
+                size += os.lstat(os.path.join(folder, name)).st_size
+    return size
 
 
 def _files_below(directory: Path) -> Iterator[Path]:

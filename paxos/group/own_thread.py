@@ -20,7 +20,7 @@ from collections.abc import Callable, MutableMapping, Sequence
 from contextvars import copy_context
 from functools import partial
 from queue import SimpleQueue
-from typing import Any, Final, Protocol, TypeVar
+from typing import Any, Final, TypeVar
 
 from paxos.alarm import Alarms
 from paxos.engine._node_engine import GroupEngine
@@ -31,9 +31,9 @@ from paxos.group.state import GroupState
 from paxos.logs import logger
 from paxos.system.answers import Runs
 from paxos.system.machines import Machines
-from paxos.tasks.background import Background, Guard
+from paxos.tasks.background import Background, Guard, Workers
 
-__all__ = ["ThreadApplier", "WorkerThreads", "Workers"]
+__all__ = ["ThreadApplier", "WorkerThreads"]
 
 
 T = TypeVar("T")
@@ -48,21 +48,11 @@ KEPT_BYTES: Final = 16 << 20
 EVENT_BYTES: Final = 4096
 
 
-class Workers(Protocol):
-    """Runs methods of state machines outside the applying thread. The simulator has workers without threads."""
-
-    def run(self, work: Callable[[], T], done: Callable[[T | None, BaseException | None], object]) -> None:
-        """Runs ``work``. Then runs ``done(result, None)`` or ``done(None, error)`` on the applying thread."""
-
-    def close(self, seconds: float) -> None:
-        """Waits up to ``seconds`` for the methods that are running."""
-
-
 class WorkerThreads:
     """The threads of one node that run methods of state machines. ``background`` leads back to the applying thread.
 
     A method may hang for ever. So these threads do not keep the process alive, and a slow method keeps no other one waiting.
-    A group runs one method at a time, so there are never more threads than groups.
+    A group runs one method and one copy of its state at a time, so there are at most two threads for each group.
     """
 
     def __init__(self, background: Background) -> None:

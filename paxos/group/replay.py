@@ -40,6 +40,8 @@ class Replay:
         if applier.awaits_schema():
             return
         if not applier.stopped and self._checkpoints.newest > applier.applied + 1:
+            if not self._checkpoints.release(self._wake):
+                return
             self._checkpoints.restore_newest()
         elif not self.apply_piece(read_records):
             # A file that is being verified or fetched is about to replace a part of the log, so the end waits for it.
@@ -48,6 +50,10 @@ class Replay:
             return
         if not applier.applying:
             self._engine.poke()  # other groups have their turn before the next step
+
+    def _wake(self) -> None:
+        if not self._applier.state.closed:
+            self._engine.poke()
 
     def apply_piece(self, read_records: ReadRecords) -> bool:
         """Applies some instances of the files. Returns False if the files do not have the next instance."""

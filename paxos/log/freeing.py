@@ -9,6 +9,7 @@ from __future__ import annotations
 import contextlib
 import fcntl
 import os
+import shutil
 import signal
 import time
 from collections.abc import Callable, Iterator
@@ -16,7 +17,7 @@ from typing import Final
 
 from paxos.logs import logger
 
-__all__ = ["freed_in_steps"]
+__all__ = ["freed_in_steps", "remove_tree"]
 
 
 STEP: Final = 4 << 20
@@ -30,7 +31,8 @@ def freed_in_steps(directory: int, name: str, hurried: Callable[[], bool]) -> It
     """
     fd = None
     try:
-        if os.stat(name, dir_fd=directory).st_size > STEP:
+        # To open and close a hard link would end the locks that this process has on the file.
+        if (status := os.stat(name, dir_fd=directory)).st_size > STEP and status.st_nlink == 1:
             fd = os.open(name, os.O_RDWR | os.O_NOFOLLOW | os.O_NONBLOCK, dir_fd=directory)
     except OSError as error:
         logger.debug("%s is freed at once: %s", name, error)
@@ -45,6 +47,17 @@ def freed_in_steps(directory: int, name: str, hurried: Callable[[], bool]) -> It
             logger.debug("%s is freed at once: %s", name, error)
     finally:
         os.close(fd)
+
+
+def remove_tree(top: str | os.PathLike[str], hurried: Callable[[], bool]) -> None:
+    """Removes a folder with all its content, if it exists. Frees large files as :func:`freed_in_steps` does."""
+    if not os.path.lexists(top):
+        return
+    for _, _, names, directory in os.fwalk(top):
+        for name in names:
+            with freed_in_steps(directory, name, hurried):
+                os.unlink(name, dir_fd=directory)
+    shutil.rmtree(top)
 
 
 def _shorten(fd: int, hurried: Callable[[], bool]) -> None:

@@ -185,12 +185,13 @@ class Replicated(StateMachine):
         machine = serving(self)
         return _running_of(machine).answerer.answer(self, machine, queries)
 
-    def snapshot(self, writer: SnapshotWriter) -> None:
+    def snapshot(self, writer: SnapshotWriter) -> Callable[[], object] | None:
         machine = serving(self)
         running = _running_of(machine)
         running.state.check_class_values(running.class_values)
         writer.write(_HEAD.pack(_FORMAT, running.changed))
         running.state.write(machine, writer)
+        return None
 
     def restore(self, reader: SnapshotReader) -> None:
         number, changed = _HEAD.unpack(read_exactly(reader, _HEAD.size, f"the values of {type(self).__name__}"))

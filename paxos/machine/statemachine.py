@@ -252,7 +252,7 @@ class StateMachine:
     # The methods below are optional. They put the state into a checkpoint, either as a stream of bytes or as files.
     # Without these methods, the node keeps its whole log, and replays the log at each start.
 
-    def snapshot(self, writer: SnapshotWriter) -> None:
+    def snapshot(self, writer: SnapshotWriter) -> Callable[[], object] | None:
         """Writes the whole state. Define :meth:`restore` as well.
 
         - Equal states must give equal bytes on every node, so sort the content of dicts and sets.
@@ -262,6 +262,11 @@ class StateMachine:
         For a large state, the node calls this method in a child process, on a second copy of the state machine. This is
         possible only if another process can import the factory of the state machine. Otherwise the node calls this
         method on this object, and applies nothing until the method returns.
+
+        To avoid that pause, only pin the state here, for example with a read transaction, and return a function without
+        arguments that writes it. The node calls this function exactly once, on another thread, while it applies later
+        instances. The function must release its pin in a ``finally``, because ``writer.write`` raises if the node gives the
+        checkpoint up. The node neither restores this state machine nor closes its files while the function runs.
         """
         raise NotImplementedError(f"{type(self).__name__} has no snapshot()")
 
@@ -274,16 +279,16 @@ class StateMachine:
         """
         raise NotImplementedError(f"{type(self).__name__} has no restore()")
 
-    def snapshot_files(self, directory: Path) -> None:
+    def snapshot_files(self, directory: Path) -> Callable[[], object] | None:
         """Fills an empty directory with the files of the state. Define :meth:`restore_files` as well.
 
         Define this method instead of :meth:`snapshot` if the state is stored in files. If a state machine has both
         methods, the node calls only this one.
 
-        The node applies nothing until this method returns, so avoid copies. Make hard links to files that never change
-        again, or use the snapshot function of your database. The directory is on the same file system as the node's
-        data directory. It may contain only plain files and directories. The node copies them and then removes the
-        directory.
+        The node applies nothing until this method returns. So make hard links to files that never change again, or return
+        a function that fills the directory, as for :meth:`snapshot`. The node can neither slow down nor interrupt such a
+        function. The directory is on the same file system as the node's data directory. It may contain only plain files and
+        directories. The node copies them and then removes the directory.
         """
         raise NotImplementedError(f"{type(self).__name__} has no snapshot_files()")
 

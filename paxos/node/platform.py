@@ -13,9 +13,8 @@ from paxos.checkpoints.manager import CheckpointManager
 from paxos.checkpoints.policy import CheckpointPolicy
 from paxos.checkpoints.scrub import PAUSE
 from paxos.engine._node_engine import GroupEngine, NodeEngine
-from paxos.group.own_thread import Workers
 from paxos.machine.statemachine import StateMachineFactory
-from paxos.tasks.background import Background, NodeBackground
+from paxos.tasks.background import Background, NodeBackground, Workers
 
 __all__ = ["NewMaker", "Platform"]
 

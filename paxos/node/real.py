@@ -66,6 +66,7 @@ def open_node(
         **engine_options(options),
     )  # fmt: skip
     threads = Threads(engine.group(0).poke)
+    workers = WorkerThreads(threads)
     directory = Path(path).absolute()
 
     def new_maker(
@@ -77,12 +78,12 @@ def open_node(
         factory: StateMachineFactory,
     ) -> Maker:
         return Maker(
-            view, store, background, applied, place, factory if options.mirror else None,
+            view, store, background, workers, applied, place, factory if options.mirror else None,
             rate=options.checkpoint_rate or None, code=code,
         )  # fmt: skip
 
     platform = Platform(
-        engine=engine, background=threads, workers=WorkerThreads(threads), wall_clock=time.time_ns,
+        engine=engine, background=threads, workers=workers, wall_clock=time.time_ns,
         new_maker=new_maker, policy=CheckpointPolicy.of(options), directory=directory,
         addresses={node: address_text(*address) for node, address in book.items()},
         free_space=lambda: shutil.disk_usage(directory).free,

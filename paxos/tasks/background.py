@@ -18,7 +18,7 @@ from typing import Final, Protocol, TypeVar
 from paxos.alarm import Alarms, ends_process
 from paxos.logs import logger
 
-__all__ = ["Background", "Guard", "NodeBackground", "Serial", "Shared", "Threads"]
+__all__ = ["Background", "Guard", "NodeBackground", "Serial", "Shared", "Threads", "Workers"]
 
 T = TypeVar("T")
 
@@ -51,6 +51,16 @@ class NodeBackground(Background, Protocol):
 
     def deliver(self) -> None:
         """Runs all callbacks that are due. Use this method on the applying thread only."""
+
+
+class Workers(Protocol):
+    """Runs methods of state machines outside the applying thread. The simulator has workers without threads."""
+
+    def run(self, work: Callable[[], T], done: Callable[[T | None, BaseException | None], object]) -> None:
+        """Runs ``work``. Then runs ``done(result, None)`` or ``done(None, error)`` on the applying thread."""
+
+    def close(self, seconds: float) -> None:
+        """Waits up to ``seconds`` for the methods that are running."""
 
 
 class Guard:

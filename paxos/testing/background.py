@@ -126,7 +126,7 @@ class SimMaker(Maker):
         applied: AppliedState,
         directory: Path,
     ) -> None:
-        super().__init__(engine, store, background, applied, directory)
+        super().__init__(engine, store, background, SimWorkers(node), applied, directory)
         self._node = node
         self._paced_rate, self._in_child = options.checkpoint_rate, options.mirror
         self._job: tuple[Writing, Made] | None = None
@@ -138,6 +138,10 @@ class SimMaker(Maker):
     def hanging(self) -> bool:
         """Whether there is a child process that does nothing."""
         return self._job is not None and self.hangs_since is not None
+
+    @property
+    def in_child(self) -> bool:
+        return self._job is not None
 
     def slow_down(self, takes: int) -> None:
         """Makes the child process work for ``takes`` ns on each checkpoint."""
@@ -169,6 +173,7 @@ class SimMaker(Maker):
         writing = Writing(self._store, cut, self._directory / "snapshot")
         try:
             writing.take(self._applied.by_id)
+            writing.fill()
         except BaseException:
             writing.abort()
             raise
@@ -199,6 +204,7 @@ class SimMaker(Maker):
         return self._node.world.now if self.hangs_since is None else self.hangs_since, 0
 
     def break_off(self, why: str) -> None:
+        super().break_off(why)
         if self._job is None or self._node.closed:  # the child process ends with its node
             return
         (writing, done), self._job = self._job, None

@@ -104,7 +104,8 @@ def _replay(
     for instance, values in enumerate(instances, first):
         if fresh is not None and instance % every == 0:
             snapshot = io.BytesIO()
-            machine.snapshot(snapshot)
+            if callable(write := machine.snapshot(snapshot)):
+                write()
             snapshot.seek(0)
             machine = fresh()
             machine.paxos.instance = instance - 1

@@ -22,6 +22,7 @@ from checkpoint_parts import LARGE, MEMBERSHIP, MIB, SIGNATURE, SMALL, check, ki
 from paxos.checkpoints.checkpoint import CheckpointStore
 from paxos.checkpoints.files import PieceFile, StreamReader
 from paxos.checkpoints.manifest import PLAIN, ZSTD, Entry, Manifest, pieces_of
+from paxos.checkpoints.progress import Copy
 from paxos.errors import DamagedCheckpoint, StorageError
 from paxos.log._data_dir import DataDir
 from paxos.protocol._codec import checksum
@@ -218,12 +219,12 @@ def test_writing_keeps_its_rate_and_syncs_as_it_goes(monkeypatch: pytest.MonkeyP
         disk = MemoryDisk(seed)
         pauses: list[float] = []
         monkeypatch.setattr("time.sleep", pauses.append)
-        store = CheckpointStore(disk.folder().files(), rate=2 * MIB)
-        writer = store.begin(9, 77, SIGNATURE, MEMBERSHIP)
+        store = CheckpointStore(disk.folder().files())
+        writer = store.begin(9, 77, SIGNATURE, MEMBERSHIP, Copy(2 * MIB))
         stream = writer.stream(1)
         store.files.sync_directory()
         stream.write(data)
-        assert pauses == [0.5] * 4
+        assert sum(pauses) == pytest.approx(2)
         disk.ended(True)  # unsynced data may be lost, but the first 4 MiB are synced
         with disk.folder().files().open("0000000000000009-0.data") as file:
             assert file.read(0, 4 * MIB) == data[: 4 * MIB]
