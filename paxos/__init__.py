@@ -61,6 +61,7 @@ __all__ = [
     "DamagedBackup",
     "DamagedCheckpoint",
     "DamagedLog",
+    "DamagedState",
     "DirectoryInUse",
     "DiskFull",
     "Diverged",

@@ -41,6 +41,8 @@ Kind = Literal[
     "removed",
     "replaced",
     "schema-differs",
+    "state-damaged",
+    "state-set-aside",
     "stuck",
     "time-ahead",
     "unknown-version",

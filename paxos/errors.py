@@ -21,6 +21,7 @@ __all__ = [
     "DamagedBackup",
     "DamagedCheckpoint",
     "DamagedLog",
+    "DamagedState",
     "DirectoryInUse",
     "DiskFull",
     "Diverged",
@@ -239,6 +240,14 @@ class DamagedCheckpoint(StorageError):
 
 class DamagedBackup(StorageError):
     """A backup is damaged or incomplete. The message names the offset, and the data that is stored there."""
+
+
+class DamagedState(StorageError):
+    """A state machine with ``open_files`` raises this error if it finds its own stored state damaged.
+
+    The error never becomes a result. The node raises an alarm, sets the folder aside, and builds the state again from a
+    checkpoint and the log. Do not raise it for a full disk or a failed read, because a new state would not help then.
+    """
 
 
 class DirectoryInUse(StorageError):

@@ -7,6 +7,7 @@ import logging
 import sys
 import threading
 from collections.abc import Callable, Iterable, Mapping
+from contextlib import AbstractContextManager
 from functools import partial
 from pathlib import Path
 from types import BuiltinFunctionType, FunctionType, MethodType, ModuleType
@@ -25,7 +26,7 @@ from paxos.checkpoints.unapplied import reach, unapplied_in
 from paxos.engine._node_engine import GroupEngine
 from paxos.errors import CheckpointFailed
 from paxos.logs import logger
-from paxos.machine.statemachine import StateMachine, StateMachineFactory, has_files
+from paxos.machine.statemachine import StateMachine, StateMachineFactory, has_files, stores_state
 from paxos.system import schemas
 from paxos.system.records import Check
 from paxos.tasks.background import Background, Workers
@@ -86,6 +87,9 @@ class AppliedState(Protocol):
     def when_idle(self, call: Callable[[], object]) -> None: ...
     def suspend(self) -> None: ...
     def await_schema(self, version: int) -> None: ...
+    def restoring(self, manifest: Manifest, machines: list[int]) -> AbstractContextManager[None]: ...
+    def covered(self, instance: int) -> None: ...
+    def damaged(self, error: BaseException) -> bool: ...
     def restored(self, manifest: Manifest) -> None: ...
     def restore_failed(self, manifest: Manifest, error: BaseException) -> None: ...
     def fail(self, error: BaseException) -> None: ...
@@ -154,7 +158,7 @@ class Maker:
         self._folders = FolderWatch(background)
         self._released: list[Callable[[], object]] = []  # the calls of `when_released`
         self._closing = threading.Lock()  # after `close`, no work may reach the workers
-        if any(has_files(machine) or machine.last_applied() >= 0 for machine in applied.by_id.values()):
+        if any(has_files(machine) or stores_state(machine) for machine in applied.by_id.values()):
             factory = None
         elif factory is not None and (why := obstacle(factory)) is not None:
             factory = None

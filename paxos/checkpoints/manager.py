@@ -48,6 +48,7 @@ from paxos.errors import (
 )
 from paxos.machine.statemachine import has_files, has_snapshot
 from paxos.members.membership import Table, true_from
+from paxos.system.records import SYSTEM
 from paxos.system.schemas import SchemaPending
 from paxos.tasks.messages import AskCopy, AskOffer, Offer
 from paxos.tasks.peers import Peers
@@ -234,16 +235,18 @@ class CheckpointManager:
             return None  # these state machines only stand in for those that could not be made, or restored
         # Restoring a checkpoint is faster than replaying the whole log. But the restore is unnecessary if a state
         # machine stores its own state, and the log has all instances after that state.
+        # If all such states are as new as the checkpoint, only the state in memory is restored.
+        older = [id_ for id_, instance in last.items() if instance < chosen.instance - 1]
         if (
             not needed
             and log.formed
             and chosen.instance <= log.chosen
-            and any(instance >= 0 for instance in last.values())
+            and (not older or any(last[id_] >= 0 for id_ in older if id_ != SYSTEM))
         ):
             return None
         if restore:
             try:
-                self._restore(chosen, [id_ for id_, instance in last.items() if instance < chosen.instance - 1])
+                self._restore(chosen, older)
             except SchemaPending as pending:
                 self._state.await_schema(pending.version)
         if not log.formed:
@@ -251,7 +254,8 @@ class CheckpointManager:
         return chosen
 
     def _restore(self, manifest: Manifest, machines: list[int]) -> None:
-        restore_machines(self.store, manifest, self._state.by_id, self._directory / "restored", machines)
+        with self._state.restoring(manifest, machines):
+            restore_machines(self.store, manifest, self._state.by_id, self._directory / "restored", machines)
 
     def restore_newest(self) -> None:
         """Restores the state machines from the newest checkpoint of this node. They may do so on their own thread."""
@@ -468,7 +472,9 @@ class CheckpointManager:
             self._tell_engine()
             self._begin(here=True)
             return
-        if manifest is None:
+        if error is not None and self._state.damaged(error):
+            self._alarms.log(logging.WARNING, "no checkpoint was made, because the stored state is damaged: %s", error)
+        elif manifest is None:
             self._schedule.pause(MAKE_AGAIN)
             if not self._progress.given_up:  # otherwise the reason was reported already
                 assert error is not None
@@ -520,6 +526,7 @@ class CheckpointManager:
     def _keep(self, manifest: Manifest) -> None:
         """Registers a new checkpoint that is durable and verified."""
         self.unapplied.covered(manifest.instance)
+        self._state.covered(manifest.instance)
         self._kept.add(manifest)
 
     # -- damage

@@ -6,27 +6,39 @@ import logging
 import math
 import threading
 from collections.abc import Callable, MutableMapping, Sequence
-from typing import ClassVar, Final, TypeVar
+from contextlib import AbstractContextManager, nullcontext
+from functools import partial
+from typing import Any, ClassVar, Final, TypeVar
 
 from paxos.alarm import Alarms, ends_process
 from paxos.checkpoints.manifest import Manifest
 from paxos.engine._node_engine import GroupEngine
 from paxos.engine._receiver import Receiver
 from paxos.engine.events import UNKNOWN, Event, Settled
-from paxos.errors import ConfigError, Diverged, SchemaDiffers, UnknownVersion, WrongDirectory, error_repr
+from paxos.errors import (
+    ConfigError,
+    DamagedState,
+    Diverged,
+    NotAvailable,
+    SchemaDiffers,
+    UnknownVersion,
+    WrongDirectory,
+    error_repr,
+)
 from paxos.group.proposals import SKIPPED, Proposals
 from paxos.group.reads import GRACE
 from paxos.group.state import GroupState
 from paxos.logs import logger
-from paxos.machine.statemachine import StateMachine
+from paxos.machine.statemachine import StateMachine, stores_state
 from paxos.system.answers import Runs
 from paxos.system.machines import Machines
+from paxos.system.marks import REPAIRS, MarkedMachines
 from paxos.system.records import Check
 from paxos.system.results import OtherResults, ways_on
-from paxos.system.schemas import Code
+from paxos.system.schemas import Code, SchemaPending
 from paxos.system.skip_list import ValueId, advice
 
-__all__ = ["Applier"]
+__all__ = ["Applier", "Reader"]
 
 
 T = TypeVar("T")
@@ -50,8 +62,8 @@ class Applier(Receiver):
 
     # A node may have thousands of groups. With slots, the attributes share few cache lines.
     __slots__ = (
-        "_alarms", "_claimed", "_engine", "_proof", "_proposals", "_rewinding", "_unanswered", "_warns_at",
-        "awaited", "machines", "restores", "resumes_from", "state", "suspended", "thread",
+        "_alarms", "_claimed", "_engine", "_proof", "_proposals", "_rewinding", "_unanswered",
+        "_warns_at", "awaited", "machines", "marked", "restores", "resumes_from", "state", "suspended", "thread",
     )  # fmt: skip
 
     def __init__(
@@ -91,7 +103,9 @@ class Applier(Receiver):
         self._warns_at: int | None = None
         #: The other thread on which a method of the state machines runs now, or None.
         self.thread: threading.Thread | None = None
-        if len(proposals.machines) == 1:
+        #: The same object as ``machines`` if a state machine has marks, else None.
+        self.marked = machines if isinstance(machines, MarkedMachines) else None
+        if len(proposals.machines) == 1 and self.marked is None:
             self.apply_batch = proposals.machines[self.machine].apply_batch
 
     # -- the thread of the state machines
@@ -160,6 +174,108 @@ class Applier(Receiver):
         self.suspended, self._rewinding = False, True
         self._engine.deliver_after(instance - 1)
 
+    # -- a state on disk
+
+    def open_files(self) -> None:
+        """Opens the stored states, and finds out how far they are. Call this first, at the start of the group."""
+        if self.marked is not None:
+            self.marked.open(None)
+            self.applied, self._claimed = min(self.marked.last.values()), max(self.marked.last.values())
+            self.marked.results.jump_to(self.applied + 1)
+            self.load_system()
+
+    def load_system(self) -> None:
+        """Prepares the system state for a replay from marks. The group may have to wait for a schema first."""
+        try:
+            if self.marked is not None and self.marked.load_system():
+                self.restores += 1
+        except SchemaPending as pending:
+            self.await_schema(pending.version)
+
+    def close_files(self) -> None:
+        """Closes the stored states, as soon as no other thread uses them."""
+        if self.marked is not None and (self.own_thread or not self.applying):  # else its thread was left behind
+            self.marked.close()
+
+    def held(self) -> AbstractContextManager[None]:
+        """Keeps the stored states open while another thread uses them."""
+        return nullcontext() if self.marked is None else self.marked.held()
+
+    def restoring(self, manifest: Manifest, machines: list[int]) -> AbstractContextManager[None]:
+        """Surrounds the restore of these state machines, on the thread of the restore."""
+        if self.marked is None:
+            return nullcontext()
+        return self.marked.restoring(machines, manifest.instance - 1, manifest.chain, manifest.signature)
+
+    def covered(self, instance: int) -> None:
+        """Notes that this node has a checkpoint of the instances below this one."""
+        if self.marked is not None:
+            self.marked.covered(instance)
+
+    @property
+    def damage(self) -> DamagedState | None:
+        """Why the stored state must be built again. None: no repair waits for its begin."""
+        return None if self.marked is None else self.marked.damage
+
+    def readable(self) -> int:
+        """Returns the number of instances that a read of a group with marks may count on. -1: it must wait."""
+        return -1 if self._lacks_goal() else self.applied + 1
+
+    def _lacks_goal(self) -> bool:
+        return self.marked is not None and (self.damage is not None or self.marked.goal >= 0)
+
+    def _note_progress(self, marked: MarkedMachines) -> None:
+        if 0 <= marked.goal <= self.applied and marked.reach_goal():
+            self.restores += 1
+
+    def damaged(self, error: BaseException) -> bool:
+        """Takes an error of a state machine. Returns whether it says that the state is damaged, and a repair follows."""
+        if self.marked is None or not isinstance(error, DamagedState) or self.stopped:
+            return False
+        if self.damage is None:
+            self.marked.note_damage(error)
+            self.state.need_checkpoint(True)
+            self.suspend()
+        return True
+
+    def repair(self, has_checkpoint: bool) -> None:
+        """Takes the group back to the time before instance 0, so that the replay builds the state again (rule 16)."""
+        marked, error = self.marked, self.damage
+        assert marked is not None
+        assert error is not None
+        if len(marked.repairs) > REPAIRS:
+            self._give_up(
+                error, f"It was built again {REPAIRS} times within an hour. Check the disk and the state machine"
+            )
+            return
+        in_memory = [each for each in self._proposals.machines.values() if not stores_state(each)]
+
+        def work() -> BaseException | None:
+            try:
+                marked.empty_folders(error)
+            except Exception as failure:
+                return failure
+            return None
+
+        def done(failure: BaseException | None, no_thread: BaseException | None) -> None:
+            if (failure := failure or no_thread) is not None:
+                self._give_up(error, f"The repair has raised {error_repr(failure)}. Remove the cause")
+            elif in_memory and not has_checkpoint:
+                self._give_up(
+                    error, "Other state machines of the group are in memory, and have no checkpoint to go back to"
+                )
+            else:
+                marked.start_again(self.applied)
+                self.applied, self.chained = -1, False
+                self._claimed = min(self._claimed, max(marked.last.values()))
+
+        self.run(work, done)
+
+    def _give_up(self, error: DamagedState, why: str) -> None:
+        text = f"the stored state is damaged: {error}. {why}"
+        self._alarms.sound("state-damaged", "%s. This node applies no values until its restart, but still votes", text)
+        self.state.fail(error, text)
+
     # -- the fast path
 
     def open_fast_path(self) -> None:
@@ -202,8 +318,12 @@ class Applier(Receiver):
         try:
             if instance != self.applied + 1:
                 raise RuntimeError(f"instance {instance} was delivered after instance {self.applied}")
-            results = self.timed(self.machines.apply, instance, runs)
+            apply = self.machines.apply if self.marked is None else partial(self.marked.apply_marked, chain)
+            results = self.timed(apply, instance, runs)
         except BaseException as error:
+            if self.damaged(error):
+                self.pass_over(instance, settled)
+                return
             self._apply_failed(instance, error)
             return
         finally:
@@ -219,6 +339,8 @@ class Applier(Receiver):
         self.applied = instance
         self._rewinding = False
         self.checksum, self.chained = chain, True
+        if self.marked is not None:
+            self._note_progress(self.marked)
         if self._unanswered:
             settled = self._unanswered.pop(instance, settled)
         if not settled:
@@ -396,6 +518,8 @@ class Applier(Receiver):
         After a crash, the log may not say that its last record was chosen. A master knows. But stale reads and checkpoints need
         no other node, so they wait for a master only for ``GRACE``.
         """
+        if self.marked is not None and self._lacks_goal():
+            return True
         if (proof := self._proof) is None:
             return False
         (own, heard, until), end = proof, self.applied + 1
@@ -472,3 +596,31 @@ class Applier(Receiver):
             self.state.resume()
             self._engine.deliver_after(self.applied)  # the failed group has dropped the later instances
         self._engine.poke()  # reads may wait for these instances
+        if self.marked is not None:
+            try:
+                self.marked.check_chain(last, manifest.chain)
+            except DamagedState as error:
+                self.damaged(error)
+            else:
+                self._note_progress(self.marked)
+
+
+class Reader(StateMachine):
+    """Takes the place of a state machine in the reads of a group with marks. A read may find the state damaged."""
+
+    def __init__(self, machine: StateMachine, applier: Applier) -> None:
+        self._machine, self._applier = machine, applier
+
+    def read_batch(self, queries: Sequence[Any]) -> Sequence[object]:
+        applier = self._applier
+        if applier.damage is None:
+            try:
+                return self._machine.read_batch(queries)
+            except DamagedState as error:
+                applier.damaged(error)
+        raise applier.state.explain(
+            NotAvailable(
+                f"the stored state of this node is damaged ({applier.damage}), and the node builds it again; nothing was "
+                "read. Try again, or try another node"
+            )
+        )

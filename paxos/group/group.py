@@ -149,6 +149,7 @@ class Group:
         first group restores here in any case: the node needs its table of groups.
         """
         applier = self.applier
+        applier.open_files()
         applier.machines.skips.begin(applier.last())
         log = self.engine.recovered()
         applier.begin_replay(log.chosen)
@@ -158,10 +159,10 @@ class Group:
         if manifest is not None and not restores_later:
             applier.restored(manifest)
         if applier.applied + 1 < log.first_kept and not applier.own_thread:
-            while not applier.awaited and self.replay.apply_piece(self._read_records):
+            while not applier.suspended and self.replay.apply_piece(self._read_records):
                 pass
         first = max(applier.applied + 1, 0 if manifest is None else manifest.instance)
-        later = applier.own_thread or applier.awaited > 0
+        later = applier.own_thread or applier.suspended
         replays = later and first < log.first_kept <= self.checkpoints.unapplied.end(first)
         restores_later = restores_later and manifest is not None
         self.state.need_checkpoint(restores_later or (first < log.first_kept and not replays and self.error is None))
@@ -471,3 +472,5 @@ class Group:
         self.tasks.close(self.state.gone)
         self.upkeep.close(self.state.gone)
         self.checkpoints.abandon()
+        if self.applier.marked is not None and self.checkpoints.release(self.applier.close_files):
+            self.applier.close_files()

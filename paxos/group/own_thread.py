@@ -176,7 +176,8 @@ class ThreadApplier(Applier):
         def call() -> T:
             self.thread = threading.current_thread()
             try:
-                return work()
+                with self.held():
+                    return work()
             finally:
                 self.thread = None
 
@@ -274,9 +275,13 @@ class ThreadApplier(Applier):
                 self._applied(instance, chain, results, settled)
                 return
             assert error is not None
-            self._apply_failed(instance, error)
+            if self.damaged(error):
+                self.pass_over(instance, settled)
+            else:
+                self._apply_failed(instance, error)
 
-        self.run(partial(self.timed, self.machines.apply, instance, runs), done)
+        apply = self.machines.apply if self.marked is None else partial(self.marked.apply_marked, chain)
+        self.run(partial(self.timed, apply, instance, runs), done)
 
     def report_left_behind(self, seconds: float) -> None:
         if self.thread is None:  # only the applying thread hangs

@@ -3,7 +3,7 @@
 The values of a group may leave the log before its state machines have applied them, for example while a method hangs. They are
 then in a fetched checkpoint, or in the files of :mod:`paxos.checkpoints.unapplied`. Such a group is *suspended*: it applies
 nothing that the engine delivers. It first restores the checkpoint, and applies the files. Then the engine delivers the later
-instances again. A group is also suspended while it waits for a schema.
+instances again. A group is also suspended while it waits for a schema, and before a damaged state is built again.
 """
 
 from __future__ import annotations
@@ -39,7 +39,15 @@ class Replay:
         applier = self._applier
         if applier.awaits_schema():
             return
-        if not applier.stopped and self._checkpoints.newest > applier.applied + 1:
+        if not applier.stopped and applier.damage is None:
+            applier.load_system()
+            if applier.awaited:
+                return
+        if not applier.stopped and applier.damage is not None:
+            if not self._checkpoints.release(self._engine.poke):
+                return
+            applier.repair(self._checkpoints.newest > 0)
+        elif not applier.stopped and self._checkpoints.newest > applier.applied + 1:
             if not self._checkpoints.release(self._wake):
                 return
             self._checkpoints.restore_newest()
@@ -64,6 +72,8 @@ class Replay:
             self._values = None
             return False
         while self._values and not applier.applying and not applier.awaits_schema(self._values[0][2]):
+            if applier.damage is not None and not applier.stopped:
+                break
             instance, chain, runs = self._values.popleft()
             self._next = instance + 1
             read_records(instance, runs)

@@ -165,7 +165,8 @@ class KvStateMachine(StateMachine):
         """Returns the number of keys, their memory, and the memory limit. Nodes compare these, because most replies are OK."""
         return len(self._data), self._used, self._state.limit
 
-    def last_applied(self) -> int:
+    @property
+    def applied(self) -> int:
         """The last applied instance, or -1 if there is none."""
         return self._state.applied
 

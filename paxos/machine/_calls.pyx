@@ -12,6 +12,7 @@ from types import GenericAlias
 from paxos.alarm import ends_process
 from paxos.codec._shapes import first_misfit
 from paxos.codec.errors import Malformed, Unavailable, Unstorable
+from paxos.errors import DamagedState
 from paxos.machine import outcomes as _outcomes
 
 cdef extern from "Python.h":
@@ -182,6 +183,8 @@ cdef class Decoder:
             try:
                 result = plan.run(*values)
             except plan.method.raises as error:
+                if isinstance(error, DamagedState):     # only this node has it
+                    raise
                 outcomes.append(raised(error))
                 continue
             if emitting.refusal is not None:
@@ -264,7 +267,7 @@ cdef class Answerer:
             except Unstorable as error:
                 outcome = _outcomes.of_query(result, error, self.results)
         except BaseException as error:
-            if method is not None or ends_process(error):
+            if method is not None or ends_process(error) or isinstance(error, DamagedState):
                 raise
             outcome = _outcomes.raised_by_query(error, self.results)
         finally:

@@ -30,7 +30,7 @@ from paxos.machine.inspection import Span
 from paxos.machine.methods import Declaration, name_in
 from paxos.machine.rules import CONVERT, Rules, rules_of
 from paxos.machine.state import State, state_of
-from paxos.machine.statemachine import SnapshotReader, SnapshotWriter, StateMachine, read_exactly
+from paxos.machine.statemachine import SnapshotReader, SnapshotWriter, StateMachine, has_marks, read_exactly
 
 __all__ = ["Replicated", "emit_into", "misfits", "serving", "states_of", "wake", "why_refused"]
 
@@ -63,6 +63,9 @@ class Replicated(StateMachine):
     10
 
     All nodes call the same commands in the same order. So a command must not use clocks or random numbers.
+
+    **State on disk.** With :meth:`open_files`, the attributes are no state, and may hold anything, such as a connection. The
+    class then writes its own snapshots.
 
     **New versions.** The cluster stores the *schema* of the class: its state, its commands, and all classes in them. To change
     the schema, keep the old class as ``BankV1``. Give the new class ``versions = (1, 2)``, and a method
@@ -208,8 +211,10 @@ class Replicated(StateMachine):
         """Returns a checksum of the whole state. :func:`paxos.testing.simulate` compares it between the nodes.
 
         Running nodes compare samples of the state instead. If you override this method, they compare its result, and writes
-        wait while it runs.
+        wait while it runs. A state on disk is compared only if you override it.
         """
+        if has_marks(self):
+            return ""
         machine = serving(self)
         return f"{Walk(machine, sys.maxsize, exact=True).whole(machine):016x}"
 
@@ -248,10 +253,14 @@ def _start(machine: Replicated, new: Replicated, *, newest: bool) -> _Running:
     state = state_of(new, newest=newest)
     if not state.rules.commands.methods:
         raise TypeError(f"{kind.__name__} has no commands: mark the methods that change its state with @paxos.command")
-    _check_transients(new)
+    if any([rules.on_disk for rules in state.rules.chain]):
+        _check_on_disk(kind, state.rules)
+    else:
+        _check_transients(new)
     if state.rules.events and kind.last_applied is not StateMachine.last_applied:
         raise TypeError(
-            f"{kind.__name__} has last_applied(), so a replay would not bring its events back. Remove that method"
+            f"{kind.__name__} has last_applied(), so a replay would not bring its events back. Define open_files(), "
+            "close_files(), commit_instance() and marks() in its place"
         )
     written = io.BytesIO()
     if state.rules.older is not None:
@@ -272,6 +281,20 @@ def _running_of(machine: Replicated) -> _Running:
     if running is None:  # no node has this object, and it may not be new any more
         running = _start(machine, type(machine)() if _needs_no_arguments(type(machine)) else machine, newest=False)
     return running
+
+
+def _check_on_disk(kind: type[Replicated], rules: Rules) -> None:
+    if rules.older is not None:
+        raise TypeError(
+            f"{kind.__name__} has {CONVERT}(), which cannot convert a state on disk. Keep the commands as they are, and let "
+            "self.paxos.version decide what they do. For other commands, make a group of a new kind"
+        )
+    streams = kind.snapshot is not Replicated.snapshot and kind.restore is not Replicated.restore
+    if not streams and kind.snapshot_files is StateMachine.snapshot_files:
+        raise TypeError(
+            f"{kind.__name__} has open_files(), so its attributes are not its state. Define snapshot() and restore(), or "
+            "snapshot_files() and restore_files()"
+        )
 
 
 def _check_transients(machine: Replicated) -> None:

@@ -33,6 +33,8 @@ class Rules:
 
     def __init__(self, owner: type) -> None:
         self.owner = owner
+        #: Whether the state is in files. The attributes are no state then.
+        self.on_disk = getattr(owner, "open_files", StateMachine.open_files) is not StateMachine.open_files
         #: The rules of the class that serves the older versions, or None.
         self.older = _older_rules(owner)
         lowest, highest = known_versions(owner)
@@ -48,7 +50,7 @@ class Rules:
 
         #: The annotations of the state and of the commands. They are the schema.
         self.logged = Annotations()
-        self.hints, self.attributes = self._state(self.logged)
+        self.hints, self.attributes = ({}, {}) if self.on_disk else self._state(self.logged)
         commands = {name: each for name, each in declarations.items() if not each.is_query}
         signatures = {name: Signature(owner, name, each, self.logged) for name, each in commands.items()}
         emitted = [kind for base in owner.__mro__[::-1] for kind in own_events(base)]

@@ -22,7 +22,7 @@ from paxos.codec.errors import Malformed, Unavailable, Unstorable
 from paxos.codec.table import Table
 from paxos.machine._checksums import checksum_of
 from paxos.machine.replicated import Replicated, serving, states_of
-from paxos.machine.statemachine import StateMachine
+from paxos.machine.statemachine import StateMachine, has_marks
 
 __all__ = ["LARGEST", "choose", "take"]
 
@@ -106,7 +106,8 @@ def _has_own_digest(root: StateMachine) -> bool:
 def _is_in_attributes(*machines: StateMachine) -> bool:
     """A class with its own checkpoints may have other attributes after a restore, and yet the same state."""
     return all(
-        type(each).snapshot is Replicated.snapshot and type(each).restore is Replicated.restore for each in machines
+        type(each).snapshot is Replicated.snapshot and type(each).restore is Replicated.restore and not has_marks(each)
+        for each in machines
     )
 
 

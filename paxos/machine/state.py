@@ -57,11 +57,15 @@ class State:
             for each in (self.logged, self.stored):
                 each.declare(kind, Place(f"a new {owner.__name__}", True))
         #: The codec of the state.
-        self.table = Table(self.stored.classes, {**self.stored.fields, owner: rules.attributes}, owner)
+        self.table = (
+            Table({}, {})
+            if rules.on_disk
+            else Table(self.stored.classes, {**self.stored.fields, owner: rules.attributes}, owner)
+        )
         #: The attributes of classes that a command might assign by mistake, with their classes.
         self._in_classes = [
             (base, name)
-            for kind in (owner, *self.stored.in_state)
+            for kind in (() if rules.on_disk else (owner, *self.stored.in_state))
             for base, name in _class_attributes(kind)
             if kind is not owner or name not in rules.settings
         ]
@@ -142,6 +146,10 @@ def state_of(machine: object, *, newest: bool) -> State:
     """
     owner: type = type(machine)
     rules, own = rules_of(owner), attributes(machine)
+    if rules.on_disk:
+        _check_abstract(state := _state(rules, (), ()))
+        _check_subclasses(rules)
+        return state
     unannotated = tuple(sorted(own.keys() - rules.attributes.keys()))
     _check_caches(owner)
     shown: tuple[type, ...] = ()

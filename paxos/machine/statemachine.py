@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import difflib
 import inspect
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, ClassVar, Final, Literal, Never, Protocol, TypeAlias
 from weakref import WeakSet
@@ -22,9 +22,11 @@ __all__ = [
     "StateMachine",
     "StateMachineFactory",
     "has_files",
+    "has_marks",
     "has_snapshot",
     "make_machines",
     "read_exactly",
+    "stores_state",
     "validates",
 ]
 
@@ -64,14 +66,31 @@ class SnapshotReader(Protocol):
 _CALLS: Final[dict[str, tuple[object, ...]]] = {
     "apply": (0, b""), "apply_batch": (0, ()), "validate": (b"",), "last_applied": (), "read": (None,),
     "read_batch": ((),), "snapshot": (None,), "restore": (None,), "snapshot_files": (None,), "restore_files": (None,),
-    "wake_at": (), "wake": (),
+    "wake_at": (), "wake": (), "open_files": (None,), "close_files": (), "commit_instance": (0, b"", 0), "marks": (),
 }  # fmt: skip
+#: A state machine has all of these methods, or none.
+_OF_MARKS: Final = "open_files", "close_files", "commit_instance", "marks"
 #: For each of these methods: the functions that have passed the check.
 _CHECKED: Final[dict[str, WeakSet[object]]] = {method: WeakSet() for method in _CALLS}
 
 
 def _name_taken(kind: type) -> ConfigError:
     return ConfigError(f"{kind.__name__}: the node sets `paxos`, so give your attribute another name")
+
+
+def _check_marks(kind: type[StateMachine]) -> None:
+    missing = [name for name in _OF_MARKS if getattr(kind, name) is getattr(StateMachine, name)]
+    if len(missing) == len(_OF_MARKS):
+        return
+    if missing:
+        there = next(name for name in _OF_MARKS if name not in missing)
+        raise ConfigError(
+            f"{kind.__name__} has {there}() but no {missing[0]}(): a state on disk needs all of {', '.join(_OF_MARKS)}"
+        )
+    if kind.last_applied is not StateMachine.last_applied:
+        raise ConfigError(
+            f"{kind.__name__} has marks(), which takes the place of last_applied(). Remove last_applied()"
+        )
 
 
 class StateMachine:
@@ -94,6 +113,8 @@ class StateMachine:
     **Versions.** If new code gives a value another effect, it must keep the old rules, too. Write ``versions = (1, 2)`` into the
     class body, and let ``self.paxos.version`` decide. This is the version in force at the present instance. In ``restore`` it is
     the version of the snapshot. :meth:`paxos.Admin.upgrade` raises it on all nodes at the same instance.
+
+    **State on disk.** A state that is too large for memory lives in files. See :meth:`open_files`.
 
     **Errors.** If your application rejects a value, return the error as the result. If ``apply`` raises an exception,
     this node stops applying values until it is restarted. The value may have been applied in part. The same exception
@@ -162,6 +183,7 @@ class StateMachine:
             raise ConfigError(
                 f"{name} has wake_at() but no wake(): define both, because one says when to call the other"
             )
+        _check_marks(kind)
         annotated = any("paxos" in annotated_names(each) for each in kind.__mro__)
         if annotated or kind.paxos is not StateMachine.paxos:
             raise _name_taken(kind)
@@ -181,8 +203,8 @@ class StateMachine:
         The node calls this method once for every instance, in order. ``values`` is empty if the instance has no value
         for this state machine. The default implementation calls :meth:`apply` for each value.
 
-        Override this method for speed, or if the state machine stores its own state. If it stores its own state, commit
-        the effects of all values together with the number of the instance. Never commit a part of an instance.
+        Override this method for speed. With :meth:`open_files`, commit nothing here. With :meth:`last_applied`, commit the
+        effects of all values together with the number of the instance. Never commit a part of an instance.
         """
         apply = self.apply
         return [apply(instance, value) for value in values]
@@ -214,7 +236,8 @@ class StateMachine:
         """Changes the state because the time of :meth:`wake_at` has come. It should make ``wake_at`` return a later time.
 
         All nodes call this method at the same instance, before ``apply_batch``. If nobody proposes a value, the master
-        proposes an empty instance. The rules for ``apply`` hold for this method, too.
+        proposes an empty instance. The rules for ``apply`` hold for this method, too. Its changes belong to the
+        transaction of the instance, which :meth:`commit_instance` ends.
         """
 
     def refuse(self, value: bytes) -> Span:
@@ -232,8 +255,51 @@ class StateMachine:
         override this method if the state is only in memory. If the state machine stores its own state, return the last
         instance that it has committed. If a crash has destroyed the latest commits, the node applies those instances
         again.
+
+        Prefer :meth:`open_files`. With this method, the node cannot tell whose state it is, and cannot repair it. A restart
+        also loses the results of keys.
         """
         return -1
+
+    # A state machine that keeps its state on disk defines the next four methods.
+
+    def open_files(self, directory: Path) -> None:
+        """Opens the stored state. Define :meth:`close_files`, :meth:`commit_instance` and :meth:`marks` as well.
+
+        ``directory`` is a folder in the data directory that belongs to this state machine alone. It exists, and it is empty at
+        first. The node deletes it with the group. The node calls this method before it asks for anything else. Open no file
+        in ``__init__``, because the node makes some objects only to look at them.
+
+        After ``close_files``, the node may call this method again, and the folder may then be empty. So set all attributes here
+        that depend on the state. A restore begins in an empty folder. The calls come from several threads, one after the other.
+
+        Raise :exc:`DamagedState` here, or in any other method, if the stored state is damaged. The node then builds it again.
+        """
+
+    def close_files(self) -> None:
+        """Closes all files, and discards the changes since the last :meth:`commit_instance`.
+
+        The node calls this method when it closes, when the group is dropped or leaves this node, and around a restore. It also
+        calls it after :meth:`open_files` has raised an exception.
+        """
+
+    def commit_instance(self, instance: int, mark: bytes, oldest: int) -> None:
+        """Ends the transaction of an instance. The node calls it after ``wake`` and ``apply_batch``, and after a restore.
+
+        Store ``mark`` under the number ``instance``, in place of a mark that is there. Delete the marks below ``oldest``.
+        Commit this in one transaction with all that the instance has changed. Callers get results and events only afterwards.
+
+        The commit need not wait for the disk. But a loss of power may only take away whole transactions, and only the newest
+        ones. The node then applies these instances again. Most marks have about 100 bytes, but some have many MB.
+        """
+
+    def marks(self) -> Iterable[tuple[int, bytes]]:
+        """Returns the stored marks with their instances, in the order of the instances. No marks: the state is empty.
+
+        The marks tell the node how far the state is, and whether it belongs to this log. They also have the results and events
+        of their instances. So keys and subscriptions work across a restart, although the node does not replay this state.
+        """
+        return ()
 
     def read(self, query: Any) -> object:
         """Answers a query of :meth:`paxos.Group.read` from the present state. This method must not change the state.
@@ -315,6 +381,16 @@ def has_snapshot(machine: StateMachine) -> bool:
 def has_files(machine: StateMachine) -> bool:
     """Whether the state machine has ``snapshot_files`` and ``restore_files``. Raises ConfigError if it has only one."""
     return _has(machine, "snapshot_files", "restore_files")
+
+
+def has_marks(machine: StateMachine) -> bool:
+    """Whether the state machine keeps its state in a folder of the node."""
+    return type(machine).open_files is not StateMachine.open_files
+
+
+def stores_state(machine: StateMachine) -> bool:
+    """Whether the state outlives the object. The node must then make no second object that applies values."""
+    return has_marks(machine) or type(machine).last_applied is not StateMachine.last_applied
 
 
 def validates(machine: StateMachine) -> bool:

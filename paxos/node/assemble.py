@@ -11,7 +11,7 @@ from paxos.alarm import Alarms
 from paxos.checkpoints.checkpoint import CheckpointStore
 from paxos.checkpoints.scrub import Scrub
 from paxos.config import Options
-from paxos.group.applier import Applier
+from paxos.group.applier import Applier, Reader
 from paxos.group.checks import Checks
 from paxos.group.divergence import Divergence
 from paxos.group.group import Group
@@ -25,7 +25,7 @@ from paxos.group.replay import Replay
 from paxos.group.rescue import Rescue
 from paxos.group.skip_vote import Skipping
 from paxos.group.state import GroupState
-from paxos.machine.statemachine import StateMachineFactory
+from paxos.machine.statemachine import StateMachineFactory, has_marks
 from paxos.members.known import KnownMembers
 from paxos.members.mastership import Mastership
 from paxos.node.balancing import Balancer
@@ -41,8 +41,10 @@ from paxos.node.runtime import NodeRuntime
 from paxos.node.tails import Tails
 from paxos.node.versions import Versions
 from paxos.system.agreed import FIRST
+from paxos.system.folders import Folders
 from paxos.system.group_table import GroupRow, GroupTable
 from paxos.system.machines import Machines
+from paxos.system.marks import MarkedMachines
 from paxos.system.results import Results
 from paxos.system.skip_list import SkipList
 from paxos.tasks.background import Guard, Shared
@@ -134,7 +136,11 @@ class _GroupBuilder:
         last = {number: machine.last_applied() for number, machine in own.items()}
         results = Results(own, options.results_revision if options.check_results else None, platform.engine.now)
         results.expect(self._tails.of(id_), engine.recovered().chosen)
-        machines = Machines(own, last, SkipList(engine.files()), results, table, first_epoch)
+        common = own, last, SkipList(engine.files()), results, table, first_epoch
+        if not any([has_marks(machine) for machine in own.values()]):
+            machines = Machines(*common)
+        else:
+            machines = MarkedMachines(*common, engine, Folders(platform.directory), alarms)
 
         # Time limits must hold during a slow `apply`. So proposals and reads use the background of the node.
         state = GroupState(engine, self._own[0], name, own)
@@ -145,9 +151,11 @@ class _GroupBuilder:
             applier: Applier = ThreadApplier(*parts, platform.workers, guard, options.stuck_limit)
         else:
             applier = Applier(*parts)
-        reads = Reads(
-            engine, state, own, lambda: applier.applied + 1, platform.background, self._read_tokens, applier.unproven
-        )
+        if applier.marked is None:
+            readers, known = own, lambda: applier.applied + 1
+        else:
+            readers, known = {id_: Reader(machine, applier) for id_, machine in own.items()}, applier.readable
+        reads = Reads(engine, state, readers, known, platform.background, self._read_tokens, applier.unproven)
 
         # Most other parts use the state machines. So their callbacks wait while a method of a state machine runs.
         tasks, peers = Tasks(Shared(platform.background, applier.when_idle), engine.now, guard.report), Peers(engine)

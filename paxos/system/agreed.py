@@ -21,7 +21,7 @@ from paxos.machine.context import Context, attach
 from paxos.machine.inspection import UNVERSIONED, Span, known_versions, span_text
 from paxos.machine.replicated import serving, wake
 from paxos.machine.rules import classes_of
-from paxos.machine.statemachine import StateMachine
+from paxos.machine.statemachine import StateMachine, has_marks
 from paxos.system.answers import Answer, GivenMany, Runs, Step
 from paxos.system.keys import KeyTable
 from paxos.system.records import (
@@ -206,15 +206,15 @@ class Agreed:
             serving(machine)  # converts the state, if another class serves this version
 
     def applies(self, machine: int) -> bool:
-        """Returns whether a state machine gets the values of the present instance. It may have stored them already."""
-        return self._applies(machine)
+        """Returns whether the results of the present instance are known. A state machine may have stored it already."""
+        return self._instance > self._last.get(machine, -1) or has_marks(self._machines[machine])
 
     def _applies(self, machine: int) -> bool:
         return self._instance > self._last.get(machine, -1)
 
     def take_keyed(self, record: KeyedCalls, step: Step, values: list[bytes] | None = None) -> Answer | GivenMany:
         """Gives the values of a batch to their state machine, except for those whose keys have an outcome already."""
-        return self.keys.take(record, self.times.steady, self.in_force, step, self._applies, values)
+        return self.keys.take(record, self.times.steady, self.in_force, step, self.applies, values)
 
     def change(self, change: Knows | Raise | Lifetime | KeyLimit | ResetTime) -> None:
         """Applies a record. Raises UnknownVersion if the record names a format that this build does not know."""

@@ -142,6 +142,10 @@ class EventLog:
             raise ValueError(f"the events in the checkpoint do not have the {count} numbers up to {end}")
         self.limit, self.end, self.dropped_at = limit, end, dropped_at
         self._entries, self._first, self._size = entries, 0, size_of(entries)
+        self.withdraw_news()
+
+    def withdraw_news(self) -> None:
+        """Makes the subscribers start again, without the events that they have not got yet."""
         self._news = None
         if (listener := self._listener) is not None:
             listener()

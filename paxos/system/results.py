@@ -128,6 +128,15 @@ class Results:
         """Notes that some results of the open range are not known, or may differ for a good reason."""
         self.tally.known, self.tally.used = False, True
 
+    def add_total(self, total: int | None) -> None:
+        """Adds the checksum of some results that an earlier process has computed. None: it is not known."""
+        if total is None:
+            self.void()
+            return
+        self.tally.used = True
+        if self.tally.known:
+            self.tally.total = (self.tally.total + total) & 0xFFFF_FFFF
+
     # -- samples
 
     def choose(self, seed: int, room: int = samples.LARGEST) -> Samples:

@@ -209,6 +209,13 @@ class SkipList:
             instance = max(ends) + 1
         return instance
 
+    def stored_in(self, last: int) -> str | None:
+        """Says which skipped value this node has applied to a state that ends with the instance ``last``. None: none."""
+        for value in self._applied:
+            if last >= value.instance:
+                return f"it has the effects of a value that the cluster has skipped (instance {value.instance})"
+        return None
+
     def begin(self, last: Mapping[int, int]) -> None:
         """Makes sure that the node starts from a state without the effects of skipped values (rule 34).
 

@@ -61,6 +61,10 @@ class SystemMachine(StateMachine):
         #: Whether an exception has interrupted the records of an instance. Only a restore repairs the state then.
         self.torn = False
 
+    def use_table(self, table: GroupTable) -> None:
+        """Applies the records about groups to another table from now on."""
+        self.table = table
+
     def unwrap(self, instance: int, runs: Runs) -> Step:
         """Applies the system records of an instance. Returns the values for the other state machines, in their order.
 

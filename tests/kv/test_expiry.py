@@ -51,7 +51,7 @@ class Shell:
 
     def apply(self, *values: bytes) -> Any:
         self.machine.paxos.now = self.now
-        return self.machine.apply_batch(self.machine.last_applied() + 1, values)
+        return self.machine.apply_batch(self.machine.applied + 1, values)
 
     def __call__(self, line: str) -> Any:
         entry = encoded(line)

@@ -37,7 +37,7 @@ class Shell:
         assert isinstance(entry, bytes)
         if entry[1] in v.READ_ONLY:
             return plain(self.machine.read(entry))
-        return plain(self.machine.apply(self.machine.last_applied() + 1, entry))
+        return plain(self.machine.apply(self.machine.applied + 1, entry))
 
 
 @pytest.fixture
@@ -162,11 +162,11 @@ def test_commands_for_another_type_are_refused(run: Shell, words: tuple[bytes, .
 
 def test_last_applied_counts_empty_instances_too() -> None:
     machine = KvStateMachine()
-    assert machine.last_applied() == -1
+    assert machine.applied == -1
     assert machine.apply_batch(0, []) == []
-    assert machine.last_applied() == 0
+    assert machine.applied == 0
     assert machine.apply_batch(1, [v.encode_set(b"a", b"1", 0), v.encode_append(b"a", b"2")]) == [OK, 2]
-    assert machine.last_applied() == 1
+    assert machine.applied == 1
 
 
 def test_an_unknown_value_encoding_stops_the_node() -> None:
@@ -234,7 +234,7 @@ def test_reads_change_nothing_and_in_the_log_do_nothing() -> None:
     answers = machine.read_batch(queries)
     assert plain(list(answers)) == [b"12", WRONGTYPE, 2, 2, [b"a", b"b"], [b"12", None], 2, 2]
     assert [machine.read(query) for query in queries] == answers
-    assert machine.last_applied() == 0
+    assert machine.applied == 0
     assert machine.apply_batch(1, queries) == [MALFORMED] * len(queries), "queries do not belong in the log"
     # Earlier replies do not change.
     machine.apply_batch(2, [v.encode_append(b"k", b"3"), v.encode_many(v.OP_RPUSH, [b"l", b"c"])])

@@ -48,7 +48,7 @@ def restored(data: bytes) -> KvStateMachine:
 
 def apply(machine: KvStateMachine, *values: bytes) -> None:
     for value in values:
-        machine.apply(machine.last_applied() + 1, value)
+        machine.apply(machine.applied + 1, value)
 
 
 SMALL = st.binary(max_size=3)
@@ -68,9 +68,9 @@ def test_a_restored_state_machine_continues_like_the_original(before: Sequence[b
     one = KvStateMachine()
     apply(one, *before)
     two = restored(snapshot(one))
-    assert two.last_applied() == one.last_applied()
+    assert two.applied == one.applied
     assert len(two) == len(one)
-    for instance, value in enumerate(after, one.last_applied() + 1):
+    for instance, value in enumerate(after, one.applied + 1):
         assert one.apply(instance, value) == two.apply(instance, value)
     assert snapshot(one) == snapshot(two)
 
@@ -108,7 +108,7 @@ def test_equal_states_give_equal_bytes() -> None:
     apply(two, *(v.encode_set(key, b"a", 0) for key in keys[:250]), *(v.encode_append(key, b"b") for key in keys[250:]))
     apply(two, *(v.encode_append(key, b"b") for key in keys))
     apply(two, *(v.encode_set(key, b"ab", 0) for key in keys[250:]))
-    two.apply_batch(one.last_applied(), [])
+    two.apply_batch(one.applied, [])
     assert snapshot(one) == snapshot(two)
 
 

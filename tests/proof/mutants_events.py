@@ -116,7 +116,7 @@ EVENTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "checkpoint-hides-events",
         "49: a subscriber misses the events of a fetched checkpoint",
-        "system/event_log.py:restore",
+        "system/event_log.py:withdraw_news",
         "self._news = None",
         "self._news = []",
         hunt="test events/test_history.py::test_a_fetched_checkpoint_leaves_no_gap",

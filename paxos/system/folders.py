@@ -1,0 +1,100 @@
+"""The folders in which state machines keep their files; see :meth:`paxos.StateMachine.open_files`.
+
+state/<machine>/              a state machine of the first group
+group-<id>/state/<machine>/   a state machine of a named group
+.../<machine>.restoring       says that the folder beside it holds no state, because a restore has not ended
+set-aside/<number>/           a folder that the node no longer trusts, as state/, with the reason in why.txt
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+from pathlib import Path
+from typing import Final
+
+__all__ = ["SET_ASIDE", "Folders"]
+
+SET_ASIDE: Final = "set-aside"
+
+
+class Folders:
+    """The folders below the data directory ``root``. Each change is durable when its method returns.
+
+    Any thread may call the methods, but only while the state machine of the folder has closed its files.
+    """
+
+    def __init__(self, root: Path) -> None:
+        self.root = root
+
+    def of(self, group: int, machine: int) -> Path:
+        """Returns the folder of a state machine."""
+        return (self.root / f"group-{group}" if group else self.root) / "state" / str(machine)
+
+    def prepare(self, folder: Path) -> None:
+        """Makes sure that a folder exists. Removes what a restore has left that was broken off."""
+        if _flag(folder).exists():
+            self.empty(folder)
+        self._make(folder)
+
+    def empty(self, folder: Path) -> None:
+        """Deletes the content of a folder. A crash leaves all of it, or nothing."""
+        self.begin_restore(folder)
+        self.end_restore(folder)
+
+    def begin_restore(self, folder: Path) -> None:
+        """Empties a folder. Until ``end_restore``, its content does not count."""
+        self._make(folder.parent)
+        _flag(folder).touch(0o600)
+        self.sync(folder.parent)
+        if folder.exists():
+            shutil.rmtree(folder)
+        self._make(folder)
+
+    def end_restore(self, folder: Path) -> None:
+        """Makes the content of a folder durable, and lets it count."""
+        for place, _, names in os.walk(folder, topdown=False):
+            for name in names:
+                if (path := Path(place, name)).is_file():
+                    self.sync(path)
+            self.sync(Path(place))
+        _flag(folder).unlink()
+        self.sync(folder.parent)
+
+    def set_aside(self, folder: Path, why: str) -> Path:
+        """Moves a folder away, and leaves an empty one. Returns the new place. Nothing ever deletes it."""
+        top = self.root / SET_ASIDE
+        self._make(top)
+        number = max([int(name) for name in os.listdir(top) if name.isdecimal()], default=0)
+        while True:  # the thread of another group may take a number
+            number += 1
+            try:
+                (place := top / f"{number:03d}").mkdir(0o700)
+                break
+            except FileExistsError:
+                continue
+        (place / "why.txt").write_text(f"{folder.relative_to(self.root)}: {why}\n", "utf-8", "replace")
+        self.sync(place / "why.txt")
+        self.sync(top)
+        folder.rename(place / "state")
+        self.sync(place)
+        self._make(folder)
+        return place
+
+    def _make(self, folder: Path) -> None:
+        if not folder.is_dir():
+            self._make(folder.parent)
+            folder.mkdir(0o700, exist_ok=True)
+            self.sync(folder.parent)
+
+    def sync(self, path: Path) -> None:
+        """Makes a file durable, or the names in a directory."""
+        descriptor = os.open(path, os.O_RDONLY)
+        try:
+            os.fsync(descriptor)
+        finally:
+            os.close(descriptor)
+
+
+def _flag(folder: Path) -> Path:
+    return folder.with_name(f"{folder.name}.restoring")

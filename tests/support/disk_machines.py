@@ -1,0 +1,117 @@
+"""State machines that keep their state in SQLite, in the folder that the node gives them."""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Iterable
+from dataclasses import dataclass
+from pathlib import Path
+
+import paxos
+
+TABLES = """
+    pragma journal_mode=wal; pragma synchronous=off;
+    create table if not exists rows (value); create table if not exists marks (instance integer primary key, mark);
+"""
+
+
+class OnDisk(paxos.StateMachine):
+    """Has a table of rows. ``damage`` names the method that finds the state damaged, until the folder is replaced."""
+
+    def __init__(self) -> None:
+        self.damage = ""
+        self.calls: list[str] = []
+
+    def called(self, method: str) -> None:
+        self.calls.append(method)
+        if self.damage == method:
+            raise paxos.DamagedState(f"{method} has found a bad page")
+
+    def open_files(self, directory: Path) -> None:
+        self.directory = directory
+        self.damage = self.damage if any(directory.iterdir()) else ""
+        self.db = sqlite3.connect(directory / "db", check_same_thread=False)
+        self.called("open_files")
+        try:
+            self.db.executescript(TABLES)
+        except sqlite3.DatabaseError as error:
+            raise paxos.DamagedState(str(error)) from error
+
+    def close_files(self) -> None:
+        self.called("close_files")
+        self.db.close()
+
+    def commit_instance(self, instance: int, mark: bytes, oldest: int) -> None:
+        self.called("commit_instance")
+        self.db.execute("replace into marks values (?, ?)", (instance, mark))
+        self.db.execute("delete from marks where instance < ?", (oldest,))
+        self.db.commit()
+
+    def marks(self) -> Iterable[tuple[int, bytes]]:
+        return self.db.execute("select instance, mark from marks order by instance")
+
+    def snapshot_files(self, directory: Path) -> None:
+        self.called("snapshot_files")
+        self.db.execute("vacuum into ?", (str(directory / "db"),))
+
+    def restore_files(self, directory: Path) -> None:
+        source = sqlite3.connect(directory / "db")
+        source.backup(self.db)
+        source.close()
+        self.called("restore_files")
+
+    def insert(self, value: object) -> int:
+        row = self.db.execute("insert into rows values (?)", (value,)).lastrowid
+        self.called("insert")
+        assert row is not None
+        return row
+
+    def select(self) -> list[object]:
+        self.called("select")
+        return [value for (value,) in self.db.execute("select value from rows order by rowid")]
+
+
+class Table(OnDisk):
+    """The result of a value is the number of its row."""
+
+    def apply(self, instance: int, value: bytes) -> object:
+        return self.insert(value)
+
+    def read(self, query: object) -> object:
+        return self.select()
+
+
+class ThreadTable(Table):
+    own_thread = True
+
+
+@dataclass
+class Added:
+    text: str
+
+
+class Notes(OnDisk, paxos.Replicated):
+    """Answers the note ``ping`` with the note ``pong``, when its timer runs."""
+
+    emits = Added
+    db: sqlite3.Connection
+
+    @paxos.command(raises=Exception)
+    def add(self, text: str) -> int:
+        self.emit("notes", Added(text))
+        return self.insert(text)
+
+    @paxos.query
+    def texts(self) -> list[str]:
+        return [str(each) for each in self.select()]
+
+    def wake_at(self) -> float | None:
+        newest = self.db.execute("select value from rows order by rowid desc limit 1").fetchone()
+        return 0.0 if newest == ("ping",) else None
+
+    def wake(self) -> None:
+        self.add("pong")
+
+
+class ThreadNotes(Notes):
+    own_thread = True
