@@ -127,6 +127,8 @@ def same_threads_and_processes() -> Iterator[None]:
 
     threads, children = names(), _children()
     yield
+    if (sessions := sys.modules.get("paxos.sql.session")) is not None:
+        sessions.disconnect()  # a process keeps its clients after its last connection
     end = time.monotonic() + ENDING
     while True:
         left = [f"thread {name}" for name in names() - threads]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from paxos.sql.database import Database
 from paxos.sql.errors import MayBeCommitted, NotCommitted
 
-__all__ = ["MayBeCommitted", "NotCommitted"]
+__all__ = ["Database", "MayBeCommitted", "NotCommitted"]

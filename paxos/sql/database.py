@@ -1,0 +1,417 @@
+"""The state machine of a database. It stores pages, and runs no SQL of the user. docs/explanation/sql.md says why."""
+
+from __future__ import annotations
+
+import contextlib
+import math
+import os
+import struct
+from collections.abc import Callable, Iterable, Iterator
+from itertools import chain, pairwise
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+import paxos
+from paxos.errors import DamagedState, StorageError
+from paxos.sql.protocol import (
+    LEASES,
+    MOST_PAGES,
+    MOST_WAITERS,
+    PAGE,
+    ZEROS,
+    Outcome,
+    Turn,
+    checksum,
+    following,
+    this_machine,
+    unpack,
+    xor,
+)
+from paxos.sql.store import Head, Reader, Row, Store, create
+
+__all__ = ["Database"]
+
+_FORMAT: Final = 1  # of the store and of snapshots
+_LENGTH: Final = struct.Struct("<I")
+_ROW: Final = struct.Struct(f"<II{PAGE}s")
+_LONGEST_STATE: Final = 1 << 16  # bytes
+#: The pages that one instance may touch. A small value can stand for many pages, and an instance has thousands of values.
+_BUDGET: Final = 4 * MOST_PAGES
+
+
+class _Lease(msgspec.Struct, array_like=True):
+    """A process that has the turn, or waits for it."""
+
+    owner: int
+    seconds: float
+    until: float
+    """The steady time at which it loses its place. Infinite for a holder that has not been asked."""
+
+
+class _Upload(msgspec.Struct, array_like=True):
+    """The first parts of a large transaction."""
+
+    name: bytes
+    last: int
+    """The highest number of a page so far."""
+    end: int
+    """The size that the database would have with the added pages. They are in their place already."""
+    apart: int
+    """The number of changed pages. They are in the table ``parts``."""
+
+
+class _State(msgspec.Struct, array_like=True):
+    """All but the pages."""
+
+    position: int = 0
+    size: int = 0
+    base: bytes = bytes(24)
+    serial: int = 0
+    line: list[_Lease] = []
+    """The holder of the turn, and then those who wait."""
+    busy: bool = False
+    told: bool = True
+    """Whether those who wait have heard of a commit since the last of them came."""
+    upload: _Upload | None = None
+    chores: int = 0
+    """The calls of :meth:`Store.tidy` that are still due. A restored node has less to tidy, but counts like the others."""
+    merging: bool = False
+
+    def encoded(self) -> bytes:
+        return bytes([_FORMAT]) + msgspec.msgpack.encode(self)
+
+    def head(self) -> Head:
+        return Head(self.position, self.size, self.base, self.merging, self.encoded())
+
+    def end(self) -> int:
+        return self.size if self.upload is None else self.upload.end
+
+
+def _decoded(data: bytes, place: str) -> _State:
+    if data[:1] != bytes([_FORMAT]):
+        raise StorageError(f"{place} has the format {data[:1].hex()}; this release knows {_FORMAT}. Use a newer one")
+    return msgspec.msgpack.decode(data[1:], type=_State)
+
+
+def _read(reader: paxos.SnapshotReader, size: int) -> bytes:
+    data = reader.read(size)
+    if len(data) != size:
+        raise ValueError("the database in the checkpoint ends early")
+    return data
+
+
+def _rows(reader: paxos.SnapshotReader, count: int) -> Iterator[Row]:
+    for _ in range(count):
+        number, stored, data = _ROW.unpack(_read(reader, _ROW.size))
+        if checksum(number, data) != stored:
+            raise ValueError(f"page {number} in the checkpoint has a wrong checksum")
+        yield number, stored, data
+
+
+class Database(paxos.Replicated):
+    """A replicated SQLite database. Give the class to a node, as in ``kinds={"sql": paxos.sql.Database}``.
+
+    Programs use a group of this kind with :func:`paxos.sql.connect`. The commands and queries are the protocol of that
+    function, and are not meant for other callers. The pages are on disk, so a database may be larger than the memory.
+    """
+
+    emits = Turn
+
+    _store: Store  # only while the files are open
+
+    def __init__(self) -> None:
+        self._forget()
+
+    def _forget(self) -> None:
+        self._state = _State()
+        self._located = b""  # the answer of `locate`, until the next instance
+        self._spent = 0  # of the budget of this instance
+        self._unread = 0  # instances since the last call of `locate`
+        self._restored = False
+
+    # -- the turn. It only saves writers from repeating their work.
+
+    @paxos.command
+    def take(self, owner: int, seconds: float) -> Turn:
+        """Gives ``owner`` the turn, or a place in the queue. It loses both if it is asked, and is silent for ``seconds``."""
+        with self._changing() as state:
+            if 0 < owner < 1 << 63 and LEASES[0] <= seconds <= LEASES[1] and not self._renew(owner, False):
+                if len(state.line) <= MOST_WAITERS:
+                    state.line.append(_Lease(owner, float(seconds), self.paxos.steady + seconds))
+                    state.told = len(state.line) == 1
+                    self._renew(owner, False)
+        return self._turn()
+
+    @paxos.command
+    def renew(self, owner: int, busy: bool) -> Turn:
+        """Says that ``owner`` is alive. With ``busy``, it is in a long transaction, so those who cannot wait should give up."""
+        with self._changing():
+            self._renew(owner, busy)
+        return self._turn()
+
+    @paxos.command
+    def leave(self, owner: int) -> Turn:
+        """Hands the turn on, or leaves the queue."""
+        with self._changing():
+            self._remove(lambda lease: lease.owner == owner)
+        return self._turn()
+
+    def _renew(self, owner: int, busy: bool) -> bool:
+        """Returns whether ``owner`` has a place."""
+        state = self._state
+        for at, lease in enumerate(state.line):
+            if lease.owner == owner:
+                wanted = len(state.line) > 1 or state.upload is not None
+                lease.until = self.paxos.steady + lease.seconds if wanted else math.inf
+                state.busy = state.busy if at else busy and wanted
+                return True
+        return False
+
+    def _remove(self, goes: Callable[[_Lease], bool]) -> None:
+        state = self._state
+        if state.line and goes(state.line[0]):
+            state.busy = False
+            self._abandon()
+        # The next holder keeps the end of its time. So several dead processes cost no more time than one.
+        state.line = [lease for lease in state.line if not goes(lease)]
+
+    @contextlib.contextmanager
+    def _changing(self) -> Iterator[_State]:
+        """Surrounds a change of the state. Tells the callers if it concerns them."""
+        state = self._state
+        self._follow_epoch()
+        before = self._news()
+        yield state
+        state.serial += 1
+        if len(state.line) > 1 and state.line[0].until == math.inf:
+            # The time begins only now. A lone writer begins its transactions without a word, so it may be in one.
+            state.line[0].until = self.paxos.steady + state.line[0].seconds
+        if self._news() != before:
+            self.emit("turn", self._turn())
+
+    def _news(self) -> tuple[object, ...]:
+        state = self._state
+        return (state.line[0].owner, state.line[0].until < math.inf, state.busy, state.told) if state.line else ()
+
+    def _turn(self) -> Turn:
+        state = self._state
+        holder, *queue = [lease.owner for lease in state.line] or [0]
+        asked = holder != 0 and state.line[0].until < math.inf
+        return Turn(state.serial, state.position, state.size, state.base, holder, tuple(queue), asked, state.busy)
+
+    def _follow_epoch(self) -> None:
+        """Renames the state after a restore or a recovery of the group. No transaction of the old epoch can commit then."""
+        state, epoch = self._state, self.paxos.epoch.to_bytes(8, "little")
+        if not state.base.startswith(epoch):
+            state.base = epoch + state.base[8:]
+            self._remove(lambda _: True)
+
+    def wake_at(self) -> float | None:
+        state = self._state
+        if state.chores:
+            return self.paxos.steady + 0.001
+        due = min([lease.until for lease in state.line], default=math.inf)
+        return None if due == math.inf else due
+
+    def wake(self) -> None:
+        with self._changing():
+            self._remove(lambda lease: lease.until <= self.paxos.steady)
+            self._do_chore()
+
+    # -- writes
+
+    @paxos.command
+    def write(self, owner: int, onto: bytes, packed: bytes, size: int | None, keep: bool) -> tuple[int, Turn]:
+        """Changes pages, and returns an :class:`Outcome`.
+
+        :param onto: the base that the writer has read. For the later parts of a large transaction: the name that
+            :func:`following` gives to the parts so far.
+        :param size: the new number of pages. None: more parts follow, and readers see nothing yet.
+        :param keep: whether the owner keeps the turn although others wait.
+        """
+        with self._changing() as state:
+            outcome = self._write(owner, onto, packed, size)
+            if outcome is Outcome.DONE and size is not None:
+                state.told = True
+                if not keep and len(state.line) > 1:
+                    self._remove(lambda lease: lease.owner == owner)
+            self._renew(owner, state.busy and size is None)
+        return int(outcome), self._turn()
+
+    def _write(self, owner: int, onto: bytes, packed: bytes, size: int | None) -> Outcome:
+        state = self._state
+        upload = state.upload if state.upload is not None and state.upload.name == onto else None
+        if upload is None and onto != state.base:
+            return Outcome.OUTDATED
+        # Parts need a holder, because they go away when its time is over.
+        if state.line[0].owner != owner if state.line else size is None:
+            return Outcome.NO_TURN
+        if self._spent >= _BUDGET:
+            return Outcome.AGAIN
+        if upload is None and size is None:
+            self._abandon()
+            self._do_chore()
+            if state.chores:
+                return Outcome.AGAIN
+        self._spent += MOST_PAGES
+        before = upload or _Upload(onto, -1, state.size, 0)
+        if (rows := self._new_pages(before, packed, size)) is None:
+            return Outcome.MISFIT
+
+        apart = upload is not None or size is None
+        if not apart:
+            self._abandon()
+        self._store.put(rows, state.size, apart=apart, merging=state.merging)
+        added = sum([number >= state.size for number, _, _ in rows])
+        name, last = following(onto, packed, size), rows[-1][0] if rows else before.last
+        after = _Upload(name, last, before.end + added, before.apart + len(rows) - added if apart else 0)
+        if size is None:
+            state.upload = after
+            return Outcome.DONE
+        # The pages that were apart count from now on. Later instances move them, so this one is short at any size.
+        state.merging = state.merging or after.apart > 0
+        state.chores += math.ceil(max(after.apart, state.size - size) / MOST_PAGES)
+        state.position, state.size, state.base, state.upload = state.position + 1, size, name, None
+        self._do_chore()
+        return Outcome.DONE
+
+    def _new_pages(self, before: _Upload, packed: bytes, size: int | None) -> list[Row] | None:
+        """Returns the pages that a write would store, or None if it does not fit. Raises DamagedState."""
+        state = self._state
+        if (changes := unpack(packed)) is None:
+            return None
+        numbers = [before.last, *[number for number, _, _ in changes]]
+        added = [number for number in numbers[1:] if number >= state.size]
+        end = before.end + len(added)
+        if any(a >= b for a, b in pairwise(numbers)) or added != list(range(before.end, end)):
+            return None
+        if size is not None and not numbers[-1] < size <= end:
+            return None
+        rows = []
+        for number, expected, difference in changes:
+            new = xor(self._store.page(number, state.merging)[2] if number < state.size else ZEROS, difference)
+            if checksum(number, new) != expected:
+                return None
+            rows.append((number, expected, new))
+        return rows
+
+    def _abandon(self) -> None:
+        state = self._state
+        if (upload := state.upload) is not None:
+            state.chores += math.ceil(max(upload.apart, upload.end - state.size) / MOST_PAGES)
+            state.upload = None
+
+    def _do_chore(self) -> None:
+        state = self._state
+        if state.chores:
+            self._store.tidy(state.size, state.merging)
+            self._spent += MOST_PAGES
+            state.chores -= 1
+            state.merging = state.merging and state.chores > 0
+
+    # -- queries
+
+    @paxos.query
+    def locate(self) -> bytes:
+        """Returns the path of this node's store, and the :class:`Turn`. Each transaction asks this, so the bytes are kept."""
+        if not self._located:
+            self._follow_epoch()
+            self._store.commit(
+                self._state.head()
+            )  # after a start, readers may come only now: the node trusts the state
+            self._store.keep_wal_short(quiet=True)
+            self._located, self._unread = msgspec.msgpack.encode((os.fsencode(self._store.path), self._turn())), 0
+        return self._located
+
+    @paxos.query
+    def machine(self) -> str:
+        """Names the machine of this node."""
+        return this_machine()
+
+    @paxos.query
+    def verify(self, number: int) -> None:
+        """Makes the node repair itself if a page is damaged. -1 stands for the head of the store."""
+        # The connection of the node may still have the sound page in its cache.
+        with contextlib.closing(Reader(self._store.path)) as reader:
+            reader.state()
+            if 0 <= number < self._state.size:
+                reader.page(number, self._state.merging)
+
+    # -- the files
+
+    def open_files(self, directory: Path) -> None:
+        for unfinished in directory.glob("*.new*"):
+            unfinished.unlink()
+        if not any(directory.iterdir()):
+            create(directory, _State().head())
+        if len(paths := list(directory.absolute().glob("*.db"))) != 1:
+            raise DamagedState(f"the folder {directory} must have one store, but has {len(paths)}")
+        self._forget()
+        store = Store(paths[0])
+        try:
+            self._state = _decoded(store.state(), f"the store {store.path}")
+            store.prepare()
+        except BaseException:
+            Reader.close(store)
+            raise
+        self._store = store
+
+    def close_files(self) -> None:
+        if (store := vars(self).pop("_store", None)) is not None:
+            store.close()
+        self._forget()
+
+    def marks(self) -> Iterable[tuple[int, bytes]]:
+        marks = self._store.marks()
+        if not marks and self._state.serial:
+            raise self._store.damaged("it has a state, but no marks")
+        return marks
+
+    def commit_instance(self, instance: int, mark: bytes, oldest: int) -> None:
+        self._follow_epoch()
+        self._store.mark(instance, mark, oldest)
+        self._store.commit(self._state.head())
+        if self._restored:
+            self._store.sync()
+        self._located, self._spent, self._unread, self._restored = b"", 0, self._unread + 1, False
+        self._store.keep_wal_short(quiet=self._unread > 3)
+
+    def digest(self) -> str:
+        """Returns the name of the state, with the turn. The name covers all pages."""
+        return self._state.encoded().hex()
+
+    def snapshot(self, writer: paxos.SnapshotWriter) -> Callable[[], None]:
+        state = self._state
+        encoded, end, merging = state.encoded(), state.end(), state.merging
+        apart = 0 if state.upload is None else state.upload.apart
+        reader = Reader(self._store.path)
+        try:
+            reader.run("begin")
+            reader.state()  # the first read pins the state
+        except BaseException:
+            reader.close()
+            raise
+
+        def write() -> None:
+            with contextlib.closing(reader):
+                writer.write(_LENGTH.pack(len(encoded)) + encoded)
+                for row in chain((reader.page(number, merging) for number in range(end)), reader.parts(apart)):
+                    writer.write(_ROW.pack(*row))
+
+        return write
+
+    def restore(self, reader: paxos.SnapshotReader) -> None:
+        (length,) = _LENGTH.unpack(_read(reader, _LENGTH.size))
+        if length > _LONGEST_STATE:
+            raise ValueError(f"the database in the checkpoint has a head of {length} bytes")
+        state = _decoded(_read(reader, length), "the database in the checkpoint")
+        old = self._store.path
+        self.close_files()
+        for path in sorted(old.parent.glob(f"{old.name}*"), reverse=True):
+            path.unlink(missing_ok=True)
+        apart = 0 if state.upload is None else state.upload.apart
+        create(old.parent, state.head(), _rows(reader, state.end()), _rows(reader, apart))
+        self.open_files(old.parent)
+        self._restored = True

@@ -1,0 +1,129 @@
+"""What the two ends of a database agree on: pages, their differences, and the turn. docs/reference/sql-format.md describes it."""
+
+from __future__ import annotations
+
+import enum
+import hashlib
+import struct
+from collections.abc import Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+import google_crc32c
+import zstandard
+
+__all__ = [
+    "LEASES",
+    "MOST_PAGES",
+    "MOST_WAITERS",
+    "PAGE",
+    "ZEROS",
+    "Change",
+    "Outcome",
+    "Turn",
+    "checksum",
+    "following",
+    "pack",
+    "this_machine",
+    "unpack",
+    "xor",
+]
+
+PAGE: Final = 4096
+ZEROS: Final = bytes(PAGE)
+#: The pages in one value. They bound the memory and the time of a command.
+MOST_PAGES: Final = 240
+#: The processes that may wait for the turn in order. Others try again later.
+MOST_WAITERS: Final = 256
+#: The shortest and the longest time, in seconds, for which a silent process keeps its turn or its place.
+LEASES: Final = 0.1, 600.0
+
+_COUNT: Final = struct.Struct("<I")
+_ENTRY: Final = struct.Struct("<II")  # the number of a page, and its new checksum
+
+#: The number of a page, its old bytes, and its new bytes.
+Change = tuple[int, bytes, bytes]
+
+
+class Outcome(enum.IntEnum):
+    """The result of a write. Only ``DONE`` has changed pages."""
+
+    DONE = 0
+    AGAIN = 1
+    OUTDATED = 2
+    NO_TURN = 3
+    MISFIT = 4
+
+
+@dataclass(frozen=True, slots=True)
+class Turn:
+    """Who may write, and on which state. An owner is a random number that names a process."""
+
+    serial: int
+    """Rises with each change, so a process knows which of two messages is newer."""
+    position: int
+    size: int
+    base: bytes
+    holder: int
+    """The owner that has the turn. 0: nobody has it."""
+    queue: tuple[int, ...]
+    asked: bool
+    """Whether the time of the holder runs. It must then renew the turn, or give it up."""
+    busy: bool
+    """Whether the holder has said that it is in a long transaction."""
+
+
+def checksum(number: int, data: bytes) -> int:
+    """Returns the checksum of a page. It covers the number, so a page in a wrong place is damaged, too."""
+    result: int = google_crc32c.extend(google_crc32c.value(_COUNT.pack(number)), data)
+    return result
+
+
+def xor(old: bytes, other: bytes) -> bytes:
+    """Returns the difference of two pages, or the new page for a difference."""
+    if old == ZEROS:
+        return other
+    return (int.from_bytes(old, "little") ^ int.from_bytes(other, "little")).to_bytes(PAGE, "little")
+
+
+def pack(changes: Sequence[Change]) -> bytes:
+    """Returns changed pages as they travel."""
+    entries = [_ENTRY.pack(number, checksum(number, new)) for number, _, new in changes]
+    differences = zstandard.compress(b"".join([xor(old, new) for _, old, new in changes]), 1)
+    return b"".join([_COUNT.pack(len(changes)), *entries, differences])
+
+
+def unpack(packed: bytes) -> list[tuple[int, int, bytes]] | None:
+    """Returns the number, the new checksum and the difference of each page, or None if the bytes are malformed."""
+    count = int.from_bytes(packed[: _COUNT.size], "little")
+    start = _COUNT.size + count * _ENTRY.size
+    if count > MOST_PAGES or not start < len(packed) <= start + 2 * (count + 1) * PAGE:
+        return None
+    frame = packed[start:]
+    try:
+        # The decompressor takes as much memory as the frame announces.
+        if zstandard.frame_content_size(frame) != count * PAGE:
+            return None
+        data = zstandard.decompress(frame)
+    except zstandard.ZstdError as error:
+        if "Allocation" in str(error):  # other nodes have the memory, so this must not become a result
+            raise MemoryError(str(error)) from error
+        return None
+    if len(data) != count * PAGE:
+        return None
+    entries = _ENTRY.iter_unpack(packed[_COUNT.size : start])
+    return [(number, new, data[at * PAGE : (at + 1) * PAGE]) for at, (number, new) in enumerate(entries)]
+
+
+def following(onto: bytes, packed: bytes, size: int | None) -> bytes:
+    """Returns the name of the state after a write. It has the epoch of ``onto``, and a checksum of the whole history."""
+    history = hashlib.sha256(onto + struct.pack("<q", -1 if size is None else size))
+    history.update(packed)
+    return onto[:8] + history.digest()[:16]
+
+
+def this_machine() -> str:
+    """Returns a name that only the processes under one running kernel share. Empty if the kernel hides it."""
+    path = Path("/proc/sys/kernel/random/boot_id")
+    return path.read_text().strip() if path.exists() else ""

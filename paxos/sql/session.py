@@ -1,0 +1,580 @@
+"""The caller's end of the protocol of :class:`Database`. Each SQLite connection has one :class:`Session`.
+
+The sessions of a process share one client for each node, and one place in the queue of each database. One thread keeps these
+places: it hears the events, renews a turn that is in use, and gives up one that is not.
+"""
+
+from __future__ import annotations
+
+import atexit
+import contextlib
+import logging
+import math
+import os
+import queue
+import secrets
+import sys
+import threading
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass
+from itertools import islice
+from time import monotonic
+from typing import Any, Final, NamedTuple
+
+import msgspec
+
+import paxos
+from paxos.errors import ConfigError, EventsLost, PaxosError, Refused, UnknownGroup, ValueTooLarge
+from paxos.sql.database import Database
+from paxos.sql.errors import MayBeCommitted, NotCommitted
+from paxos.sql.protocol import (
+    LEASES,
+    MOST_PAGES,
+    MOST_WAITERS,
+    PAGE,
+    ZEROS,
+    Change,
+    Outcome,
+    Turn,
+    following,
+    pack,
+    this_machine,
+)
+
+__all__ = ["Location", "Session", "disconnect"]
+
+# All times are seconds. None of them matters for safety.
+_SLICE: Final = 0.02  # a busy process keeps the turn so long while others wait, because a hand-over costs a transaction
+_LINGER: Final = 0.004  # a process is busy if it begins its next transaction within this time
+_LONG: Final = 0.05  # after this time, a holder tells those who wait that its transaction is long
+_GONE: Final = 0.05  # a connection that was refused, and does not wait, keeps its place so long
+_COMING: Final = 0.5  # a connection that has waited keeps its place so long
+_ATTEMPT: Final = 0.25  # for a call of the thread, which has other databases to keep
+_COMMIT: Final = 30.0  # for each value of a commit
+
+_REFUSALS: Final = {
+    Outcome.OUTDATED: "the database has changed since this transaction has read it, or the turn was lost halfway",
+    Outcome.NO_TURN: "another process has the turn. This one was silent for too long; see turn_timeout",
+    Outcome.MISFIT: "its changes do not fit the stored pages",
+}
+_LOCATE: Final = Database.locate()
+_located: Final = msgspec.msgpack.Decoder(tuple[bytes, Turn]).decode
+
+logger = logging.getLogger("paxos.sql")
+
+
+class Location(NamedTuple):
+    """The store of the node, and the number of commits that a reader must find in it."""
+
+    path: str
+    position: int
+
+
+@dataclass(slots=True)
+class _Place:
+    """A connection that wants the turn."""
+
+    until: float = math.inf
+    #: Whether it waits, or has just waited. Otherwise it may have given up, so others may pass it.
+    coming: bool = False
+    waited: bool = False
+
+
+class _Shared:
+    """What the sessions of a process share for one database."""
+
+    def __init__(self, process: _Process, client: paxos.SyncClient, address: str, name: str, lease: float) -> None:
+        self.title = f"the database {name!r} at {address}"
+        self.group = client.group(name) if name else client
+        self.turns = _Turns(process, self, lease)
+        #: Whether the group was dropped. New sessions then need another object.
+        self.gone = False
+        #: Whether all sessions need another object: after a fork, or after :func:`disconnect`.
+        self.closed = False
+        self.most_pages = MOST_PAGES
+        self._last = b"", Location("", 0)
+        try:
+            self.locate(True)
+        except (TypeError, NotImplementedError, ConfigError, msgspec.DecodeError) as error:
+            if isinstance(error, _Unreadable):
+                raise
+            kind = next((f" of the kind {each.kind!r}" for each in client.groups() if each.name == name), "")
+            raise ConfigError(f"the group {name!r}{kind} at {address} is no paxos.sql.Database: {error}") from error
+
+    def locate(self, stale: bool) -> Location:
+        try:
+            answer = self.group.read(_LOCATE, consistency="stale" if stale else "linearizable")
+        except UnknownGroup:
+            self.gone = True
+            raise
+        known, location = self._last
+        if answer != known:
+            name, turn = _located(answer)
+            if (path := os.fsdecode(name)) != location.path and not self._can_read(path, answer):
+                return self.locate(stale)
+            self.turns.learn(turn)
+            location = Location(path, turn.position)
+            self._last = answer, location
+        return location
+
+    def _can_read(self, path: str, answer: bytes) -> bool:
+        """Returns False if the node has just replaced the file. Never opens it, because that would cost SQLite its locks."""
+        if len({self.group.read(Database.machine(), consistency="stale"), this_machine()} - {""}) > 1:
+            raise _Unreadable(f"{self.title} is on another machine. Run a node on this one, for example a follower")
+        try:
+            os.stat(path)
+            if os.access(path, os.R_OK, effective_ids=True):
+                return True
+        except PermissionError:
+            pass
+        except (FileNotFoundError, NotADirectoryError):
+            if _located(self.group.read(_LOCATE, consistency="stale"))[0] != _located(answer)[0]:
+                return False
+            raise _Unreadable(
+                f"this process does not see the file {path} of {self.title}. If the node runs in another container, mount its "
+                "data directory here, under the same path. If the file was deleted, restart the node"
+            ) from None
+        raise _Unreadable(
+            f"this process may not read the file {path} of {self.title}. The data directory of a node is private, so run "
+            "this process as the user of the node"
+        )
+
+
+class _Unreadable(ConfigError):
+    """The node answers, but this process cannot read its store."""
+
+
+class _Turns:
+    """The place of a process in the queue of a database, and the queue of its own connections."""
+
+    def __init__(self, process: _Process, shared: _Shared, lease: float) -> None:
+        self._process, self._shared, self._lease = process, shared, lease
+        self.owner = secrets.randbelow((1 << 63) - 1) + 1
+        self.turn = Turn(-1, 0, 0, b"", 0, (), False, False)
+        self._changed = threading.Condition()
+        self._places: dict[object, _Place] = {}
+        #: The connection that speaks for the process, and whether it has got the turn.
+        self.active: object = None
+        self._writing = False
+        self._leaving = False  # whether `leave` is under way
+        self._left = False  # whether `leave` was sent after the last `take`; it may still be applied
+        self._asked_at = math.inf  # since when others wait for this holder
+        self._renewed_at = self._ended_at = self._pause_until = -math.inf
+        self._quick = False  # whether the last transaction has begun soon after the one before it
+        self._events: paxos.SyncSubscription | None = None
+        self._news = True  # whether `_events` may have something
+
+    def _holds(self) -> bool:
+        return self.turn.holder == self.owner and not self._left
+
+    def _queued(self) -> bool:
+        return self.owner in self.turn.queue and not self._left
+
+    def learn(self, turn: Turn) -> None:
+        with self._changed:
+            if turn.serial <= self.turn.serial:
+                return
+            self.turn = turn
+            asked = turn.holder == self.owner and turn.asked
+            self._asked_at = min(self._asked_at, monotonic()) if asked else math.inf
+            if self._places:
+                self._changed.notify_all()
+            if asked:
+                self._process.wake()
+
+    def _first(self) -> object:
+        """Returns the first connection that is coming for the turn, or None."""
+        now = monotonic()
+        for who in [who for who, place in self._places.items() if place.until < now]:
+            del self._places[who]
+        return next((who for who, place in self._places.items() if place.coming), None)
+
+    # -- for the threads of the connections
+
+    def take(self, who: object, base: bytes) -> bool:
+        with self._changed:
+            if self.active is who:
+                return True
+            first = self._first()
+            place = self._places.setdefault(who, _Place())
+            if self.active is not None or first not in (None, who):
+                place.until, place.coming = monotonic() + _GONE, False
+                return False
+            self._quick = monotonic() < self._ended_at + _LINGER
+            self.active, place.until = who, math.inf
+        got = False
+        try:
+            got = self._claim(base)
+        finally:
+            with self._changed:
+                if got:
+                    self._writing = True
+                    self._places.pop(who, None)
+                else:
+                    self.active, place.until, place.coming = None, monotonic() + _GONE, False
+                    self._changed.notify_all()
+                if not got or self.turn.asked:
+                    self._process.wake()
+        return got
+
+    def _claim(self, base: bytes) -> bool:
+        """Waits until the process has the turn, or until it is sure that another transaction is in the way."""
+        fresh = False  # whether `turn` is newer than this call
+        while True:
+            with self._changed:
+                self._changed.wait_for(lambda: not self._leaving)
+                turn, placed = self.turn, self._holds() or self._queued()
+                if self._holds() and turn.base == base:
+                    return True
+                if fresh and (turn.base != base or turn.busy or (not placed and len(turn.queue) >= MOST_WAITERS)):
+                    return False
+                if fresh and placed and self._changed.wait(self._lease / 2):
+                    continue
+            if placed:
+                self._shared.locate(False)
+            else:
+                self._join()
+            fresh = True
+
+    def _join(self) -> None:
+        if self._events is None:
+            self._events = self._shared.group.events("turn", machine=Database)
+            self._process.start_thread()
+        self._renewed_at = monotonic()
+        turn = self._shared.group.execute(Database.take(self.owner, self._lease), timeout=5.0)
+        with self._changed:
+            self._left = False
+            self.learn(turn)
+        self._process.wake()
+
+    def wait(self, who: object, seconds: float) -> None:
+        def has_come() -> bool:
+            full = len(self.turn.queue) >= MOST_WAITERS and not self._holds()
+            return self.active is None and self._first() is who and not self._queued() and not full
+
+        with self._changed:
+            place = self._places.setdefault(who, _Place())
+            # SQLite begins with very short waits, and each further attempt costs a read.
+            until = monotonic() + (seconds if place.waited else max(seconds, _LONG))
+            place.until, place.coming, place.waited = math.inf, True, True
+            try:
+                self._changed.wait_for(has_come, until - monotonic())
+            finally:
+                place.until = monotonic() + _COMING
+
+    def keeps(self) -> bool:
+        """Returns whether the process should keep the turn after this transaction, although others may wait."""
+        with self._changed:
+            return (self._quick or self._first() is not None) and monotonic() < self._asked_at + _SLICE
+
+    def end(self, who: object, *, closes: bool) -> None:
+        """Ends a transaction. A connection that ``closes`` sends nothing, because a finalizer may close it on any thread."""
+        with self._changed:
+            if closes and self._places.pop(who, None) is not None:
+                self._changed.notify_all()
+            if self.active is not who:
+                return
+            self.active, self._writing, self._ended_at = None, False, monotonic()
+            self._changed.notify_all()
+            if not (self._holds() and self.turn.asked):
+                return
+            if closes or (self.keeps() and not self.turn.busy):
+                self._process.wake()
+                return
+            self._leaving = True
+        self.leave()  # at once, so that nobody is refused for a transaction that has ended
+
+    def leave(self) -> None:
+        self._left = True
+        try:
+            self._send(Database.leave(self.owner))
+        finally:
+            with self._changed:
+                self._leaving = False
+                self._changed.notify_all()
+            self._process.wake()
+
+    def _send(self, command: paxos.Command[Turn]) -> None:
+        try:
+            self.learn(self._shared.group.propose(command, timeout=_ATTEMPT))
+        except PaxosError as error:
+            self._failed(error)
+
+    def _failed(self, error: PaxosError) -> None:
+        logger.debug("%s: the turn could not be kept up: %s", self._shared.title, error)
+        self._pause_until = monotonic() + min(_ATTEMPT, self._lease / 8)
+        if isinstance(error, UnknownGroup):
+            self._shared.gone = True
+
+    # -- for the thread of the process
+
+    def _note_news(self) -> None:
+        self._news = True
+        self._process.wake()
+
+    def _hear(self) -> None:
+        assert self._events is not None
+        try:
+            try:
+                while (event := self._events.get(0)) is not None:
+                    self.learn(event.value)
+            except EventsLost:  # each event has all the facts, so the newest state makes up for them
+                events = self._shared.group.events("turn", machine=Database, timeout=_ATTEMPT)
+                self._shared.locate(False)
+                self._events = events
+        except PaxosError as error:
+            self._failed(error)
+        else:
+            self._news = False
+            self._events.when_ready(self._note_news)
+
+    def tend(self) -> float:
+        """Does what is due. Returns the time at which more may be due."""
+        if self._events is None:
+            return math.inf
+        if self._news and monotonic() >= self._pause_until:
+            self._hear()
+        with self._changed:
+            now, turn = monotonic(), self.turn
+            holds = turn.holder == self.owner
+            if now < self._pause_until:
+                return self._pause_until
+            if self._leaving or not (turn.asked if holds else self.owner in turn.queue):
+                return math.inf
+            self._first()
+            ends = [place.until for place in self._places.values()]
+            ends += [self._ended_at + _LINGER] if holds and self._quick else []
+            needed = math.inf if self.active is not None else max(ends, default=now)
+            if needed <= now or (self._left and self.active is None):
+                self._leaving = leaves = True
+            else:
+                leaves, busy = False, holds and self._writing
+                due = max(self._renewed_at, self._asked_at if holds else 0) + self._lease / 4
+                if busy and turn.queue and not turn.busy:
+                    due = min(due, self._asked_at + _LONG)
+                if now < due:  # a connection that waits may give up without a word
+                    return min(due, needed, now + _COMING)
+        if leaves:
+            self.leave()
+        else:
+            self._renewed_at = now
+            self._send(Database.renew(self.owner, busy))
+        return now
+
+    def close(self) -> None:
+        if self.owner in (self.turn.holder, *self.turn.queue) and not self._shared.gone:
+            self.leave()
+        if self._events is not None:
+            self._events.close()
+
+
+class _Process:
+    """The clients of this process, and the thread that keeps its turns."""
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self._clients: dict[object, paxos.SyncClient] = {}
+        self.databases: dict[object, _Shared] = {}
+        self._woken: queue.SimpleQueue[bool] = queue.SimpleQueue()  # a finalizer may call its `put`
+        self._thread: threading.Thread | None = None
+        if (util := sys.modules.get("multiprocessing.util")) is not None:  # its children end without atexit
+            util.Finalize(None, disconnect, exitpriority=0)
+
+    def database(self, address: str, name: str, lease: float, options: dict[str, Any]) -> _Shared:
+        node = address, frozenset([each for each in options.items() if each[0] != "timeout"])
+        if (shared := self.databases.get((node, name, lease))) is not None and not shared.gone:
+            return shared
+        # A node that does not answer must not hold up the connections to others. So no lock is held during a call.
+        if (client := self._clients.get(node)) is None:
+            new = paxos.connect_sync(address, **options)
+            if (client := self._clients.setdefault(node, new)) is not new:
+                new.close()
+        shared = _Shared(self, client, address, name, lease)
+        with self._lock:
+            if (other := self.databases.get((node, name, lease))) is not None and not other.gone:
+                return other
+            self.databases[node, name, lease] = shared
+        return shared
+
+    def start_thread(self) -> None:
+        with self._lock:
+            if self._thread is None:
+                self._thread = threading.Thread(target=self._run, name="paxos-sql", daemon=True)
+                self._thread.start()
+
+    def wake(self) -> None:
+        if self._woken.empty():
+            self._woken.put(True)
+
+    def _run(self) -> None:
+        while self._thread is not None:
+            due = min([each.turns.tend() for each in list(self.databases.values()) if not each.gone], default=math.inf)
+            with contextlib.suppress(queue.Empty):
+                self._woken.get(timeout=None if due == math.inf else max(due - monotonic(), 0))
+
+    def close(self) -> None:
+        thread, self._thread = self._thread, None
+        if thread is not None:
+            self._woken.put(True)
+            thread.join()
+        for shared in list(self.databases.values()):
+            shared.closed = True
+            shared.turns.close()
+        for client in list(self._clients.values()):
+            client.close()
+
+
+# It is made at the first use, because a worker of gunicorn loads gevent after its fork.
+_process: Final[dict[None, _Process]] = {}
+
+
+def disconnect() -> None:
+    """Gives all turns of this process back, and ends its clients and threads. The next use of a database makes new ones.
+
+    The exit of the process calls this function. No transaction should be under way.
+    """
+    if (process := _process.pop(None, None)) is not None:
+        process.close()
+
+
+def _after_fork() -> None:
+    if (process := _process.pop(None, None)) is not None:
+        for shared in process.databases.values():
+            shared.closed = True
+
+
+atexit.register(disconnect)
+os.register_at_fork(after_in_child=_after_fork)
+
+
+def _filled(changes: Iterable[Change], old_size: int, size: int) -> Iterator[Change]:
+    """Yields the changes that travel. SQLite may add a page without writing it, but a store has no holes."""
+    end = old_size
+    for number, old, new in changes:
+        if len(old) != PAGE or len(new) != PAGE:
+            raise NotCommitted(f"not committed: page {number} has {len(new)} bytes, but must have {PAGE}")
+        if old_size <= number < size:
+            yield from ((hole, ZEROS, ZEROS) for hole in range(end, number))
+            yield number, old, new
+            end = number + 1
+        elif number < size and old != new:
+            yield number, old, new
+    yield from ((hole, ZEROS, ZEROS) for hole in range(end, size))
+
+
+class Session:
+    """The calls of one SQLite connection. One thread at a time may use it. Only the first session of a process sends a message.
+
+    :meth:`commit` raises errors of ``sqlite3``. The other methods raise those of :mod:`paxos`, such as ``NotAvailable``.
+
+    :param address: the address of a node on this machine.
+    :param turn_timeout: the seconds for which this process delays other writers if it dies or hangs.
+    :param options: those of :func:`paxos.connect_sync`.
+    :raises ConfigError: the group is no database, or this process cannot read the store of the node.
+    """
+
+    def __init__(self, address: str, group: str, *, turn_timeout: float = 2.0, **options: Any) -> None:
+        if not isinstance(address, str):
+            raise ConfigError(f"a database needs the one address of a node on this machine, not {address!r:.200}")
+        if not (isinstance(turn_timeout, int | float) and LEASES[0] <= turn_timeout <= LEASES[1]):
+            raise ConfigError(f"turn_timeout={turn_timeout!r} must be {LEASES[0]:g} to {LEASES[1]:g} seconds")
+        self._arguments = address, group, float(turn_timeout), options
+        self._used = False
+        self._shared = self._find()
+
+    def _find(self) -> _Shared:
+        return (_process.get(None) or _process.setdefault(None, _Process())).database(*self._arguments)
+
+    def _live(self) -> _Shared:
+        if self._shared.closed:
+            self._shared = self._find()
+        return self._shared
+
+    def locate(self, stale: bool) -> Location:
+        """Makes one read. The reader must then find ``serving`` and at least that position in the file, or ask again."""
+        try:
+            location = self._live().locate(stale)
+        except UnknownGroup:
+            if self._used:  # a connection never moves on to a new group with the same name
+                raise
+            self._shared = self._find()
+            location = self._shared.locate(stale)
+        self._used = True
+        return location
+
+    def take_turn(self, base: bytes) -> bool:
+        """Returns whether this connection has the turn, and ``base`` names the newest state.
+
+        It gets the turn from an idle holder, but does not wait for a long transaction. After False it has a place in the queue.
+        """
+        self._used = True
+        return self._live().turns.take(self, base)
+
+    def wait_for_turn(self, seconds: float) -> None:
+        """Waits until :meth:`take_turn` is worth another call, or for ``seconds``. The first wait may take 0.05 s."""
+        self._live().turns.wait(self, seconds)
+
+    def end_turn(self) -> None:
+        """Says that the write transaction has ended."""
+        if not self._shared.closed:
+            self._shared.turns.end(self, closes=False)
+
+    def commit(self, base: bytes, size: int, changes: Iterable[Change]) -> bytes:
+        """Commits changed pages, which come in ascending order. Returns the new base, after the node's store has it.
+
+        :raises NotCommitted, MayBeCommitted: with the reason.
+        """
+        shared, sent = self._shared, False
+        if shared.closed:
+            raise NotCommitted("not committed: the transaction has begun before a fork, or before disconnect()")
+        turns = shared.turns
+        try:
+            if turns.turn.base != base:
+                shared.locate(False)
+            if (turn := turns.turn).base != base:
+                raise NotCommitted(f"not committed: {_REFUSALS[Outcome.OUTDATED]}")
+            pages = _filled(changes, turn.size, size)
+            waiting: list[Change] = []
+            onto = base
+            while True:
+                waiting += islice(pages, max(shared.most_pages + 1 - len(waiting), 0))
+                if not waiting and size == turn.size:
+                    return base
+                part = waiting[: shared.most_pages]
+                packed, new_size = pack(part), size if len(part) == len(waiting) else None
+                command = Database.write(turns.owner, onto, packed, new_size, turns.keeps())
+                sent = new_size is not None
+                try:
+                    outcome, after = shared.group.execute(command, timeout=_COMMIT)
+                except ValueTooLarge:
+                    if len(part) <= 1:
+                        raise
+                    shared.most_pages, sent = len(part) // 2, False  # the node has a small max_value
+                    continue
+                turns.learn(after)
+                if outcome == Outcome.DONE:
+                    onto, waiting = following(onto, packed, new_size), waiting[len(part) :]
+                    if sent:
+                        return onto
+                elif outcome != Outcome.AGAIN:
+                    raise NotCommitted(f"not committed: {_REFUSALS[Outcome(outcome)]}")
+                sent = False
+        except PaxosError as error:
+            if sent and not isinstance(error, Refused):
+                raise MayBeCommitted(f"may be committed: {shared.title}: {error}") from error
+            raise NotCommitted(f"not committed: {shared.title}: {error}") from error
+        except (KeyboardInterrupt, SystemExit) as error:
+            error.add_note(f"the transaction {'may be' if sent else 'is not'} committed")
+            raise
+
+    def report_damage(self, number: int) -> None:
+        """Makes the node verify a page, and repair itself. -1 stands for the head, or for the whole file."""
+        try:
+            self._live().group.read(Database.verify(number), consistency="stale")
+        except PaxosError as error:
+            logger.warning("%s: the node has checked page %d: %s", self._shared.title, number, error)
+
+    def close(self) -> None:
+        """Gives up the turn or the place. It does not wait, so a finalizer may call it."""
+        if not self._shared.closed:
+            self._shared.turns.end(self, closes=True)

@@ -1,0 +1,288 @@
+"""The file in which a node keeps the pages of a database. docs/reference/sql-format.md describes it.
+
+Only SQLite may open this file and its WAL. A process that closes any descriptor of a file loses all its POSIX locks on that
+file, and a reader may be in the process of the node.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import os
+import secrets
+import sqlite3
+import struct
+import threading
+from collections.abc import Iterable, Iterator, Sequence
+from pathlib import Path
+from typing import Any, Final, NamedTuple
+
+import google_crc32c
+
+from paxos.errors import DamagedState
+from paxos.sql.protocol import MOST_PAGES, PAGE, checksum
+
+__all__ = ["Head", "Reader", "Row", "Store", "create"]
+
+#: The number of a page, its checksum, and its bytes.
+Row = tuple[int, int, bytes]
+
+_TABLES: Final = """
+create table pages (number integer primary key, checksum integer, data blob);
+create table parts (number integer primary key, checksum integer, data blob);
+create table marks (instance integer primary key, mark blob);
+create table head (serving integer, position integer, size integer, base blob, checksum integer, state blob);
+"""
+#: A file that SQLite cannot make sense of gives one of these errors. The statements of this module are right.
+_DAMAGE: Final = {sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB, sqlite3.SQLITE_ERROR, sqlite3.SQLITE_CONSTRAINT}
+_WAIT: Final = 10_000  # ms for a lock; readers hold the lock for writing only while they repair the index of the WAL
+# These three count pages in the WAL, roughly.
+_DUE: Final = 2000  # the WAL is copied into the file after so many
+_NEAR: Final = 1000  # the applying thread copies at most so many itself
+_PAUSE: Final = 250  # between two attempts
+#: Bytes. To cut a long WAL at once would take long. So each new round of the WAL cuts off this much, down to this much.
+_CUT: Final = 32 << 20
+
+logger = logging.getLogger("paxos.sql")
+
+
+class Head(NamedTuple):
+    """All that a store has besides pages and marks."""
+
+    position: int
+    size: int
+    base: bytes
+    merging: bool
+    """Whether the rows of ``parts`` are committed, and hide those of ``pages``."""
+    state: bytes
+
+    def row(self, serving: bool) -> tuple[object, ...]:
+        seen = google_crc32c.value(struct.pack("<QQ", self.position, self.size) + self.base)
+        state = struct.pack("<I", google_crc32c.value(self.state)) + self.state
+        return serving * (1 + self.merging), self.position, self.size, self.base, seen, state
+
+
+def create(directory: Path, head: Head, pages: Iterable[Row] = (), parts: Iterable[Row] = ()) -> None:
+    """Makes a durable store in a folder that has none. Its name is new, so no reader pairs it with the WAL of another one."""
+    path = directory / f"{secrets.token_hex(8)}.new"
+    with contextlib.closing(sqlite3.connect(path, isolation_level=None)) as db:
+        # The file counts only after its renaming, so it needs no journal.
+        db.executescript(
+            f"pragma page_size = {PAGE}; pragma journal_mode = off; pragma synchronous = full; begin; {_TABLES}"
+        )
+        for table, rows in (("pages", pages), ("parts", parts)):
+            for count, row in enumerate(rows, 1):
+                db.execute(f"insert into {table} values (?, ?, ?)", row)
+                if count % _DUE == 0:  # one sync of gigabytes would hold up the log
+                    db.execute("commit")
+                    db.execute("begin")
+        db.execute("insert into head values (?, ?, ?, ?, ?, ?)", head.row(False))
+        db.execute("commit")
+        db.execute("pragma journal_mode = wal")
+    path.rename(path.with_suffix(".db"))
+    descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
+    try:
+        os.fsync(descriptor)
+    finally:
+        os.close(descriptor)
+
+
+class Reader:
+    """A connection to a store, which verifies all that it reads. One thread at a time may use it."""
+
+    def __init__(self, path: Path) -> None:
+        self.path = path
+        self._db = sqlite3.connect(
+            f"{path.as_uri()}?mode=rw", _WAIT / 1000, isolation_level=None, check_same_thread=False, uri=True
+        )
+        self._db.text_factory = bytes  # damage may turn a blob into a text
+
+    def damaged(self, what: str) -> DamagedState:
+        return DamagedState(f"the store {self.path} is damaged: {what}")
+
+    def run(self, statement: str, *arguments: object) -> list[Any]:
+        """Returns the rows of a statement. A full disk or a failed read is no damage, and keeps its own error."""
+        try:
+            return self._db.execute(statement, arguments).fetchall()
+        except UnicodeDecodeError as error:  # the message of SQLite quotes the damaged schema
+            raise self.damaged("its schema is garbled") from error
+        except sqlite3.Error as error:
+            if getattr(error, "sqlite_errorcode", 0) & 0xFF in _DAMAGE:
+                raise self.damaged(str(error)) from error
+            error.add_note(f"in the store {self.path}")
+            raise
+
+    def state(self) -> bytes:
+        """Verifies the head, and returns its ``state``."""
+        match rows := self.run("select serving, position, size, base, checksum, state from head"):
+            case [(0 | 1 | 2, int(position), int(size), bytes(base), _, bytes(state))] if min(position, size) >= 0:
+                if Head(position, size, base, False, state[4:]).row(False)[1:] == rows[0][1:]:
+                    return state[4:]
+        raise self.damaged("its head has a wrong checksum")
+
+    def page(self, number: int, merging: bool) -> Row:
+        """Returns a page that must be there."""
+        rows = self.run("select * from parts where number = ?", number) if merging else None
+        rows = rows or self.run("select * from pages where number = ?", number)
+        if not rows or rows[0][0] != number:
+            raise self.damaged(f"page {number} is missing")
+        return self._sound(rows[0])
+
+    def parts(self, count: int) -> Iterator[Row]:
+        """Yields the rows of ``parts``, which must be ``count``."""
+        last = -1
+        for _ in range(count):
+            rows = self.run("select * from parts where number > ? order by number limit 1", last)
+            if not rows or rows[0][0] <= last:
+                raise self.damaged("a page of an unfinished transaction is missing")
+            last = rows[0][0]
+            yield self._sound(rows[0])
+
+    def _sound(self, row: Row) -> Row:
+        number, stored, data = row
+        if type(data) is not bytes or len(data) != PAGE or number >> 32 or checksum(number, data) != stored:
+            raise self.damaged(f"page {number} has a wrong checksum")
+        return row
+
+    def close(self) -> None:
+        self._db.close()
+
+
+class Store(Reader):
+    """The one connection that writes a store. Its changes wait in one transaction for :meth:`commit`."""
+
+    def __init__(self, path: Path) -> None:
+        super().__init__(path)
+        self._head: tuple[object, ...] = ()
+        self._oldest = -1
+        self._written = 0  # pages since the WAL has begun anew
+        self._due = _DUE
+        self._copied: int | None = None  # `_written` when the last copy began, if that copy has left little
+        self._copier: threading.Thread | None = None
+        self._failure: Exception | None = None
+
+    def prepare(self) -> None:
+        """Makes the connection ready for writes. Readers keep away until :meth:`commit`."""
+        if self.run("pragma journal_mode") != [(b"wal",)]:
+            raise self.damaged("it has no WAL")
+        # With `synchronous = off`, a loss of power can leave a file that is wrong and looks sound.
+        for setting in ("synchronous = normal", "wal_autocheckpoint = 0", "secure_delete = off"):
+            self.run(f"pragma {setting}")
+        self.run("update head set serving = 0")
+
+    def _change(self, statement: str, *arguments: object) -> None:
+        if not self._db.in_transaction:
+            self.run("begin immediate")
+        self.run(statement, *arguments)
+
+    def put(self, rows: Sequence[Row], size: int, *, apart: bool, merging: bool) -> None:
+        """Stores pages. With ``apart``, readers see none of them: those from ``size`` on are beyond their end."""
+        for row in rows:
+            if row[0] >= size or apart:
+                self._change(f"replace into {'pages' if row[0] >= size else 'parts'} values (?, ?, ?)", *row)
+            else:
+                self._change("update pages set checksum = ?2, data = ?3 where number = ?1", *row)
+            if merging:
+                self._change("delete from parts where number = ?", row[0])
+        self._written += len(rows)
+
+    def tidy(self, size: int, merging: bool) -> None:
+        """Takes up to ``MOST_PAGES`` rows out of ``parts``, and deletes as many pages beyond ``size``."""
+        first = f"from parts order by number limit {MOST_PAGES}"
+        if merging:
+            self._change(f"replace into pages select * {first}")
+        self._change(f"delete from parts where number in (select number {first})")
+        self._change(
+            f"delete from pages where number in (select number from pages where number >= ? limit {MOST_PAGES})", size
+        )
+        self._written += MOST_PAGES
+
+    def marks(self) -> list[tuple[int, bytes]]:
+        rows = self.run("select instance, mark from marks order by instance")
+        if any(type(mark) is not bytes for _, mark in rows):
+            raise self.damaged("a mark is no blob")
+        return rows
+
+    def mark(self, instance: int, mark: bytes, oldest: int) -> None:
+        self._change("replace into marks values (?, ?)", instance, mark)
+        if oldest != self._oldest:
+            self._change("delete from marks where instance < ?", oldest)
+            self._oldest = oldest
+        self._written += 3 + len(mark) // PAGE
+
+    def commit(self, head: Head) -> None:
+        """Shows all changes to the readers."""
+        if self._failure is not None:
+            raise self._failure
+        if (row := head.row(True)) != self._head:
+            self._change("update head set (serving, position, size, base, checksum, state) = (?, ?, ?, ?, ?, ?)", *row)
+            self._head = row
+        if self._db.in_transaction:
+            self.run("commit")
+
+    def sync(self) -> None:
+        """Makes the commits durable. No reader may have begun."""
+        self.run("pragma wal_checkpoint(full)")
+
+    # -- the WAL
+
+    def wal_size(self) -> int:
+        """Returns the bytes of the WAL. Any thread may call it."""
+        try:
+            return os.stat(f"{self.path}-wal").st_size
+        except FileNotFoundError:
+            return 0
+
+    def keep_wal_short(self, *, quiet: bool) -> None:
+        """Copies the WAL into the file on another thread, when that is due. Call this between two transactions.
+
+        The WAL begins anew only if all of it was copied and no reader uses it. So the writer must copy the last few pages
+        itself. It tries that only at a ``quiet`` moment: when no caller is likely to wait for a commit, and so to read.
+        """
+        if self._written < self._due or (self._copier is not None and self._copier.is_alive()):
+            return
+        if self._copied is None or self._written - self._copied > _NEAR:
+            self._copied = None
+            self._copier = threading.Thread(target=self._copy, args=(self._written,), name="paxos-sql-wal", daemon=True)
+            self._copier.start()
+        elif quiet:
+            try:
+                self._finish_copy()
+            except (sqlite3.Error, DamagedState) as error:  # the caller may be a query, whose error stops nothing
+                self._failure = error
+
+    def _copy(self, written: int) -> None:
+        try:
+            with contextlib.closing(Reader(self.path)) as other:
+                other.run("pragma synchronous = normal")
+                ((busy, pages, copied),) = other.run("pragma wal_checkpoint(passive)")
+        except Exception as error:
+            self._failure = error
+            return
+        if not busy and pages - copied <= _NEAR:
+            self._copied = written
+        else:
+            self._due = self._written + _DUE
+
+    def _finish_copy(self) -> None:
+        self.run("pragma busy_timeout = 10")  # for short readers
+        ((busy, _, _),) = self.run("pragma wal_checkpoint(restart)")
+        self.run(f"pragma busy_timeout = {_WAIT}")
+        self._copied = None
+        if busy:
+            self._due = self._written + _PAUSE
+        else:
+            self._written, self._due = 0, _DUE
+            self.run(f"pragma journal_size_limit = {max(self.wal_size() - _CUT, _CUT)}")
+
+    def close(self) -> None:
+        """Discards an open transaction, and sends the readers away."""
+        if self._copier is not None:
+            self._copier.join()
+        try:
+            self._db.rollback()
+            self.run("update head set serving = 0 where serving")
+        except (sqlite3.Error, DamagedState) as error:
+            logger.warning("stale readers cannot be told that the store %s is closed: %s", self.path, error)
+        finally:
+            super().close()

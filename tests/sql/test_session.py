@@ -1,0 +1,325 @@
+"""Sessions at a real node. Sessions with different values of ``turn_timeout`` act like those of different processes."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import signal
+import sqlite3
+import threading
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import paxos
+from nodes import DEADLINE, book
+from paxos.sql import Database, MayBeCommitted, NotCommitted, session
+from paxos.sql.protocol import MOST_PAGES, PAGE, ZEROS, Turn
+from paxos.sql.session import Session
+from process_cluster import wait_until
+
+LONG = 500.0  # no turn runs out during a test
+
+
+class Other(paxos.Replicated):
+    @paxos.command
+    def nothing(self) -> None: ...
+
+
+class Site:
+    """One node, with the database "shop"."""
+
+    def __init__(self, path: Path, **options: Any) -> None:
+        self.path, self.address = path, f"unix:{path}/s"
+        self._options = {"cluster": book(1), "kinds": {"sql": Database, "other": Other}, **options}
+        self.alarms: list[paxos.Alarm] = []
+        self.start()
+        self.node.create_group("shop", kind="sql", timeout=DEADLINE)
+
+    def start(self) -> None:
+        self.node = paxos.SyncNode.open(
+            self.path / "data", node_id=1, serve=self.address, on_alarm=self.alarms.append, check_results=False,
+            **self._options,
+        )  # fmt: skip
+
+    def session(self, process: int = 0, group: str = "shop") -> Session:
+        return Session(self.address, group, turn_timeout=LONG + process)
+
+    def turn(self) -> Turn:
+        return session._located(self.node.group("shop").read(Database.locate(), timeout=DEADLINE))[1]
+
+    def instances(self) -> int:
+        return self.node.group("shop").status().applied
+
+
+@pytest.fixture
+def site(tmp_path: Path) -> Iterator[Site]:
+    made = Site(tmp_path, max_value=1 << 17, batch_bytes=1 << 17)
+    try:
+        yield made
+    finally:
+        session.disconnect()
+        made.node.close()
+
+
+def view(each: Session) -> tuple[bytes, list[bytes]]:
+    """Returns the base and the pages, as a reader finds them."""
+    location = each.locate(False)
+    with contextlib.closing(sqlite3.connect(f"file:{location.path}?mode=ro", uri=True)) as db:
+        db.execute("begin")
+        serving, position, size, base = db.execute("select serving, position, size, base from head").fetchone()
+        assert serving
+        assert position >= location.position
+        pages = dict(db.execute("select number, data from pages"))
+        pages |= dict(db.execute("select number, data from parts")) if serving == 2 else {}
+    return base, [pages[number] for number in range(size)]
+
+
+def begin(each: Session) -> tuple[bytes, list[bytes]]:
+    """Does what SQLite does for BEGIN IMMEDIATE."""
+    while not each.take_turn((seen := view(each))[0]):
+        each.wait_for_turn(0.1)
+    return seen
+
+
+def increase(each: Session) -> int:
+    base, pages = begin(each)
+    old = pages[0] if pages else ZEROS
+    count = int.from_bytes(old, "little") + 1
+    try:
+        each.commit(base, 1, [(0, old, count.to_bytes(PAGE, "little"))])
+    finally:
+        each.end_turn()
+    return count
+
+
+def test_a_lone_writer_needs_one_instance_for_each_commit(site: Site) -> None:
+    increase(site.session())
+    before = site.instances()
+    assert [increase(site.session()) for _ in range(5)] == [2, 3, 4, 5, 6]
+    assert site.instances() == before + 5
+    assert [thread.name for thread in threading.enumerate()].count("paxos-client") == 1
+
+
+def test_a_turn_is_refused_only_while_another_transaction_is_under_way(site: Site) -> None:
+    for one, other in ((site.session(0), site.session(1)), (site.session(2), site.session(2))):
+        for _ in range(3):
+            base, _pages = view(one)
+            assert one.take_turn(base)  # the other process is idle, and has the turn
+            assert not other.take_turn(base)
+            one.end_turn()
+            assert other.take_turn(base)
+            other.end_turn()
+            increase(other)
+            assert not one.take_turn(base)  # it has read an older state
+            one, other = other, one
+
+
+def test_writers_of_several_processes_and_threads_lose_nothing(site: Site) -> None:
+    def work(each: Session) -> list[int]:
+        return [increase(each) for _ in range(15)]
+
+    with ThreadPoolExecutor(6) as pool:
+        counts = list(pool.map(work, [site.session(n // 2) for n in range(6)]))
+    assert sorted(count for own in counts for count in own) == list(range(1, 91))
+    wait_until(lambda: not (turn := site.turn()).queue and not turn.asked, "an idle database")
+
+
+def test_the_connections_of_a_process_get_their_turns_in_order(site: Site) -> None:
+    first, *others = [site.session() for _ in range(4)]
+    base, _ = begin(first)
+    turns = first._shared.turns
+
+    def wait_and_write(each: Session) -> int:
+        assert not each.take_turn(base)
+        each.wait_for_turn(DEADLINE)
+        return increase(each)
+
+    with pytest.MonkeyPatch.context() as patch, ThreadPoolExecutor(3) as pool:
+        patch.setattr(session, "_COMING", DEADLINE)
+        results = []
+        for each in others:
+            results.append(pool.submit(wait_and_write, each))
+            wait_until(lambda each=each: each in turns._places and turns._places[each].coming, "a waiter")  # type: ignore[misc]
+        first.end_turn()
+        assert [result.result(DEADLINE) for result in results] == [1, 2, 3]
+
+
+def test_a_writer_in_a_long_transaction_renews_its_turn(site: Site) -> None:
+    writer = site.session()
+    base, _ = begin(writer)
+    writer._shared.turns._lease = 0.1  # it renews often, but the node grants the long time
+    site.node.group("shop").execute(Database.take(7, LONG))
+    serial = site.turn().serial
+    wait_until(lambda: site.turn().serial >= serial + 3, "renewals")
+    writer.commit(base, 1, [(0, ZEROS, b"x" * PAGE)])
+    writer.end_turn()
+    wait_until(lambda: site.turn().holder == 7, "the hand-over")
+
+
+def test_dead_processes_lose_their_turns(site: Site) -> None:
+    for owner in (1, 2, 3):
+        site.node.group("shop").execute(Database.take(owner, 0.2))
+    assert increase(site.session()) == 1
+
+
+def test_an_idle_holder_survives_lost_events(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    holder = site.session()
+    increase(holder)
+    events = holder._shared.turns._events
+
+    def lose(timeout: float) -> None:
+        raise paxos.EventsLost("gone")
+
+    monkeypatch.setattr(events, "get", lose)
+    assert increase(site.session(1)) == 2
+
+
+def test_a_transaction_may_be_larger_than_a_value_and_have_holes(site: Site) -> None:
+    each = site.session()
+    pages = [os.urandom(PAGE) if number % 7 else ZEROS for number in range(MOST_PAGES + 20)] + [ZEROS]
+    base, _ = begin(each)
+    base = each.commit(base, len(pages), [(n, ZEROS, page) for n, page in enumerate(pages) if page != ZEROS])
+    assert view(each) == (base, pages)
+    base = each.commit(base, len(pages), [(n, *pair) for n, pair in enumerate(zip(pages, pages[::-1], strict=True))])
+    assert view(each) == (base, pages[::-1])
+
+
+def test_a_failed_commit_says_what_is_known(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    each = site.session()
+    old, _ = view(each)
+    increase(each)
+    base, (page,) = begin(each)
+    with pytest.raises(NotCommitted, match="has changed since"):
+        each.commit(old, 1, [(0, ZEROS, page)])
+    with pytest.raises(NotCommitted, match="do not fit"):
+        each.commit(base, 1, [(0, b"x" * PAGE, ZEROS)])
+    with pytest.raises(NotCommitted, match="another process has the turn"):
+        site.session(1).commit(base, 1, [(0, page, ZEROS)])
+
+    many = [(n, ZEROS, page) for n in range(1, 2 * MOST_PAGES)]
+    for error, changes, kind, text in (
+        (paxos.DiskFull("no room"), many[:1], NotCommitted, "not committed: .*no room"),
+        (paxos.OutcomeUnknown("cut off"), many[:1], MayBeCommitted, "may be committed: .*cut off"),
+        (paxos.OutcomeUnknown("cut off"), many, NotCommitted, "not committed: .*cut off"),
+        (KeyboardInterrupt(), many[:1], KeyboardInterrupt, "may be committed"),
+    ):
+
+        def fail(*_: object, error: BaseException = error, **__: object) -> None:
+            raise error
+
+        monkeypatch.setattr(each._shared.group, "execute", fail)
+        with pytest.raises(kind, match=text):
+            each.commit(base, len(changes) + 1, changes)
+
+
+def test_a_commit_outlasts_a_restart_of_the_node(site: Site) -> None:
+    each = site.session()
+    base, _ = begin(each)
+    site.node.close()
+    with ThreadPoolExecutor(1) as pool:
+        committed = pool.submit(each.commit, base, 1, [(0, ZEROS, (1).to_bytes(PAGE, "little"))])
+        site.start()
+        committed.result(DEADLINE)
+    each.end_turn()
+    assert increase(site.session(1)) == 2
+
+
+def in_child(work: Callable[[], object]) -> None:
+    if not (child := os.fork()):
+        try:
+            signal.alarm(int(DEADLINE))
+            work()
+            os._exit(0)
+        finally:
+            os._exit(1)
+    assert os.waitpid(child, 0)[1] == 0
+
+
+@pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
+def test_a_forked_child_neither_uses_nor_ends_the_turn_of_its_parent(site: Site) -> None:
+    each = site.session()
+    base, _ = begin(each)
+    holder = site.turn().holder
+
+    def child() -> None:
+        with pytest.raises(NotCommitted, match="before a fork"):
+            each.commit(base, 1, [(0, ZEROS, b"c" * PAGE)])
+        each.end_turn()
+        assert not each.take_turn(base)
+        session.disconnect()
+
+    in_child(child)
+    assert (site.turn().holder, site.turn().queue) == (holder, ())
+    each.commit(base, 1, [(0, ZEROS, b"p" * PAGE)])
+
+
+def test_the_end_of_a_process_gives_the_turn_back(site: Site) -> None:
+    each = site.session()
+    increase(each)
+    session.disconnect()
+    wait_until(lambda: site.turn().holder == 0, "a free turn")
+    assert increase(each) == 2
+
+
+def test_wrong_addresses_and_groups_are_named(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    site.node.create_group("other", kind="other")
+    with pytest.raises(paxos.NotAvailable, match="nobody"):
+        Session(f"unix:{site.path}/nobody", "shop", timeout=0.01)
+    with pytest.raises(paxos.ConfigError, match="the one address"):
+        Session([site.address], "shop")  # type: ignore[arg-type]
+    with pytest.raises(paxos.ConfigError, match="turn_timeout"):
+        Session(site.address, "shop", turn_timeout=0)
+    with pytest.raises(paxos.UnknownGroup, match="shoop"):
+        site.session(group="shoop")
+    with pytest.raises(paxos.ConfigError, match=r"of the kind 'other' .* is no paxos\.sql\.Database"):
+        site.session(group="other")
+    with pytest.raises(paxos.ConfigError, match=r"is no paxos\.sql\.Database"):
+        site.session(group="")
+    with monkeypatch.context() as patch:
+        patch.setattr(session, "this_machine", lambda: "another")
+        with pytest.raises(paxos.ConfigError, match="on another machine"):
+            site.session()
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "access", lambda *_, **__: False)
+        with pytest.raises(paxos.ConfigError, match="as the user of the node"):
+            site.session()
+    os.unlink(site.session().locate(False).path)
+    with pytest.raises(paxos.ConfigError, match="mount its data directory"):
+        site.session(1)
+
+
+def test_only_new_sessions_reach_a_new_group_with_the_same_name(site: Site) -> None:
+    old, reader = site.session(), site.session(1)
+    increase(old)
+    path = reader.locate(False).path
+    site.node.drop_group("shop")
+    site.node.create_group("shop", kind="sql")
+    assert increase(site.session(1)) == 1
+    for each in (old, reader):
+        with pytest.raises(paxos.UnknownGroup):
+            each.locate(False)
+    wait_until(lambda: not os.path.exists(path), "the end of the old store")
+
+
+def test_a_node_repairs_the_damage_that_a_reader_reports(site: Site) -> None:
+    each = site.session()
+    increase(each)
+    path = each.locate(False).path
+    each.report_damage(0)
+    assert not site.alarms
+    with contextlib.closing(sqlite3.connect(path)) as db, db:
+        db.execute("update pages set data = zeroblob(4096)")
+    each.report_damage(0)
+
+    def repaired() -> bool:
+        with contextlib.suppress(paxos.NotAvailable):
+            return each.locate(False).path != path
+        return False
+
+    wait_until(repaired, "a new store")
+    assert increase(each) == 2
+    assert site.alarms
