@@ -15,7 +15,7 @@ from paxos.cli.output import complain
 #: Each subcommand is the object ``command`` in the module with its name, which has ``_`` in place of ``-``.
 SUBCOMMANDS: Final = (
     "backup", "bench", "certs", "checkpoint", "copy", "demo", "drop", "log", "member", "members", "recover",
-    "reset-time", "restore", "serve", "sim", "skip", "upgrade", "verify",
+    "reset-time", "restore", "serve", "sim", "skip", "sql", "upgrade", "verify",
 )  # fmt: skip
 
 EXAMPLES = """\b
@@ -23,6 +23,7 @@ Examples:
   paxos demo
   paxos serve --id 1 --cluster 1=10.0.0.1:7101,2=10.0.0.2:7101,3=10.0.0.3:7101 --data /var/lib/paxos \\
     --secret /etc/paxos/secret --resp 0.0.0.0:6379 --resp-password-file /etc/paxos/password
+  paxos sql shop "select count(*) from orders" --at unix:/run/shop/paxos.sock
   paxos bench --clients 1000 --value-size 100 --seconds 5
   paxos verify /var/lib/paxos        # stop the node first
   paxos log /var/lib/paxos
@@ -55,7 +56,7 @@ class _Subcommands(click.Group):
 )
 @click.pass_context
 def cli(ctx: click.Context) -> None:
-    """Run a replicated key-value service that Redis clients can use, and look after its nodes."""
+    """Run a replicated key-value service for Redis clients, or replicated SQLite databases, and look after the nodes."""
     if ctx.invoked_subcommand is None:
         click.echo(ctx.get_help(), err=True)
         ctx.exit(2)

@@ -1,4 +1,4 @@
-"""The output of ``paxos serve``. A thread of its own writes it.
+"""The output of a command that runs a node. A thread of its own writes it.
 
 A write to stdout or stderr may take forever, for example if the reader of a pipe hangs, or the disk of a log file.
 Without this thread, the node would then stop, too.

@@ -61,5 +61,6 @@ def command(files: tuple[str, ...], cluster: dict[int, str], to: Path, accept_lo
     click.echo(
         "Move each directory to its machine. Never copy one twice. Then start your program on it, or:\n"
         f"  paxos serve --id ID --cluster {addresses} --data DIRECTORY --resp HOST:PORT\n"
+        "For SQLite databases, run `paxos sql node` instead, with --serve in place of --resp.\n"
         "Add --secret FILE or --tls DIR. A backup has no secret and no certificates: `paxos certs` makes new ones."
     )

@@ -37,6 +37,6 @@ def command(instance: int, place: int, checksum: str, group: str | None, at: Tar
     _, reply = asyncio.run(request(at, "PAXOS.SKIP", *words, timeout=LIMIT + 10, late=late))  # the node gives up first
     click.echo(
         f"{group_title(as_dict(reply)['group'])}: the value at place {place} of instance {instance} is skipped\n"
-        "Now restart each node that has raised the alarm value-skipped. `paxos serve` does this by itself. These nodes then "
-        "build their state again, without the value"
+        "Now restart each node that has raised the alarm value-skipped. `paxos serve` and `paxos sql node` do this by "
+        "themselves. These nodes then build their state again, without the value"
     )

@@ -43,6 +43,12 @@ class Target:
     tls: ssl.SSLContext | None = None
     prefix: str = ""
     """The start of the names of its options, for error messages."""
+    tls_files: dict[str, Path | None] = field(default_factory=dict, compare=False)
+    """The files from which ``tls`` was made, by the names of the arguments of :func:`paxos.connect`."""
+
+    def login(self) -> dict[str, Any]:
+        """Returns the keyword arguments for :func:`paxos.connect`."""
+        return {"user": self.user, "password": self.password, **self.tls_files}
 
     def __str__(self) -> str:
         return f"unix:{self.address}" if isinstance(self.address, str) else address_text(*self.address)
@@ -100,4 +106,5 @@ def _target(
         raise click.UsageError(f"--{prefix}tls-cert needs --{prefix}tls-ca, to check the certificate of the node")
     context = client_context(authority, certificate, key) if authority else None
     inherited = os.environb.get(variable(prefix + "password").encode()) or None
-    return Target(address, user, read_password(password_file) if password_file else inherited, context, prefix)
+    files = {"tls_ca": authority, "tls_cert": certificate, "tls_key": key}
+    return Target(address, user, read_password(password_file) if password_file else inherited, context, prefix, files)

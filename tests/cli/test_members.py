@@ -291,5 +291,8 @@ def test_the_command_line_prints_the_members_of_the_service(capsys: pytest.Captu
         "now start node 4, with an empty directory: paxos serve --id 4 --cluster 1=10.0.0.1:7101,4=10.0.0.4:7101 "
         "--data … --resp …"
     )
+    other = (
+        "if the other nodes run `paxos sql node` or your own program, run that instead, with the same id and cluster"
+    )
     reminder = "if the other nodes have --secret or --tls, add the same --secret FILE, or --tls DIR for node 4"
-    assert capsys.readouterr().out.splitlines() == [*shown, *shown, advice, reminder]
+    assert capsys.readouterr().out.splitlines() == [*shown, *shown, advice, other, reminder]

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from paxos import ConfigError
-from paxos.cli.serve import parse_option
+from paxos.cli.running import parse_option
 
 
 @pytest.mark.parametrize(

@@ -1,0 +1,68 @@
+"""``paxos sql``: the commands for replicated SQLite databases."""
+
+from __future__ import annotations
+
+import json
+
+import click
+
+import paxos
+from paxos.cli import sql_node
+from paxos.cli.params import json_option
+from paxos.cli.target import Target, at_option
+
+
+class _WithShell(click.Group):
+    """Runs the shell unless the first argument names a subcommand."""
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        if args and args[0] not in (*self.commands, *ctx.help_option_names):
+            args = ["shell", *args]
+        return super().parse_args(ctx, args)
+
+
+@click.group(
+    "sql",
+    cls=_WithShell,
+    commands=[sql_node.command],
+    epilog="""\b
+Examples:
+  paxos sql node --id 1 --cluster 1=127.0.0.1:7101 --data data --serve unix:app.sock --database shop
+  paxos sql import shop db.sqlite3 --at unix:app.sock
+  paxos sql shop --at unix:app.sock                        # the same as: paxos sql shell shop ...
+  paxos sql shop "select count(*) from orders" --at unix:app.sock
+  paxos sql export shop copy.sqlite3 --at unix:app.sock
+  paxos sql list --at unix:app.sock
+  paxos drop shop --at unix:app.sock                       # deletes the database
+""",
+)
+def command() -> None:
+    """Run and use replicated SQLite databases. Without a subcommand, this is the shell.
+
+    A database is a group. So backup, restore, members, drop and the other commands of paxos work for databases, too. See
+    docs/how-to/sqlite.md.
+    """
+
+
+@command.command(epilog="\b\nExample:\n  paxos sql create shop --at unix:app.sock")
+@click.argument("database")
+@at_option
+def create(database: str, at: Target) -> None:
+    """Make an empty database on all nodes. If the database exists already, the command changes nothing."""
+    with paxos.connect_sync(str(at), **at.login()) as client:
+        client.create_group(database, kind=sql_node.KIND)
+    click.echo(f"the database {database!r} exists")
+
+
+@command.command("list", epilog="\b\nExample:\n  paxos sql list --at unix:app.sock")
+@at_option
+@json_option
+def list_(at: Target, as_json: bool) -> None:
+    """Print the names of the databases that a node knows: its groups of the kind sql.
+
+    `paxos members` shows their masters and voters.
+    """
+    with paxos.connect_sync(str(at), **at.login()) as client:
+        names = sorted(group.name for group in client.groups() if group.kind == sql_node.KIND)
+    for line in [json.dumps({"databases": names})] if as_json else names:
+        click.echo(line)
