@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sqlite3
 
-__all__ = ["MayBeCommitted", "NotCommitted"]
+__all__ = ["MayBeCommitted", "NotCommitted", "Unavailable"]
 
 
 class NotCommitted(sqlite3.OperationalError):
@@ -15,4 +15,11 @@ class MayBeCommitted(sqlite3.OperationalError):
     """The transaction may have been committed, or may be committed later. Read the data before you run it again.
 
     The message says why the outcome is not known.
+    """
+
+
+class Unavailable(sqlite3.OperationalError):
+    """The database cannot be opened or read now. The statement has changed nothing. The message says why.
+
+    If the library has raised an error, such as :exc:`paxos.NotAvailable` or :exc:`paxos.UnknownGroup`, it is ``__cause__``.
     """

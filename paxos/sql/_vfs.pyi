@@ -1,0 +1,53 @@
+from collections.abc import Callable
+from typing import Any, TypeVar
+
+from typing_extensions import disjoint_base
+
+_F = TypeVar("_F", bound=Callable[..., Any])
+
+ROUTINES: dict[str, int]
+
+@disjoint_base
+class Pages:
+    """One state of the store, and the changes of one connection. Codes are the result codes of SQLite.
+
+    SQLite calls the methods of the subclass ``File``. Their exceptions go to ``File.failed``. ``False`` means "busy".
+    """
+
+    #: Until this time of ``time.monotonic``, a read may begin without a call of ``start_reading``.
+    trusted_until: float
+    @property
+    def base(self) -> bytes: ...
+    @property
+    def position(self) -> int: ...
+    @property
+    def size(self) -> int:
+        """The number of pages, with the changes of the open transaction."""
+    @property
+    def old_size(self) -> int: ...
+    @property
+    def owner(self) -> int:
+        """The same number for all files of one connection."""
+    def attach(self, store: int, wal: int, index: int) -> int:
+        """Opens the store with these descriptors, and returns a code. Call ``detach`` after a failure, too."""
+    def detach(self) -> None: ...
+    def begin(self, position: int) -> int:
+        """Begins to read. Returns SQLITE_BUSY if the store is not serving, or has not reached the position."""
+    def next_change(self, number: int) -> int | None:
+        """The first page from this number on that the open transaction has written."""
+    def read(self, number: int, changed: bool) -> bytes | int:
+        """A verified page, with or without the changes of the open transaction; or a code."""
+    def committed(self, base: bytes) -> None: ...
+    def forget_schema(self) -> None:
+        """Makes SQLite read the schema again."""
+
+def hold(descriptor: int, index: bool) -> bool:
+    """Takes the lock by which a reader keeps the WAL of a store, or the index of the WAL, in place."""
+
+def release(descriptor: int) -> None: ...
+def explained(method: _F) -> _F:
+    """Wraps a method of sqlite3, so that it raises the exception of the layer in place of "disk I/O error"."""
+
+def describe(code: int) -> str: ...
+def register(file_class: type[Pages]) -> bool:
+    """Makes the layers known to the SQLite of the module sqlite3. Returns False if that SQLite cannot be reached."""

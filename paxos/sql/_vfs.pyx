@@ -1,0 +1,981 @@
+"""The file system layer (VFS) below SQLite: all that runs without the GIL. ``file.py`` has what talks to the node.
+
+A connection sees one state of the node's store, and its own changes above it. Two layers are registered. ``paxos`` is
+below the connections of the program. ``paxos-store`` is below the connections with which the first one reads stores.
+"""
+
+import os
+import sqlite3
+
+import google_crc32c._crc32c
+
+from cpython.bytes cimport PyBytes_FromStringAndSize
+from cpython.exc cimport PyErr_Fetch, PyErr_Restore
+from cpython.object cimport PyObject, PyTypeObject
+from cpython.pythread cimport PyThread_get_thread_ident
+from cpython.ref cimport Py_DECREF, Py_INCREF
+from libc.errno cimport EACCES, EAGAIN, errno
+from libc.stdint cimport int64_t, uint32_t, uintptr_t
+from libc.stdio cimport snprintf
+from libc.stdlib cimport calloc, free, realloc, strtoull
+from libc.string cimport memcmp, memcpy, memset, strcmp, strlen, strncmp
+from posix.dlfcn cimport RTLD_LAZY, dlopen, dlsym
+from posix.fcntl cimport F_RDLCK, F_UNLCK, F_WRLCK, fcntl, flock
+from posix.mman cimport MADV_DONTFORK, MAP_FAILED, MAP_SHARED, PROT_READ, PROT_WRITE, madvise, mmap, munmap
+from posix.stat cimport fstat, struct_stat
+from posix.strings cimport strcasecmp
+from posix.time cimport CLOCK_MONOTONIC, clock_gettime, timespec
+from posix.unistd cimport pread, usleep
+
+from paxos.sql._sqlite cimport (
+    BUSY, CANTOPEN, CORRUPT, DONE, FCNTL_COMMIT_PHASETWO, FCNTL_PDB, FCNTL_PRAGMA, FCNTL_SYNC,
+    IOCAP_POWERSAFE_OVERWRITE, IOERR, IOERR_SHORT_READ, LOCK_NONE, LOCK_RESERVED, LOCK_SHARED, MUTEX_STATIC_MAIN,
+    MUTEX_STATIC_VFS1, NOMEM, NOTADB, NOTFOUND, OK, OPEN_CREATE, OPEN_DELETEONCLOSE,
+    OPEN_EXCLUSIVE, OPEN_MAIN_DB, OPEN_MAIN_JOURNAL, OPEN_NOMUTEX, OPEN_PRIVATECACHE, OPEN_READONLY, OPEN_READWRITE,
+    OPEN_TEMP_JOURNAL, OPEN_WAL, ROW, SHM_SHARED, SHM_UNLOCK, Api, Methods, Vfs,
+)
+
+cdef extern from *:
+    """
+    #include <pthread.h>
+    static void **paxos_routines;
+    static __thread int paxos_depth;
+
+    /* SQLite calls this when it loads this module as an extension, or opens a connection while it is an automatic one. */
+    __attribute__((visibility("default"))) int sqlite3_extension_init(void *db, char **error, void **routines) {
+        paxos_routines = routines;
+        return 0;
+    }
+    """
+    void **routines "paxos_routines"
+    int depth "paxos_depth"     # of the calls from SQLite into Python on this thread
+    int sqlite3_extension_init(void *db, char **error, void **routines)
+    int pthread_atfork(void (*before)() noexcept nogil, void (*parent)() noexcept nogil, void (*child)() noexcept nogil)
+    int Py_AddPendingCall(int (*function)(void *) except -1, void *argument)
+    void __sync_synchronize() nogil
+    enum: F_OFD_SETLK
+
+cdef extern from "<dlfcn.h>":
+    enum: RTLD_NOLOAD
+    ctypedef struct Dl_info:
+        const char *dli_fname
+    int dladdr(const void *address, Dl_info *found)
+
+cdef enum:
+    PAGE = 4096
+    BASE = 24
+    IN_MEMORY = 4194304     # bytes of changes, and bytes of the journal, that need no temporary file
+    BLOCK = 256             # entries in a block of the table of changed pages
+    MAPPED = 65536          # the index of a WAL is mapped in such pieces: no system has larger pages
+    # The locks of a database in WAL mode, as in https://sqlite.org/walformat.html
+    SHARED_FIRST = 0x40000002
+    SHARED_SIZE = 510
+    INDEX_LOCKS = 120
+    INDEX_IN_USE = 128
+
+#: The places of the members of ``Api`` in ``sqlite3_api_routines``.
+ROUTINES = {
+    "bind_int64": 5, "close": 16, "column_blob": 19, "column_bytes": 20, "column_int64": 29, "exec": 55, "finalize": 57,
+    "mprintf": 69, "reset": 77, "step": 94, "prepare_v2": 116, "mutex_alloc": 130, "mutex_leave": 133, "mutex_try": 134,
+    "open_v2": 135, "vfs_find": 141, "vfs_register": 142, "errstr": 183, "uri_parameter": 189,
+}
+
+cdef Api api
+cdef Vfs layer, store_layer
+cdef Vfs *usual = NULL
+cdef uint32_t (*crc32c)(uint32_t crc, const void *data, size_t size) noexcept nogil
+cdef int forks = 0          # rises in each forked child
+cdef object hooks = None    # see `register`
+# The name of a replicated database is "paxos:GROUP". No file has its full name. But if a transaction also covers an
+# attached file, SQLite makes a real "super-journal" of a similar name, which a recovery of that file must find.
+cdef const char *FOLDER = b"/var/tmp/"
+cdef const char *SCHEME = b"paxos:"
+
+
+# -- methods with nothing to do
+
+cdef int ignore(void *file, int flags) noexcept nogil:
+    return OK
+
+
+cdef int not_reserved(void *file, int *answer) noexcept nogil:
+    answer[0] = 0
+    return OK
+
+
+cdef int no_control(void *file, int operation, void *argument) noexcept nogil:
+    return NOTFOUND
+
+
+cdef int sector(void *file) noexcept nogil:
+    return PAGE
+
+
+cdef int device(void *file) noexcept nogil:
+    return IOCAP_POWERSAFE_OVERWRITE
+
+
+cdef Methods idle_methods() noexcept:
+    cdef Methods methods
+    memset(&methods, 0, sizeof(methods))
+    methods.version = 1
+    methods.sync = methods.lock = methods.unlock = ignore
+    methods.reserved, methods.control, methods.sector, methods.device = not_reserved, no_control, sector, device
+    return methods
+
+
+cdef int short_read(char *into, int64_t got, int amount) noexcept nogil:
+    if got == amount:
+        return OK
+    memset(into + got, 0, amount - got)
+    return IOERR_SHORT_READ
+
+
+# -- A spool keeps bytes in memory up to a limit, and the rest in a temporary file. A journal is a spool.
+
+cdef struct Spool:
+    const Methods *methods
+    char *memory
+    int64_t room, size
+    Methods **file
+    int forks               # a child shares the file with its parent, so it must not use it
+
+
+cdef int spool_write(void *file, const char *data, int amount, int64_t offset) noexcept nogil:
+    cdef Spool *spool = <Spool *>file
+    cdef int64_t end = offset + amount, first = max(0, min(end, IN_MEMORY) - offset), room
+    cdef char *memory
+    cdef int code
+    if spool.forks != forks:
+        return IOERR
+    if spool.room < min(end, IN_MEMORY):
+        room = min(2 * end, IN_MEMORY)
+        memory = <char *>realloc(spool.memory, room)
+        if memory == NULL:
+            return NOMEM
+        spool.memory, spool.room = memory, room
+    if spool.size < min(offset, IN_MEMORY):
+        memset(spool.memory + spool.size, 0, min(offset, IN_MEMORY) - spool.size)
+    if first:
+        memcpy(spool.memory + offset, data, first)
+    if first < amount:
+        if spool.file == NULL:
+            spool.file = <Methods **>calloc(1, usual.file_size)
+            if spool.file == NULL:
+                return NOMEM
+            code = OPEN_TEMP_JOURNAL | OPEN_READWRITE | OPEN_CREATE | OPEN_EXCLUSIVE | OPEN_DELETEONCLOSE
+            code = usual.open(usual, NULL, spool.file, code, NULL)
+            if code != OK:
+                free(spool.file)
+                spool.file = NULL
+                return code
+        code = spool.file[0].write(spool.file, data + first, <int>(amount - first), offset + first - IN_MEMORY)
+        if code != OK:
+            return code
+    spool.size = max(spool.size, end)
+    return OK
+
+
+cdef int spool_read(void *file, char *into, int amount, int64_t offset) noexcept nogil:
+    cdef Spool *spool = <Spool *>file
+    cdef int64_t there = max(0, min(amount, spool.size - offset)), first = max(0, min(there, IN_MEMORY - offset))
+    cdef int code
+    if spool.forks != forks:
+        return IOERR
+    if first:
+        memcpy(into, spool.memory + offset, first)
+    if first < there:
+        code = spool.file[0].read(spool.file, into + first, <int>(there - first), offset + first - IN_MEMORY)
+        if code != OK:
+            return code
+    return short_read(into, there, amount)
+
+
+cdef int spool_truncate(void *file, int64_t size) noexcept nogil:
+    cdef Spool *spool = <Spool *>file
+    if spool.forks != forks:
+        return IOERR
+    spool.size = min(spool.size, size)
+    return spool.file[0].truncate(spool.file, max(0, size - IN_MEMORY)) if spool.file != NULL else OK
+
+
+cdef int spool_size(void *file, int64_t *size) noexcept nogil:
+    size[0] = (<Spool *>file).size
+    return OK
+
+
+cdef int spool_close(void *file) noexcept nogil:
+    """Leaves an empty spool."""
+    cdef Spool *spool = <Spool *>file
+    if spool.file != NULL:
+        spool.file[0].close(spool.file)
+    free(spool.file)
+    free(spool.memory)
+    spool.file, spool.memory, spool.room, spool.size, spool.forks = NULL, NULL, 0, 0, forks
+    return OK
+
+
+cdef Methods spool_methods = idle_methods()
+spool_methods.read, spool_methods.write, spool_methods.truncate = spool_read, spool_write, spool_truncate
+spool_methods.size, spool_methods.close = spool_size, spool_close
+
+
+# -- The layer "paxos-store" only reads.
+#
+# SQLite's own layer keeps a table of the locks of its process. A forked child inherits the table, but not the locks. So
+# the child would read without a lock, and the node could overwrite its pages meanwhile. The locks of this layer belong
+# to descriptors, and need no table. They and the locks of SQLite's own layer exclude each other, also in one process.
+
+cdef struct StoreFile:
+    const Methods *methods
+    int descriptor, index
+    void **maps
+    int mapped
+
+
+cdef int lock_bytes(int descriptor, short kind, int64_t first, int64_t count) noexcept nogil:
+    cdef flock lock
+    memset(&lock, 0, sizeof(lock))
+    lock.l_type, lock.l_start, lock.l_len = kind, first, count
+    if fcntl(descriptor, F_OFD_SETLK, &lock) == 0:
+        return OK
+    return BUSY if errno == EAGAIN or errno == EACCES else IOERR
+
+
+def hold(int descriptor, bint index):
+    return lock_bytes(descriptor, F_RDLCK, INDEX_IN_USE if index else SHARED_FIRST, 1 if index else SHARED_SIZE) == OK
+
+
+def release(int descriptor):
+    lock_bytes(descriptor, F_UNLCK, 0, 0)
+
+
+cdef int store_read(void *file, char *into, int amount, int64_t offset) noexcept nogil:
+    cdef int64_t got = pread((<StoreFile *>file).descriptor, into, amount, offset)
+    return IOERR if got < 0 else short_read(into, got, amount)
+
+
+cdef int store_write(void *file, const char *data, int amount, int64_t offset) noexcept nogil:
+    return IOERR
+
+
+cdef int store_truncate(void *file, int64_t size) noexcept nogil:
+    return IOERR
+
+
+cdef int size_of(int descriptor, int64_t *size) noexcept nogil:
+    cdef struct_stat status
+    if fstat(descriptor, &status) != 0:
+        return IOERR
+    size[0] = status.st_size
+    return OK
+
+
+cdef int store_size(void *file, int64_t *size) noexcept nogil:
+    return size_of((<StoreFile *>file).descriptor, size)
+
+
+cdef int store_lock(void *file, int level) noexcept nogil:
+    return OK if level == LOCK_SHARED else BUSY     # `hold` has taken the shared lock
+
+
+cdef int store_map(void *file, int region, int size, int extend, void **address) noexcept nogil:
+    cdef StoreFile *store = <StoreFile *>file
+    cdef int64_t start = <int64_t>region * size, there = 0
+    cdef void **maps
+    cdef void *piece
+    address[0] = NULL
+    if size_of(store.index, &there) != OK:
+        return IOERR
+    if there < start + size:
+        return BUSY if extend else OK   # only the node makes the index longer
+    while store.mapped <= start // MAPPED:
+        maps = <void **>realloc(store.maps, (store.mapped + 1) * sizeof(void *))
+        if maps == NULL:
+            return NOMEM
+        store.maps = maps
+        piece = mmap(NULL, MAPPED, PROT_READ | PROT_WRITE, MAP_SHARED, store.index, <int64_t>store.mapped * MAPPED)
+        if piece == MAP_FAILED:
+            return IOERR
+        madvise(piece, MAPPED, MADV_DONTFORK)   # a map in a child would keep the locks of a dead parent
+        maps[store.mapped] = piece
+        store.mapped += 1
+    address[0] = <char *>store.maps[start // MAPPED] + start % MAPPED
+    return OK
+
+
+cdef int store_lock_index(void *file, int first, int count, int flags) noexcept nogil:
+    cdef short kind = F_UNLCK if flags & SHM_UNLOCK else F_RDLCK if flags & SHM_SHARED else F_WRLCK
+    return lock_bytes((<StoreFile *>file).index, kind, INDEX_LOCKS + first, count)
+
+
+cdef void store_barrier(void *file) noexcept nogil:
+    __sync_synchronize()
+
+
+cdef int store_close(void *file) noexcept nogil:
+    cdef StoreFile *store = <StoreFile *>file
+    cdef int number
+    for number in range(store.mapped):
+        munmap(store.maps[number], MAPPED)
+    free(store.maps)
+    return OK
+
+
+cdef Methods store_methods = idle_methods()
+store_methods.version = 2
+store_methods.read, store_methods.write, store_methods.truncate = store_read, store_write, store_truncate
+store_methods.size, store_methods.lock, store_methods.close = store_size, store_lock, store_close
+store_methods.map, store_methods.lock_index = store_map, store_lock_index
+store_methods.barrier, store_methods.unmap = store_barrier, ignore
+
+
+cdef int store_open(Vfs *vfs, const char *name, void *file, int flags, int *opened) noexcept nogil:
+    """The name is the address of three descriptors: of the store, its WAL, and the index of the WAL."""
+    cdef StoreFile *store = <StoreFile *>file
+    memset(store, 0, sizeof(StoreFile))
+    if not flags & (OPEN_MAIN_DB | OPEN_WAL):
+        return CANTOPEN
+    cdef const int *descriptors = <const int *><uintptr_t>strtoull(name, NULL, 10)
+    store.methods, store.descriptor, store.index = &store_methods, descriptors[1 if flags & OPEN_WAL else 0], descriptors[2]
+    if opened != NULL:
+        opened[0] = OPEN_READONLY
+    return OK
+
+
+cdef bint ends_with(const char *name, const char *end) noexcept nogil:
+    return strlen(name) >= strlen(end) and strcmp(name + strlen(name) - strlen(end), end) == 0
+
+
+cdef int store_access(Vfs *vfs, const char *name, int flags, int *answer) noexcept nogil:
+    answer[0] = ends_with(name, b"-wal")
+    return OK
+
+
+cdef int store_delete(Vfs *vfs, const char *name, int sync) noexcept nogil:
+    return OK
+
+
+cdef int store_path(Vfs *vfs, const char *name, int size, char *path) noexcept nogil:
+    snprintf(path, size, b"%s", name)
+    return OK
+
+
+# -- a replicated database, as one connection sees it
+
+cdef struct Entry:
+    # Places in the spool, from 1. SQLite keeps its read lock over a commit while a SELECT is open. The store may have
+    # later commits of others by then. So the connection goes on with its old state of the store, and with `committed`.
+    uint32_t committed, written
+    bint changed            # the open transaction has written the page
+
+
+cdef uint32_t number_at(const char *at) noexcept nogil:
+    cdef const unsigned char *digits = <const unsigned char *>at
+    return <uint32_t>digits[0] << 24 | digits[1] << 16 | digits[2] << 8 | digits[3]
+
+
+cdef void put_number(char *at, uint32_t number) noexcept nogil:
+    at[0], at[1], at[2], at[3] = <char>(number >> 24), <char>(number >> 16), <char>(number >> 8), <char>number
+
+
+cdef int fetch(void *statement, uint32_t number, char *into) noexcept nogil:
+    """Reads a page from the store, and verifies it. Returns DONE if it has no row."""
+    api.bind_int64(statement, 1, number)
+    cdef int code = api.step(statement)
+    cdef const char *data
+    if code == ROW:
+        data, code = api.column_blob(statement, 1), CORRUPT
+        if data != NULL and api.column_bytes(statement, 1) == PAGE:
+            if crc32c(crc32c(0, &number, 4), data, PAGE) == api.column_int64(statement, 0):
+                memcpy(into, data, PAGE)
+                code = OK
+    api.reset(statement)
+    return code
+
+
+cdef class Pages:
+    """See the stub. SQLite lets only one thread at a time use a connection, so nothing here needs a lock."""
+
+    cdef void *store
+    cdef void *head         # this statement stays on its row, which keeps the read transaction open
+    cdef void *page
+    cdef void *part         # the node is still moving the pages of a large commit from `parts` to `pages`
+    cdef bint merging
+    cdef int descriptors[3]
+    cdef int forks, level
+    cdef void **connection
+    cdef char state[BASE]
+    cdef readonly int64_t position, size, old_size
+    cdef public double trusted_until
+    # The changes.
+    cdef Spool spool
+    cdef Entry **blocks
+    cdef int64_t block_count
+    cdef bint changed, committed_early
+    # What SQLite has cached.
+    cdef bint cache_is_old, schema_is_foreign
+    cdef char version[16]   # the part of the header by which SQLite decides whether it keeps its cache
+    cdef uint32_t cookie, shift
+
+    @property
+    def base(self):
+        return self.state[:BASE]
+
+    @property
+    def owner(self):
+        return <uintptr_t>self.connection[0] if self.connection != NULL else 0
+
+    # -- the store
+
+    def attach(self, int store, int wal, int index):
+        cdef bytes name = b"%d" % <uintptr_t>self.descriptors
+        cdef const char *text = name
+        cdef int code
+        self.descriptors[0], self.descriptors[1], self.descriptors[2], self.forks = store, wal, index, forks
+        with nogil:
+            code = api.open_v2(text, &self.store, OPEN_READONLY | OPEN_NOMUTEX | OPEN_PRIVATECACHE, store_layer.name)
+            if code == OK:  # the connection above has the cache that counts
+                code = api.exec(self.store, b"PRAGMA cache_size=128; PRAGMA mmap_size=0", NULL, NULL, NULL)
+            if code == OK:
+                text = b"SELECT serving, position, size, base, checksum FROM head"
+                code = api.prepare_v2(self.store, text, -1, &self.head, NULL)
+            if code == OK:
+                code = api.prepare_v2(self.store, b"SELECT checksum, data FROM pages WHERE number=?", -1, &self.page, NULL)
+            if code == OK:
+                code = api.prepare_v2(self.store, b"SELECT checksum, data FROM parts WHERE number=?", -1, &self.part, NULL)
+        return code
+
+    def detach(self):
+        if self.store != NULL and self.forks == forks:     # another thread of the parent may have been using it
+            api.finalize(self.head)
+            api.finalize(self.page)
+            api.finalize(self.part)
+            api.close(self.store)
+        self.store = self.head = self.page = self.part = NULL
+        self.trusted_until = 0
+
+    def begin(self, int64_t position):
+        return self.look(position)
+
+    cdef int look(self, int64_t least) noexcept nogil:
+        cdef int code = api.step(self.head)
+        cdef int64_t numbers[2]
+        cdef const char *base
+        if code == ROW:
+            numbers[0], numbers[1] = api.column_int64(self.head, 1), api.column_int64(self.head, 2)
+            base = api.column_blob(self.head, 3)
+            if api.column_bytes(self.head, 3) != BASE:
+                code = CORRUPT
+            elif crc32c(crc32c(0, numbers, 16), base, BASE) != api.column_int64(self.head, 4):
+                code = CORRUPT
+            elif not api.column_int64(self.head, 0) or numbers[0] < least:
+                code = BUSY
+            else:
+                if memcmp(base, self.state, BASE) != 0:
+                    self.cache_is_old = True
+                    memcpy(self.state, base, BASE)
+                self.position, self.size, self.old_size = numbers[0], numbers[1], numbers[1]
+                self.merging = api.column_int64(self.head, 0) == 2
+                return OK
+        api.reset(self.head)
+        return CORRUPT if code == DONE or code == NOTADB else code
+
+    cdef int load(self, uint32_t number, char *into, bint changed) noexcept nogil:
+        """Reads a page. Without `changed`, it is the page as it was before the open transaction."""
+        cdef Entry *entry = self.entry(number)
+        cdef uint32_t place = 0 if entry == NULL else entry.written if changed and entry.changed else entry.committed
+        cdef int code
+        if self.forks != forks:
+            return IOERR
+        if number >= self.old_size and (entry == NULL or not (changed and entry.changed)):
+            memset(into, 0, PAGE)
+            return OK
+        if place:
+            return spool_read(&self.spool, into, PAGE, <int64_t>(place - 1) * PAGE)
+        code = fetch(self.part, number, into) if self.merging else DONE
+        if code == DONE:
+            code = fetch(self.page, number, into)
+        return CORRUPT if code == DONE else code
+
+    # -- the changes
+
+    cdef Entry *entry(self, int64_t number) noexcept nogil:
+        if number // BLOCK >= self.block_count or self.blocks[number // BLOCK] == NULL:
+            return NULL
+        return self.blocks[number // BLOCK] + number % BLOCK
+
+    cdef int keep(self, int64_t number, const char *data) noexcept nogil:
+        cdef int64_t block = number // BLOCK, count = 2 * block + 1
+        cdef Entry **blocks
+        if block >= self.block_count:
+            blocks = <Entry **>realloc(self.blocks, count * sizeof(Entry *))
+            if blocks == NULL:
+                return NOMEM
+            memset(blocks + self.block_count, 0, (count - self.block_count) * sizeof(Entry *))
+            self.blocks, self.block_count = blocks, count
+        if self.blocks[block] == NULL:
+            self.blocks[block] = <Entry *>calloc(BLOCK, sizeof(Entry))
+            if self.blocks[block] == NULL:
+                return NOMEM
+        cdef Entry *entry = self.entry(number)
+        cdef int64_t place = entry.written if entry.written else self.spool.size // PAGE + 1
+        cdef int code = spool_write(&self.spool, data, PAGE, (place - 1) * PAGE)
+        if code == OK:
+            entry.written, entry.changed = <uint32_t>place, True
+            self.changed, self.size = True, max(self.size, number + 1)
+        return code
+
+    cdef void settle(self, bint committed) noexcept nogil:
+        """Ends the open transaction."""
+        cdef int64_t block, number
+        cdef Entry *entry
+        for block in range(self.block_count if self.changed else 0):
+            for number in range(BLOCK if self.blocks[block] != NULL else 0):
+                entry = self.blocks[block] + number
+                if entry.changed and committed:
+                    entry.committed, entry.written = entry.written, entry.committed
+                entry.changed = False
+        self.changed = False
+        self.size = self.old_size = self.size if committed else self.old_size
+
+    def next_change(self, int64_t number):
+        cdef Entry *entry
+        while number < self.size:
+            entry = self.entry(number)
+            if entry != NULL and entry.changed:
+                return number
+            number = number + 1 if entry != NULL else (number // BLOCK + 1) * BLOCK
+        return None
+
+    def read(self, uint32_t number, bint changed):
+        cdef bytes page = PyBytes_FromStringAndSize(NULL, PAGE)
+        cdef char *into = page
+        cdef int code
+        with nogil:
+            code = self.load(number, into, changed)
+        return page if code == OK else code
+
+    def committed(self, bytes base):
+        if len(base) != BASE:
+            raise ValueError(f"a base has {BASE} bytes, not {len(base)}")
+        self.position += base != self.base
+        memcpy(self.state, <const char *>base, BASE)
+        self.settle(True)
+
+    def forget_schema(self):
+        self.schema_is_foreign = True
+
+    # -- what SQLite calls
+
+    cdef int call(self, const char *method) noexcept with gil:
+        return call(self, method, ())
+
+    cdef int tell(self, int64_t number, int code) noexcept with gil:
+        return call(self, b"read_failed", (number, code))
+
+    cdef int read_bytes(self, char *into, int amount, int64_t offset) noexcept nogil:
+        cdef char page[PAGE]
+        cdef int64_t number = offset // PAGE
+        cdef int start = offset % PAGE, code
+        if self.level == LOCK_NONE:     # SQLite only takes a hint from the header when it opens a file
+            return short_read(into, 0, amount)
+        if offset == 24 and amount == 16:
+            # The counter in the header can repeat in another history. So `base` decides. No header has these bytes.
+            memcpy(into, self.version, 16)
+            if self.cache_is_old:
+                memset(into, 0xFE, 16)
+            self.cache_is_old = False
+            return OK
+        if number >= self.size:
+            return short_read(into, 0, amount)
+        if start + amount > PAGE:
+            return self.call(b"refuse_page_size")
+        code = self.load(<uint32_t>number, page, True)
+        if code != OK:
+            return self.tell(number, code)
+        if number == 0:
+            # SQLite keeps its parsed schema while the "schema cookie" stays the same. In another history, the same cookie
+            # can mean another schema. So this connection then sees cookies that are higher than all that it has seen.
+            if self.schema_is_foreign and number_at(page + 40) <= self.cookie:
+                self.shift = <uint32_t>(<int64_t>self.cookie + 1 - number_at(page + 40))
+            elif self.schema_is_foreign:
+                self.shift = 0
+            put_number(page + 40, <uint32_t>(<int64_t>number_at(page + 40) + self.shift))
+            self.saw_header(page)
+        memcpy(into, page + start, amount)
+        return OK
+
+    cdef void saw_header(self, const char *page) noexcept nogil:
+        memcpy(self.version, page + 24, 16)
+        self.cookie, self.schema_is_foreign = number_at(page + 40), False
+
+    cdef int write_page(self, const char *data, int amount, int64_t offset) noexcept nogil:
+        cdef char page[PAGE]
+        if self.committed_early:
+            return self.call(b"rolled_back_late")
+        if amount != PAGE or offset % PAGE or (offset == 0 and number_at(data + 16) >> 16 != PAGE):
+            return self.call(b"refuse_page_size")
+        if offset:
+            return self.keep(offset // PAGE, data)
+        if self.schema_is_foreign:      # the database was empty
+            self.shift = 0
+        self.saw_header(data)
+        memcpy(page, data, PAGE)
+        put_number(page + 40, <uint32_t>(<int64_t>self.cookie - self.shift))
+        if page[18] == 2 or page[19] == 2:  # a backup has copied the header of a file in WAL mode
+            page[18] = page[19] = 1
+            self.cache_is_old = True
+        return self.keep(0, page)
+
+    cdef int lock(self, int level) noexcept nogil:
+        cdef timespec now
+        cdef int code = OK
+        if level == LOCK_SHARED and self.level == LOCK_NONE:
+            clock_gettime(CLOCK_MONOTONIC, &now)
+            if now.tv_sec + now.tv_nsec * 1e-9 >= self.trusted_until or self.forks != forks or self.look(self.position):
+                code = self.call(b"start_reading")
+        elif level >= LOCK_RESERVED and self.level < LOCK_RESERVED:
+            code = self.call(b"start_writing")
+        if code == OK:
+            self.level = max(self.level, level)
+        return code
+
+    cdef int unlock(self, int level) noexcept nogil:
+        cdef int64_t block
+        if self.level >= LOCK_RESERVED:
+            self.settle(False)
+            self.committed_early = False
+            if self.call(b"stop_writing") != OK:    # a signal that came earlier raises in the first line of Python
+                self.call(b"stop_writing")
+        if level == LOCK_NONE:
+            for block in range(self.block_count):
+                free(self.blocks[block])
+            free(self.blocks)
+            self.blocks, self.block_count = NULL, 0
+            spool_close(&self.spool)
+            if self.forks == forks:
+                api.reset(self.head)
+        self.level = min(self.level, level)
+        return OK
+
+    cdef int store_changes(self) noexcept nogil:
+        cdef char zeros[PAGE]
+        cdef int64_t number
+        cdef int code
+        memset(zeros, 0, PAGE)
+        for number in range(self.old_size, self.size):  # SQLite does not write pages that it does not use
+            if self.entry(number) == NULL or not self.entry(number).changed:
+                code = self.keep(number, zeros)
+                if code != OK:
+                    return code
+        return self.call(b"commit")
+
+    cdef int control(self, int operation, void *argument) noexcept nogil:
+        cdef int code = OK
+        if operation == FCNTL_COMMIT_PHASETWO:      # unlike FCNTL_SYNC, this is never a part of a rollback
+            self.committed_early = False
+            return self.store_changes() if self.changed else OK
+        if operation == FCNTL_SYNC and argument != NULL and self.changed:
+            # The transaction has a super-journal, so SQLite would ignore an error in phase two. It truncates only then.
+            self.size = min(self.size, number_at(self.version + 4))
+            code = self.store_changes()
+            self.committed_early = code == OK
+            return code
+        if operation == FCNTL_PRAGMA:
+            return pragma(<char **>argument)
+        if operation == FCNTL_PDB:
+            self.connection = <void **>argument
+        return NOTFOUND
+
+
+cdef int pragma(char **words) noexcept nogil:
+    """Some pragmas have no effect. They answer with the setting that stays, as SQLite does if it cannot change one."""
+    cdef const char *answer
+    if words[2] == NULL:
+        return NOTFOUND
+    if strcasecmp(words[1], b"journal_mode") == 0:
+        answer = b"delete"
+    elif strcasecmp(words[1], b"locking_mode") == 0:
+        answer = b"normal"
+    elif strcasecmp(words[1], b"page_size") == 0:
+        answer = b"4096"
+    else:
+        return NOTFOUND
+    words[0] = api.mprintf(b"%s", answer)
+    return OK if words[0] != NULL else NOMEM
+
+
+# -- the layer "paxos"
+
+cdef struct Handle:
+    const Methods *methods
+    PyObject *pages
+
+
+cdef int file_read(void *file, char *into, int amount, int64_t offset) noexcept nogil:
+    return (<Pages>(<Handle *>file).pages).read_bytes(into, amount, offset)
+
+
+cdef int file_write(void *file, const char *data, int amount, int64_t offset) noexcept nogil:
+    return (<Pages>(<Handle *>file).pages).write_page(data, amount, offset)
+
+
+cdef int file_truncate(void *file, int64_t size) noexcept nogil:
+    (<Pages>(<Handle *>file).pages).size = size // PAGE
+    return OK
+
+
+cdef int file_size(void *file, int64_t *size) noexcept nogil:
+    size[0] = (<Pages>(<Handle *>file).pages).size * PAGE
+    return OK
+
+
+cdef int file_lock(void *file, int level) noexcept nogil:
+    return (<Pages>(<Handle *>file).pages).lock(level)
+
+
+cdef int file_unlock(void *file, int level) noexcept nogil:
+    return (<Pages>(<Handle *>file).pages).unlock(level)
+
+
+cdef int file_control(void *file, int operation, void *argument) noexcept nogil:
+    return (<Pages>(<Handle *>file).pages).control(operation, argument)
+
+
+cdef int file_close(void *file) noexcept nogil:
+    file_unlock(file, LOCK_NONE)
+    if (<Pages>(<Handle *>file).pages).call(b"close") != OK:
+        (<Pages>(<Handle *>file).pages).call(b"close")
+    with gil:
+        Py_DECREF(<object>(<Handle *>file).pages)
+    return OK
+
+
+cdef Methods file_methods = idle_methods()
+file_methods.read, file_methods.write, file_methods.truncate = file_read, file_write, file_truncate
+file_methods.size, file_methods.lock, file_methods.unlock = file_size, file_lock, file_unlock
+file_methods.control, file_methods.close = file_control, file_close
+
+
+cdef bint is_replicated(const char *name) noexcept nogil:
+    if name == NULL or strncmp(name, FOLDER, strlen(FOLDER)) != 0:
+        return False
+    return strncmp(name + strlen(FOLDER), SCHEME, strlen(SCHEME)) == 0
+
+
+cdef bint is_journal(const char *name) noexcept nogil:
+    return is_replicated(name) and (ends_with(name, b"-journal") or ends_with(name, b"-wal"))
+
+
+cdef int open_pages(const char *name, Handle *handle) noexcept with gil:
+    cdef const char *value
+    parameters, opened = {}, []
+    for key in hooks.parameters:
+        value = api.uri_parameter(name, key.encode())
+        if value != NULL:
+            parameters[key] = <bytes>value
+    if call(hooks, b"open", (<bytes>(name + strlen(FOLDER) + strlen(SCHEME)), parameters, opened)) != OK:
+        return CANTOPEN
+    cdef Pages pages = opened[0]
+    Py_INCREF(pages)
+    pages.spool.forks = forks
+    handle.methods, handle.pages = &file_methods, <PyObject *>pages
+    return OK
+
+
+cdef int layer_open(Vfs *vfs, const char *name, void *file, int flags, int *opened) noexcept nogil:
+    if not is_replicated(name) or not flags & (OPEN_MAIN_DB | OPEN_MAIN_JOURNAL | OPEN_WAL):
+        return usual.open(usual, name, file, flags, opened)     # temporary files, attached files, VACUUM INTO
+    memset(file, 0, sizeof(Spool))
+    if opened != NULL:
+        opened[0] = flags
+    if flags & OPEN_MAIN_JOURNAL:
+        (<Spool *>file).methods, (<Spool *>file).forks = &spool_methods, forks
+        return OK
+    return open_pages(name, <Handle *>file) if flags & OPEN_MAIN_DB else CANTOPEN
+
+
+cdef int layer_delete(Vfs *vfs, const char *name, int sync) noexcept nogil:
+    return OK if is_journal(name) else usual.delete(usual, name, sync)
+
+
+cdef int layer_access(Vfs *vfs, const char *name, int flags, int *answer) noexcept nogil:
+    answer[0] = 0
+    return OK if is_journal(name) else usual.access(usual, name, flags, answer)
+
+
+cdef int layer_path(Vfs *vfs, const char *name, int size, char *path) noexcept nogil:
+    if strncmp(name, SCHEME, strlen(SCHEME)) != 0:
+        return usual.full_path(usual, name, size, path)
+    return OK if snprintf(path, size, b"%s%s", FOLDER, name) < size else CANTOPEN
+
+
+cdef int layer_sleep(Vfs *vfs, int microseconds) noexcept nogil:
+    cdef int code
+    with gil:
+        code = call(hooks, b"wait_for_turn", (microseconds / 1e6,))
+    return usual.sleep(usual, microseconds) if code == BUSY else microseconds
+
+
+# -- Calls into Python. SQLite can only pass on a code, so an exception waits until SQLite has returned.
+
+cdef int64_t failures = 0   # in all threads. If it has not risen during a call, the call needs no closer look.
+cdef object interruption = None     # KeyboardInterrupt or SystemExit on the main thread
+cdef long interrupted_thread = 0
+
+
+cdef int call(object target, const char *method, tuple arguments) noexcept:
+    global depth, failures, interrupted_thread, interruption
+    cdef PyObject *kind
+    cdef PyObject *value
+    cdef PyObject *trace
+    cdef int code = IOERR
+    PyErr_Fetch(&kind, &value, &trace)  # sqlite3 resets statements while an exception is under way
+    depth += 1
+    try:
+        code = BUSY if getattr(target, method.decode())(*arguments) is False else OK
+    except BaseException as error:
+        failures += 1
+        if hooks.failed(error, failures):
+            interruption, interrupted_thread = error, PyThread_get_thread_ident()
+    finally:
+        depth -= 1
+    if interruption is not None:
+        Py_AddPendingCall(interrupt, NULL)
+    PyErr_Restore(kind, value, trace)
+    return code
+
+
+cdef int interrupt(void *unused) except -1:
+    """Runs like a signal handler. So Ctrl-C also reaches the user of a plain ``sqlite3.Connection``."""
+    global interruption
+    if interruption is not None and not depth:
+        error, interruption = interruption, None
+        raise error
+    return 0
+
+
+cdef object reason_since(int64_t before):
+    global interruption
+    if failures == before:
+        return None
+    if interruption is not None and PyThread_get_thread_ident() == interrupted_thread:
+        error, interruption = interruption, None
+        return error
+    return hooks.reason(before)
+
+
+def explained(method):
+    def wrapper(*arguments, **keywords):
+        cdef int64_t before = failures
+        try:
+            result = method(*arguments, **keywords)
+        except sqlite3.Error:
+            reason = reason_since(before)
+            if reason is None:
+                raise
+        else:   # sqlite3 drops some errors, such as that of a commit at the close of a cursor
+            reason = reason_since(before)
+            if reason is None:
+                return result
+        raise reason
+
+    wrapper.__name__, wrapper.__qualname__, wrapper.__doc__ = method.__name__, method.__qualname__, method.__doc__
+    return wrapper
+
+
+def describe(int code):
+    return api.errstr(code).decode()
+
+
+# -- forks
+
+cdef void before_fork() noexcept nogil:
+    """Takes the global mutexes of SQLite. If another thread held one at the fork, the child would wait for ever."""
+    cdef int kind = MUTEX_STATIC_MAIN
+    while kind <= MUTEX_STATIC_VFS1:
+        if api.mutex_try(api.mutex_alloc(kind)) == OK:
+            kind = MUTEX_STATIC_VFS1 if kind == 7 else kind + 1     # 8 to 10 belong to the application
+        else:   # the holder may need one that this thread has
+            leave_mutexes(kind)
+            kind = MUTEX_STATIC_MAIN
+            usleep(50)
+
+
+cdef void leave_mutexes(int end) noexcept nogil:
+    cdef int kind
+    for kind in range(MUTEX_STATIC_MAIN, end):
+        if not 8 <= kind <= 10:
+            api.mutex_leave(api.mutex_alloc(kind))
+
+
+cdef void in_parent() noexcept nogil:
+    leave_mutexes(MUTEX_STATIC_VFS1 + 1)
+
+
+cdef void in_child() noexcept nogil:
+    global forks
+    forks += 1
+    in_parent()
+
+
+# -- registration
+
+cdef void find_by_symbols():
+    """Asks the library that has the code of the module sqlite3, or the libraries that this one needs."""
+    cdef Dl_info found
+    if not dladdr(<void *>(<PyTypeObject *>sqlite3.Row).tp_dealloc, &found):
+        return
+    cdef void *library = dlopen(found.dli_fname, RTLD_LAZY | RTLD_NOLOAD)
+    if library == NULL:     # the module is a part of the interpreter
+        library = dlopen(NULL, RTLD_LAZY)
+    cdef void *add = dlsym(library, b"sqlite3_auto_extension")
+    cdef void *cancel = dlsym(library, b"sqlite3_cancel_auto_extension")
+    if add != NULL and cancel != NULL:
+        (<int (*)(void *) noexcept>add)(<void *>sqlite3_extension_init)
+        try:
+            sqlite3.connect(":memory:").close()     # only the SQLite that sqlite3 really uses can answer
+        finally:
+            (<int (*)(void *) noexcept>cancel)(<void *>sqlite3_extension_init)
+
+
+cdef void find_as_extension():
+    db = sqlite3.connect(":memory:")
+    try:
+        if hasattr(db, "enable_load_extension"):
+            db.enable_load_extension(True)
+            db.load_extension(__file__)
+    finally:
+        db.close()
+
+
+def register(file_class):
+    global crc32c, hooks, layer, store_layer, usual
+    cdef int place
+    cdef uint32_t one = 1
+    if hooks is not None:
+        return True
+    cdef void *library = dlopen(os.fsencode(google_crc32c._crc32c.__file__), RTLD_LAZY)
+    (<void **>&crc32c)[0] = dlsym(library, b"crc32c_extend")
+    if crc32c == NULL or crc32c(0, b"123456789", 9) != 0xE3069283 or not (<char *>&one)[0]:
+        raise ImportError("paxos.sql needs a little-endian machine, and google-crc32c from its wheel")
+    find_by_symbols()
+    if routines == NULL:
+        find_as_extension()
+    if routines == NULL:
+        return False
+    for place, routine in enumerate(ROUTINES.values()):
+        (<void **>&api)[place] = routines[<int>routine]
+    hooks, usual = file_class, api.vfs_find(NULL)
+    layer = usual[0]
+    layer.version, layer.file_size = 2, max(usual.file_size, <int>sizeof(Spool))
+    store_layer = layer
+    layer.name, layer.open, layer.delete, layer.access = b"paxos", layer_open, layer_delete, layer_access
+    layer.full_path, layer.sleep = layer_path, layer_sleep
+    store_layer.name, store_layer.open, store_layer.delete = b"paxos-store", store_open, store_delete
+    store_layer.access, store_layer.full_path = store_access, store_path
+    pthread_atfork(before_fork, in_parent, in_child)
+    api.vfs_register(&store_layer, 0)
+    api.vfs_register(&layer, 0)
+    return True

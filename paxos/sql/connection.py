@@ -1,0 +1,223 @@
+"""Connections of the module ``sqlite3`` to a replicated database."""
+
+from __future__ import annotations
+
+import asyncio
+import functools
+import os
+import sqlite3
+import sys
+from collections.abc import Callable
+from concurrent.futures import Future
+from typing import TYPE_CHECKING, Any, Literal, TypeVar
+from urllib.parse import quote, urlencode
+
+from paxos.sql import _vfs
+from paxos.sql.file import OPTIONS, File
+from paxos.sql.runner import Definitions, Runner
+
+__all__ = ["Connection", "connect", "uri"]
+
+T = TypeVar("T")
+Reads = Literal["linearizable", "stale"]
+_PRAGMAS = ("foreign_keys", "recursive_triggers")
+#: The positional parameters of sqlite3.connect.
+_ARGUMENTS = ("database", "timeout", "detect_types", "isolation_level", "check_same_thread", "factory", "cached_statements", "uri")  # fmt: skip
+
+
+def uri(address: str, group: str, *, reads: Reads = "linearizable", **options: Any) -> str:
+    """The name of a replicated database for ``sqlite3.connect(name, uri=True)``, for ``ATTACH``, or for an ORM.
+
+    Call it in each process that uses the name, because it also registers the layer below SQLite. It does not connect.
+    Such a connection is as safe as one of :func:`connect`, but :func:`last_error` must explain its errors.
+
+    :param address: the option ``serve`` of a node on this machine: ``unix:PATH`` or ``HOST:PORT``.
+    :param group: the name of a group whose state machine is a :class:`Database`.
+    :param reads: with ``"linearizable"``, a transaction sees all commits that have returned before its start, at any node.
+        With ``"stale"``, it sees the state of this node, and sends no message. It still sees the commits of its own
+        connection, and never an older state than before. Transactions that write are serializable with both.
+    :param options: ``turn_timeout`` is the time in seconds for which this process delays other writers if it dies or hangs;
+        the default is 2. ``user``, ``password``, ``tls_ca``, ``tls_cert`` and ``tls_key`` are those of
+        :func:`paxos.connect`. The name then contains the password.
+    :raises sqlite3.NotSupportedError: the SQLite of this Python cannot be reached.
+    """
+    if reads not in ("linearizable", "stale"):
+        raise ValueError(f"reads must be 'linearizable' or 'stale', not {reads!r}")
+    if not isinstance(address, str):
+        raise TypeError(f"the address must be that of one node on this machine, not {address!r}")
+    if unknown := options.keys() - set(OPTIONS):
+        raise TypeError(f"uri() got an unexpected keyword argument {min(unknown)!r}")
+    if sqlite3.sqlite_version_info < (3, 26) or not _vfs.register(File):
+        raise sqlite3.NotSupportedError(
+            f"paxos.sql cannot use the SQLite {sqlite3.sqlite_version} of {sys.executable}. It needs 3.26 or later, with "
+            "visible symbols or with Connection.load_extension. The Pythons of Debian, pyenv and conda have that"
+        )
+    given = {key: os.fspath(each) if isinstance(each, os.PathLike) else each for key, each in options.items() if each is not None}
+    parameters = {"vfs": "paxos", "cache": "private", "address": os.fsencode(address), "reads": reads, **given}
+    return f"file:paxos:{quote(group, safe='')}?{urlencode(parameters, safe=':/', quote_via=quote)}"
+
+
+def connect(address: str, group: str, *, reads: Reads = "linearizable", **arguments: Any) -> Connection:
+    """Connects to a replicated database through a node on this machine.
+
+    ``address``, ``group``, ``reads`` and the other options of the library are those of :func:`uri`. All other keywords are those
+    of ``sqlite3.connect``. ``timeout`` is the time in seconds that a writer waits for its turn.
+
+    :raises Unavailable: no node answers at the address, or the group is unknown or no database.
+    :raises sqlite3.NotSupportedError: the SQLite of this Python cannot be reached.
+    """
+    name = uri(address, group, reads=reads, **{key: arguments.pop(key) for key in OPTIONS if key in arguments})
+    factory = _mixed(arguments.pop("factory", Connection), Connection)
+    db: Connection = sqlite3.connect(name, **{**arguments, "uri": True, "factory": factory})
+    return db
+
+
+@functools.lru_cache(256)
+def _mixed(factory: Any, ours: type) -> Any:
+    """The program's own class of connections or cursors, with the errors of ours."""
+    if not isinstance(factory, type):
+        raise TypeError(f"the factory must be a class, not {factory!r}")
+    if issubclass(factory, ours):
+        return factory
+    return ours if issubclass(ours, factory) else type(factory.__name__, (factory, ours), {})
+
+
+def _explain(*names: str) -> Callable[[type[T]], type[T]]:
+    """These inherited methods may read or commit."""
+
+    def decorate(cls: type[T]) -> type[T]:
+        for name in names:
+            if hasattr(cls, name):  # an old SQLite lacks some
+                setattr(cls, name, _vfs.explained(getattr(cls, name)))
+        return cls
+
+    return decorate
+
+
+@_explain("execute", "executemany", "executescript", "fetchone", "fetchmany", "fetchall", "__next__", "close")
+class Cursor(sqlite3.Cursor):
+    pass
+
+
+class _Blob:
+    """A ``sqlite3.Blob``, which allows no subclass. It drops the error of the commit at its close."""
+
+    def __init__(self, blob: sqlite3.Blob) -> None:
+        self._blob = blob
+
+    def __enter__(self) -> _Blob:
+        return self
+
+
+def _forward(name: str) -> Callable[..., object]:
+    return _vfs.explained(lambda self, *arguments: getattr(self._blob, name)(*arguments))
+
+
+for _name in ("read", "write", "seek", "tell", "close", "__exit__", "__len__", "__getitem__", "__setitem__"):
+    setattr(_Blob, _name, _forward(_name))
+
+
+@_explain("__init__", "__exit__", "__setattr__", "commit", "rollback", "backup", "serialize", "blobopen")
+class Connection(sqlite3.Connection):
+    """A ``sqlite3.Connection`` to a replicated database. :func:`connect` returns it.
+
+    In place of "disk I/O error", its methods and cursors raise :exc:`NotCommitted`, :exc:`MayBeCommitted` or
+    :exc:`Unavailable`. Its methods block, so do not call them on the event loop of the node. The rules of ``sqlite3`` for
+    threads apply. In a forked child, it connects again by itself, but a transaction of the parent can only be rolled back.
+    """
+
+    def __init__(self, *arguments: Any, **keywords: Any) -> None:
+        self._runners: dict[int, Runner] = {}  # by process, because a forked child lacks the thread
+        self._definitions: Definitions = {}
+        self._arguments = {**dict(zip(_ARGUMENTS, arguments, strict=False)), **keywords}
+        super().__init__(*arguments, **keywords)
+
+    if not TYPE_CHECKING:  # the types are those of sqlite3
+
+        def cursor(self, factory=Cursor):
+            return super().cursor(Cursor if factory is Cursor else _mixed(factory, Cursor))
+
+        def execute(self, sql, parameters=(), /):
+            return _cursor(self, Cursor).execute(sql, parameters)
+
+        def executemany(self, sql, parameters, /):
+            return _cursor(self, Cursor).executemany(sql, parameters)
+
+        def executescript(self, script, /):
+            return _cursor(self, Cursor).executescript(script)
+
+        def blobopen(self, *arguments, **keywords):
+            return _Blob(super().blobopen(*arguments, **keywords))
+
+        def deserialize(self, data, /, *, name="main"):
+            if name.lower() == "main":
+                raise sqlite3.NotSupportedError("this would leave a database in memory. Use source.backup(this) instead")
+            super().deserialize(data, name=name)
+
+    def close(self) -> None:
+        """Closes the connection, after the functions of :meth:`run` that are waiting. An open transaction is rolled back."""
+        super().close()
+        if runner := self._runners.pop(os.getpid(), None):
+            runner.close()
+
+    async def run(self, function: Callable[..., T], /, *arguments: object) -> T:
+        """Calls ``function(db, *arguments)`` on another thread, and returns its result after its changes are committed.
+
+        All functions that wait at this connection share one transaction, so many small writes need only one commit. Each
+        has a savepoint: if it raises an exception, only its own changes are undone, and ``run`` raises that exception.
+
+        ``db`` is a second connection. It has the arguments, functions, collations and authorizer of this one. It also has
+        the factories for rows and text and the pragmas ``foreign_keys`` and ``recursive_triggers``, as they were at the
+        first call.
+
+        The function must not commit or roll back. If it does, it fails, and commits nothing. Then each of the others is
+        run again alone, as also after a violation of a deferred foreign key. So a function may be called twice, and should
+        change only the database. A call that is cancelled before its transaction begins has no effect. Later it may commit.
+
+        :raises NotCommitted: the commit has failed, or the function has ended the transaction.
+        :raises MayBeCommitted: the outcome of the commit is not known.
+        :raises sqlite3.OperationalError: "database is locked": the turn did not come within ``timeout``.
+        """
+        return await asyncio.wrap_future(self.submit(function, *arguments))
+
+    def submit(self, function: Callable[..., T], /, *arguments: object) -> Future[T]:
+        """:meth:`run` for threads. It returns a future.
+
+        Call it from several threads only with ``check_same_thread=False``.
+        """
+        if (runner := self._runners.get(os.getpid())) is None:
+            cursor = sqlite3.Cursor(self)  # it has no row factory
+            pragmas = [f"PRAGMA {name}={cursor.execute(f'PRAGMA {name}').fetchone()[0]}" for name in _PRAGMAS]
+            settings = {"row_factory": self.row_factory, "text_factory": self.text_factory}
+            runner = Runner(functools.partial(_second, self._arguments, pragmas, settings), self._definitions)
+            runner = self._runners.setdefault(os.getpid(), runner)
+        return runner.submit(function, arguments)
+
+
+def _second(arguments: dict[str, Any], pragmas: list[str], settings: dict[str, object]) -> Connection:
+    arguments = {name: value for name, value in arguments.items() if name != "autocommit"}
+    db = Connection(**{**arguments, "isolation_level": None, "check_same_thread": False})
+    for pragma in pragmas:
+        db.execute(pragma)
+    for name, value in settings.items():
+        setattr(db, name, value)
+    return db
+
+
+def _shared(name: str) -> Callable[..., None]:
+    """A method that defines something for the connection of ``run``, too."""
+    method = getattr(sqlite3.Connection, name)
+
+    @functools.wraps(method)
+    def define(self: Connection, *arguments: Any, **keywords: Any) -> None:
+        method(self, *arguments, **keywords)
+        key = (name, *(each for each in (*arguments, *keywords.values()) if isinstance(each, str | int)))
+        self._definitions[key] = lambda db: method(db, *arguments, **keywords)
+
+    return define
+
+
+for _name in ("create_function", "create_aggregate", "create_window_function", "create_collation", "set_authorizer"):
+    setattr(Connection, _name, _shared(_name))
+
+_cursor = sqlite3.Connection.cursor

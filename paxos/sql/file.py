@@ -1,0 +1,347 @@
+"""A replicated database as a file of SQLite: the part of the layer that talks to the node. ``_vfs.pyx`` calls it."""
+
+from __future__ import annotations
+
+import logging
+import os
+import sqlite3
+import sys
+import threading
+import time
+from asyncio import _get_running_loop  # asyncio exports it; it returns None outside a loop
+from collections.abc import Iterator
+from contextvars import ContextVar
+from dataclasses import dataclass
+from typing import Any, Final
+
+from paxos.errors import NotAvailable, PaxosError
+from paxos.sql import _vfs
+from paxos.sql.errors import MayBeCommitted, NotCommitted, Unavailable
+from paxos.sql.session import Session
+
+__all__ = ["OPTIONS", "File", "last_error", "last_writer"]
+
+#: The options of a session.
+OPTIONS: Final = ("turn_timeout", "user", "password", "tls_ca", "tls_cert", "tls_key")
+#: A stale reader asks its node after this many seconds. The store does not show that the node was killed.
+_TRUSTED: Final = 1.0
+#: So many seconds a reader waits for a store that the node is replacing or repairing.
+_PATIENCE: Final = 5.0
+_EPOCH: Final = slice(8)
+_logger: Final = logging.getLogger("paxos.sql")
+
+
+@dataclass
+class _Failure:
+    error: BaseException
+    number: int
+    raised: bool = False
+
+
+# Each thread, task and greenlet has its own values.
+_failure: Final[ContextVar[_Failure | None]] = ContextVar("paxos-sql-failure", default=None)
+_writer: Final[ContextVar[File]] = ContextVar("paxos-sql-writer")
+
+
+def last_error() -> BaseException | None:
+    """The reason for the last "disk I/O error" or "unable to open database file" of a replicated database.
+
+    A connection of :func:`connect` raises this exception itself. Other connections get only a code from SQLite, so call
+    this function in the ``except`` clause. Each thread, task and greenlet has its own last error. A success does not clear
+    it. None means that there was no such error yet.
+    """
+    failure = _failure.get()
+    return failure and failure.error
+
+
+def last_writer() -> File:
+    """The file for which this thread has last asked for the turn."""
+    return _writer.get()
+
+
+def _unavailable(what: str, error: Exception) -> Unavailable:
+    if isinstance(error, NotAvailable) and _get_running_loop() is not None:
+        return Unavailable(f"{what}: {error}. This call has blocked an event loop. If the node runs on it, use a thread")
+    return Unavailable(f"{what}: {error}")
+
+
+def _identity(file: int | str) -> tuple[int, int] | None:
+    try:
+        status = os.stat(file)
+    except (FileNotFoundError, NotADirectoryError):
+        return None
+    return status.st_dev, status.st_ino
+
+
+class _Descriptors:
+    """The descriptors of the files of stores. One is closed only when its file is gone; until then it is used again.
+
+    The node may run in this process. Closing any descriptor of a file would take all its locks on that file away.
+    """
+
+    def __init__(self) -> None:
+        self._paths: dict[int, str] = {}
+        self._spare: dict[int, str] = {}  # `pop` gives each to only one thread. A lock could meet a finalizer.
+
+    def take(self, path: str) -> int:
+        self._sweep()
+        for descriptor, spare in self._spare.copy().items():
+            if spare == path and (found := self._spare.pop(descriptor, None)):
+                if found == path:
+                    return descriptor
+                self._spare[descriptor] = found  # another thread has closed it, and opened another file
+        descriptor = os.open(path, os.O_RDWR if path.endswith("-shm") else os.O_RDONLY)
+        self._paths[descriptor] = path
+        return descriptor
+
+    def give_back(self, descriptors: list[int]) -> None:
+        while descriptors:
+            _vfs.release(descriptor := descriptors.pop())
+            self._spare[descriptor] = self._paths[descriptor]
+        self._sweep()
+
+    def is_gone(self, descriptor: int) -> bool:
+        return _identity(self._paths[descriptor]) != _identity(descriptor)
+
+    def _sweep(self) -> None:
+        for descriptor in self._spare.copy():
+            if path := self._spare.pop(descriptor, None):
+                if self.is_gone(descriptor):
+                    del self._paths[descriptor]
+                    os.close(descriptor)
+                else:
+                    self._spare[descriptor] = path
+
+    def close_inherited(self) -> None:
+        """The locks stay with the parent, and a new child has none of its own."""
+        for descriptor in self._paths:
+            os.close(descriptor)
+
+
+_descriptors = _Descriptors()
+#: By connection: the file that it is writing.
+_writing: Final[dict[int, File]] = {}
+
+
+def _after_fork() -> None:
+    global _descriptors
+    inherited, _descriptors = _descriptors, _Descriptors()
+    inherited.close_inherited()
+
+
+os.register_at_fork(after_in_child=_after_fork)
+
+
+class File(_vfs.Pages):
+    """One replicated database in one connection."""
+
+    parameters: Final = ("address", "reads", "nolock", "immutable", "cache", *OPTIONS)
+
+    def __init__(self, group: str, parameters: dict[str, str]) -> None:
+        for name, harmless in (("nolock", "0"), ("immutable", "0"), ("cache", "private")):
+            if parameters.get(name, harmless) != harmless:
+                raise sqlite3.NotSupportedError(f"a replicated database cannot have {name}={parameters[name]}")
+        if "address" not in parameters or parameters.get("reads", "stale") not in ("stale", "linearizable"):
+            raise sqlite3.ProgrammingError(f"the URI of the database {group!r} is not valid. paxos.sql.uri makes one")
+        self._group, self._address = group, parameters["address"]
+        self._stale = parameters.get("reads") == "stale"
+        self._behind = False  # a stale reader knows that there may be a later state
+        self._refused = False
+        self._interruption: BaseException | None = None  # the busy handler cannot fail, so the next lock does
+        self._commits = True
+        self._checked = 0.0
+        self._pool, self._path = _descriptors, ""
+        self._held: list[int] = []
+        options: dict[str, Any] = {name: parameters[name] for name in OPTIONS if name in parameters}
+        if "turn_timeout" in options:
+            options["turn_timeout"] = float(options["turn_timeout"])
+        try:
+            self._session = Session(self._address, group, **options)
+        except PaxosError as error:
+            raise _unavailable(f"cannot open the database {group!r} at {self._address}", error) from error
+
+    @property
+    def _inherited(self) -> bool:
+        return self._pool is not _descriptors
+
+    def _refuse_inherited(self, kind: type[sqlite3.Error]) -> None:
+        if self._inherited:
+            raise kind(f"this transaction in {self._group!r} began before a fork, so it belongs to the parent. Roll it back")
+
+    def _let_go(self) -> None:
+        self.detach()
+        self._path = ""
+        if not self._inherited:
+            self._pool.give_back(self._held)
+
+    def close(self) -> None:
+        self._refused = False
+        self._let_go()
+        if not sys.is_finalizing():  # another thread may have stopped with a lock
+            self._session.close()
+
+    # -- reading
+
+    def start_reading(self) -> None:
+        if (interruption := self._interruption) is not None:
+            self._interruption = None
+            raise interruption
+        if self._inherited:
+            self._let_go()
+            self._pool, self._held = _descriptors, []
+        base, position, now = self.base, self.position, time.monotonic()
+        stale, code = self._stale and not self._behind, sqlite3.SQLITE_BUSY
+        while code != sqlite3.SQLITE_OK:
+            try:
+                location = self._session.locate(stale)
+                path = location.path
+                if now >= self._checked + _TRUSTED:
+                    self._checked = now
+                    if any(map(self._pool.is_gone, self._held)):
+                        self._let_go()
+                code = sqlite3.SQLITE_OK if path == self._path else self._use(path)
+            except (PaxosError, OSError) as error:
+                raise _unavailable(f"cannot read the database {self._group!r}", error) from error
+            # A stale reader never goes back in time. After a restore from a backup, only a linearizable read does.
+            code = code or self.begin(max(location.position, position) if stale else location.position)
+            if code != sqlite3.SQLITE_OK:
+                self._wait_for_store(code, path, now + _PATIENCE)
+                stale = False
+        if position and (self.position < position or self.base[_EPOCH] != base[_EPOCH]):
+            self.forget_schema()
+        self._behind, self.trusted_until = False, self._checked + _TRUSTED if self._stale else 0
+
+    def _use(self, path: str) -> int:
+        self._let_go()
+        try:
+            for suffix in ("", "-wal", "-shm"):
+                self._held.append(self._pool.take(path + suffix))
+                if suffix != "-wal" and not _vfs.hold(self._held[-1], suffix == "-shm"):
+                    return sqlite3.SQLITE_BUSY
+        except FileNotFoundError:
+            return sqlite3.SQLITE_CANTOPEN
+        if (code := self.attach(*self._held)) == sqlite3.SQLITE_OK:
+            self._path = path
+        return code
+
+    def _wait_for_store(self, code: int, path: str, deadline: float) -> None:
+        self._let_go()
+        if code in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB, sqlite3.SQLITE_ERROR):
+            self._report(-1)
+        if time.monotonic() >= deadline:
+            reason = {
+                sqlite3.SQLITE_BUSY: "the node is not serving it, or is behind",
+                sqlite3.SQLITE_CANTOPEN: "this process does not see that file. Use a node on this machine",
+            }.get(code, _vfs.describe(code))
+            raise Unavailable(f"cannot read the database {self._group!r} from {path}: {reason}")
+        time.sleep(0.01)
+
+    def _report(self, number: int) -> None:
+        self.trusted_until = 0
+        self._session.report_damage(number)
+
+    def _unreadable(self, number: int, code: int) -> str:
+        if code != sqlite3.SQLITE_CORRUPT:
+            return f"page {number} of the database {self._group!r} cannot be read: {_vfs.describe(code)}"
+        self._report(number)
+        return f"page {number} of the database {self._group!r} is damaged in {self._path}. The node repairs it; try again"
+
+    def read_failed(self, number: int, code: int) -> None:
+        self._refuse_inherited(sqlite3.ProgrammingError)
+        raise Unavailable(self._unreadable(number, code))
+
+    # -- writing
+
+    def start_writing(self) -> bool:
+        self._refuse_inherited(sqlite3.ProgrammingError)
+        if (other := _writing.get(self.owner)) is not None:
+            raise NotCommitted(
+                f"one transaction cannot write to two replicated databases, {other._group!r} and {self._group!r}. "
+                "To only read one of them, add &mode=ro to its URI"
+            )
+        try:
+            taken = self._session.take_turn(self.base)
+        except PaxosError as error:
+            raise NotCommitted(f"not committed: the turn to write to {self._group!r} cannot be had: {error}") from error
+        if taken:
+            _writing[self.owner] = self
+        else:
+            self._behind, self.trusted_until = True, 0
+        self._refused = not taken
+        _writer.set(self)
+        return taken
+
+    def stop_writing(self) -> None:
+        _writing.pop(self.owner, None)
+        if not sys.is_finalizing():
+            self._session.end_turn()
+
+    def allow_commits(self, allowed: bool) -> None:
+        self._commits = allowed
+
+    def commit(self) -> None:
+        self._refuse_inherited(NotCommitted)
+        if not self._commits:
+            raise NotCommitted("not committed: a function of `run` must not end the transaction, which others share")
+        try:
+            self.committed(self._session.commit(self.base, self.size, self._changes()))
+        except BaseException as error:
+            self._behind, self.trusted_until = True, 0
+            if isinstance(error, sqlite3.Error):  # sqlite3 drops the error if a cursor commits in its finalizer
+                _logger.warning("a commit in the database %s has failed: %s", self._group, error)
+            raise
+
+    def _changes(self) -> Iterator[tuple[int, bytes, bytes]]:
+        number: int | None = -1
+        while number is not None and (number := self.next_change(number + 1)) is not None:
+            old, new = self._page(number, False), self._page(number, True)
+            if old != new or number >= self.old_size:
+                yield number, old, new
+
+    def _page(self, number: int, changed: bool) -> bytes:
+        if isinstance(page := self.read(number, changed), int):
+            raise NotCommitted(f"not committed: {self._unreadable(number, page)}")
+        return page
+
+    def refuse_page_size(self) -> None:
+        raise NotCommitted(
+            f"not committed: the database {self._group!r} has pages of 4096 bytes. Convert a copy of the source with "
+            "PRAGMA journal_mode=delete, PRAGMA page_size=4096 and VACUUM. Then connect again"
+        )
+
+    def rolled_back_late(self) -> None:
+        raise MayBeCommitted(f"the transaction is committed in the database {self._group!r}, but not in an attached file")
+
+    # -- calls without a file
+
+    @classmethod
+    def open(cls, group: bytes, parameters: dict[str, bytes], opened: list[File]) -> None:
+        opened.append(cls(os.fsdecode(group), {name: os.fsdecode(value) for name, value in parameters.items()}))
+
+    @staticmethod
+    def wait_for_turn(seconds: float) -> bool:
+        """Sleeps for the busy handler of SQLite. Returns False if that waits for an attached file."""
+        file = _writer.get(None)
+        if file is None or not file._refused:
+            return False
+        try:
+            file._refused = False
+            file._session.wait_for_turn(seconds)
+        except BaseException as error:
+            file._interruption = error
+        return True
+
+    @staticmethod
+    def failed(error: BaseException, number: int) -> bool:
+        """Keeps an exception. Returns whether it must reach the program even through a plain connection."""
+        _failure.set(_Failure(error, number))
+        return isinstance(error, KeyboardInterrupt | SystemExit) and threading.current_thread() is threading.main_thread()
+
+    @staticmethod
+    def reason(since: int) -> BaseException | None:
+        """The exception of a call that began when there had been ``since`` failures."""
+        failure = _failure.get()
+        if failure is None or failure.number <= since or failure.raised:
+            return None
+        failure.raised = True
+        return failure.error
