@@ -1,0 +1,87 @@
+"""One node with a replicated database, in the process of the test."""
+
+from __future__ import annotations
+
+import contextlib
+import sqlite3
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any, TypeVar
+
+import pytest
+
+import paxos
+import paxos.sql
+from nodes import DEADLINE, book
+from paxos.sql import Database, session
+from paxos.sql.protocol import Turn
+from paxos.sql.session import Session
+
+C = TypeVar("C", bound=sqlite3.Connection)
+LONG = 500.0  # no turn runs out during a test
+
+
+class Other(paxos.Replicated):
+    @paxos.command
+    def nothing(self) -> None: ...
+
+
+class Site:
+    """One node, with the database "shop"."""
+
+    def __init__(self, path: Path, **options: Any) -> None:
+        self.path, self.address = path, f"unix:{path}/s"
+        self._options = {"cluster": book(1), "kinds": {"sql": Database, "other": Other}, **options}
+        self.alarms: list[paxos.Alarm] = []
+        self.stack = contextlib.ExitStack()
+        self.patch = self.stack.enter_context(pytest.MonkeyPatch.context())
+        self.start()
+        self.node.create_group("shop", kind="sql", timeout=DEADLINE)
+
+    def start(self) -> None:
+        self.node = paxos.SyncNode.open(
+            self.path / "data", node_id=1, serve=self.address, on_alarm=self.alarms.append, check_results=False,
+            **self._options,
+        )  # fmt: skip
+
+    def session(self, process: int = 0, group: str = "shop") -> Session:
+        return Session(self.address, group, turn_timeout=LONG + process)
+
+    def uri(self, group: str = "shop", **options: Any) -> str:
+        return paxos.sql.uri(self.address, group, turn_timeout=LONG, **options)
+
+    def connect(self, process: int = 0, group: str = "shop", **options: Any) -> paxos.sql.Connection:
+        options = {"isolation_level": None, "timeout": DEADLINE, "turn_timeout": LONG + process, **options}
+        return self.closing(paxos.sql.connect(self.address, group, **options))
+
+    def closing(self, db: C) -> C:
+        self.stack.callback(db.close)
+        return db
+
+    def fail_commits(self, error: BaseException | None = None) -> None:
+        """Until ``patch.undo()``."""
+
+        def commit(*_: object) -> None:
+            raise error or paxos.sql.NotCommitted("not committed: the test says so")
+
+        self.patch.setattr(Session, "commit", commit)
+
+    def turn(self) -> Turn:
+        return session._located(self.node.group("shop").read(Database.locate(), timeout=DEADLINE))[1]
+
+    def position(self) -> int:
+        return self.turn().position
+
+    def instances(self) -> int:
+        return self.node.group("shop").status().applied
+
+
+@pytest.fixture
+def site(tmp_path: Path) -> Iterator[Site]:
+    made = Site(tmp_path, max_value=1 << 17, batch_bytes=1 << 17)
+    try:
+        with made.stack:
+            yield made
+    finally:
+        session.disconnect()
+        made.node.close()
