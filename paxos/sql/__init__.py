@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from paxos.sql.connection import Connection, connect, uri
 from paxos.sql.database import Database
-from paxos.sql.errors import MayBeCommitted, NotCommitted
+from paxos.sql.errors import MayBeCommitted, NotCommitted, Unavailable
+from paxos.sql.file import last_error
 
-__all__ = ["Database", "MayBeCommitted", "NotCommitted"]
+__all__ = ["Connection", "Database", "MayBeCommitted", "NotCommitted", "Unavailable", "connect", "last_error", "uri"]

@@ -412,7 +412,8 @@ cdef class Pages:
     cdef Spool spool
     cdef Entry **blocks
     cdef int64_t block_count
-    cdef bint changed, committed_early
+    cdef bint changed
+    cdef int early          # the code of a commit in phase one, or NOTFOUND
     # What SQLite has cached.
     cdef bint cache_is_old, schema_is_foreign
     cdef char version[16]   # the part of the header by which SQLite decides whether it keeps its cache
@@ -612,8 +613,6 @@ cdef class Pages:
 
     cdef int write_page(self, const char *data, int amount, int64_t offset) noexcept nogil:
         cdef char page[PAGE]
-        if self.committed_early:
-            return self.call(b"rolled_back_late")
         if amount != PAGE or offset % PAGE or (offset == 0 and number_at(data + 16) >> 16 != PAGE):
             return self.call(b"refuse_page_size")
         if offset:
@@ -636,7 +635,7 @@ cdef class Pages:
             if now.tv_sec + now.tv_nsec * 1e-9 >= self.trusted_until or self.forks != forks or self.look(self.position):
                 code = self.call(b"start_reading")
         elif level >= LOCK_RESERVED and self.level < LOCK_RESERVED:
-            code = self.call(b"start_writing")
+            code, self.early = self.call(b"start_writing"), NOTFOUND
         if code == OK:
             self.level = max(self.level, level)
         return code
@@ -645,7 +644,6 @@ cdef class Pages:
         cdef int64_t block
         if self.level >= LOCK_RESERVED:
             self.settle(False)
-            self.committed_early = False
             if self.call(b"stop_writing") != OK:    # a signal that came earlier raises in the first line of Python
                 self.call(b"stop_writing")
         if level == LOCK_NONE:
@@ -672,16 +670,17 @@ cdef class Pages:
         return self.call(b"commit")
 
     cdef int control(self, int operation, void *argument) noexcept nogil:
-        cdef int code = OK
         if operation == FCNTL_COMMIT_PHASETWO:      # unlike FCNTL_SYNC, this is never a part of a rollback
-            self.committed_early = False
+            self.early = NOTFOUND
             return self.store_changes() if self.changed else OK
         if operation == FCNTL_SYNC and argument != NULL and self.changed:
             # The transaction has a super-journal, so SQLite would ignore an error in phase two. It truncates only then.
             self.size = min(self.size, number_at(self.version + 4))
-            code = self.store_changes()
-            self.committed_early = code == OK
-            return code
+            self.early = self.store_changes()
+            return self.early
+        if operation == FCNTL_SYNC and self.early != NOTFOUND:
+            # A rollback after that leaves a wrong cache. An error makes SQLite drop it.
+            return self.call(b"rolled_back_late") if self.early == OK else IOERR
         if operation == FCNTL_PRAGMA:
             return pragma(<char **>argument)
         if operation == FCNTL_PDB:

@@ -12,7 +12,7 @@ from concurrent.futures import Future
 from typing import TYPE_CHECKING, Any, Literal, TypeVar
 from urllib.parse import quote, urlencode
 
-from paxos.sql import _vfs
+from paxos.sql._vfs import explained, register
 from paxos.sql.file import OPTIONS, File
 from paxos.sql.runner import Definitions, Runner
 
@@ -22,7 +22,16 @@ T = TypeVar("T")
 Reads = Literal["linearizable", "stale"]
 _PRAGMAS = ("foreign_keys", "recursive_triggers")
 #: The positional parameters of sqlite3.connect.
-_ARGUMENTS = ("database", "timeout", "detect_types", "isolation_level", "check_same_thread", "factory", "cached_statements", "uri")  # fmt: skip
+_ARGUMENTS = (
+    "database",
+    "timeout",
+    "detect_types",
+    "isolation_level",
+    "check_same_thread",
+    "factory",
+    "cached_statements",
+    "uri",
+)
 
 
 def uri(address: str, group: str, *, reads: Reads = "linearizable", **options: Any) -> str:
@@ -47,12 +56,16 @@ def uri(address: str, group: str, *, reads: Reads = "linearizable", **options: A
         raise TypeError(f"the address must be that of one node on this machine, not {address!r}")
     if unknown := options.keys() - set(OPTIONS):
         raise TypeError(f"uri() got an unexpected keyword argument {min(unknown)!r}")
-    if sqlite3.sqlite_version_info < (3, 26) or not _vfs.register(File):
+    if sqlite3.sqlite_version_info < (3, 26) or not register(File):
         raise sqlite3.NotSupportedError(
             f"paxos.sql cannot use the SQLite {sqlite3.sqlite_version} of {sys.executable}. It needs 3.26 or later, with "
             "visible symbols or with Connection.load_extension. The Pythons of Debian, pyenv and conda have that"
         )
-    given = {key: os.fspath(each) if isinstance(each, os.PathLike) else each for key, each in options.items() if each is not None}
+    given = {
+        key: os.fspath(each) if isinstance(each, os.PathLike) else each
+        for key, each in options.items()
+        if each is not None
+    }
     parameters = {"vfs": "paxos", "cache": "private", "address": os.fsencode(address), "reads": reads, **given}
     return f"file:paxos:{quote(group, safe='')}?{urlencode(parameters, safe=':/', quote_via=quote)}"
 
@@ -88,7 +101,7 @@ def _explain(*names: str) -> Callable[[type[T]], type[T]]:
     def decorate(cls: type[T]) -> type[T]:
         for name in names:
             if hasattr(cls, name):  # an old SQLite lacks some
-                setattr(cls, name, _vfs.explained(getattr(cls, name)))
+                setattr(cls, name, explained(getattr(cls, name)))
         return cls
 
     return decorate
@@ -110,7 +123,7 @@ class _Blob:
 
 
 def _forward(name: str) -> Callable[..., object]:
-    return _vfs.explained(lambda self, *arguments: getattr(self._blob, name)(*arguments))
+    return explained(lambda self, *arguments: getattr(self._blob, name)(*arguments))
 
 
 for _name in ("read", "write", "seek", "tell", "close", "__exit__", "__len__", "__getitem__", "__setitem__"):
@@ -151,7 +164,9 @@ class Connection(sqlite3.Connection):
 
         def deserialize(self, data, /, *, name="main"):
             if name.lower() == "main":
-                raise sqlite3.NotSupportedError("this would leave a database in memory. Use source.backup(this) instead")
+                raise sqlite3.NotSupportedError(
+                    "this would leave a database in memory. Use source.backup(this) instead"
+                )
             super().deserialize(data, name=name)
 
     def close(self) -> None:

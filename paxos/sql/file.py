@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from paxos.errors import NotAvailable, PaxosError
-from paxos.sql import _vfs
+from paxos.sql._vfs import Pages, describe, hold, release
 from paxos.sql.errors import MayBeCommitted, NotCommitted, Unavailable
 from paxos.sql.session import Session
 
@@ -61,7 +61,9 @@ def last_writer() -> File:
 
 def _unavailable(what: str, error: Exception) -> Unavailable:
     if isinstance(error, NotAvailable) and _get_running_loop() is not None:
-        return Unavailable(f"{what}: {error}. This call has blocked an event loop. If the node runs on it, use a thread")
+        return Unavailable(
+            f"{what}: {error}. This call has blocked an event loop. If the node runs on it, use a thread"
+        )
     return Unavailable(f"{what}: {error}")
 
 
@@ -96,7 +98,7 @@ class _Descriptors:
 
     def give_back(self, descriptors: list[int]) -> None:
         while descriptors:
-            _vfs.release(descriptor := descriptors.pop())
+            release(descriptor := descriptors.pop())
             self._spare[descriptor] = self._paths[descriptor]
         self._sweep()
 
@@ -132,7 +134,7 @@ def _after_fork() -> None:
 os.register_at_fork(after_in_child=_after_fork)
 
 
-class File(_vfs.Pages):
+class File(Pages):
     """One replicated database in one connection."""
 
     parameters: Final = ("address", "reads", "nolock", "immutable", "cache", *OPTIONS)
@@ -166,7 +168,9 @@ class File(_vfs.Pages):
 
     def _refuse_inherited(self, kind: type[sqlite3.Error]) -> None:
         if self._inherited:
-            raise kind(f"this transaction in {self._group!r} began before a fork, so it belongs to the parent. Roll it back")
+            raise kind(
+                f"this transaction in {self._group!r} began before a fork, so it belongs to the parent. Roll it back"
+            )
 
     def _let_go(self) -> None:
         self.detach()
@@ -216,7 +220,7 @@ class File(_vfs.Pages):
         try:
             for suffix in ("", "-wal", "-shm"):
                 self._held.append(self._pool.take(path + suffix))
-                if suffix != "-wal" and not _vfs.hold(self._held[-1], suffix == "-shm"):
+                if suffix != "-wal" and not hold(self._held[-1], suffix == "-shm"):
                     return sqlite3.SQLITE_BUSY
         except FileNotFoundError:
             return sqlite3.SQLITE_CANTOPEN
@@ -232,7 +236,7 @@ class File(_vfs.Pages):
             reason = {
                 sqlite3.SQLITE_BUSY: "the node is not serving it, or is behind",
                 sqlite3.SQLITE_CANTOPEN: "this process does not see that file. Use a node on this machine",
-            }.get(code, _vfs.describe(code))
+            }.get(code, describe(code))
             raise Unavailable(f"cannot read the database {self._group!r} from {path}: {reason}")
         time.sleep(0.01)
 
@@ -242,9 +246,11 @@ class File(_vfs.Pages):
 
     def _unreadable(self, number: int, code: int) -> str:
         if code != sqlite3.SQLITE_CORRUPT:
-            return f"page {number} of the database {self._group!r} cannot be read: {_vfs.describe(code)}"
+            return f"page {number} of the database {self._group!r} cannot be read: {describe(code)}"
         self._report(number)
-        return f"page {number} of the database {self._group!r} is damaged in {self._path}. The node repairs it; try again"
+        return (
+            f"page {number} of the database {self._group!r} is damaged in {self._path}. The node repairs it; try again"
+        )
 
     def read_failed(self, number: int, code: int) -> None:
         self._refuse_inherited(sqlite3.ProgrammingError)
@@ -310,7 +316,9 @@ class File(_vfs.Pages):
         )
 
     def rolled_back_late(self) -> None:
-        raise MayBeCommitted(f"the transaction is committed in the database {self._group!r}, but not in an attached file")
+        raise MayBeCommitted(
+            f"the transaction is committed in the database {self._group!r}, but not in an attached file"
+        )
 
     # -- calls without a file
 
@@ -335,7 +343,9 @@ class File(_vfs.Pages):
     def failed(error: BaseException, number: int) -> bool:
         """Keeps an exception. Returns whether it must reach the program even through a plain connection."""
         _failure.set(_Failure(error, number))
-        return isinstance(error, KeyboardInterrupt | SystemExit) and threading.current_thread() is threading.main_thread()
+        return (
+            isinstance(error, KeyboardInterrupt | SystemExit) and threading.current_thread() is threading.main_thread()
+        )
 
     @staticmethod
     def reason(since: int) -> BaseException | None:

@@ -12,7 +12,7 @@ import pytest
 
 import paxos.sql
 from marks import proofs
-from sql_site import Site, site  # noqa: F401
+from sql_site import Site
 
 Step = Callable[[sqlite3.Connection], object]
 
@@ -63,14 +63,20 @@ def steps(rng: random.Random) -> Iterator[Step]:
 
 
 def content(db: sqlite3.Connection) -> object:
-    return list(db.iterdump()), db.execute("pragma integrity_check").fetchall(), db.execute("pragma page_count").fetchall()
+    return (
+        list(db.iterdump()),
+        db.execute("pragma integrity_check").fetchall(),
+        db.execute("pragma page_count").fetchall(),
+    )
 
 
 @pytest.mark.parametrize(("seed", "count"), [(0, 200), *proofs(*((seed, 600) for seed in range(1, 7)))])
 def test_random_statements(site: Site, tmp_path: Path, seed: int, count: int) -> None:
     plain = site.closing(sqlite3.connect(tmp_path / "plain", isolation_level=None))
     plain.execute("pragma synchronous = off")
-    db = site.closing(sqlite3.connect(site.uri(reads=("stale", "linearizable")[seed % 2]), uri=True, isolation_level=None))
+    db = site.closing(
+        sqlite3.connect(site.uri(reads=("stale", "linearizable")[seed % 2]), uri=True, isolation_level=None)
+    )
     ours, theirs = site.connect(), site.closing(sqlite3.connect(tmp_path / "plain", timeout=0))
     for each in (plain, db):
         each.executescript(f"pragma auto_vacuum = {seed % 3}; create table t0 (id integer primary key, v)")
