@@ -43,6 +43,7 @@ Kind = Literal[
     "schema-differs",
     "state-damaged",
     "state-set-aside",
+    "state-warning",
     "stuck",
     "time-ahead",
     "unknown-version",

@@ -67,6 +67,7 @@ _CALLS: Final[dict[str, tuple[object, ...]]] = {
     "apply": (0, b""), "apply_batch": (0, ()), "validate": (b"",), "last_applied": (), "read": (None,),
     "read_batch": ((),), "snapshot": (None,), "restore": (None,), "snapshot_files": (None,), "restore_files": (None,),
     "wake_at": (), "wake": (), "open_files": (None,), "close_files": (), "commit_instance": (0, b"", 0), "marks": (),
+    "local_figures": (), "local_warning": (),
 }  # fmt: skip
 #: A state machine has all of these methods, or none.
 _OF_MARKS: Final = "open_files", "close_files", "commit_instance", "marks"
@@ -239,6 +240,21 @@ class StateMachine:
         proposes an empty instance. The rules for ``apply`` hold for this method, too. Its changes belong to the
         transaction of the instance, which :meth:`commit_instance` ends.
         """
+
+    def local_figures(self) -> Mapping[str, float]:
+        """Returns numbers about this copy of the state by name, for the metric ``paxos_state_figure``. This is optional.
+
+        The node calls it between two instances, about once in a second while the group applies values. So it must be quick. The
+        numbers may differ between nodes. Those of several state machines in a group are added.
+        """
+        return {}
+
+    def local_warning(self) -> str | None:
+        """Describes a problem of this copy of the state, and the way out. None: there is none. This is optional.
+
+        The node calls it like :meth:`local_figures`. A text raises the alarm ``state-warning``, once until None comes again.
+        """
+        return None
 
     def refuse(self, value: bytes) -> Span:
         """Raises InvalidValue if the class takes only commands, and ``value`` is none of them. Otherwise returns the lowest and

@@ -170,6 +170,8 @@ def _add_group(samples: _Samples, group: GroupSnapshot, missing_voters: int) -> 
         return  # another thread has just dropped the group
     for role in _ROLES:
         samples.where(role=role).add(role=status.role == role)
+    for name, value in group.figures().items():
+        samples.where(figure=name).add(state_figure=value)
     samples.add(
         master_id=status.master_id,
         ballot_round=status.master_round,

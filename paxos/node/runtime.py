@@ -26,6 +26,7 @@ from paxos.node.key_alarms import KeyAlarms
 from paxos.node.log_budget import LogBudget
 from paxos.node.lookups import Lookups
 from paxos.node.platform import Platform
+from paxos.node.reports import Reports
 from paxos.node.tails import Tails
 from paxos.status import NodeStatus
 from paxos.tasks.runner import Tasks
@@ -109,6 +110,7 @@ class NodeRuntime:
         self._tails = tails
         self._comparisons = Comparisons(groups.running)
         self._key_alarms = KeyAlarms(groups.running)
+        self.reports = Reports(groups.running)
         self._appliers = groups.appliers
         # The events that their groups have not handled yet. None: the group has no event, but must watch its time limits.
         self._unhandled: deque[tuple[int, list[Event] | None]] = deque()
@@ -216,6 +218,7 @@ class NodeRuntime:
                 group.guard(group.publisher.check)
             self._versions.stamps.check_clocks(self._active | self._written)
             self._key_alarms.check(self._active | self._written)
+            self.reports.check(self._active | self._written)
             self._turns.start_timed()
             self.first.guard(self._turns.start_if_due)  # the log may be long although no values arrive
             self.first.guard(self._log_budget.check)

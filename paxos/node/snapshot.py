@@ -5,12 +5,14 @@ The node does not pause for a snapshot. So two figures may be from slightly diff
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
+from functools import partial
 from typing import TYPE_CHECKING
 
 from paxos.engine.engine_status import EngineStatus
 from paxos.group.group import Group
+from paxos.node.reports import Reports
 from paxos.node.runtime import NodeRuntime
 from paxos.status import NodeStatus
 
@@ -23,8 +25,10 @@ __all__ = ["GroupSnapshot", "NodeSnapshot", "take_snapshot"]
 class GroupSnapshot:
     """The figures of a group that are cheap enough to copy them for many thousand groups."""
 
-    def __init__(self, group: Group) -> None:
+    def __init__(self, group: Group, reports: Reports) -> None:
         self.name = group.name
+        #: Returns the figures of the state machines.
+        self.figures: Callable[[], Mapping[str, float]] = partial(reports.figures, group)
         #: The number of applied instances.
         self.applied = group.applied + 1
         self.heard_chosen, self.pending, self.pending_bytes = group.engine.backlog()
@@ -70,8 +74,9 @@ def take_snapshot(runtime: NodeRuntime, *, named: bool = True) -> NodeSnapshot |
     if runtime.first.closed:
         return None
     # Read in this order: a group that is missing in the copy is then still starting, or is newer than `applied`.
-    first, starting = GroupSnapshot(runtime.first), runtime.groups.starting
-    others = {id_: GroupSnapshot(group) for id_, group in runtime.groups.snapshot().items() if id_} if named else {}
+    first, starting = GroupSnapshot(runtime.first, runtime.reports), runtime.groups.starting
+    groups = runtime.groups.snapshot() if named else {}
+    others = {id_: GroupSnapshot(group, runtime.reports) for id_, group in groups.items() if id_}
     return NodeSnapshot(
         status=runtime.status(runtime.first),
         stuck=runtime.engine.stuck(),

@@ -37,6 +37,7 @@ _FORMAT: Final = 1  # of the store and of snapshots
 _LENGTH: Final = struct.Struct("<I")
 _ROW: Final = struct.Struct(f"<II{PAGE}s")
 _LONGEST_STATE: Final = 1 << 16  # bytes
+_LONG_WAL: Final = 256 << 20  # bytes
 #: The pages that one instance may touch. A small value can stand for many pages, and an instance has thousands of values.
 _BUDGET: Final = 4 * MOST_PAGES
 
@@ -77,6 +78,7 @@ class _State(msgspec.Struct, array_like=True):
     upload: _Upload | None = None
     chores: int = 0
     """The calls of :meth:`Store.tidy` that are still due. A restored node has less to tidy, but counts like the others."""
+    chore_at: float = 0.0
     merging: bool = False
 
     def encoded(self) -> bytes:
@@ -137,11 +139,11 @@ class Database(paxos.Replicated):
     def take(self, owner: int, seconds: float) -> Turn:
         """Gives ``owner`` the turn, or a place in the queue. It loses both if it is asked, and is silent for ``seconds``."""
         with self._changing() as state:
-            if 0 < owner < 1 << 63 and LEASES[0] <= seconds <= LEASES[1] and not self._renew(owner, False):
-                if len(state.line) <= MOST_WAITERS:
-                    state.line.append(_Lease(owner, float(seconds), self.paxos.steady + seconds))
-                    state.told = len(state.line) == 1
-                    self._renew(owner, False)
+            sound = 0 < owner < 1 << 63 and LEASES[0] <= seconds <= LEASES[1]
+            if sound and not self._renew(owner, False) and len(state.line) <= MOST_WAITERS:
+                state.line.append(_Lease(owner, float(seconds), math.inf))
+                state.told = len(state.line) == 1
+                self._renew(owner, False)
         return self._turn()
 
     @paxos.command
@@ -210,9 +212,7 @@ class Database(paxos.Replicated):
 
     def wake_at(self) -> float | None:
         state = self._state
-        if state.chores:
-            return self.paxos.steady + 0.001
-        due = min([lease.until for lease in state.line], default=math.inf)
+        due = min([state.chore_at if state.chores else math.inf, *[lease.until for lease in state.line]])
         return None if due == math.inf else due
 
     def wake(self) -> None:
@@ -308,7 +308,7 @@ class Database(paxos.Replicated):
         if state.chores:
             self._store.tidy(state.size, state.merging)
             self._spent += MOST_PAGES
-            state.chores -= 1
+            state.chores, state.chore_at = state.chores - 1, self.paxos.steady + 0.001
             state.merging = state.merging and state.chores > 0
 
     # -- queries
@@ -317,10 +317,10 @@ class Database(paxos.Replicated):
     def locate(self) -> bytes:
         """Returns the path of this node's store, and the :class:`Turn`. Each transaction asks this, so the bytes are kept."""
         if not self._located:
-            self._follow_epoch()
-            self._store.commit(
-                self._state.head()
-            )  # after a start, readers may come only now: the node trusts the state
+            if not self._state.serial:  # a new group has its epoch before its first instance
+                self._follow_epoch()
+            # After a start, readers may come only now, because the node answers only from a state that it trusts.
+            self._store.commit(self._state.head())
             self._store.keep_wal_short(quiet=True)
             self._located, self._unread = msgspec.msgpack.encode((os.fsencode(self._store.path), self._turn())), 0
         return self._located
@@ -338,6 +338,17 @@ class Database(paxos.Replicated):
             reader.state()
             if 0 <= number < self._state.size:
                 reader.page(number, self._state.merging)
+
+    def local_figures(self) -> dict[str, float]:
+        return {"database_bytes": self._state.size * PAGE, "wal_bytes": self._store.wal_size()}
+
+    def local_warning(self) -> str | None:
+        if (size := self._store.wal_size()) <= _LONG_WAL:
+            return None
+        return (
+            f"the WAL of the store {self._store.path} has {size >> 20} MiB. It grows while a reader on this machine keeps its "
+            "transaction or its cursor open, and during a checkpoint. End long readers. The WAL then shrinks with later writes"
+        )
 
     # -- the files
 

@@ -73,6 +73,10 @@ class Turn:
     busy: bool
     """Whether the holder has said that it is in a long transaction."""
 
+    def order(self) -> tuple[int, int]:
+        """Returns a key that is higher for a later turn. A restore from a backup sets ``serial`` back, but raises the epoch."""
+        return int.from_bytes(self.base[:8], "little"), self.serial
+
 
 def checksum(number: int, data: bytes) -> int:
     """Returns the checksum of a page. It covers the number, so a page in a wrong place is damaged, too."""

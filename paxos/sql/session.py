@@ -24,7 +24,7 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 import paxos
-from paxos.errors import ConfigError, EventsLost, PaxosError, Refused, UnknownGroup, ValueTooLarge
+from paxos.errors import ConfigError, EventsLost, NotAvailable, PaxosError, Refused, UnknownGroup, ValueTooLarge
 from paxos.sql.database import Database
 from paxos.sql.errors import MayBeCommitted, NotCommitted
 from paxos.sql.protocol import (
@@ -94,7 +94,11 @@ class _Shared:
         self.most_pages = MOST_PAGES
         self._last = b"", Location("", 0)
         try:
-            self.locate(True)
+            try:
+                self.locate(True)  # a stale reader needs no majority
+            except (UnknownGroup, NotAvailable):  # this node may not have heard of a new group yet
+                self.gone = False
+                self.locate(False)
         except (TypeError, NotImplementedError, ConfigError, msgspec.DecodeError) as error:
             if isinstance(error, _Unreadable):
                 raise
@@ -172,7 +176,7 @@ class _Turns:
 
     def learn(self, turn: Turn) -> None:
         with self._changed:
-            if turn.serial <= self.turn.serial:
+            if turn.order() <= self.turn.order():
                 return
             self.turn = turn
             asked = turn.holder == self.owner and turn.asked
@@ -334,6 +338,10 @@ class _Turns:
             return math.inf
         if self._news and monotonic() >= self._pause_until:
             self._hear()
+        due = self._keep_place()
+        return min(due, max(self._pause_until, 0)) if self._news else due
+
+    def _keep_place(self) -> float:
         with self._changed:
             now, turn = monotonic(), self.turn
             holds = turn.holder == self.owner

@@ -138,6 +138,12 @@ class Watched(StateMachine):
     def refuse(self, value: bytes) -> Span:
         return self.inner.refuse(value)
 
+    def local_figures(self) -> Mapping[str, float]:
+        return self.inner.local_figures()
+
+    def local_warning(self) -> str | None:
+        return self.inner.local_warning()
+
     @property
     def digest(self) -> Any:
         return getattr(self.inner, "digest", None)

@@ -120,7 +120,7 @@ def test_three_nodes_share_a_registry(tmp_path: Path) -> None:
             )
             assert figure(collector, "applied_instances", node_id=at) == (await master.status()).applied
             page = generate_latest(registry).decode()
-            assert [name for name in OF_NODE | OF_GROUP if f"# TYPE paxos_{name} " not in page] == []
+            assert [name for name in OF_NODE | OF_GROUP if f"# TYPE paxos_{name} " not in page] == ["state_figure"]
 
             await until(lambda: all(Health.of(node).ready for node in nodes.values()), "all nodes are ready")
             others = [id_ for id_, node in nodes.items() if node is not master]

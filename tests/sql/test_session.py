@@ -16,10 +16,12 @@ import pytest
 
 import paxos
 from nodes import DEADLINE, book
+from paxos.metrics import Collector
 from paxos.sql import Database, MayBeCommitted, NotCommitted, session
 from paxos.sql.protocol import MOST_PAGES, PAGE, ZEROS, Turn
 from paxos.sql.session import Session
 from process_cluster import wait_until
+from scraping import figure
 
 LONG = 500.0  # no turn runs out during a test
 
@@ -180,12 +182,22 @@ def test_an_idle_holder_survives_lost_events(site: Site, monkeypatch: pytest.Mon
 
 def test_a_transaction_may_be_larger_than_a_value_and_have_holes(site: Site) -> None:
     each = site.session()
-    pages = [os.urandom(PAGE) if number % 7 else ZEROS for number in range(MOST_PAGES + 20)] + [ZEROS]
+    pages = [os.urandom(PAGE) if number % 7 else ZEROS for number in range(2 * MOST_PAGES)] + [ZEROS]
     base, _ = begin(each)
     base = each.commit(base, len(pages), [(n, ZEROS, page) for n, page in enumerate(pages) if page != ZEROS])
     assert view(each) == (base, pages)
     base = each.commit(base, len(pages), [(n, *pair) for n, pair in enumerate(zip(pages, pages[::-1], strict=True))])
     assert view(each) == (base, pages[::-1])
+    with contextlib.closing(sqlite3.connect(each.locate(False).path)) as db:
+        wait_until(lambda: db.execute("select serving from head").fetchall() == [(1,)], "the end of the tidying")
+    assert view(each) == (base, pages[::-1])
+
+
+def test_the_size_of_the_wal_is_a_metric(site: Site) -> None:
+    collector = Collector(site.node)
+    increase(site.session())
+    wait_until(lambda: any(each.name == "paxos_state_figure" for each in collector.collect()), "the figures")
+    assert figure(collector, "state_figure", group="shop", figure="wal_bytes") >= 0
 
 
 def test_a_failed_commit_says_what_is_known(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -1,0 +1,79 @@
+"""Asks state machines for their own figures and warnings."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Iterable, Mapping
+from functools import partial
+from typing import Final
+from weakref import WeakKeyDictionary
+
+from paxos.group.group import Group
+from paxos.machine.statemachine import StateMachine
+
+__all__ = ["Reports"]
+
+_METHODS: Final = "local_figures", "local_warning"
+
+
+class _Report:
+    """What the state machines of one group have said last."""
+
+    def __init__(self) -> None:
+        self.figures: dict[str, float] = {}
+        self.warned: set[int] = set()
+        self.due = False
+
+    def renew(self, group: Group) -> None:
+        self.due = False
+        if group.state.serves:
+            try:
+                self._ask(group)
+            except Exception as error:
+                if -1 not in self.warned:
+                    self.warned.add(-1)
+                    group.alarms.sound(
+                        "callback-failed", "local_figures or local_warning raised %r. The node continues", error,
+                        level=logging.ERROR, error=error,
+                    )  # fmt: skip
+
+    def _ask(self, group: Group) -> None:
+        figures: dict[str, float] = {}
+        for id_, machine in group.applier.machines.machines.items():
+            for name, value in machine.local_figures().items():
+                figures[str(name)] = figures.get(str(name), 0.0) + float(value)
+            if (text := machine.local_warning()) is None:
+                self.warned.discard(id_)
+            elif id_ not in self.warned:
+                self.warned.add(id_)
+                group.alarms.sound("state-warning", "%s", text, level=logging.WARNING)
+        self.figures = figures
+
+
+def _has_report(group: Group) -> bool:
+    kinds = [type(getattr(each, "__wrapped__", each)) for each in group.applier.machines.machines.values()]
+    return any([getattr(kind, name) is not getattr(StateMachine, name) for kind in kinds for name in _METHODS])
+
+
+class Reports:
+    """Calls ``local_figures`` and ``local_warning`` in the ``running`` groups of a node."""
+
+    def __init__(self, running: Mapping[int, Group]) -> None:
+        self._running = running
+        self._reports: WeakKeyDictionary[Group, _Report | None] = WeakKeyDictionary()
+
+    def check(self, changed: Iterable[int]) -> None:
+        """Call this once in a second, with the ids of the groups that have applied values."""
+        for id_ in changed:
+            if (group := self._running.get(id_)) is None:
+                continue
+            if group not in self._reports:
+                self._reports[group] = _Report() if _has_report(group) else None
+            if (report := self._reports[group]) is not None and not report.due:
+                report.due = True
+                group.applier.when_idle(partial(report.renew, group))
+
+    def figures(self, group: Group) -> Mapping[str, float]:
+        """Returns the last figures of a group. Any thread may call this."""
+        report = self._reports.get(group)
+        return {} if report is None else report.figures

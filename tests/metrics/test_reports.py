@@ -1,0 +1,42 @@
+"""The figures and the warnings of a state machine."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+import paxos
+from paxos.testing import SimCluster
+
+
+@pytest.mark.parametrize("apart", [False, True], ids=["on the node's thread", "own_thread"])
+def test_figures_are_kept_and_a_warning_becomes_one_alarm(apart: bool) -> None:
+    class Tank(paxos.StateMachine):
+        own_thread = apart
+        level = 0
+
+        def apply(self, instance: int, value: bytes) -> None:
+            self.level = int(value)
+
+        def local_figures(self) -> dict[str, float]:
+            return {"level": self.level, "share": 1 / (self.level - 13)}
+
+        def local_warning(self) -> str | None:
+            return f"the level is {self.level}" if self.level > 5 else None
+
+    alarms: list[paxos.Alarm] = []
+
+    async def story() -> None:
+        group, runtime = await cluster.node(1).create_group("g", kind="tank"), cluster.cluster.replicas[0].runtime
+        for level in (1, 6, 7, 2, 8, 13, 13):
+            await group.execute(b"%d" % level)
+            await asyncio.sleep(2.5)
+            assert runtime.reports.figures(runtime.groups.running[max(runtime.groups.running)])["level"] == min(
+                level, 8
+            )
+
+    with SimCluster(kinds={"tank": Tank}, nodes=1, on_alarm=alarms.append) as cluster:
+        cluster.run(story())
+    assert [(alarm.kind, alarm.group) for alarm in alarms] == [("state-warning", "g")] * 2 + [("callback-failed", "g")]
+    assert "the level is 6" in alarms[0].text

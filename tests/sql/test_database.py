@@ -1,0 +1,501 @@
+"""The state machine of a database, without a node: against a model, with hostile writers, and with a damaged store."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import io
+import math
+import random
+import sqlite3
+import struct
+import tempfile
+import tracemalloc
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+import zstandard
+from hypothesis import settings
+from hypothesis import strategies as st
+from hypothesis.stateful import RuleBasedStateMachine, invariant, rule, run_state_machine_as_test
+
+import paxos
+from paxos.sql import Database, database, store
+from paxos.sql.protocol import MOST_PAGES, MOST_WAITERS, PAGE, ZEROS, Outcome, Turn, checksum, following, pack
+from paxos.sql.session import _located
+from paxos.testing import SimCluster
+
+
+def page(seed: int) -> bytes:
+    return random.Random(seed).randbytes(16) * (PAGE // 16)
+
+
+class Bare:
+    """Calls a state machine as a node does. Each call is an instance."""
+
+    def __init__(self, folder: Path) -> None:
+        folder.mkdir(exist_ok=True)
+        self.folder, self.machine, self.instance = folder, Database(), 0
+        self.machine.open_files(folder)
+
+    def run(self, name: str, *arguments: object) -> Any:
+        result = getattr(self.machine, name)(*arguments)
+        self.commit()
+        return result
+
+    def commit(self) -> None:
+        self.instance += 1
+        self.machine.commit_instance(self.instance, b"mark", self.instance - 1)
+
+    def advance(self, seconds: float) -> None:
+        self.machine.paxos.steady += seconds
+        if (due := self.machine.wake_at()) is not None and due <= self.machine.paxos.steady:
+            self.run("wake")
+
+    @property
+    def turn(self) -> Turn:
+        return self.machine._turn()
+
+    def write(self, pages: dict[int, bytes], size: int, owner: int = 1) -> Outcome:
+        old = dict(enumerate(self.pages()))
+        packed = pack([(number, old.get(number, ZEROS), new) for number, new in pages.items()])
+        return Outcome(self.run("write", owner, self.turn.base, packed, size, False)[0])
+
+    @contextlib.contextmanager
+    def connection(self) -> Iterator[sqlite3.Connection]:
+        (path,) = self.folder.glob("*.db")
+        with contextlib.closing(sqlite3.connect(path, isolation_level=None)) as db:
+            yield db
+
+    def sql(self, statement: str) -> list[Any]:
+        with self.connection() as db:
+            return db.execute(statement).fetchall()
+
+    def pages(self) -> list[bytes]:
+        """Returns what a reader sees."""
+        with self.connection() as db:
+            serving, size = db.execute("select serving, size from head").fetchone()
+            tables = ("pages", "parts") if serving == 2 else ("pages",)
+            rows = {row[0]: row for table in tables for row in db.execute(f"select * from {table}")}
+        assert all(checksum(number, rows[number][2]) == rows[number][1] for number in range(size))
+        return [rows[number][2] for number in range(size)]
+
+    def snapshot(self) -> bytes:
+        self.machine.snapshot(written := io.BytesIO())()
+        return written.getvalue()
+
+    def restore(self, snapshot: bytes) -> None:
+        self.machine.restore(io.BytesIO(snapshot))
+        self.commit()
+
+    def reopen(self) -> None:
+        self.machine.close_files()
+        self.machine.open_files(self.folder)
+        self.machine.locate()
+
+
+@pytest.fixture
+def bare(tmp_path: Path) -> Iterator[Bare]:
+    made = Bare(tmp_path)
+    made.write({0: page(0), 1: page(1)}, 2)
+    yield made
+    made.machine.close_files()
+
+
+class Model(RuleBasedStateMachine):
+    """A list of pages, and two copies of the state machine. Only the second one is restarted and restored."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.top = tempfile.TemporaryDirectory()
+        self.copies = [Bare(Path(self.top.name) / name) for name in "ab"]
+        self.pages: list[bytes] = []
+        self.base = bytes(24)
+        #: By owner: the base, the name of the parts that were sent, the other parts, and the pages after the commit.
+        self.open: dict[int, tuple[bytes, bytes, list[bytes], list[bytes]]] = {}
+        for each in self.copies:
+            each.commit()
+
+    def teardown(self) -> None:
+        for each in self.copies:
+            each.machine.close_files()
+        self.top.cleanup()
+
+    def run(self, name: str, *arguments: object) -> Any:
+        one, other = (each.run(name, *arguments) for each in self.copies)
+        assert one == other
+        return one
+
+    @rule(owner=st.integers(1, 2), size=st.integers(0, 12), seed=st.integers(0, 99), each=st.integers(1, 2))
+    def begin(self, owner: int, size: int, seed: int, each: int) -> None:
+        dice = random.Random(seed)
+        old = (self.pages + [ZEROS] * size)[:size]
+        new = [page(dice.randrange(1000)) if dice.random() < 0.7 else was for was in old]
+        changes = [(n, old[n], new[n]) for n in range(size) if old[n] != new[n] or n >= len(self.pages)]
+        parts = [pack(changes[at : at + each]) for at in range(0, len(changes) or 1, each)]
+        self.open[owner] = self.base, self.base, parts, new
+        self.run("take", owner, 2.0)
+
+    @rule(owner=st.integers(1, 2), count=st.sampled_from([1, 2, 20]), keep=st.booleans())
+    def send(self, owner: int, count: int, keep: bool) -> None:
+        for _ in range(count):
+            if owner not in self.open:
+                return
+            base, onto, parts, new = self.open.pop(owner)
+            size, before = None if parts[1:] else len(new), self.copies[0].turn
+            outcome, turn = self.run("write", owner, onto, parts[0], size, keep)
+            if outcome == Outcome.AGAIN:
+                self.open[owner] = base, onto, parts, new
+            elif outcome != Outcome.DONE:
+                assert outcome != Outcome.MISFIT
+                assert (onto, before.holder) != (self.base, owner)
+            elif size is None:
+                self.open[owner] = base, following(onto, parts[0], None), parts[1:], new
+            else:
+                assert base == self.base
+                self.base, self.pages = following(onto, parts[0], size), new
+                assert (turn.base, turn.position) == (self.base, before.position + 1)
+
+    @rule(owner=st.integers(1, 2))
+    def leave(self, owner: int) -> None:
+        self.run("leave", owner)
+
+    @rule(seconds=st.sampled_from([0.01, 3.0]))
+    def advance(self, seconds: float) -> None:
+        for each in self.copies:
+            each.advance(seconds)
+
+    @rule()
+    def restart(self) -> None:
+        self.copies[1].reopen()
+
+    @rule()
+    def restore(self) -> None:
+        self.copies[1].restore(self.copies[0].snapshot())
+
+    @invariant()
+    def agree(self) -> None:
+        one, other = self.copies
+        assert one.pages() == other.pages() == self.pages
+        assert one.snapshot() == other.snapshot()
+        if one.machine._state.upload is None and not one.machine._state.chores:
+            assert one.sql("select count(*) from parts") == other.sql("select count(*) from parts") == [(0,)]
+
+
+@pytest.mark.parametrize("examples", [2, pytest.param(25, marks=pytest.mark.proof)])
+def test_the_database_is_like_a_list_of_pages(examples: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    for module in (database, store):
+        monkeypatch.setattr(module, "MOST_PAGES", 2)  # so that tidying takes several instances
+    run_state_machine_as_test(Model, settings=settings(max_examples=examples, stateful_step_count=30, derandomize=True))  # type: ignore[no-untyped-call]
+
+
+# -- the safety rule
+
+
+def test_a_commit_is_applied_only_to_the_state_that_its_writer_has_read(bare: Bare) -> None:
+    """The two writers change different pages, so only the base can tell."""
+    base, late = bare.turn.base, pack([(1, page(1), page(3))])
+    assert bare.write({0: page(2)}, 2) is Outcome.DONE
+    assert bare.run("write", 1, base, late, 2, False)[0] == Outcome.OUTDATED
+    assert bare.pages() == [page(2), page(1)]
+
+
+def test_a_base_names_the_history_and_the_epoch(bare: Bare) -> None:
+    backup = bare.snapshot()
+    bare.write({0: page(2)}, 2)
+    lost = bare.turn
+    bare.restore(backup)
+    bare.write({0: page(3)}, 2)
+    assert bare.turn.position == lost.position
+    assert bare.turn.base != lost.base
+
+    before = bare.run("take", 1, 2.0)
+    bare.machine.paxos.epoch = 5
+    assert bare.run("write", 1, before.base, pack([]), 2, False)[0] == Outcome.OUTDATED
+    assert bare.turn.holder == 0
+    assert bare.sql("select base from head") == [(bare.turn.base,)]
+
+
+# -- hostile writers
+
+
+def framed(numbers: list[int], frame: bytes) -> bytes:
+    return (
+        struct.pack("<I", len(numbers)) + b"".join(struct.pack("<II", n, checksum(n, ZEROS)) for n in numbers) + frame
+    )
+
+
+def zeros(count: int, **options: Any) -> bytes:
+    return zstandard.ZstdCompressor(**options).compress(bytes(count * PAGE))
+
+
+def test_a_write_that_does_not_fit_is_refused_and_changes_nothing(bare: Bare) -> None:
+    good = pack([(0, page(0), page(5)), (2, ZEROS, page(6))])
+    many = range(2, MOST_PAGES + 3)
+    cases: list[tuple[bytes, int]] = [
+        *((good[:length], 3) for length in range(len(good))),
+        *((good, size) for size in (-1, 0, 2, 4, 1 << 70)),
+        (b"\xff" * 40, 2),
+        (pack([(0, page(9), page(5))]), 2),  # a difference to another page
+        (pack([(0, page(0), page(5)), (1, page(9), page(5))]), 2),
+        (pack([(1, page(1), page(5)), (0, page(0), page(5))]), 2),
+        (pack([(2, ZEROS, ZEROS), (2, ZEROS, ZEROS)]), 4),
+        (pack([(3, ZEROS, ZEROS)]), 3),  # holes
+        (pack([(3, ZEROS, ZEROS)]), 4),
+        (pack([(2**32 - 1, ZEROS, ZEROS)]), 2**32),
+        (pack([]), 3),
+        (pack([]), -1),
+        (framed([2], zeros(5000)), 3),  # bombs
+        (framed([2], zeros(5000, write_content_size=False)), 3),
+        (framed([2, 3], zeros(1)), 4),
+        (framed(list(many), zeros(len(many))), many.stop),
+    ]
+    before = bare.turn.base, bare.pages()
+    tracemalloc.start()
+    try:
+        outcomes = {bare.run("write", 1, before[0], packed, size, False)[0] for packed, size in cases}
+        assert tracemalloc.get_traced_memory()[1] < 4 << 20
+    finally:
+        tracemalloc.stop()
+    assert outcomes == {Outcome.MISFIT}
+    assert (bare.turn.base, bare.pages()) == before
+    assert bare.run("write", 1, before[0], good, 3, False)[0] == Outcome.DONE
+
+
+def test_an_instance_does_a_bounded_amount_of_work(bare: Bare) -> None:
+    outcomes = [bare.machine.write(1, bare.turn.base, pack([]), 2, False)[0] for _ in range(100)]
+    assert outcomes.count(Outcome.DONE) == 4
+    assert outcomes[-1] == Outcome.AGAIN
+    bare.commit()
+    assert bare.write({}, 2) is Outcome.DONE
+
+
+def test_the_queue_is_bounded_and_takes_only_sound_numbers(bare: Bare) -> None:
+    for owner, seconds in ((0, 2.0), (-1, 2.0), (1 << 80, 2.0), (1, math.nan), (1, math.inf), (1, 0.0), (1, 10**400)):
+        assert bare.run("take", owner, seconds).holder == 0
+    for owner in range(1, 2 * MOST_WAITERS):
+        bare.machine.take((1 << 62) + owner, 2.0)
+    assert len(bare.turn.queue) == MOST_WAITERS
+    bare.commit()
+    bare.restore(bare.snapshot())
+
+
+# -- turns
+
+
+def test_turns_come_in_order_and_an_idle_database_wants_no_instance(bare: Bare) -> None:
+    assert not bare.run("take", 1, 2.0).asked
+    assert bare.machine.wake_at() is None
+    bare.advance(100)
+    for owner in (2, 3, 2):
+        bare.run("take", owner, 2.0)
+    bare.advance(1.9)  # the time of the holder has begun only with the first waiter
+    assert (bare.turn.holder, bare.turn.queue) == (1, (2, 3))
+    assert bare.write({0: page(2)}, 2, owner=2) is Outcome.NO_TURN
+    assert bare.run("write", 1, bare.turn.base, pack([]), 2, True)[1].holder == 1
+    assert bare.write({0: page(2)}, 2, owner=1) is Outcome.DONE
+    assert (bare.turn.holder, bare.turn.queue) == (2, (3,))
+    assert bare.run("leave", 2).holder == 3
+    assert bare.write({0: page(3)}, 2, owner=3) is Outcome.DONE
+    assert (bare.turn.holder, bare.machine.wake_at()) == (3, None)
+    holders = [turn.holder for _, turn in bare.machine.paxos.emitted]
+    assert list(dict.fromkeys(holders)) == [1, 2, 3]
+
+
+def test_several_dead_processes_delay_a_live_one_no_longer_than_one(bare: Bare) -> None:
+    for owner in range(1, 6):
+        bare.run("take", owner, 2.0)
+    for _ in range(4):
+        assert bare.run("renew", 5, False).holder == 1
+        bare.advance(0.5)
+    assert (bare.turn.holder, bare.turn.queue) == (5, ())
+
+
+def test_a_holder_that_renews_keeps_the_turn(bare: Bare) -> None:
+    for _ in range(5):
+        bare.run("take", 1, 2.0)
+        bare.run("take", 2, 2.0)
+        assert bare.run("renew", 1, True).busy
+        bare.advance(1.5)
+    assert bare.turn.holder == 1
+    assert not bare.run("leave", 1).busy
+
+
+def test_the_parts_of_a_dead_writer_go_away(bare: Bare) -> None:
+    bare.run("take", 1, 2.0)
+    packed = pack([(1, page(1), page(7)), (2, ZEROS, page(8))])
+    base = bare.turn.base
+    assert bare.run("write", 1, base, packed, None, False)[0] == Outcome.DONE
+    assert bare.pages() == [page(0), page(1)]
+    bare.advance(2)
+    assert bare.sql("select number from pages union all select number from parts") == [(0,), (1,)]
+    assert bare.machine.wake_at() is None
+    bare.run("take", 1, 2.0)
+    assert bare.run("write", 1, following(base, packed, None), pack([]), 3, False)[0] == Outcome.OUTDATED
+
+
+# -- the store
+
+
+@pytest.mark.parametrize(
+    "damage",
+    [
+        "update pages set data = zeroblob(4096) where number = 1",
+        "update pages set data = 7 where number = 1",
+        "update pages set (checksum, data) = (select checksum, data from pages where number = 0) where number = 1",
+        "delete from pages where number = 1",
+        "drop table pages",
+    ],
+)
+def test_a_damaged_page_never_becomes_a_result_or_a_checkpoint(bare: Bare, damage: str) -> None:
+    bare.sql(damage)
+    uses: list[Callable[[], object]] = [
+        lambda: bare.machine.write(1, bare.turn.base, pack([(1, page(1), page(2))]), 2, False),
+        lambda: bare.machine.verify(1),
+        bare.snapshot,
+    ]
+    for use in uses:
+        with pytest.raises(paxos.DamagedState, match=str(bare.folder)):
+            use()
+
+
+@pytest.mark.parametrize(
+    "damage",
+    [
+        "update head set size = 1",
+        "update head set state = 'x'",
+        "delete from head",
+        "delete from marks",
+        "file",
+        "gone",
+    ],
+)
+def test_a_damaged_store_is_found_at_the_start(bare: Bare, damage: str) -> None:
+    bare.machine.close_files()
+    (path,) = bare.folder.iterdir()
+    if damage == "file":
+        path.write_bytes(b"no database" * 1000)
+    elif damage == "gone":
+        path.rename(f"{path}-wal")
+    else:
+        bare.sql(damage)
+    with pytest.raises(paxos.DamagedState):  # noqa: PT012
+        bare.machine.open_files(bare.folder)
+        bare.machine.marks()
+
+
+def test_a_full_disk_is_neither_a_result_nor_damage(bare: Bare) -> None:
+    bare.machine._store.run("pragma max_page_count = 1")
+    with pytest.raises(sqlite3.OperationalError, match="full"):
+        bare.write({number: page(number) for number in range(2, 20)}, 20)
+    bare.reopen()
+    assert bare.pages() == [page(0), page(1)]
+
+
+def test_readers_are_served_only_while_the_node_trusts_the_store(bare: Bare) -> None:
+    assert bare.sql("select serving from head") == [(1,)]
+    bare.machine.close_files()
+    assert bare.sql("select serving from head") == [(0,)]
+    bare.sql("update head set serving = 1")  # as after a kill
+    bare.machine.open_files(bare.folder)
+    assert bare.sql("select serving from head") == [(0,)]
+    bare.machine.locate()
+    assert bare.sql("select serving from head") == [(1,)]
+    assert bare.machine._store.run("pragma synchronous") == [(1,)]
+
+
+def test_a_snapshot_keeps_its_state_while_writes_go_on(bare: Bare) -> None:
+    before, (path,) = bare.snapshot(), bare.folder.glob("*.db")
+    write = bare.machine.snapshot(written := io.BytesIO())
+    bare.write({0: page(7)}, 1)
+    write()
+    assert written.getvalue() == before
+    bare.restore(before)
+    assert bare.pages() == [page(0), page(1)]
+    assert not path.exists()
+
+
+def test_a_restore_that_is_broken_off_leaves_no_state(bare: Bare) -> None:
+    good = bare.snapshot()
+    for bad in (good[:-1], good[:-1] + b"\0", b"\xff" * 9):
+        with pytest.raises(ValueError, match="in the checkpoint"):
+            bare.restore(bad)
+        bare.reopen()
+        assert (bare.pages(), bare.machine.marks()) == ([], [])
+
+
+def test_the_wal_is_short_again_after_a_long_reader(bare: Bare, monkeypatch: pytest.MonkeyPatch) -> None:
+    for name, value in {"_DUE": 20, "_NEAR": 20, "_PAUSE": 5, "_CUT": 200 * PAGE}.items():
+        monkeypatch.setattr(store, name, value)
+    monkeypatch.setattr(database, "_LONG_WAL", 300 * PAGE)
+    bare.reopen()
+    own = bare.machine._store
+
+    def transactions(count: int) -> None:
+        for _ in range(count):
+            bare.machine.locate()
+            with bare.connection() as db:  # a writer reads until its commit has returned
+                db.execute("begin")
+                (old,) = db.execute("select data from pages where number = 0").fetchone()
+                bare.run("write", 1, bare.turn.base, pack([(0, old, page(bare.instance))]), 2, False)
+            if own._copier is not None:
+                own._copier.join()
+
+    with bare.connection() as reader:
+        reader.execute("begin")
+        reader.execute("select * from head").fetchall()
+        transactions(100)
+        assert "reader" in str(bare.machine.local_warning())
+        assert bare.machine.local_figures()["wal_bytes"] > 300 * PAGE
+    transactions(60)
+    assert bare.machine.local_warning() is None
+
+
+# -- in the simulator
+
+
+@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.proof
+def test_writers_without_a_turn_lose_no_update_under_faults(seed: int) -> None:
+    """Each commit adds one to a counter in all three pages, in two parts. All writers use one owner, so turns do not help."""
+    acknowledged: list[int] = []
+
+    def counter(count: int) -> bytes:
+        return count.to_bytes(PAGE, "little")
+
+    async def increase(client: paxos.Client) -> None:
+        group = client.group("shop")
+        await group.execute(Database.take(1, 2.0))
+        turn = _located(await group.read(Database.locate()))[1]
+        changes = [(number, counter(turn.position), counter(turn.position + 1)) for number in range(3)]
+        first = pack(changes[:2])
+        await group.execute(Database.write(1, turn.base, first, None, True))
+        onto = following(turn.base, first, None)
+        outcome, _ = await group.execute(Database.write(1, onto, pack(changes[2:]), 3, True))
+        assert outcome != Outcome.MISFIT
+        if outcome == Outcome.DONE:
+            acknowledged.append(turn.position + 1)
+
+    async def writer(client: paxos.Client) -> None:
+        while cluster.now < 6:
+            with contextlib.suppress(paxos.Refused, paxos.OutcomeUnknown):
+                await increase(client)
+            await asyncio.sleep(random.random() / 4)
+
+    async def story() -> None:
+        clients = [await cluster.connect(timeout=60) for _ in range(3)]
+        await clients[0].create_group("shop", kind="sql", timeout=60)
+        await asyncio.gather(*map(writer, clients))
+        await cluster.settle()
+        await increase(clients[0])
+        await cluster.node(1).group("shop").admin.checkpoint()
+        await cluster.settle()
+
+    with SimCluster(kinds={"sql": Database}, seed=seed, faults="all") as cluster:
+        cluster.run(story())
+        assert len(set(acknowledged)) == len(acknowledged) > 1
+        for node in (1, 2, 3):
+            own = cluster.machine(node, group="shop")._store
+            assert own.run("select data from pages") == [(counter(max(acknowledged)),)] * 3
