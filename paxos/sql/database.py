@@ -243,7 +243,7 @@ class Database(paxos.Replicated):
     def _write(self, owner: int, onto: bytes, packed: bytes, size: int | None) -> Outcome:
         state = self._state
         upload = state.upload if state.upload is not None and state.upload.name == onto else None
-        if upload is None and onto != state.base:
+        if upload is None and onto != state.base:  # rule 54
             return Outcome.OUTDATED
         # Parts need a holder, because they go away when its time is over.
         if state.line[0].owner != owner if state.line else size is None:
@@ -278,7 +278,7 @@ class Database(paxos.Replicated):
         return Outcome.DONE
 
     def _new_pages(self, before: _Upload, packed: bytes, size: int | None) -> list[Row] | None:
-        """Returns the pages that a write would store, or None if it does not fit. Raises DamagedState."""
+        """Returns the pages that a write would store, or None if it does not fit. Raises DamagedState (rule 55)."""
         state = self._state
         if (changes := unpack(packed)) is None:
             return None

@@ -19,6 +19,7 @@ from proof.mutants_groups import GROUPS
 from proof.mutants_lock import LOCK
 from proof.mutants_mastership import MASTERSHIP
 from proof.mutants_members import MEMBERS
+from proof.mutants_pages import PAGES
 from proof.mutants_queue import QUEUE
 from proof.mutants_reads import READING
 from proof.mutants_running import RUNNING
@@ -703,6 +704,7 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     *STATE,
     *EXPIRY,
     *LOCK,
+    *PAGES,
     *TLS,
     *GROUPS,
     *CAMPAIGN,

@@ -191,7 +191,7 @@ def test_the_database_is_like_a_list_of_pages(examples: int, monkeypatch: pytest
     run_state_machine_as_test(Model, settings=settings(max_examples=examples, stateful_step_count=30, derandomize=True))  # type: ignore[no-untyped-call]
 
 
-# -- the safety rule
+# -- rule 54
 
 
 def test_a_commit_is_applied_only_to_the_state_that_its_writer_has_read(bare: Bare) -> None:
@@ -218,7 +218,28 @@ def test_a_base_names_the_history_and_the_epoch(bare: Bare) -> None:
     assert bare.sql("select base from head") == [(bare.turn.base,)]
 
 
-# -- hostile writers
+def test_a_large_transaction_counts_at_once_and_later_commits_go_on_top(
+    bare: Bare, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for module in (database, store):
+        monkeypatch.setattr(module, "MOST_PAGES", 1)
+    old, new = [page(n) for n in range(5)], [page(n) for n in range(10, 15)]
+    bare.write(dict(enumerate(old)), 5)
+    onto = bare.run("take", 1, 2.0).base
+    for number, size in enumerate([None] * 4 + [5]):
+        assert bare.pages() == old
+        packed = pack([(number, old[number], new[number])])
+        assert bare.run("write", 1, onto, packed, size, False)[0] == Outcome.DONE
+        onto = following(onto, packed, size)
+    assert (bare.pages(), bare.sql("select count(*) from parts")) == (new, [(4,)])
+    assert bare.write({4: page(20)}, 5) is Outcome.DONE
+    for _ in range(4):
+        assert bare.pages() == [*new[:4], page(20)]
+        bare.advance(0.01)
+    assert (bare.sql("select serving from head"), bare.machine.wake_at()) == ([(1,)], None)
+
+
+# -- hostile writers (rule 55)
 
 
 def framed(numbers: list[int], frame: bytes) -> bytes:
