@@ -10,11 +10,11 @@ from __future__ import annotations
 import builtins
 import io
 import os
-import shutil
 import struct
 from collections.abc import Callable, Container, Iterable, Iterator
 from contextlib import closing, contextmanager
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import BinaryIO, Final
 
@@ -67,6 +67,8 @@ class CheckpointStore:
         self.files = files
         #: The damaged manifests that the last ``list()`` has found, each as (instance, problem).
         self.damaged: list[tuple[int, str]] = []
+        #: Accompanies all long reads. After its ``break_off``, they raise CheckpointFailed.
+        self.reading = Copy()
         self._busy: set[int] = set()  # instances of checkpoints that are being written, received or removed
         self._pins: dict[object, range] = {}
 
@@ -120,12 +122,15 @@ class CheckpointStore:
             raise DamagedCheckpoint(f"{name}, offset 0: the manifest differs from the expected one")
         self.verify_data(manifest, progress)
 
-    def verify_data(self, manifest: Manifest, progress: Callable[[int, int], object] | None = None) -> None:
-        """Like :meth:`verify`, for a manifest that :meth:`list` has just read."""
+    def verify_data(
+        self, manifest: Manifest, progress: Callable[[int, int], object] | None = None, without: Container[int] = ()
+    ) -> None:
+        """Like :meth:`verify`, for a manifest that :meth:`list` has just read. Leaves out the state machines ``without``."""
         done, total = 0, manifest.stored
-        for index in range(len(manifest.entries)):
+        for index in [index for index, entry in enumerate(manifest.entries) if entry.machine not in without]:
             with closing(self._piece_file(manifest, index)) as file:
                 for piece in file.pieces():
+                    self.reading.step()
                     done += len(piece)
                     if progress is not None:
                         progress(done, total)
@@ -137,7 +142,8 @@ class CheckpointStore:
         The caller must close the returned reader."""
         for index, entry in enumerate(manifest.entries):
             if (entry.machine, entry.path) == (machine, path):
-                return io.BufferedReader(StreamReader(self._piece_file(manifest, index)), min(entry.plain + 1, PIECE))
+                stream = StreamReader(self._piece_file(manifest, index), self.reading.step)
+                return io.BufferedReader(stream, min(entry.plain + 1, PIECE))
         raise StorageError(f"checkpoint {manifest.instance} has no {path or 'stream'} of state machine {machine}")
 
     def extract(self, manifest: Manifest, machine: int, directory: str | os.PathLike[str]) -> None:
@@ -156,8 +162,11 @@ class CheckpointStore:
             target.parent.mkdir(parents=True, exist_ok=True)
             folders.update(folder for folder in target.parents if top in folder.parents)
             with self.open_stream(manifest, machine, path) as source, target.open("xb") as out:
-                shutil.copyfileobj(source, out, PIECE)
-                out.flush()
+                while data := source.read(SYNC_BYTES):
+                    out.write(data)
+                    out.flush()
+                    if len(data) == SYNC_BYTES:
+                        os.fdatasync(out.fileno())
                 os.fsync(out.fileno())
         for folder in folders:
             sync_directory(folder)
@@ -214,7 +223,9 @@ class CheckpointStore:
         manifest.encode()
         self._claim(manifest.instance)
         try:
-            return CheckpointReceiver(self.files, manifest, lambda: self._busy.discard(manifest.instance))
+            return CheckpointReceiver(
+                self.files, manifest, lambda: self._busy.discard(manifest.instance), self.reading.step
+            )
         except BaseException:
             self._busy.discard(manifest.instance)
             raise
@@ -267,10 +278,11 @@ class CheckpointStore:
             raise StorageError(f"checkpoint {instance} is finished, so it is not an unfinished transfer")
         erase(self.files, instance)
 
-    def clean(self) -> builtins.list[str]:
+    def clean(self, later: Callable[[Callable[[], None]], object] | None = None) -> builtins.list[str]:
         """Removes useless files that remain after a crash, and returns their names.
 
-        Call this method only while no other store writes to this directory.
+        Call this method only while no other store writes to this directory. Unfinished checkpoints may be large. So ``later``,
+        if it is given, gets a function that removes each of them, and that may run on another thread.
         """
         removed: list[str] = []
         for instance, there in found(self.files).items():
@@ -281,8 +293,13 @@ class CheckpointStore:
                 for name in [text for name, text in there.items() if name.kind not in (MANIFEST, DATA)]:
                     self.files.remove(name)
                     removed.append(name)
-            elif self._transfer(instance, there) is None:
+            elif self._transfer(instance, there) is not None:
+                continue
+            elif later is None:
                 removed += erase(self.files, instance)
+            else:
+                self._busy.add(instance)
+                later(partial(self._erase_claimed, instance))
         if removed:
             self.files.sync_directory()
         return removed
@@ -299,6 +316,12 @@ class CheckpointStore:
             # There are three possible reasons. Another thread has removed the manifest. A later version of this library
             # has written it. Or an earlier process ended while it wrote the manifest, before any piece arrived.
             return None
+
+    def _erase_claimed(self, instance: int) -> None:
+        try:
+            erase(self.files, instance)
+        finally:
+            self._busy.discard(instance)
 
     def _idle(self, instance: int) -> None:
         if instance in self._busy:
@@ -493,7 +516,7 @@ class StreamWriter:
             self.give_up()
 
     def _take(self, data: memoryview) -> None:
-        self._copy.step()
+        self._copy.took(len(data))
         self._plain += len(data)
         if self._first is None:
             self._feed(data)

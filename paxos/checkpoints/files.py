@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import io
 import re
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from errno import EBADMSG, EIO
 from functools import partial
 from typing import Final, NamedTuple
@@ -209,10 +209,11 @@ class StreamReader(io.RawIOBase):
     """Reads the data that a state machine wrote.
 
     If a piece is damaged, the read raises DamagedCheckpoint. The data is complete only after a read has returned no
-    bytes.
+    bytes. Each read calls ``step``.
     """
 
-    def __init__(self, file: PieceFile) -> None:
+    def __init__(self, file: PieceFile, step: Callable[[], object] = bool) -> None:
+        self._step = step
         self._file = file
         self._stored = _Stored(file)
         self._left = file.entry.plain
@@ -229,6 +230,7 @@ class StreamReader(io.RawIOBase):
 
     def readinto(self, buffer: Buffer, /) -> int:
         """Puts the next bytes into the buffer, and returns their number. Returns 0 at the end."""
+        self._step()
         entry = self._file.entry
         if self._left == 0:
             if self._next(bytearray(1)) or self._stored.taken != entry.stored or self._stored.read(1):

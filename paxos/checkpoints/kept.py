@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable, Container
 from functools import partial
 from typing import Final
 
 from paxos.alarm import Alarms
 from paxos.checkpoints.checkpoint import CheckpointStore
+from paxos.checkpoints.files import MANIFEST, file_name
 from paxos.checkpoints.manifest import Manifest
 from paxos.checkpoints.policy import Schedule
 from paxos.checkpoints.transfer import Server
@@ -19,12 +21,27 @@ __all__ = ["KeptCheckpoints"]
 
 
 DAMAGED: Final = "the checkpoint of instance %d does not verify, so the node uses or fetches another one: %s"
+#: A start reads a checkpoint of at most this many bytes in any case.
+READ_AT_ONCE = 16 << 20
+#: Seconds until the next attempt, if the disk could not be read.
+AGAIN: Final = 10.0
 
 
 class KeptCheckpoints:
-    """The verified checkpoints in ``store``. ``server`` offers them to other nodes. Use it on the applying thread only."""
+    """The checkpoints in ``store``. ``server`` offers them to other nodes. Use it on the applying thread only."""
 
-    __slots__ = ("_alarms", "_engine", "_schedule", "_tasks", "damaged", "doubted", "newest", "server", "store")
+    __slots__ = (
+        "_alarms",
+        "_engine",
+        "_schedule",
+        "_tasks",
+        "damaged",
+        "doubted",
+        "newest",
+        "server",
+        "store",
+        "unverified",
+    )
 
     def __init__(
         self,
@@ -42,6 +59,8 @@ class KeptCheckpoints:
         self._schedule = schedule
         self._alarms = alarms
         self.newest: Manifest | None = None
+        #: The checkpoints that the start has not read completely, newest first. They replace no log yet (rule 26).
+        self.unverified: list[Manifest] = []
         #: The instances of the checkpoints that were damaged at the start. They stay until there is a new checkpoint.
         self.damaged: list[int] = []
         #: The instances of the checkpoints that seem damaged, and will be read again.
@@ -52,9 +71,18 @@ class KeptCheckpoints:
         """The instance of the newest checkpoint, or 0 if there is none."""
         return self.newest.instance if self.newest is not None else 0
 
-    def open(self, signature: str | None) -> None:
-        """Verifies the checkpoints on the disk. ``signature`` is that of the cluster; None: the log does not know it."""
-        self.store.clean()
+    @property
+    def proven(self) -> bool:
+        """Whether this process has verified the newest checkpoint, if there is one."""
+        return not any([manifest is self.newest for manifest in self.unverified])
+
+    def open(self, signature: str | None, unneeded: Callable[[Manifest], Container[int]] | None = None) -> None:
+        """Verifies the checkpoints on the disk. ``signature`` is that of the cluster; None: the log does not know it.
+
+        With ``unneeded``, the checkpoints may be very large. This function returns the state machines whose data the start does
+        not need. Then call ``verify_rest``.
+        """
+        self.store.clean(None if unneeded is None else self._remove_leftover)
         damaged: list[tuple[int, str]] = []
         for manifest in self.store.list():
             if signature is not None and manifest.signature.hex() != signature:
@@ -63,19 +91,56 @@ class KeptCheckpoints:
                     f"{manifest.signature.hex()}) than the log (signature {signature}): give this node its own data "
                     "directory"
                 )
+            later = unneeded(manifest) if unneeded is not None and manifest.stored > READ_AT_ONCE else ()
             try:
-                self.store.verify_data(manifest)
+                self.store.verify_data(manifest, without=later)
             except DamagedCheckpoint as error:
                 damaged.append((manifest.instance, str(error)))
             else:
-                self._offer(manifest)
+                self._offer(manifest)  # each piece is verified when it is sent
+                self.unverified += [manifest] if later else []
         for instance, why in damaged + self.store.damaged:
             self._alarms.sound("checkpoint-damaged", DAMAGED, instance, why, instance=instance)
             self.damaged.append(instance)
 
+    def _remove_leftover(self, remove: Callable[[], None]) -> None:
+        def removed(_: None, error: BaseException | None) -> None:
+            if error is not None:
+                logger.error("an unfinished checkpoint could not be removed: %s", error)
+
+        self._tasks.background.run(remove, removed)
+
+    async def verify_rest(self, on_damage: Callable[[Manifest, str], object]) -> None:
+        """Verifies what the start has left out. Calls ``on_damage`` for each checkpoint that is damaged."""
+        while self.unverified:
+            manifest = self.unverified[0]
+            error = await self._tasks.submit(partial(self._verify_unless_removed, manifest)).error()
+            if error is not None and not isinstance(error, DamagedCheckpoint):
+                logger.error("the checkpoint of instance %d cannot be read now: %s", manifest.instance, error)
+                await self._tasks.sleep(AGAIN)
+            elif manifest in self.unverified:
+                self.unverified.remove(manifest)
+                if error is not None:
+                    on_damage(manifest, str(error))
+
+    def _verify_unless_removed(self, manifest: Manifest) -> None:
+        try:
+            self.store.verify_data(manifest)
+        except DamagedCheckpoint:
+            if file_name(manifest.instance, MANIFEST) in self.store.files.names():  # a removal begins with this file
+                raise
+
+    def refuse(self, manifest: Manifest, why: str) -> None:
+        """Stops using a damaged checkpoint. It may be the last copy of its values, so it stays until there is a new one."""
+        if manifest in self.unverified:
+            self.unverified.remove(manifest)
+        if self.doubt(manifest.instance, why):
+            self.damaged.append(self.doubted.pop())
+
     def _offer(self, manifest: Manifest) -> None:
         if self.newest is None or manifest.instance > self.newest.instance:
             self.newest = manifest
+            self._schedule.note_newest(manifest)
         self.server.offer(manifest)
 
     def add(self, manifest: Manifest) -> None:

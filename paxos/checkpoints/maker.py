@@ -31,7 +31,7 @@ from paxos.system import schemas
 from paxos.system.records import Check
 from paxos.tasks.background import Background, Workers
 
-__all__ = ["AppliedState", "Made", "Maker"]
+__all__ = ["CLOSED", "AppliedState", "Made", "Maker"]
 
 
 #: Function that the maker calls at the end. After success, the function gets the manifest and None, and the checkpoint
@@ -84,8 +84,15 @@ class AppliedState(Protocol):
     def last(self) -> Mapping[int, int]: ...
     def contains_skipped(self, instance: int) -> bool: ...
     def run(self, work: Callable[[], T], done: Callable[[T | None, BaseException | None], object]) -> None: ...
+    def run_apart(
+        self,
+        work: Callable[[], T],
+        done: Callable[[T | None, BaseException | None], object],
+        progress: Callable[[], int],
+    ) -> None: ...
     def when_idle(self, call: Callable[[], object]) -> None: ...
     def suspend(self) -> None: ...
+    def begin_restore(self) -> None: ...
     def await_schema(self, version: int) -> None: ...
     def restoring(self, manifest: Manifest, machines: list[int]) -> AbstractContextManager[None]: ...
     def covered(self, instance: int) -> None: ...
@@ -181,7 +188,7 @@ class Maker:
             there, _ = unapplied_in(self._store.files, self._engine.node.incarnation)
             if first < reach(there, first_kept):
                 return False
-        if newest is not None and sum(entry.plain for entry in newest.entries) > SMALL:
+        if newest is not None and newest.plain > SMALL:
             return True
         self._large = self._large or _exceeds(self._applied.by_id.values(), SMALL_IN_MEMORY)
         return self._large
@@ -191,7 +198,8 @@ class Maker:
 
         ``newest`` is the newest checkpoint of this node. If ``here`` is True, no mirror is used.
         """
-        self._large, self._copy, self._mirror = False, self.new_copy(), None
+        files = self._engine.node.group(0).files()
+        self._large, self._copy, self._mirror = False, Copy(hurried=lambda: files.hurried), None
         if here or self._factory is None:
             self._make_here(cut, done)
             return
@@ -218,17 +226,12 @@ class Maker:
         else:
             taken(None, None)
 
-    def new_copy(self) -> Copy:
-        """Returns a companion for work on the files of this group."""
-        files = self._engine.node.group(0).files()
-        return Copy(hurried=lambda: files.hurried)
-
     def _tries_memory(self, newest: Manifest | None) -> bool:
         return (
             self._rate is None  # this limit would keep the copy in memory for long
             and not self._engine.alone  # no other node checks the results and the state, so the mirror must
             and self._engine.node.log_used() >= LONG_LOG
-            and (newest is None or sum(entry.plain for entry in newest.entries) <= self._holdable)
+            and (newest is None or newest.plain <= self._holdable)
             and can_be_held(self._applied.by_id)
         )
 
@@ -331,6 +334,11 @@ class Maker:
                 self._background.run(finish, done)
 
         self._applied.run(take, taken)
+
+    @property
+    def taken(self) -> int:
+        """The bytes of the state that this process has put into the newest checkpoint. May be read on any thread."""
+        return self._copy.taken
 
     @property
     def in_child(self) -> bool:

@@ -26,12 +26,12 @@ from typing import Final
 from paxos.alarm import Alarms, ends_process
 from paxos.checkpoints.checkpoint import CheckpointStore
 from paxos.checkpoints.kept import KeptCheckpoints
-from paxos.checkpoints.maker import AppliedState, Made, Maker
+from paxos.checkpoints.maker import CLOSED, AppliedState, Made, Maker
 from paxos.checkpoints.manifest import Manifest
 from paxos.checkpoints.mirror import MirrorDiffers, OtherCode
-from paxos.checkpoints.policy import CheckpointPolicy, Schedule
-from paxos.checkpoints.progress import HANGS, STALLS, Failures, Progress
-from paxos.checkpoints.snapshot import Cut, has_checkpoints, restore_machines
+from paxos.checkpoints.policy import CheckpointPolicy, Schedule, StoredSizes
+from paxos.checkpoints.progress import HANGS, STALLS, Failures, FolderWatch, Progress
+from paxos.checkpoints.snapshot import Cut, bytes_below, has_checkpoints, restore_machines
 from paxos.checkpoints.transfer import Fetch, Server
 from paxos.checkpoints.unapplied import Unapplied
 from paxos.checkpoints.unapplied_transfer import fetch_copy, send_copy
@@ -46,8 +46,9 @@ from paxos.errors import (
     error_repr,
     error_text,
 )
-from paxos.machine.statemachine import has_files, has_snapshot
+from paxos.machine.statemachine import has_files, has_snapshot, stores_state
 from paxos.members.membership import Table, true_from
+from paxos.system.folders import STATE
 from paxos.system.records import SYSTEM
 from paxos.system.schemas import SchemaPending
 from paxos.tasks.messages import AskCopy, AskOffer, Offer
@@ -103,6 +104,7 @@ class CheckpointManager:
         alarms: Alarms,
         may_begin: Callable[[bool], bool],
         free: Callable[[], int],
+        sizes: StoredSizes,
     ) -> None:
         self._engine = engine
         self._free = free
@@ -110,7 +112,7 @@ class CheckpointManager:
         self._tasks = tasks
         self._state = state
         self._may_begin = may_begin
-        self._schedule = Schedule(engine, policy, directory)
+        self._schedule = Schedule(engine, policy, directory, sizes, bool(self._stored()))
         self._maker = maker
         self._alarms = alarms
         self._directory = directory
@@ -196,6 +198,24 @@ class CheckpointManager:
         """Returns the largest desired size of the log of this node, in bytes."""
         return self._schedule.budget()
 
+    def extra_budget(self) -> int:
+        """Returns the part of ``budget`` that large states on disk have added."""
+        return self._schedule.extra()
+
+    def advance(self) -> tuple[int, int] | None:
+        """Returns the bytes in the checkpoint that is being made, and about how many it will have. Any thread may ask.
+
+        None: no checkpoint advances. The bytes of a mirror are not known.
+        """
+        newest, taken = self._kept.newest, self._maker.taken
+        if not self._progress.running or self.stalls:
+            return None
+        return taken, max(taken + 1, 0 if newest is None else newest.plain)
+
+    def _stored(self) -> set[int]:
+        """Returns the ids of the state machines that keep their state on disk."""
+        return {id_ for id_, machine in self._state.by_id.items() if stores_state(machine)}
+
     def obstacle(self) -> str | None:
         """Returns why this group cannot make a checkpoint. None: the group can, perhaps after other groups."""
         if self._state.suspended:
@@ -221,15 +241,20 @@ class CheckpointManager:
         log = self._engine.recovered()
         first_kept = self.unapplied.open(log.first_kept)
         needed = min(last.values()) + 1 < first_kept
-        self._kept.open(log.signature if log.formed else None)
-        chosen, damaged = self._kept.newest, self._kept.damaged
+        stored = self._stored()
+
+        def unneeded(manifest: Manifest) -> set[int]:
+            if not log.formed or manifest.instance > log.chosen:
+                return set()  # the log will continue after this checkpoint
+            return {id_ for id_ in stored if not restore or last[id_] >= manifest.instance - 1}
+
+        self._kept.open(log.signature if log.formed else None, unneeded if stored else None)
+        if self._kept.unverified:
+            self._tasks.start(self._kept.verify_rest(self._found_damaged))
+        chosen = self._kept.newest
         if chosen is None or chosen.instance < first_kept:
             if needed and self._engine.alone and not self._state.stopped:
-                raise DamagedCheckpoint(
-                    f"the log begins at instance {first_kept}, but no checkpoint with the earlier instances verifies "
-                    f"({'damaged: ' + ', '.join(map(str, damaged)) if damaged else 'none is damaged'}). No "
-                    "other node has the data: restore a backup, or repair the disk"
-                )
+                raise self._no_checkpoint(first_kept)
             return None
         if self._state.stopped:
             return None  # these state machines only stand in for those that could not be made, or restored
@@ -253,6 +278,21 @@ class CheckpointManager:
             self._foreign = chosen
         return chosen
 
+    def _no_checkpoint(self, first_kept: int) -> DamagedCheckpoint:
+        damaged = self._kept.damaged
+        return DamagedCheckpoint(
+            f"the log begins at instance {first_kept}, but no checkpoint with the earlier instances verifies "
+            f"({'damaged: ' + ', '.join(map(str, damaged)) if damaged else 'none is damaged'}). No "
+            "other node has the data: restore a backup, or repair the disk"
+        )
+
+    def _found_damaged(self, manifest: Manifest, why: str) -> None:
+        """Handles damage in a checkpoint that the start has not read."""
+        if self._state.applied + 1 >= manifest.instance:
+            self.on_damage(manifest.instance, why)  # the state can replace it
+        else:
+            self._kept.refuse(manifest, why)
+
     def _restore(self, manifest: Manifest, machines: list[int]) -> None:
         with self._state.restoring(manifest, machines):
             restore_machines(self.store, manifest, self._state.by_id, self._directory / "restored", machines)
@@ -269,9 +309,18 @@ class CheckpointManager:
     def _run_restore(self, manifest: Manifest, then: Callable[[BaseException | None], object]) -> None:
         """Restores the state machines. Afterwards, calls ``then`` with the error or with None."""
         older = self._older(manifest)
+        unread = manifest in self._kept.unverified and not self._stored().isdisjoint(older)
+        folders = FolderWatch(self._tasks.background)
+
+        def progress() -> int:
+            return self.store.reading.steps + folders.changes(partial(bytes_below, self._directory / STATE))
 
         def work() -> BaseException | None:
+            nonlocal unread
             try:
+                if unread:  # the state machines must stay as they are if the checkpoint is damaged
+                    self.store.verify_data(manifest)
+                    unread = False
                 self._restore(manifest, older)
             except BaseException as error:  # the state machine may be restored only in part
                 return error
@@ -280,6 +329,8 @@ class CheckpointManager:
         def done(raised: BaseException | None, no_thread: BaseException | None) -> None:
             if (error := raised or no_thread) is None:
                 self._state.restored(manifest)
+            elif unread and isinstance(error, DamagedCheckpoint):
+                self._restore_another(manifest, str(error))
             elif isinstance(error, SchemaPending):
                 self._state.await_schema(error.version)  # afterwards the replay restores the checkpoint
                 error = None
@@ -296,7 +347,16 @@ class CheckpointManager:
             if error is not None and ends_process(error):
                 raise error
 
-        self._state.run(work, done)
+        self._state.begin_restore()
+        self._state.run_apart(work, done, progress)
+
+    def _restore_another(self, damaged: Manifest, why: str) -> None:
+        """Lets the replay go on with an older checkpoint, with the log, or with a checkpoint of another node."""
+        self._kept.refuse(damaged, why)
+        first_kept = self._engine.first_kept()
+        if self._engine.alone and self.unapplied.end(max(self.newest, self._state.applied + 1)) < first_kept:
+            self._state.fail(self._no_checkpoint(first_kept))
+        self._state.suspend()
 
     def formed(self) -> None:
         """Checks that a restored checkpoint belongs to this cluster.
@@ -357,6 +417,7 @@ class CheckpointManager:
             and not self._progress.running
             and self._postponed is None
             and not self._kept.doubted
+            and self._kept.proven
             and not self._fetching
             and not self._state.suspended
             and not self._state.unproven()
@@ -389,7 +450,7 @@ class CheckpointManager:
     def _begin(self, here: bool) -> None:
         here = here or bool(self._postponed)
         self._postponed = None
-        if self._state.applying or self._state.suspended:
+        if self._state.applying or self._state.suspended or not self._kept.proven:
             self._postponed = here
             return
         applied, chain = self._state.applied, self._state.chain
@@ -587,6 +648,8 @@ class CheckpointManager:
     def _free_log_without_checkpoint(self) -> None:
         """Lets the engine delete old log if no new checkpoint of this node is needed for that, or none is possible."""
         engine, state = self._engine, self._state
+        if not self._kept.proven:
+            return  # rule 26
         # A mirror that stalls reads the copied values if it continues later.
         if self.running and not self.hangs and (state.applying or not self.stalls):
             return
@@ -785,6 +848,8 @@ class CheckpointManager:
         """Stops making checkpoints, fetching them, and sending them to other nodes."""
         self._closed = True
         self._maker.close()
+        self.store.reading.break_off(CLOSED)
+        self._schedule.note_newest(None)
         if self._catching_up is not None:
             self._catching_up.cancel()
         self._kept.server.close()

@@ -110,6 +110,11 @@ class Manifest:
     entries: tuple[Entry, ...]
 
     @property
+    def plain(self) -> int:
+        """The bytes of all streams and files before their compression."""
+        return sum(entry.plain for entry in self.entries)
+
+    @property
     def stored(self) -> int:
         """The size of all data files in bytes."""
         return sum(entry.stored for entry in self.entries)

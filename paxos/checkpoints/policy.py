@@ -6,11 +6,12 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, Self
 
+from paxos.checkpoints.manifest import Manifest
 from paxos.config import DEFAULTS, Options
 from paxos.engine._node_engine import GroupEngine
 from paxos.logs import logger
 
-__all__ = ["CheckpointPolicy", "Schedule"]
+__all__ = ["CheckpointPolicy", "Schedule", "StoredSizes"]
 
 #: While the log exceeds its budget, the group that holds it acts again after this many ns, even if the log does not grow.
 OVERDUE: Final = 2_000_000_000
@@ -43,8 +44,36 @@ class CheckpointPolicy:
         )  # fmt: skip
 
 
+class StoredSizes:
+    """The sizes of the newest checkpoints of those groups of a node that keep their state on disk.
+
+    Each checkpoint is a full copy, and all groups share the log. So the log grows by the sum of these sizes before the groups
+    make their next checkpoints. Then the checkpoints write no more bytes than the log does.
+    """
+
+    def __init__(self) -> None:
+        self._groups: dict[int, tuple[int, int]] = {}
+        #: The bytes of these checkpoints.
+        self.total = 0
+        #: The room that the next checkpoints take while they are made.
+        self.room = 0
+
+    def note(self, group: int, newest: Manifest | None) -> None:
+        """Call this when a group has another checkpoint, or with None when it has closed."""
+        size, room = self._groups.pop(group, (0, 0))
+        self.total, self.room = self.total - size, self.room - room
+        if newest is not None:
+            size = newest.stored
+            room = size + sum(entry.plain for entry in newest.entries if entry.path)  # a folder is filled first
+            self._groups[group] = size, room
+            self.total, self.room = self.total + size, self.room + room
+
+
 class Schedule:
-    """Applies a ``policy`` to one group at one node. Use it on the applying thread only."""
+    """Applies a ``policy`` to one group at one node. Use it on the applying thread only.
+
+    ``stores``: whether the group keeps a state on disk.
+    """
 
     __slots__ = (
         "_begun_bytes",
@@ -54,11 +83,17 @@ class Schedule:
         "_freed_at",
         "_log_bytes",
         "_paused_until",
+        "_sizes",
+        "_stores",
         "_told_small",
         "policy",
     )
 
-    def __init__(self, engine: GroupEngine, policy: CheckpointPolicy, directory: Path) -> None:
+    def __init__(
+        self, engine: GroupEngine, policy: CheckpointPolicy, directory: Path, sizes: StoredSizes, stores: bool
+    ) -> None:
+        self._sizes = sizes
+        self._stores = stores
         self._engine = engine
         self.policy = policy
         self._directory = directory
@@ -69,6 +104,11 @@ class Schedule:
         self._log_bytes: int | None = None
         self._paused_until = 0
         self._told_small = False
+
+    def note_newest(self, manifest: Manifest | None) -> None:
+        """Call this when the group has a newer checkpoint, or with None when it closes."""
+        if self._stores:
+            self._sizes.note(self._engine.id, manifest)
 
     def note_begin(self) -> None:
         """Call this when a checkpoint begins."""
@@ -95,7 +135,22 @@ class Schedule:
         return self._engine.now() < self._paused_until
 
     def budget(self) -> int:
-        """Returns the largest desired size of the log: ``log_budget``, or less if the volume has little room.
+        """Returns the largest desired size of the log."""
+        return self._plain_budget() + self.extra()
+
+    def extra(self) -> int:
+        """Returns the bytes by which large states on disk raise the budget, as far as the volume has room."""
+        sizes = self._sizes
+        if sizes.total * 4 <= self.policy.budget:  # the log grows by that much between two checkpoints anyway
+            return 0
+        try:
+            room = (self._engine.node.log_room() - sizes.room) // 2
+        except OSError:
+            return 0  # the next write to the volume reports the problem
+        return max(min(sizes.total, room - self.policy.budget), 0)
+
+    def _plain_budget(self) -> int:
+        """Returns ``log_budget``, or less if the volume has little room.
 
         The log may take half of the room that it shares with new checkpoints. So a checkpoint is made, and old log is
         deleted, before the volume is full.
@@ -125,13 +180,13 @@ class Schedule:
 
     def must_free_log(self) -> bool:
         """Returns whether the log is long, and this group may need an old part of it. All groups of a node share the log."""
-        node, budget = self._engine.node, self.budget()
-        used, oldest = node.log_used(), node.oldest_log_user()
+        node, budget, extra = self._engine.node, self._plain_budget(), self.extra()
+        used, oldest = node.log_used() - extra, node.oldest_log_user()
         if used * 2 < budget or used * 2 < budget * self._lateness():
             return False
         # A node that has heard nobody may have an old copy of its log. Such a log must not grow by itself (rule 31).
         heard = oldest is not None or self._engine.master_id() != 0
-        grown = node.log_written() - (self._log_bytes or 0)
+        grown = node.log_written() - (self._log_bytes or 0) - extra
         if self._log_bytes is None and heard:
             grown = max(grown, used)
         if oldest not in (None, self._engine.id):

@@ -40,6 +40,8 @@ class Copy:
         self.hurried = hurried
         #: Grows as long as the work goes on.
         self.steps = 0
+        #: The bytes that state machines have given to the checkpoint.
+        self.taken = 0
         #: Why the work was broken off, or None.
         self.ended: str | None = None
 
@@ -56,6 +58,11 @@ class Copy:
         if self.ended is not None:
             raise CheckpointFailed(self.ended)
         self.steps += 1
+
+    def took(self, size: int) -> None:
+        """Is ``step`` for bytes of a state machine."""
+        self.step()
+        self.taken += size
 
     def wrote(self, size: int) -> None:
         """Waits as long as the rate demands for ``size`` bytes. This wait counts as progress."""

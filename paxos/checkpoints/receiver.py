@@ -31,13 +31,15 @@ class CheckpointReceiver:
     :meth:`paxos.checkpoints.checkpoint.CheckpointStore.incoming`. That method also continues an unfinished transfer.
 
     The manifest is durable before the first piece is written. The progress is not recorded, because the checksums show
-    which pieces have arrived. So the constructor reads all pieces that an earlier process has received.
+    which pieces have arrived. So the constructor reads all pieces that an earlier process has received. It calls
+    ``step`` for each.
 
     After a failed sync, ``put()`` and ``finish()`` raise StorageError. Close this receiver, and continue the transfer
     with a new one.
     """
 
-    def __init__(self, files: Files, manifest: Manifest, ended: Callable[[], None]) -> None:
+    def __init__(self, files: Files, manifest: Manifest, ended: Callable[[], None], step: Callable[[], object]) -> None:
+        self._step = step
         self.manifest = manifest
         self._files = files
         self._ended = ended
@@ -188,6 +190,7 @@ class CheckpointReceiver:
             self._files.create(file.name).close()
             return
         for piece in range(len(entry.pieces)):
+            self._step()
             try:
                 data = file.read(piece * PIECE, entry.piece_size(piece))
             except OSError as error:

@@ -6,7 +6,6 @@ from __future__ import annotations
 import io
 import mmap
 import os
-import shutil
 import tempfile
 import time
 from collections import deque
@@ -272,13 +271,14 @@ def restore_machines(
                 stream.close()
         elif has_files(machine):  # no entry in the checkpoint means that the state machine had no files
             directory = work / f"restored-{id_}"
-            _make_empty(directory)
+            remove_tree(directory, lambda: store.reading.ended is not None)  # a killed process may have left it
+            directory.mkdir(0o700, parents=True)
             try:
                 store.extract(manifest, id_, directory)
                 machine.restore_files(directory)
             finally:
-                if directory.exists():  # the state machine may have moved the directory away
-                    shutil.rmtree(directory)
+                # The state machine may have moved the directory away.
+                remove_tree(directory, lambda: store.reading.ended is not None)
                 work.rmdir()
         else:
             raise ConfigError(
@@ -300,13 +300,6 @@ def table_in(store: CheckpointStore, manifest: Manifest) -> GroupTable:
         with store.open_stream(manifest, SYSTEM, TABLE_FILE) as stream:
             table.restore(stream)
     return table
-
-
-def _make_empty(directory: Path) -> None:
-    """Creates an empty directory. If a killed process has left an old directory with this name, removes it first."""
-    if directory.exists():
-        shutil.rmtree(directory)
-    directory.mkdir(0o700, parents=True)
 
 
 def bytes_below(directory: Path) -> int:

@@ -60,7 +60,7 @@ Examples:
 @click.option("--rate", metavar="MB", type=click.FloatRange(min=0.1),
               help="Fetch at most this many megabytes per second, to spare network and disks.  [default: no limit]")  # fmt: skip
 @click.option("--timeout", type=click.FloatRange(min=0.1), default=3600.0, show_default=True,
-              help="Seconds without data after which the command gives up. A checkpoint must fit into them.")  # fmt: skip
+              help="Seconds without progress after which the command gives up.")  # fmt: skip
 @json_option
 def command(file: str, at: Target, partial: bool, rate: float | None, timeout: float, as_json: bool) -> None:
     """Write a backup of a running cluster to a new FILE, or with - to stdout.
@@ -75,7 +75,11 @@ def command(file: str, at: Target, partial: bool, rate: float | None, timeout: f
     part, asked = io.BytesIO(), 0.0
 
     async def fetch() -> io.BytesIO:
-        return io.BytesIO(await ask(client, at, "BACKUP", *words, timeout=timeout))
+        reply = await ask(client, at, "BACKUP", *words, timeout=timeout)
+        while isinstance(reply, list):
+            progress("the node makes a checkpoint", *reply)
+            reply = await ask(client, at, "BACKUP", "NEXT", timeout=timeout)
+        return io.BytesIO(reply)
 
     def read(size: int) -> bytes:
         nonlocal part, asked, words

@@ -53,12 +53,14 @@ QUICK_SAMPLE: Final = 25_000_000
 class Applier(Receiver):
     """Runs the state machines of one group on the applying thread. Use it on that thread only.
 
-    ``last`` has the last instance that each state machine had applied at its start. :class:`ThreadApplier` is the other
-    kind of applier.
+    ``last`` has the last instance that each state machine had applied at its start. :mod:`paxos.group.own_thread` has the
+    other kinds of appliers.
     """
 
     #: Whether the methods of the state machines run on other threads.
     own_thread: ClassVar[bool] = False
+    #: Whether ``run_apart`` uses another thread.
+    restores_apart: ClassVar[bool] = False
 
     # A node may have thousands of groups. With slots, the attributes share few cache lines.
     __slots__ = (
@@ -113,6 +115,25 @@ class Applier(Receiver):
     def run(self, work: Callable[[], T], done: Callable[[T | None, BaseException | None], object]) -> None:
         """Calls ``work``, which uses the state machines, and then ``done``. An error of ``work`` is raised here."""
         done(work(), None)
+
+    def run_apart(
+        self,
+        work: Callable[[], T],
+        done: Callable[[T | None, BaseException | None], object],
+        progress: Callable[[], int] = int,
+    ) -> None:
+        """Like ``run``, for work that replaces the whole state. It does not hang as long as ``progress()`` changes."""
+        self.run(work, done)
+
+    @property
+    def away(self) -> bool:
+        """Whether the state machines were handed to another thread, which has not given them back yet."""
+        return False
+
+    def begin_restore(self) -> None:
+        """Call this before a restore. It may take minutes on another thread, so another node should lead."""
+        if self.restores_apart:
+            self.state.need_checkpoint(True)
 
     def when_idle(self, call: Callable[[], object]) -> None:
         """Runs ``call`` as soon as no method of the state machines runs. This kind of applier runs it now."""
@@ -194,7 +215,7 @@ class Applier(Receiver):
 
     def close_files(self) -> None:
         """Closes the stored states, as soon as no other thread uses them."""
-        if self.marked is not None and (self.own_thread or not self.applying):  # else its thread was left behind
+        if self.marked is not None and (self.away or not self.applying):  # else its thread was left behind
             self.marked.close()
 
     def held(self) -> AbstractContextManager[None]:
@@ -269,7 +290,7 @@ class Applier(Receiver):
                 self.applied, self.chained = -1, False
                 self._claimed = min(self._claimed, max(marked.last.values()))
 
-        self.run(work, done)
+        self.run_apart(work, done)
 
     def _give_up(self, error: DamagedState, why: str) -> None:
         text = f"the stored state is damaged: {error}. {why}"

@@ -78,7 +78,7 @@ class Group:
     alarms: Alarms
     guard: Guard
     tasks: Tasks
-    #: The tasks whose steps do not wait for the state machines. Without ``own_thread``, this is the same object as ``tasks``.
+    #: The tasks whose steps do not wait for the state machines. It is the same object as ``tasks`` if no method runs apart.
     upkeep: Tasks
     peers: Peers
     proposals: Proposals
@@ -145,26 +145,26 @@ class Group:
     def start(self, recovered: Notify) -> None:
         """Restores a checkpoint if the log lacks needed instances. Then calls ``recovered``, and starts the engine.
 
-        A group with ``own_thread`` restores and applies after this method has returned, because its methods may hang. The
-        first group restores here in any case: the node needs its table of groups.
+        A group with ``own_thread`` restores and applies after this method has returned, because its methods may hang. A
+        state on disk restores later, too. The first group restores here in any case: the node needs its table of groups.
         """
         applier = self.applier
         applier.open_files()
         applier.machines.skips.begin(applier.last())
         log = self.engine.recovered()
         applier.begin_replay(log.chosen)
-        restores_later = applier.own_thread and self.id != 0
+        restores_later = applier.restores_apart and self.id != 0
         manifest = self.checkpoints.open(applier.last(), restore=not restores_later)
         restores_later = restores_later or applier.awaited > 0
         if manifest is not None and not restores_later:
             applier.restored(manifest)
-        if applier.applied + 1 < log.first_kept and not applier.own_thread:
+        restores_later = restores_later and manifest is not None
+        if applier.applied + 1 < log.first_kept and not (applier.own_thread or restores_later):
             while not applier.suspended and self.replay.apply_piece(self._read_records):
                 pass
         first = max(applier.applied + 1, 0 if manifest is None else manifest.instance)
-        later = applier.own_thread or applier.suspended
+        later = applier.own_thread or applier.suspended or restores_later
         replays = later and first < log.first_kept <= self.checkpoints.unapplied.end(first)
-        restores_later = restores_later and manifest is not None
         self.state.need_checkpoint(restores_later or (first < log.first_kept and not replays and self.error is None))
         recovered(self)
         applier.started(self.engine.start(first - 1))

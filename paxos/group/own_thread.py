@@ -9,6 +9,9 @@ pause the delivery of values.
 
 After ``stuck_limit``, the method *hangs*. The group then does the work of a failed group until the method returns: it leads
 only as a last resort, follows changes of the members, and frees the log. See :mod:`paxos.group.replay` for the way back.
+A restore hangs only after ``stuck_limit`` without progress.
+
+A state on disk may take minutes to restore. So its restores run on these threads also without ``own_thread``.
 """
 
 from __future__ import annotations
@@ -33,7 +36,7 @@ from paxos.system.answers import Runs
 from paxos.system.machines import Machines
 from paxos.tasks.background import Background, Guard, Workers
 
-__all__ = ["ThreadApplier", "WorkerThreads"]
+__all__ = ["StoringApplier", "ThreadApplier", "WorkerThreads"]
 
 
 T = TypeVar("T")
@@ -46,6 +49,8 @@ LONG: Final = 0.1
 KEPT_BYTES: Final = 16 << 20
 #: Each event counts as this many bytes, in addition to its values.
 EVENT_BYTES: Final = 4096
+#: Within ``stuck_limit``, the progress of a restore is measured at most this many times.
+LOOKS: Final = 10
 
 
 class WorkerThreads:
@@ -138,7 +143,7 @@ class ThreadApplier(Applier):
     """An applier whose state machines run on ``workers``. After ``stuck_limit`` seconds in one method, another node should
     lead the group. For the other parameters, see :class:`Applier`."""
 
-    own_thread = True
+    own_thread = restores_apart = True
 
     def __init__(
         self,
@@ -153,11 +158,14 @@ class ThreadApplier(Applier):
         stuck_limit: float,
     ) -> None:
         super().__init__(engine, state, machines, last, proposals, alarms)
-        self.apply_batch = None  # the fast path would use the applying thread
+        if self.own_thread:
+            self.apply_batch = None  # the fast path would use the applying thread
         self._workers = workers
         self._guard = guard
         self._stuck_ns = int(stuck_limit * 1e9)
-        self._begun = 0  # time when the present method began
+        self._begun = 0  # time when the present method began, or last made progress
+        self._progress: Callable[[], int] | None = None  # that of the present method; None: no method runs
+        self._seen = self._looked = 0  # its last result, and the time of that call
         self._kept: list[Event] = []  # events that have arrived during the present method
         self._kept_bytes = 0
         self._paused = False  # whether the engine keeps the chosen values back
@@ -170,7 +178,20 @@ class ThreadApplier(Applier):
 
         Until then the group does nothing else.
         """
-        self.applying = True
+        self.run_apart(work, done)
+
+    @property
+    def away(self) -> bool:
+        return self._progress is not None
+
+    def run_apart(
+        self,
+        work: Callable[[], T],
+        done: Callable[[T | None, BaseException | None], object],
+        progress: Callable[[], int] = int,
+    ) -> None:
+        self.applying, self.fast_path = True, False
+        self._progress = progress
         self._begun = self._engine.now()
 
         def call() -> T:
@@ -182,7 +203,7 @@ class ThreadApplier(Applier):
                 self.thread = None
 
         def returned(result: T | None, error: BaseException | None) -> None:
-            self.applying = False
+            self.applying, self._progress = False, None
             if self.state.closed:
                 # The checksum may have the results of an instance that `applied` will never count. No replay would match it.
                 self.machines.results.void()
@@ -195,7 +216,7 @@ class ThreadApplier(Applier):
         self._workers.run(call, returned)
 
     def when_idle(self, call: Callable[[], object]) -> None:
-        if not self.applying:
+        if self._progress is None:
             call()
         elif call not in self._calls:
             self._calls.append(call)
@@ -251,6 +272,11 @@ class ThreadApplier(Applier):
         return ()
 
     def _begins_to_hang(self) -> bool:
+        now = self._engine.now()
+        if self._progress is not None and now - max(self._begun, self._looked) >= self._stuck_ns // LOOKS:
+            seen, self._seen, self._looked = self._seen, self._progress(), now
+            if self._seen not in (0, seen):
+                self._begun = now
         if (waited := self._engine.now() - self._begun) <= self._stuck_ns:
             return False
         self._alarms.sound(
@@ -294,3 +320,11 @@ class ThreadApplier(Applier):
 
     def _group(self) -> str:
         return f"group {self.state.name!r}" if self.state.name else "the first group"
+
+
+class StoringApplier(ThreadApplier):
+    """The applier of a state on disk without ``own_thread``. Only its restores leave the applying thread."""
+
+    own_thread = False
+    run = Applier.run
+    apply = Applier.apply

@@ -9,6 +9,7 @@ from operator import call
 
 from paxos.alarm import Alarms
 from paxos.checkpoints.checkpoint import CheckpointStore
+from paxos.checkpoints.policy import StoredSizes
 from paxos.checkpoints.scrub import Scrub
 from paxos.config import Options
 from paxos.group.applier import Applier, Reader
@@ -17,7 +18,7 @@ from paxos.group.divergence import Divergence
 from paxos.group.group import Group
 from paxos.group.large_values import Budget
 from paxos.group.last_resort import LastResort
-from paxos.group.own_thread import ThreadApplier
+from paxos.group.own_thread import StoringApplier, ThreadApplier
 from paxos.group.proposals import Proposals
 from paxos.group.publisher import Publisher
 from paxos.group.reads import Reads
@@ -25,7 +26,7 @@ from paxos.group.replay import Replay
 from paxos.group.rescue import Rescue
 from paxos.group.skip_vote import Skipping
 from paxos.group.state import GroupState
-from paxos.machine.statemachine import StateMachineFactory, has_marks
+from paxos.machine.statemachine import StateMachineFactory, has_marks, stores_state
 from paxos.members.known import KnownMembers
 from paxos.members.mastership import Mastership
 from paxos.node.balancing import Balancer
@@ -100,6 +101,9 @@ class _GroupBuilder:
         self._kinds = kinds
         self._alarms = alarms
         self._turns = turns
+        self._sizes = StoredSizes()
+        files = platform.engine.group(0).files()
+        self._folders = Folders(platform.directory, lambda: files.hurried)
         self._budget = Budget(options.max_pending_bytes, running, platform.parts)
         engine = platform.engine
         self._own = engine.node_id, engine.incarnation
@@ -140,7 +144,7 @@ class _GroupBuilder:
         if not any([has_marks(machine) for machine in own.values()]):
             machines = Machines(*common)
         else:
-            machines = MarkedMachines(*common, engine, Folders(platform.directory), alarms)
+            machines = MarkedMachines(*common, engine, self._folders, alarms)
 
         # Time limits must hold during a slow `apply`. So proposals and reads use the background of the node.
         state = GroupState(engine, self._own[0], name, own)
@@ -149,6 +153,8 @@ class _GroupBuilder:
         parts = engine, state, machines, last, proposals, alarms
         if any([machine.own_thread for machine in own.values()]):
             applier: Applier = ThreadApplier(*parts, platform.workers, guard, options.stuck_limit)
+        elif any([stores_state(machine) for machine in own.values()]):
+            applier = StoringApplier(*parts, platform.workers, guard, options.stuck_limit)
         else:
             applier = Applier(*parts)
         if applier.marked is None:
@@ -160,14 +166,14 @@ class _GroupBuilder:
         # Most other parts use the state machines. So their callbacks wait while a method of a state machine runs.
         tasks, peers = Tasks(Shared(platform.background, applier.when_idle), engine.now, guard.report), Peers(engine)
         # The checkpoints free the log, and the last resort gives the group a master. Both must work during a hang.
-        upkeep = Tasks(Shared(platform.background, call), engine.now, guard.report) if applier.own_thread else tasks
+        upkeep = Tasks(Shared(platform.background, call), engine.now, guard.report) if applier.restores_apart else tasks
         members = KnownMembers(engine, peers, alarms, self._own)
         store = CheckpointStore(engine.files())
         directory = platform.directory / f"group-{id_}" if id_ else platform.directory
         maker = platform.new_maker(engine, store, upkeep.background, applier, directory, factory)
         checkpoints = platform.manager(
             engine, store, peers, upkeep, applier, platform.policy, maker, directory, alarms,
-            partial(self._turns.may_begin, id_), platform.free_space,
+            partial(self._turns.may_begin, id_), platform.free_space, self._sizes,
         )  # fmt: skip
         diverged = applier.diverge
         # Each node has the first group, so its comparison is the one that never rests. An idle named group has no timer.

@@ -24,6 +24,7 @@ from paxos.checkpoints.manifest import Manifest
 from paxos.checkpoints.snapshot import table_in
 from paxos.errors import (
     BackupFailed,
+    CheckpointFailed,
     DamagedCheckpoint,
     NodeClosed,
     NotAvailable,
@@ -70,7 +71,8 @@ class BackupStream(io.RawIOBase):
     ) -> None:
         self._applying = applying
         self._stop: Future[None] = Future()
-        self._parts = _Taking(groups, partial, timeout, self._stop, wait).parts()
+        self._taking = _Taking(groups, partial, timeout, self._stop, wait)
+        self._parts = self._taking.parts()
         self._rest = memoryview(b"")
         self._reading = threading.Lock()
         self._closing = threading.Lock()
@@ -78,6 +80,10 @@ class BackupStream(io.RawIOBase):
     def readable(self) -> bool:
         """Returns True."""
         return True
+
+    def progress(self) -> tuple[int, int] | None:
+        """Returns the bytes that the awaited checkpoint has, and about how many it will have. None: no checkpoint advances."""
+        return None if (group := self._taking.awaited) is None else group.checkpoints.advance()
 
     def readinto(self, buffer: Buffer, /) -> int:
         """Fills the buffer, and returns the number of bytes. Returns a smaller number only at the end."""
@@ -124,6 +130,8 @@ class _Taking:
         self._stop = stop
         self._wait = wait
         self._pins = ExitStack()
+        #: The group whose checkpoint is being made.
+        self.awaited: Group | None = None
 
     def parts(self) -> Generator[bytes]:
         """Yields the bytes of the backup. No part is empty."""
@@ -205,6 +213,7 @@ class _Taking:
         store, needed, instance = group.checkpoints.store, group.applied + 1, -1
         with store.pinned(range(needed, 1 << 64)):
             while instance < needed:  # a checkpoint that was already under way may be too old
+                self.awaited = group
                 try:
                     instance = self._ask(partial(group.checkpoint, for_backup=True))
                 except NodeClosed:
@@ -212,6 +221,8 @@ class _Taking:
                 except Exception as error:  # snapshot() may raise any exception
                     why = error if isinstance(error, PaxosError) else error_repr(error)
                     raise BackupFailed(f"a backup needs a checkpoint of {group_title(group.name)}: {why}") from error
+                finally:
+                    self.awaited = None
             self._pins.enter_context(store.pinned(range(instance, instance + 1)))
         return self._read(group, instance, partial(read_manifest, store.files, file_name(instance, MANIFEST)))
 
@@ -227,7 +238,7 @@ class _Taking:
     def _read(self, group: Group, instance: int, read: Callable[[], T]) -> T:
         try:
             return read()
-        except (DamagedCheckpoint, OSError) as error:
+        except (DamagedCheckpoint, OSError, CheckpointFailed) as error:
             if self._groups.first.closed:
                 raise self._groups.first.state.gone() from error
             if isinstance(error, DamagedCheckpoint):  # otherwise an idle group would offer it to each later backup

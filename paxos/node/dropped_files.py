@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import contextlib
-import shutil
 from functools import partial
 from pathlib import Path
 from typing import Final
 
 from paxos.engine._node_engine import NodeEngine
+from paxos.log.freeing import remove_tree
 from paxos.logs import logger
 from paxos.system.group_table import GroupTable, group_of_file
 from paxos.tasks.runner import Task, Tasks
@@ -67,5 +67,5 @@ class DroppedFiles:
                 files.remove_in_steps(name)
         for folder in self._directory.glob("group-*"):
             if folder.name[6:].isdecimal() and gone(int(folder.name[6:])):
-                shutil.rmtree(folder)
+                remove_tree(folder, lambda: files.hurried)
         return len(names)

@@ -93,9 +93,10 @@ class LogBudget:
 
     def _check_length(self) -> None:
         used, now = self._engine.log_used(), self._engine.now()
-        if used <= self._budget:
+        budget = self._budget + self._running[0].checkpoints.extra_budget()
+        if used <= budget:
             self._reported = 0
-        if used <= TOO_LONG * max(self._budget, self._reported):
+        if used <= TOO_LONG * max(budget, self._reported):
             self._long_since = None
         elif self._long_since is None:
             self._long_since = now

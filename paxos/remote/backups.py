@@ -3,6 +3,8 @@
     BACKUP BEGIN [PARTIAL]      begins a backup, and returns its first bytes
     BACKUP NEXT                 returns the next bytes, and none at the end
 
+While a checkpoint advances, a Redis client gets two numbers each second in place of the bytes: see ``run_with_progress``.
+
 A client sends these words in the call BACKUP, after the seconds within which each group must catch up.
 
 The client asks for each part. So a slow client takes no memory of the node. A backup ends with its connection, or
@@ -18,7 +20,7 @@ import threading
 from collections.abc import Callable, Sequence
 from concurrent import futures
 from concurrent.futures import ThreadPoolExecutor
-from typing import Any, Final
+from typing import Any, Final, Protocol, runtime_checkable
 
 from typing_extensions import Buffer
 
@@ -33,6 +35,15 @@ __all__ = ["BackupSender", "FetchedBackup"]
 PART: Final = 1 << 18
 #: Seconds after a reply within which the client must ask again. A backup keeps an old checkpoint on the disk.
 IDLE: Final = 600.0
+#: Seconds between two replies that only show progress.
+TELL_EVERY = 1.0
+
+
+@runtime_checkable
+class _Progressing(Protocol):
+    """The backup of a node in this process."""
+
+    def progress(self) -> tuple[int, int] | None: ...
 
 
 class BackupSender:
@@ -44,6 +55,7 @@ class BackupSender:
         self._under_way: tuple[io.RawIOBase, ThreadPoolExecutor] | None = None
         self._part: asyncio.Future[bytes] | None = None
         self._idle: asyncio.TimerHandle | None = None
+        self._owed: asyncio.Future[bytes] | None = None  # the part whose reply has only shown progress
         self._stalled = False
         self._closed = False
 
@@ -70,8 +82,28 @@ class BackupSender:
         self._part.add_done_callback(self._replied)
         return self._part
 
+    async def run_with_progress(self, words: Sequence[bytes]) -> bytes | list[int]:
+        """Like ``run``, but the reply may be the bytes that a checkpoint has so far, and about how many it will have.
+
+        The client then sends ``NEXT``. So its time limit need not cover the whole checkpoint.
+        """
+        part, self._owed = self._owed, None
+        if part is None or self._stalled or [word.upper() for word in words] != [b"NEXT"]:
+            part = self.run(words)
+        self._stop_timer()
+        while not (await asyncio.wait([part], timeout=TELL_EVERY))[0]:
+            stream = self._under_way and self._under_way[0]
+            if isinstance(stream, _Progressing) and (progress := stream.progress()) is not None:
+                self._owed = part
+                return list(progress)
+        self._replied(part)
+        return part.result()
+
     def _replied(self, part: asyncio.Future[bytes]) -> None:
+        if not part.cancelled():
+            part.exception()  # the client may leave before it asks for an owed part
         if part is self._part and self._under_way is not None:
+            self._stop_timer()
             self._idle = part.get_loop().call_later(IDLE, lambda: self._end(stalled=True))
 
     def _stop_timer(self) -> None:

@@ -486,7 +486,7 @@ class Command(NamedTuple):
 
 
 COMMANDS: Final = {
-    b"BACKUP": Command(1, _ANY, lambda operator, words: operator.backup.run(words)),
+    b"BACKUP": Command(1, _ANY, lambda operator, words: operator.backup.run_with_progress(words)),
     b"INFO": Command(1, _ANY, _info, admin=False),
     b"PAXOS.CHECKPOINT": Command(1, 3, _checkpoint),
     b"PAXOS.DROP": Command(2, 5, _drop),

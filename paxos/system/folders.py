@@ -9,31 +9,37 @@ set-aside/<number>/           a folder that the node no longer trusts, as state/
 from __future__ import annotations
 
 import os
-import shutil
+from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
-__all__ = ["SET_ASIDE", "Folders"]
+from paxos.log.freeing import remove_tree
 
+__all__ = ["SET_ASIDE", "STATE", "Folders"]
+
+STATE: Final = "state"
 SET_ASIDE: Final = "set-aside"
 
 
 class Folders:
     """The folders below the data directory ``root``. Each change is durable when its method returns.
 
-    Any thread may call the methods, but only while the state machine of the folder has closed its files.
+    Any thread may call the methods, but only while the state machine of the folder has closed its files. Large files
+    are freed in steps, unless ``hurried()``.
     """
 
-    def __init__(self, root: Path) -> None:
+    def __init__(self, root: Path, hurried: Callable[[], bool] = bool) -> None:
         self.root = root
+        self._hurried = hurried
 
     def of(self, group: int, machine: int) -> Path:
         """Returns the folder of a state machine."""
-        return (self.root / f"group-{group}" if group else self.root) / "state" / str(machine)
+        return (self.root / f"group-{group}" if group else self.root) / STATE / str(machine)
 
     def prepare(self, folder: Path) -> None:
         """Makes sure that a folder exists. Removes what a restore has left that was broken off."""
         if _flag(folder).exists():
+            remove_tree(folder, lambda: True)  # the other groups wait for the start of this one
             self.empty(folder)
         self._make(folder)
 
@@ -47,8 +53,7 @@ class Folders:
         self._make(folder.parent)
         _flag(folder).touch(0o600)
         self.sync(folder.parent)
-        if folder.exists():
-            shutil.rmtree(folder)
+        remove_tree(folder, self._hurried)
         self._make(folder)
 
     def end_restore(self, folder: Path) -> None:

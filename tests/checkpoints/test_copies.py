@@ -4,17 +4,26 @@ from __future__ import annotations
 
 import asyncio
 import os
+import random
+import shutil
 import threading
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
 import paxos
+from disk_machines import Table
+from failing import BUDGET, LARGE, Failing, Sum
 from nodes import DEADLINE, Cluster, run, until
-from paxos.checkpoints import progress
+from paxos.checkpoints import kept, manager, progress
+from paxos.checkpoints.checkpoint import CheckpointStore
+from paxos.checkpoints.manifest import PLAIN, Entry, Manifest
+from paxos.checkpoints.policy import CheckpointPolicy, Schedule, StoredSizes
+from paxos.testing.background import hang_while
 
 
 class Gate:
@@ -222,3 +231,333 @@ def test_the_rate_limits_what_a_function_writes_and_what_the_node_copies(
         assert sum(naps) == pytest.approx(32, abs=0.1)
 
     play(tmp_path, story, {0: Pinning, 1: InFiles}, checkpoint_rate=64 << 10)
+
+
+def checkpoints_of(node: paxos.Node) -> Any:
+    return node._calls.group.checkpoints
+
+
+@pytest.mark.parametrize("machine", [Endless, EndlessFiles])
+def test_what_a_function_writes_counts_as_progress(tmp_path: Path, machine: Any) -> None:
+    async def story(c: Cluster, gate: Gate) -> None:
+        making, maker = await begin(c.nodes[1], gate), checkpoints_of(c.nodes[1])._maker
+        seen = maker.progress()[0]
+        await until(lambda: maker.progress()[0] > seen + 2, "the copy makes progress")
+        gate.open.set()
+        await making
+
+    play(tmp_path, story, machine)
+
+
+def test_the_copy_of_files_counts_as_progress_also_while_it_waits_for_the_rate(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def story(c: Cluster, gate: Gate) -> None:
+        checkpoints, seen = checkpoints_of(c.nodes[1]), []
+        nap = lambda seconds: seen.append((checkpoints._maker._copy.steps, checkpoints._maker.taken))  # noqa: E731
+        monkeypatch.setattr(progress, "time", Mock(sleep=nap))
+        gate.padding = os.urandom(2 << 20)
+        gate.open.set()
+        await c.nodes[1].propose(b"x")
+        await c.nodes[1].admin.backup(tmp_path / "backup")
+        assert len({steps for steps, _ in seen}) == len(seen) >= 320, "32 s of copying, and no pause without progress"
+        assert seen[-1][1] > 2 << 20
+
+    play(tmp_path, story, InFiles, checkpoint_rate=64 << 10)
+
+
+def test_a_function_that_hangs_is_given_up(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def story(c: Cluster, gate: Gate) -> None:
+        making = await begin(c.nodes[1], gate)
+        with monkeypatch.context() as patch:
+            patch.setattr(manager, "HANGS", 0)
+            with pytest.raises(paxos.CheckpointFailed, match="no progress"):
+                await making
+        assert await c.nodes[1].propose(b"x") == 2
+        gate.open.set()
+        await until(lambda: not checkpoints_of(c.nodes[1]).running, "the function has ended")
+        assert not list(tmp_path.glob("1/checkpoints/0*"))
+        await c.nodes[1].admin.checkpoint()
+
+    monkeypatch.setattr(progress, "EVERY", 0.05)
+    play(tmp_path, story, Pinning)
+
+
+# -- in the simulator
+
+
+class Stored(Sum):
+    """Has a large state, and says that it stores it."""
+
+    size = 2 * BUDGET
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.instance = -1
+
+    def last_applied(self) -> int:
+        return self.instance
+
+    def apply_batch(self, instance: int, values: Any) -> Any:
+        self.instance = instance
+        return super().apply_batch(instance, values)
+
+    def snapshot(self, writer: paxos.SnapshotWriter) -> None:
+        writer.write(b"%100d" % self.total + random.Random(1).randbytes(self.size))
+
+    def restore(self, reader: paxos.SnapshotReader) -> None:
+        super().restore(reader)
+        self.instance = self.paxos.instance
+
+
+def simulated(story: Callable[[Failing], Any], code: Any, **options: Any) -> None:
+    with Failing(code, **{"window": 8, "direct_io": True} | options) as sim:
+        sim.run(story(sim))
+
+
+def side(sim: Failing, node: int, id_: int = 0) -> Any:
+    return sim.cluster.replicas[node - 1].side(id_)
+
+
+async def leave_behind(sim: Failing, name: str = "") -> None:
+    """Cuts node 3 off until it needs a checkpoint."""
+    sim.partition([3], [1, 2])
+    for _ in range(50):
+        await sim.at(1, name).execute(LARGE)
+    await sim.at(1, name).execute(b"1")
+    for node in (1, 2):
+        await sim.at(node, name).read(None)
+        await sim.at(node, name).admin.checkpoint()
+    sim.heal()
+
+
+def test_a_fetched_checkpoint_waits_for_the_function(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The log goes on meanwhile, so the node votes."""
+    held: list[Callable[[], object]] = []
+
+    class Pinned(Sum):
+        def snapshot(self, writer: paxos.SnapshotWriter) -> Any:
+            return partial(writer.write, b"%d" % self.total)
+
+    async def story(sim: Failing) -> None:
+        await sim.node(3).execute(b"1")
+        group = side(sim, 3)
+        workers = group.checkpoints._maker._workers
+        monkeypatch.setattr(workers, "run", lambda *call, run=workers.run: held.append(partial(run, *call)))
+        making = asyncio.create_task(sim.node(3).admin.checkpoint())
+        await sim.until(lambda: held)
+        await leave_behind(sim)
+        await sim.until(lambda: group.checkpoints.installed)
+        await sim.node(1).execute(b"1")
+        await sim.until(lambda: group.engine.chosen() > side(sim, 1).applied)
+        await asyncio.sleep(1)
+        assert group.applier.restores == 0
+        held.pop()()
+        with pytest.raises(paxos.CheckpointFailed, match="replaces its state"):
+            await making
+        assert await sim.total(3, "") == 3
+        assert group.applier.restores == 1
+
+    simulated(story, Pinned, mirror=False, log_hold=0)
+
+
+@pytest.mark.parametrize("advances", [True, False])
+def test_a_restore_hangs_only_without_progress(advances: bool) -> None:
+    slow = [True]
+
+    class Slow(Stored):
+        size = 0
+
+        def restore(self, reader: paxos.SnapshotReader) -> None:
+            hang_while(lambda: bool(slow))
+            super().restore(reader)
+
+    async def story(sim: Failing) -> None:
+        await sim.node(3).execute(b"1")
+        await leave_behind(sim)
+        group = side(sim, 3)
+        await sim.until(lambda: group.applier.away)
+        assert group.state.needs_checkpoint, "another node should lead"
+        for _ in range(7):
+            await asyncio.sleep(2)
+            if advances:
+                group.checkpoints.store.reading.step()
+        assert group.state.hangs != advances
+        slow.clear()
+        assert await sim.total(3, "") == 2
+        assert ("stuck" in [alarm.kind for alarm in sim.alarms]) != advances
+
+    simulated(story, Slow, log_hold=0)
+
+
+def test_the_log_grows_by_the_size_of_a_state_on_disk_before_the_next_checkpoint() -> None:
+    async def story(sim: Failing) -> None:
+        node, group = sim.node(1), side(sim, 1)
+        await node.propose(b"1")
+        first = await node.admin.checkpoint()
+        begun = group.engine.node.log_written()
+        while group.checkpoints.newest == first:
+            await node.propose(LARGE)
+            await asyncio.sleep(0.1)
+        assert Stored.size < group.engine.node.log_written() - begun < Stored.size + BUDGET
+        assert not sim.alarms
+
+    simulated(story, Stored, nodes=1, first=1)
+
+
+def test_the_budget_grows_by_the_sum_of_large_states_as_far_as_the_disk_has_room() -> None:
+    sizes, node = StoredSizes(), Mock()
+
+    def group(id_: int, stores: bool = True) -> Schedule:
+        return Schedule(Mock(id=id_, node=node), CheckpointPolicy(1000), Path(), sizes, stores)
+
+    def checkpoint(size: int, path: str = "") -> Manifest:
+        return Manifest(1, 0, bytes(16), b"", (Entry(0, path, size, size, PLAIN, 0, ()),))
+
+    one, two, in_memory = group(1), group(2), group(3, False)
+    node.log_room.return_value = 10**9
+    in_memory.note_newest(checkpoint(5000))
+    one.note_newest(checkpoint(200))
+    assert one.budget() == 1000
+    two.note_newest(checkpoint(200))
+    assert in_memory.budget() == 1400
+    one.note_newest(checkpoint(5000, "db"))
+    two.note_newest(None)
+    assert one.budget() == 6000
+    for room, budget in ((16_000, 3000), (11_000, 1000), (1000, 500)):
+        node.log_room.return_value = room
+        assert one.budget() == budget
+
+
+def test_no_log_is_deleted_below_a_checkpoint_that_the_start_has_not_read(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Rule 26."""
+    verify, waits = kept.KeptCheckpoints.verify_rest, [True]
+
+    async def later(self: kept.KeptCheckpoints, on_damage: Any) -> None:
+        while waits:
+            await self._tasks.sleep(0.1)
+        await verify(self, on_damage)
+
+    async def story(sim: Failing) -> None:
+        node = sim.node(1)
+        await node.create_group("busy", kind="sum")
+        await node.propose(b"1")
+        await asyncio.sleep(3)
+        instance = await node.admin.checkpoint()
+        await sim.restart(1)
+        await sim.total(1, "busy")
+        group = side(sim, 1)
+        making = asyncio.create_task(sim.node(1).admin.checkpoint())
+        for _ in range(50):
+            await sim.at(1, "busy").propose(LARGE)
+            await asyncio.sleep(0.1)
+        assert group.engine.first_kept() < instance == group.checkpoints.newest
+        assert not making.done()
+        waits.clear()
+        await making
+        await sim.until(lambda: group.engine.first_kept() >= instance)
+
+    monkeypatch.setattr(kept, "READ_AT_ONCE", 0)
+    monkeypatch.setattr(kept.KeptCheckpoints, "verify_rest", later)
+    simulated(story, Table, nodes=1, first=1, log_hold=1000)
+
+
+# -- the start of a real node
+
+
+class Restoring(Table):
+    """Its restore waits at a gate."""
+
+    def __init__(self, gate: Gate) -> None:
+        super().__init__()
+        self.gate = gate
+
+    def restore_files(self, directory: Path) -> None:
+        self.gate.notes.append("restores")
+        assert self.gate.open.wait(DEADLINE)
+        super().restore_files(directory)
+
+
+def with_shop(tmp_path: Path, story: Callable[[Cluster, Gate], Any], **options: Any) -> None:
+    """Runs ``story`` after the only node has made two checkpoints of the group "shop", and has closed."""
+    gate = Gate()
+
+    async def whole(c: Cluster) -> None:
+        shop = await c.nodes[1].create_group("shop", kind="table")
+        for value in (b"a", b"b"):
+            await shop.propose(value)
+            await shop.admin.checkpoint()
+        await c.stop()
+        try:
+            await story(c, gate)
+        finally:
+            gate.open.set()
+
+    run(tmp_path, whole, count=1, kinds={"table": partial(Restoring, gate)}, check_results=False, **options)
+
+
+def damage_newest(tmp_path: Path) -> None:
+    """Changes a byte in the copy of the database."""
+    newest = max(tmp_path.glob("1/checkpoints/g*.manifest")).stem
+    (file,) = tmp_path.glob(f"1/checkpoints/{newest}-1.data")
+    file.write_bytes(file.read_bytes()[:-1] + bytes([file.read_bytes()[-1] ^ 1]))
+
+
+def test_a_restore_at_the_start_does_not_stop_the_event_loop(tmp_path: Path) -> None:
+    async def story(c: Cluster, gate: Gate) -> None:
+        shutil.rmtree(next(tmp_path.glob("1/group-*/state")))
+        await c.start()
+        await until(lambda: gate.notes, "the restore has begun")
+        await c.write(1)
+        reading = asyncio.ensure_future(c.nodes[1].group("shop").read(None, timeout=DEADLINE))
+        await c.write(1)
+        gate.open.set()
+        assert await reading == [b"a", b"b"]
+
+    with_shop(tmp_path, story)
+
+
+def test_a_start_leaves_large_checkpoints_to_the_background(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    heard: list[paxos.Alarm] = []
+    verify = CheckpointStore.verify_data
+
+    async def story(c: Cluster, gate: Gate) -> None:
+        def slow(store: CheckpointStore, manifest: Manifest, progress: Any = None, without: Any = ()) -> None:
+            if not without and any(entry.path == "db" for entry in manifest.entries):
+                assert gate.open.wait(DEADLINE)
+            verify(store, manifest, progress, without)
+
+        damage_newest(tmp_path)
+        monkeypatch.setattr(CheckpointStore, "verify_data", slow)
+        await c.start()
+        shop = c.nodes[1].group("shop")
+        assert await shop.read(None, timeout=DEADLINE) == [b"a", b"b"]
+        assert not heard
+        gate.open.set()
+        await until(lambda: heard, "the damage is found")
+        assert [alarm.kind for alarm in heard] == ["checkpoint-damaged"]
+        assert not gate.notes
+
+    monkeypatch.setattr(kept, "READ_AT_ONCE", 0)
+    with_shop(tmp_path, story, on_alarm=heard.append)
+
+
+@pytest.mark.parametrize("has_log", [True, False])
+def test_a_checkpoint_that_the_start_has_not_read_is_verified_before_its_restore(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, has_log: bool
+) -> None:
+    async def story(c: Cluster, gate: Gate) -> None:
+        damage_newest(tmp_path)
+        shutil.rmtree(next(tmp_path.glob("1/group-*/state")))
+        gate.open.set()
+        await c.start()
+        shop = c.nodes[1].group("shop")
+        if has_log:
+            assert await shop.read(None, timeout=DEADLINE) == [b"a", b"b"], "the older checkpoint and the log have it"
+        else:
+            with pytest.raises(paxos.NotAvailable, match="no checkpoint with the earlier instances verifies"):
+                await shop.read(None, timeout=DEADLINE)
+            assert len(list(tmp_path.glob("1/checkpoints/g*.manifest"))) == 2, "the last copy stays"
+
+    monkeypatch.setattr(kept, "READ_AT_ONCE", 0)
+    with_shop(tmp_path, story, log_hold=1000 if has_log else 0)

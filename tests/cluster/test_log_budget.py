@@ -209,7 +209,7 @@ def test_a_long_log_is_an_alarm_that_names_the_group(monkeypatch: pytest.MonkeyP
 
 def test_a_long_log_is_an_alarm_each_time_that_it_lasts_or_doubles() -> None:
     engine, first = Mock(), Mock()
-    first.checkpoints.unapplied.size = 0
+    first.checkpoints.unapplied.size = first.checkpoints.extra_budget.return_value = 0
     watch, clock = LogBudget(engine, {0: first}, Mock(), 100), itertools.count(0, 10**9)
     engine.oldest_log_user.return_value = 0
     phases = [

@@ -14,7 +14,7 @@ import pytest
 from nodes import Journal, table
 from paxos.alarm import Alarms
 from paxos.checkpoints.manager import CheckpointManager
-from paxos.checkpoints.policy import CheckpointPolicy
+from paxos.checkpoints.policy import CheckpointPolicy, StoredSizes
 from paxos.engine.events import ClusterFormed, MasterChanged
 from paxos.errors import ConfigError, NotAvailable
 from paxos.members.mastership import Master
@@ -286,7 +286,7 @@ def test_a_checkpoint_that_had_to_wait_goes_on() -> None:
     state = Mock(by_id={}, applied=-1, stopped=False, suspended=False, applying=True)
     side.checkpoints = CheckpointManager(
         cast("Any", engine), Mock(), Mock(), Mock(), state, policy, Mock(), Path(), Alarms(1),
-        lambda mirror: True, lambda: 1 << 40,
+        lambda mirror: True, lambda: 1 << 40, StoredSizes(),
     )  # fmt: skip
     side.guard = lambda call: call()
     side.checkpoints.make(done)
