@@ -90,11 +90,10 @@ class Node:
         self.process: subprocess.Popen[bytes] | None = None
         self.pids: list[int] = []
 
-    def start(self) -> None:
-        assert self.process is None, f"node {self.id} is already running"
+    def arguments(self) -> list[str]:
+        """The arguments of Python that run this node."""
         command = [
-            *self.cluster.prefixes.get(self.id, ()),
-            sys.executable, "-m", "paxos", "serve", "--id", str(self.id), "--cluster", self.cluster.addresses(),
+            "-m", "paxos", "serve", "--id", str(self.id), "--cluster", self.cluster.addresses(),
             "--data", str(self.data), "--resp", f"{self.host}:{self.resp}", *self.cluster.arguments,
         ]  # fmt: skip
         if self.password is not None:
@@ -102,13 +101,22 @@ class Node:
             command += ["--resp-password-file", str(self.base / "password")]
             (self.base / "secret").write_text("5e" * 32)  # so the tests in network namespaces run over TLS
             command += ["--secret", str(self.base / "secret")]
+        return command
+
+    def spawn(self, arguments: Sequence[str]) -> subprocess.Popen[bytes]:
+        """Starts Python on the machine of this node: with its network, its disk and its output."""
+        command = [*self.cluster.prefixes.get(self.id, ()), sys.executable, *arguments]
         environment = {**os.environ, **self.cluster.environment_of(self)}
         # The sources beside these tests come before an installed package.
-        environment["PYTHONPATH"] = os.pathsep.join(filter(None, [str(TOP), os.environ.get("PYTHONPATH", "")]))
+        environment["PYTHONPATH"] = os.pathsep.join(filter(None, [str(TOP), environment.get("PYTHONPATH", "")]))
         with self.output.open("ab") as output:
-            self.process = subprocess.Popen(
+            return subprocess.Popen(
                 command, stdin=subprocess.DEVNULL, stdout=output, stderr=output, cwd=self.base, env=environment
             )
+
+    def start(self) -> None:
+        assert self.process is None, f"node {self.id} is already running"
+        self.process = self.spawn(self.arguments())
         self.pids.append(self.process.pid)
 
     def kill(self) -> None:
@@ -166,6 +174,8 @@ class Cluster:
     - ``prefixes``: words before the command of each node (see ``netns``).
     """
 
+    node_class = Node
+
     def __init__(
         self,
         base: Path,
@@ -189,7 +199,8 @@ class Cluster:
         self.arguments = list(arguments)
         self.prefixes = prefixes or {}
         self.nodes: dict[int, Node] = {
-            i: Node(self, i, (hosts or {}).get(i, "127.0.0.1"), free_port(), free_port()) for i in range(1, size + 1)
+            i: self.node_class(self, i, (hosts or {}).get(i, "127.0.0.1"), free_port(), free_port())
+            for i in range(1, size + 1)
         }
 
     def __iter__(self):  # type: ignore[no-untyped-def]

@@ -9,6 +9,7 @@ that was synced. Of the rest it keeps nothing (``seed=None``), or a random part 
 
 from __future__ import annotations
 
+import bisect
 import os
 import random
 import shutil
@@ -111,8 +112,9 @@ class Loss:
 def _read(path: Path) -> list[_Undo]:
     raw = path.read_bytes()
     records: list[_Undo] = []
+    unsynced: list[_Undo] = []
     open_ids: dict[tuple[int, int], _Undo] = {}
-    at = 0
+    at, start = 0, MAGIC.to_bytes(4, "little")
     while at + HEADER.size <= len(raw):
         (magic, kind, ident, mark, ino, dir1, dir2, replaced, offset, length, old_size, size, name, name2, pid) = (
             HEADER.unpack_from(raw, at)
@@ -120,19 +122,23 @@ def _read(path: Path) -> list[_Undo]:
         assert magic == MAGIC, f"{path}: no undo record at byte {at}"
         body = at + HEADER.size
         end = body + size + name + name2
-        if end > len(raw):
-            break  # killed during this append, so the call that it announces had not begun
+        if end != len(raw) and not raw.startswith(start, end):
+            # The process was killed during this append, so the call that it announces had not begun.
+            if (at := raw.find(start, at + 1)) < 0:
+                break
+            continue
         if kind == DONE:
             done = open_ids[(pid, mark)]
             done.durable, done.durable_length = True, length
         elif kind == CANCELLED:
             open_ids[(pid, mark)].cancelled = True
         elif kind == SYNCED:
-            for record in records:
-                if record.where >= mark or record.cancelled:
+            unsynced = [record for record in unsynced if not record.durable and not record.cancelled]
+            for record in unsynced:
+                if record.where >= mark:
                     continue
                 if record.kind == DATA:
-                    if record.ino == ino and not record.durable:
+                    if record.ino == ino:
                         record.durable, record.durable_length = True, record.length
                 elif ino in record.dirs():
                     record.synced_dirs.add(ino)
@@ -146,6 +152,7 @@ def _read(path: Path) -> list[_Undo]:
                 at,
             )  # fmt: skip
             records.append(record)
+            unsynced.append(record)
             open_ids[(pid, ident)] = record
         at = end
     return records
@@ -170,6 +177,16 @@ class _Disk:
 
     def entry(self, directory: int, name: str) -> Path:
         return self.dirs[directory] / name
+
+    def moved(self, old: Path, new: Path | None) -> None:
+        """Notes that a file, or a directory with all its content, has a new path or is gone."""
+        for known in (self.files, self.dirs):
+            for ino, path in list(known.items()):
+                if path.is_relative_to(old):
+                    if new is None:
+                        del known[ino]
+                    else:
+                        known[ino] = new / path.relative_to(old)
 
     @staticmethod
     def ino(path: Path) -> int:
@@ -199,7 +216,7 @@ def power_loss(directory: Path, state: Path, seed: int | None = None) -> Loss:
         loss.records += 1
         if record.kind == DATA:
             if record.durable:
-                kept[record.ino].append((record.offset, record.offset + record.durable_length))
+                _keep(kept[record.ino], record.offset, record.offset + record.durable_length)
             else:
                 loss.undone += 1
                 loss.bytes_lost += record.length
@@ -207,9 +224,20 @@ def power_loss(directory: Path, state: Path, seed: int | None = None) -> Loss:
         elif not record.durable and not keep_names:
             loss.undone += 1
             _undo_name(disk, record)
+        elif record.kind == RMDIR:
+            disk.dirs.pop(record.ino, None)  # a newer directory may have got the same inode
     undo.unlink()
     shutil.rmtree(state / "graves")
     return loss
+
+
+def _keep(kept: list[tuple[int, int]], start: int, stop: int) -> None:
+    """Adds a range to sorted ranges that do not touch each other."""
+    first = bisect.bisect_left(kept, start, key=lambda each: each[1])
+    last = bisect.bisect_right(kept, stop, key=lambda each: each[0])
+    if first < last:
+        start, stop = min(start, kept[first][0]), max(stop, kept[last - 1][1])
+    kept[first:last] = [(start, stop)]
 
 
 def _undo_data(disk: _Disk, record: _Undo, kept: list[tuple[int, int]], choose: random.Random | None) -> None:
@@ -228,7 +256,10 @@ def _undo_data(disk: _Disk, record: _Undo, kept: list[tuple[int, int]], choose: 
                 for s in range(first, last + 1)
                 if choose.random() < share
             ]
-        protected = sorted(kept + keep)
+        # Only these ranges matter: those that overlap the write, and the last one, for the size of the file.
+        first_near = bisect.bisect_left(kept, record.offset, key=lambda each: each[1])
+        near = kept[first_near : bisect.bisect_left(kept, (end,))]
+        protected = sorted(near + kept[-1:] + keep)
         old = record.data + b"\0" * (end - record.offset - len(record.data))
         at = record.offset
         for start, stop in [*protected, (end, end)]:
@@ -240,7 +271,8 @@ def _undo_data(disk: _Disk, record: _Undo, kept: list[tuple[int, int]], choose: 
         wanted = max([record.old_size, *(stop for _, stop in protected)])
         if choose is None or not keep:
             os.ftruncate(file.fileno(), wanted)
-        kept.extend(keep)
+        for start, stop in keep:
+            _keep(kept, start, stop)
 
 
 def _undo_name(disk: _Disk, record: _Undo) -> None:
@@ -259,16 +291,14 @@ def _undo_name(disk: _Disk, record: _Undo) -> None:
         there = disk.entry(record.dir2, record.name2)
         if disk.ino(there) == record.ino and disk.ino(here) == 0:
             there.rename(here)
-            for known in (disk.files, disk.dirs):
-                if record.ino in known:
-                    known[record.ino] = here
+            disk.moved(there, here)
             if record.replaced:
                 os.link(disk.graves / str(record.replaced), there, follow_symlinks=False)
                 disk.files[record.replaced] = there
     elif record.kind == MKDIR:
         if disk.ino(here):
             # Everything inside depends on this entry, durable or not.
-            disk.dirs.pop(disk.ino(here), None)
+            disk.moved(here, None)
             shutil.rmtree(here)
     elif record.kind == RMDIR and disk.ino(here) == 0:
         here.mkdir()

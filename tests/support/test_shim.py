@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import signal
+import sqlite3
 import subprocess
 import sys
 from pathlib import Path
@@ -235,6 +237,32 @@ def test_torn_writes_keep_some_sectors(box: Box) -> None:
         assert all(part in (b"." * 512, b"N" * 512) for part in parts)
         seen.add(sum(part[:1] == b"N" for part in parts))
     assert {0, sectors} < seen, "complete, lost and torn writes must all occur"
+
+
+def test_a_renamed_directory_returns_without_its_unsynced_writes(box: Box) -> None:
+    box.lose(
+        "os.mkdir('d'); fd = put('d/a', b'old'); os.fsync(fd); sync('d'); sync('.')\n"
+        "os.pwrite(fd, b'new', 0); os.rename('d', 'e')"
+    )
+    assert (box.data / "d/a").read_bytes() == b"old"
+
+
+def test_an_undo_record_that_a_kill_has_cut_off_hides_no_later_one(box: Box) -> None:
+    box.run("os.fsync(put('a', b'A' * 9000)); sync('.')")
+    box.run("put('a', b'A' * 9000)")
+    os.truncate(box.state / "undo", (box.state / "undo").stat().st_size - 5000)
+    box.lose("put('a', b'new')")
+    assert (box.data / "a").read_bytes() == b"A" * 9000
+
+
+def test_sqlite_loses_the_commits_after_the_last_sync_of_its_wal(box: Box) -> None:
+    box.lose(
+        "import sqlite3; db = sqlite3.connect('db', isolation_level=None)\n"
+        "db.executescript('pragma journal_mode=wal; create table t (n); insert into t values (1)')\n"
+        "db.executescript('pragma synchronous=normal; insert into t values (2)')"
+    )
+    with contextlib.closing(sqlite3.connect(box.data / "db")) as db:
+        assert db.execute("select n from t").fetchall() == [(1,)]
 
 
 def test_a_lying_disk_keeps_nothing(box: Box) -> None:
