@@ -962,8 +962,8 @@ def register(file_class):
     find_by_symbols()
     if routines == NULL:
         find_as_extension()
-    if routines == NULL:
-        return False
+    if routines == NULL or hooks is not None:   # the search releases the GIL, so another thread may have been faster
+        return hooks is not None
     for place, routine in enumerate(ROUTINES.values()):
         (<void **>&api)[place] = routines[<int>routine]
     hooks, usual = file_class, api.vfs_find(NULL)
