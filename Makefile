@@ -11,6 +11,7 @@
 #   make fuzz         decoders and replicas under libFuzzer; needs clang              ARGS="frames --seconds 600", ARGS=--help
 #   make log-lives    lives of a log on a simulated disk                              ARGS="0 10000"
 #   make idle-leases  leases of an idle cluster, for many simulated seconds           ARGS=1000000
+#   make sql-campaign the database under faults of real processes; needs root         ARGS="--seconds 1800"
 #   make corruption-rounds, kill-rounds, fault-rounds   damaged directories, kills, faults of real processes
 # And:
 #   make programs     tests that need other programs, such as Prometheus and Ray
@@ -45,7 +46,7 @@ unexport PYTHONDONTWRITEBYTECODE
 STUBS   := $(subst /,.,$(patsubst %.pyi,%,$(wildcard paxos/_*.pyi paxos/*/_*.pyi)))
 SOURCES := $(wildcard paxos/*.pyx paxos/*.pxd paxos/*/*.pyx paxos/*/*.pxd tests/proof/*.pyx tests/proof/*.pxd) setup.py
 
-.PHONY: build demo quick test check programs proofs mutants explore log-lives idle-leases corruption-rounds kill-rounds fault-rounds lint docs format hints \
+.PHONY: build demo quick test check programs proofs mutants explore log-lives idle-leases corruption-rounds kill-rounds fault-rounds sql-campaign lint docs format hints \
         debug-test sim-coverage bench bench-once peers wheel failover fuzz instructions clean
 
 # -- set-up: a stamp each, so that nothing is done twice
@@ -167,6 +168,9 @@ kill-rounds: build
 # Many rounds of kill -9, SIGSTOP and partitions, each history judged. A seed printed on failure draws the same faults.
 fault-rounds: build
 	PAXOS_FAULT_ROUNDS=20 $(PY) -m pytest tests/cluster/test_real_faults.py $(ARGS)
+
+sql-campaign: build
+	$(PROOF) proof.sql_campaign $(ARGS)
 
 # Every byte of a node's directory flipped, every file cut, lost, doubled: of a node with others, and of one that is alone.
 # About a quarter of an hour; ARGS="--every 20 --scan 20" for a look.
