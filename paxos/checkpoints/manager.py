@@ -39,6 +39,7 @@ from paxos.engine._node_engine import GroupEngine
 from paxos.errors import (
     CheckpointFailed,
     DamagedCheckpoint,
+    DamagedState,
     NodeClosed,
     StorageError,
     UnknownVersion,
@@ -478,14 +479,15 @@ class CheckpointManager:
             return
         self._schedule.note_begin()
         self._progress.begin(self._engine.now() / 1e9)
+        made = partial(self._is_made, self._state.openings)
         # snapshot() may run on this thread and hang, so another thread must report that.
         returned = self._tasks.background.watch(HANGS, lambda: self.failures.add(BLOCKED))
         try:
             self._tell_engine(brief=not mirror)
             cut = Cut(applied + 1, chain, bytes.fromhex(self._engine.node.signature()), membership)
-            self._maker.make(cut, self._is_made, self._kept.newest, here=not mirror)
+            self._maker.make(cut, made, self._kept.newest, here=not mirror)
         except BaseException as error:  # snapshot() of the state machine may raise any exception
-            self._is_made(None, error)
+            made(None, error)
             if ends_process(error):
                 raise
         finally:
@@ -515,7 +517,7 @@ class CheckpointManager:
                 )
         return None
 
-    def _is_made(self, manifest: Manifest | None, error: BaseException | None) -> None:
+    def _is_made(self, openings: int, manifest: Manifest | None, error: BaseException | None) -> None:
         self._progress.end()
         self._schedule.note_end(manifest is not None)
         if self._closed:
@@ -533,7 +535,8 @@ class CheckpointManager:
             self._tell_engine()
             self._begin(here=True)
             return
-        if error is not None and self._state.damaged(error):
+        # The node may have replaced the damaged state already, if another method has found the damage, too.
+        if isinstance(error, DamagedState) and (openings != self._state.openings or self._state.damaged(error)):
             self._alarms.log(logging.WARNING, "no checkpoint was made, because the stored state is damaged: %s", error)
         elif manifest is None:
             self._schedule.pause(MAKE_AGAIN)

@@ -307,11 +307,12 @@ Examples:
 @click.option("--groups", type=click.Choice([*map(str, range(21)), "mixed"]), default="mixed", metavar="N|mixed",
               show_default=True,
               help="Number of groups besides the first one, at most 20. mixed: a part of the seeds has groups.")  # fmt: skip
-@click.option("--workload", type=click.Choice(["registers", "service", "clients", "events", "mixed"]), default="mixed",
-              show_default=True,
+@click.option("--workload", type=click.Choice(["registers", "service", "clients", "events", "files", "sql", "mixed"]),
+              default="mixed", show_default=True,
               help="registers: clients propose bytes. service: clients execute typed commands in groups, with keys, timers, "
               "large values and a rolling upgrade. clients: every call that writes, over connections that break. "
               "events: subscriptions and the recipes, over such connections. "
+              "files: the service with its state on disk. sql: writers of a replicated database. "
               "mixed: one of them, depending on the seed.")  # fmt: skip
 @click.option("--faults", metavar="all|none|KIND,…", callback=parsed(parse_faults), default="all", show_default=True,
               help="Kinds of faults, or groups of kinds. A wrong name prints a list of all names.")  # fmt: skip

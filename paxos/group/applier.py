@@ -238,6 +238,11 @@ class Applier(Receiver):
         """Why the stored state must be built again. None: no repair waits for its begin."""
         return None if self.marked is None else self.marked.damage
 
+    @property
+    def openings(self) -> int:
+        """How often stored states were opened. It rises whenever one is replaced."""
+        return 0 if self.marked is None else self.marked.openings()
+
     def readable(self) -> int:
         """Returns the number of instances that a read of a group with marks may count on. -1: it must wait."""
         return -1 if self._lacks_goal() else self.applied + 1

@@ -61,5 +61,7 @@ class Platform:
     """Whether an unexpected exception is raised, and not only reported as an alarm."""
     manager: type[CheckpointManager] = CheckpointManager
     scrub_pause: float = PAUSE
+    whole_after: int | None = None
+    """Fewer bytes between two marks with the system state; see :mod:`paxos.system.marks`."""
     parts: tuple[int, int] | None = None
     """Smaller sizes for large values; see :class:`paxos.group.large_values.Budget`."""

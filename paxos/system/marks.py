@@ -100,8 +100,10 @@ class _Files:
     def __init__(self, machine: StateMachine, folder: Path) -> None:
         self.machine, self.folder = machine, folder
         self.is_open = False
+        self.openings = 0
 
     def open(self) -> None:
+        self.openings += 1
         self.is_open = True  # it may have opened a part of its files when it raises
         self.machine.open_files(self.folder)
 
@@ -128,6 +130,7 @@ class MarkedMachines(Machines):
         engine: GroupEngine,
         folders: Folders,
         alarms: Alarms,
+        whole_after: int | None = None,
     ) -> None:
         super().__init__(machines, last, skips, results, table, first_epoch)
         self._engine, self._folders, self._alarms = engine, folders, alarms
@@ -141,7 +144,7 @@ class MarkedMachines(Machines):
         self._present: dict[int, Mark] = {}  # the marks of the present instance, stored or new
         self._due_events: deque[tuple[_Event, int]] = deque()  # those of its stored marks, with their state machines
         self._oldest = 0  # the first instance whose mark a replay may need
-        self._until_whole = WHOLE_AFTER  # bytes
+        self._until_whole = self._whole_after = whole_after or WHOLE_AFTER  # bytes
         self._too_large = len(machines) > 1  # whether only checkpoints have the system state
         self._table = table
         self._new_system = self._system_state(io.BytesIO())
@@ -181,7 +184,7 @@ class MarkedMachines(Machines):
             self.goal = max(self.goal, self._last[id_])
             if len(self._machines) == 1 and (whole := [mark for mark in marks.values() if mark.system]):
                 self._system_to_load, self._last[SYSTEM] = whole[-1].system, whole[-1].instance - 1
-                self._until_whole = max(WHOLE_AFTER, 2 * len(whole[-1].system))
+                self._until_whole = max(self._whole_after, 2 * len(whole[-1].system))
 
     def _read_marks(self, id_: int) -> dict[int, Mark]:
         marks = {}
@@ -263,10 +266,6 @@ class MarkedMachines(Machines):
                 present[id_] = self._stored_mark(id_, instance, chain)
         whole = self._whole() if self._until_whole <= 0 and instance > self.goal else b""
         results = self.apply(instance, runs)
-        if self._due_events:
-            self._emit_stored()
-            if self._due_events:
-                raise DamagedState(f"the events in the mark of instance {instance} do not follow the earlier ones")
         if whole:
             self._oldest = instance
         weight = EACH_INSTANCE
@@ -297,7 +296,7 @@ class MarkedMachines(Machines):
             except _TooLarge:
                 whole = b""
         self._too_large = not whole
-        self._until_whole = max(WHOLE_AFTER, 2 * len(whole)) if whole else 8 * LARGEST_WHOLE
+        self._until_whole = max(self._whole_after, 2 * len(whole)) if whole else 8 * LARGEST_WHOLE
         return whole
 
     def _stored_mark(self, id_: int, instance: int, chain: int) -> Mark:
@@ -314,6 +313,16 @@ class MarkedMachines(Machines):
         for marks in self._stored.values():
             if (mark := marks.get(instance)) is not None and mark.chain != chain:
                 raise DamagedState(f"its values up to instance {instance} are not those in the log")
+
+    def _apply(self, instance: int, runs: Runs) -> list[Sequence[object]]:
+        results = super()._apply(instance, runs)
+        if (
+            self._due_events
+        ):  # here, because `apply` may compare the checksum of the results next, which covers the events
+            self._emit_stored()
+            if self._due_events:
+                raise DamagedState(f"the events in the mark of instance {instance} do not follow the earlier ones")
+        return results
 
     def _apply_one(self, id_: int, instance: int, values: list[bytes]) -> Sequence[object]:
         if (mark := self._present.get(id_)) is None:
@@ -379,6 +388,10 @@ class MarkedMachines(Machines):
                 files.open()
 
     # -- a damaged state
+
+    def openings(self) -> int:
+        """Returns how often ``open_files`` was called."""
+        return sum(files.openings for files in self._files.values())
 
     def note_damage(self, error: DamagedState) -> None:
         """Sets ``damage``. A repair then calls ``empty_folders``, ``start_again`` and ``load_system``."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import itertools
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextvars import ContextVar
 from pathlib import Path
 from typing import Any, Final
@@ -16,6 +16,7 @@ from paxos.checkpoints.snapshot import Cut, Writing
 from paxos.config import Options
 from paxos.engine._node_engine import GroupEngine
 from paxos.errors import CheckpointFailed
+from paxos.machine.statemachine import has_files, has_marks
 from paxos.tasks.background import Background
 from paxos.testing._sim import SimEngine, World
 
@@ -24,6 +25,9 @@ __all__ = ["SimBackground", "SimMaker", "SimWorkers", "hang_while"]
 SECOND: Final = 1_000_000_000
 #: The ns between two checks whether a method still hangs.
 HANG_CHECKED: Final = SECOND // 10
+
+#: The seconds that the functions of snapshots take, one after the other. The node applies later instances meanwhile.
+FUNCTION_TAKES: Final = (0.2, 0.002, 0.05, 1.0, 0.002)
 
 #: While a simulated worker runs a method: the conditions that the method has given to ``hang_while``.
 _hangs: Final[ContextVar[list[Callable[[], bool]]]] = ContextVar("hangs")
@@ -80,9 +84,9 @@ class SimWorkers:
     #: The seconds that the methods take, one after the other. Some are so slow that timers and messages come between.
     TAKES: Final = (0.0001, 0.0001, 0.001, 0.0001, 0.0001, 0.0001, 0.02)
 
-    def __init__(self, background: SimBackground) -> None:
+    def __init__(self, background: SimBackground, takes: Sequence[float] = TAKES) -> None:
         self._background = background
-        self._takes = itertools.cycle(self.TAKES)
+        self._takes = itertools.cycle(takes)
 
     def run(self, work: Callable[[], Any], done: Callable[[Any, BaseException | None], object]) -> None:
         # The state changes in the middle of this time. So code that reads the state meanwhile may see either state.
@@ -126,7 +130,7 @@ class SimMaker(Maker):
         applied: AppliedState,
         directory: Path,
     ) -> None:
-        super().__init__(engine, store, background, SimWorkers(node), applied, directory)
+        super().__init__(engine, store, background, SimWorkers(node, FUNCTION_TAKES), applied, directory)
         self._node = node
         self._paced_rate, self._in_child = options.checkpoint_rate, options.mirror
         self._job: tuple[Writing, Made] | None = None
@@ -163,7 +167,8 @@ class SimMaker(Maker):
 
     def needs_mirror(self, newest: Manifest | None) -> bool:
         calm = not (self.takes or self.dies or self._paced_rate) and self.hangs_since is None
-        return self._in_child and not calm
+        on_disk = any(has_files(machine) or has_marks(machine) for machine in self._applied.by_id.values())
+        return self._in_child and not calm and not on_disk
 
     def make(self, cut: Cut, done: Made, newest: Manifest | None, *, here: bool) -> None:
         rate = self._paced_rate

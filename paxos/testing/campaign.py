@@ -7,10 +7,12 @@
 last fault, each node must get a value chosen and all nodes must catch up, both within a limited time. At the end,
 ``Workload.judge`` checks all answers to clients.
 
-There are four workloads. ``registers`` proposes bytes below the public API, and checks the protocol and its time limits.
+There are six workloads. ``registers`` proposes bytes below the public API, and checks the protocol and its time limits.
 ``service`` uses the features above the protocol together, through the public API: see :mod:`paxos.testing.service`.
 ``clients`` makes every call that writes over connections that break: see :mod:`paxos.testing.client_calls`.
 ``events`` runs subscriptions and the recipes over such connections: see :mod:`paxos.testing.events`.
+``files`` is the service with its state on disk: see :mod:`paxos.testing.disk_ledgers`.
+``sql`` has writers of a replicated database: see :mod:`paxos.testing.sql_writers`.
 
 A run in which nothing happens proves nothing, so an outcome also reports what happened.
 """
@@ -46,6 +48,7 @@ from paxos.testing.many_groups import KIND, ManyGroups, groups_of
 from paxos.testing.member_changes import Moves, Operator
 from paxos.testing.restores import run_with_restore
 from paxos.testing.service import Service, ServiceCluster
+from paxos.testing.sql_writers import SqlCluster, SqlWriters
 from paxos.testing.workload import Probe, Registers, Workload, machine_for
 
 __all__ = ["Outcome", "Plan", "run", "schedule_of", "shrink", "workload_of"]
@@ -94,9 +97,9 @@ class Plan:
     often."""
     groups: int | None = 0
     """The number of groups besides the first one. None: a part of the seeds has 2 to 20, a service has 1
-    to 3, and the workloads "clients" and "events" have 0 to 2."""
+    to 3, and the workloads "clients", "events" and "sql" have 0 to 2."""
     workload: str = "registers"
-    """The workload: "registers", "service", "clients", "events", or "mixed" for one of them, by the seed."""
+    """The workload: "registers", "service", "clients", "events", "files", "sql", or "mixed" for one of them, by the seed."""
 
 
 @dataclass(slots=True)
@@ -249,13 +252,14 @@ def _own(seed: int, nodes: int, one_never_leads: bool) -> dict[int, dict[str, An
 
 
 def workload_of(plan: Plan, seed: int) -> str:
-    """The workload of a seed: "registers", "service", "clients" or "events"."""
+    """The workload of a seed. It is never "mixed"."""
     if plan.workload != "mixed":
         return plan.workload
     dice = random.Random(f"workload {seed}")
     workload = dice.choice(["registers", "service"])
     workload = "clients" if dice.random() < 0.2 else workload
-    return "events" if dice.random() < 1 / 6 else workload
+    workload = "events" if dice.random() < 1 / 6 else workload
+    return {14: "files", 15: "sql"}.get(seed % 20, workload)
 
 
 def schedule_of(plan: Plan, seed: int) -> list[Fault]:
@@ -295,8 +299,10 @@ def run(
             runs = {
                 "registers": _run_registers,
                 "service": _run_service,
+                "files": _run_service,
                 "clients": _run_clients,
                 "events": _run_clients,
+                "sql": _run_clients,
             }
             runs[workload_of(plan, seed)](plan, outcome, inspect)
     finally:
@@ -332,7 +338,8 @@ def _count_changes(outcome: Outcome, moves: Moves | None, leases: Leases | None)
 def _run_service(plan: Plan, outcome: Outcome, inspect: Inspect | None) -> None:
     seed = outcome.seed
     first = _life(plan, random.Random(seed)).nodes
-    with ServiceCluster(seed, first + plan.spares, first, plan.seconds, outcome.schedule) as sim:
+    on_disk = workload_of(plan, seed) == "files"
+    with ServiceCluster(seed, first + plan.spares, first, plan.seconds, outcome.schedule, on_disk=on_disk) as sim:
         leases = lease_of(seed)
         moves = Operator(seed, sim.cluster, sim.faults) if plan.spares else None
         tenants = sim.random.choice([1, 2, 3]) if plan.groups is None else plan.groups
@@ -351,13 +358,16 @@ def _run_service(plan: Plan, outcome: Outcome, inspect: Inspect | None) -> None:
         _count_changes(outcome, moves, leases)
 
 
+_WITH_CLIENTS: Final[dict[str, tuple[Any, type[ClientCalls | Events | SqlWriters]]]] = {
+    "clients": (ClientsCluster, ClientCalls), "events": (EventsCluster, Events), "sql": (SqlCluster, SqlWriters),
+}  # fmt: skip
+
+
 def _run_clients(plan: Plan, outcome: Outcome, inspect: Inspect | None) -> None:
-    """Runs one of the two workloads that have clients in each seed."""
+    """Runs one of the workloads that have clients in each seed."""
     seed = outcome.seed
     first = _life(plan, random.Random(seed)).nodes
-    cluster, workload = (
-        (EventsCluster, Events) if workload_of(plan, seed) == "events" else (ClientsCluster, ClientCalls)
-    )
+    cluster, workload = _WITH_CLIENTS[workload_of(plan, seed)]
     with cluster(seed, first + plan.spares, first, plan.seconds, outcome.schedule) as sim:
         moves = Operator(seed, sim.cluster, sim.faults) if plan.spares else None
         groups = sim.random.choice([0, 1, 1, 2]) if plan.groups is None else plan.groups

@@ -63,6 +63,9 @@ EPOCH: Final = 1_800_000_000 * SECOND
 #: How long the scrub of each node pauses between two passes, in simulated seconds.
 SCRUB_PAUSE: Final = 0.5
 
+#: A mark gets the system state after so many bytes. The seed takes one of these numbers, so that short runs have such marks.
+WHOLE_AFTER: Final = (1 << 12, 1 << 15, 1 << 22)
+
 #: The options that both the engine and the Python side of a node use, with their defaults in a simulation.
 SHARED_OPTIONS: Final = {"max_value": 1 << 16, "batch_bytes": 1 << 16, "batch_values": 4096}
 
@@ -193,8 +196,6 @@ class _WithFolder(Watched):
         self.directory = None
         self.inner.close_files()
 
-
-class _WithMarks(Watched):
     def commit_instance(self, instance: int, mark: bytes, oldest: int) -> None:
         self.inner.commit_instance(instance, mark, oldest)
 
@@ -207,7 +208,6 @@ class _WithMarks(Watched):
 #: The subclass for each optional method.
 _OPTIONAL: Final = {
     "snapshot": _WithStream, "snapshot_files": _WithFiles, "last_applied": _WithLastApplied, "open_files": _WithFolder,
-    "marks": _WithMarks,
 }  # fmt: skip
 
 
@@ -220,7 +220,7 @@ def watched(replica: Replica, key: tuple[int, int], machine: StateMachine) -> St
     """Returns a :class:`Watched` with the same optional methods as ``machine``."""
     has_snapshot(machine)  # these two raise an error if one method of a pair is missing
     has_files(machine)
-    own = [name for name in _OPTIONAL if getattr(type(machine), name, None) is not getattr(StateMachine, name, None)]
+    own = [name for name in _OPTIONAL if getattr(type(machine), name) is not getattr(StateMachine, name)]
     return _class_with(tuple(_OPTIONAL[name] for name in own))(replica, key, machine)
 
 
@@ -234,10 +234,10 @@ class _Manager(CheckpointManager):
             if isinstance(machine, Watched):
                 machine.restored(manifest.instance - 1)
 
-    def _is_made(self, manifest: Manifest | None, error: BaseException | None) -> None:
+    def _is_made(self, openings: int, manifest: Manifest | None, error: BaseException | None) -> None:
         if isinstance(error, Violation):
             raise error
-        super()._is_made(manifest, error)
+        super()._is_made(openings, manifest, error)
 
 
 @contextmanager
@@ -414,7 +414,7 @@ class Replica:
             engine=handle, background=threads, workers=SimWorkers(threads),
             wall_clock=lambda: EPOCH + cluster.now + self.skew, new_maker=new_maker, policy=cluster.policy,
             directory=self.folder.path, addresses={}, simulated=True, strict=not self.copy, manager=_Manager,
-            scrub_pause=SCRUB_PAUSE, parts=cluster.parts,
+            scrub_pause=SCRUB_PAUSE, parts=cluster.parts, whole_after=WHOLE_AFTER[cluster.seed % len(WHOLE_AFTER)],
         )  # fmt: skip
 
     def side(self, group: int) -> Group | None:

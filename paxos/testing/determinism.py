@@ -17,6 +17,7 @@ import os
 import subprocess
 import sys
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import closing
 from pathlib import Path
 from types import ModuleType
 from typing import Any, Final
@@ -25,7 +26,8 @@ from paxos.children import RUN_MODULE, environment
 from paxos.errors import ConfigError, StateMachineFailed, error_parts
 from paxos.machine.commands import Command
 from paxos.machine.outcomes import compared
-from paxos.machine.statemachine import StateMachine, has_snapshot
+from paxos.machine.statemachine import StateMachine, has_files, has_marks, has_snapshot
+from paxos.testing.folders import TemporaryFolder, put_image
 
 __all__ = ["Nondeterministic", "UnsupportedResult", "canonical", "check_determinism"]
 
@@ -93,34 +95,93 @@ def canonical(value: object) -> str:
 
 
 def _replay(
-    machine: StateMachine, instances: Sequence[Sequence[bytes]], first: int = 0, fresh: Factory | None = None
+    machine: StateMachine, instances: Sequence[Sequence[bytes]], fresh: Factory | None = None
 ) -> Iterable[tuple[list[str], str]]:
     """Yields (results, digest) for each instance, as texts. The digest is "" if the state machine has no ``digest()``.
 
     An exception in the state machine ends the replay. The text of the exception is the last result. With ``fresh``, a new
-    state machine takes over from a snapshot of the present one before some of the instances.
+    state machine takes over from the present one before some of the instances.
     """
     every = len(instances) // RESTORED + 1
-    for instance, values in enumerate(instances, first):
-        if fresh is not None and instance % every == 0:
-            snapshot = io.BytesIO()
-            if callable(write := machine.snapshot(snapshot)):
-                write()
-            snapshot.seek(0)
-            machine = fresh()
-            machine.paxos.instance = instance - 1
-            machine.restore(snapshot)
-        machine.paxos.instance = instance
-        digest = getattr(machine, "digest", None)
-        try:
-            results = list(machine.apply_batch(instance, values))
-            state = "" if digest is None else canonical(digest())
-        except UnsupportedResult:
-            raise
-        except Exception as error:
-            yield [f"raised {type(error).__name__}: {error}"], ""
-            return
-        yield [canonical(compared(result) if machine.commands_of else result) for result in results], state
+    with closing(_Replica(machine)) as replica:
+        for instance, values in enumerate(instances):
+            if fresh is not None and instance % every == 0:
+                replica.hand_over(fresh(), instance - 1)
+            digest = getattr(replica.machine, "digest", None)
+            try:
+                results = replica.apply(instance, values)
+                state = "" if digest is None else canonical(digest())
+            except UnsupportedResult:
+                raise
+            except Exception as error:
+                yield [f"raised {type(error).__name__}: {error}"], ""
+                return
+            yield [canonical(compared(result) if machine.commands_of else result) for result in results], state
+
+
+class _Replica:
+    """A state machine without a node. A state on disk gets a temporary folder."""
+
+    def __init__(self, machine: StateMachine) -> None:
+        self.machine = machine
+        self._files = TemporaryFolder()
+        self._restarts = has_marks(machine)  # whether the next object takes over the folder, and not a snapshot
+        if has_marks(machine):
+            machine.open_files(self._empty("state"))
+
+    def _empty(self, name: str) -> Path:
+        put_image(self._files.path / name, {})
+        return self._files.path / name
+
+    def apply(self, instance: int, values: Sequence[bytes]) -> list[object]:
+        self.machine.paxos.instance = instance
+        results = list(self.machine.apply_batch(instance, values))
+        self._commit(instance)
+        return results
+
+    def _commit(self, instance: int) -> None:
+        if has_marks(self.machine):
+            self.machine.commit_instance(instance, b"mark of instance %d" % instance, instance)
+
+    def hand_over(self, new: StateMachine, last: int) -> None:
+        """Gives the state after the instance ``last`` to a new object. A state on disk takes both ways in turn."""
+        new.paxos.instance = last
+        if has_marks(new) and last < 0:
+            return  # a node makes no checkpoint before the first instance
+        if self._restarts:
+            self._replace(new, self._files.path / "state")
+            if (marks := [*map(tuple, new.marks())]) != [(last, b"mark of instance %d" % last)]:
+                raise ConfigError(
+                    f"{type(new).__name__}.marks() must return only the mark of instance {last}, but returns {marks!r:.200}. "
+                    "commit_instance() must store its mark, delete the marks below `oldest`, and commit"
+                )
+        else:
+            self._restore(new)
+            self._commit(last)
+        self._restarts = has_marks(new) and not (self._restarts and (has_files(new) or has_snapshot(new)))
+
+    def _restore(self, new: StateMachine) -> None:
+        stream, folder = io.BytesIO(), self._empty("snapshot")
+        write = self.machine.snapshot_files(folder) if has_files(new) else self.machine.snapshot(stream)
+        if callable(write):
+            write()
+        self._replace(new, None)
+        if has_files(new):
+            new.restore_files(folder)
+        else:
+            new.restore(io.BytesIO(stream.getvalue()))
+
+    def _replace(self, new: StateMachine, folder: Path | None) -> None:
+        """Opens the new object in this folder, or in an empty one."""
+        old, self.machine = self.machine, new
+        if has_marks(new):
+            old.close_files()
+            new.open_files(folder or self._empty("state"))
+
+    def close(self) -> None:
+        if has_marks(self.machine):
+            self.machine.close_files()
+        self._files.remove()
 
 
 def _encoded(value: bytes | Command[Any]) -> bytes:
@@ -177,9 +238,10 @@ def check_determinism(
     _compare(
         name, first, list(_replay(replicas[1], instances)), "a replica in this process", "another one in this process"
     )
-    if has_snapshot(replicas[0]):
+    if has_snapshot(replicas[0]) or has_files(replicas[0]) or has_marks(replicas[0]):
         restored = list(_replay(machine(), instances, fresh=machine))
-        _compare(name, first, restored, "a replica in this process", "one that was restored from snapshots")
+        how = "restored from snapshots" + (", and opened again" if has_marks(replicas[0]) else "")
+        _compare(name, first, restored, "a replica in this process", f"one that was {how}")
     for seed in hash_seeds:
         other = _elsewhere(where, instances, seed)
         _compare(name, first, other, "a replica in this process", f"one with PYTHONHASHSEED={seed}")

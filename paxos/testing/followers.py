@@ -25,6 +25,12 @@ TOPIC: Final = "entries"
 CAUGHT_UP_WITHIN: Final = 30
 
 
+def _items(requests: Sequence[str]) -> tuple[list[Item], int]:
+    """Returns an item for each request of a ledger, and the place of the last event, or -1."""
+    items = [Item(TOPIC if request.startswith(EMITS) else "", 0) for request in requests]
+    return items, max((place for place, item in enumerate(items) if item.topic), default=-1)
+
+
 class Follower:
     """Reads the length of a ledger, and subscribes after that read. After an error, it goes on with its cursor.
 
@@ -42,6 +48,7 @@ class Follower:
         self._name, self._reach, self._has_skipped, self._hits = name, reach, has_skipped, hits
         self._readings: list[Reading] = []
         self._reading: Reading | None = None
+        self._first_cursor = ""  # of the present reading
         self._task = asyncio.create_task(self._run())
         self._task.add_done_callback(lambda task: task.cancelled() or task.result())  # an error ends the run at once
 
@@ -64,6 +71,7 @@ class Follower:
         if self._reading is None:
             first, cursor = await handle.read(length, with_cursor=True, timeout=1)
             self._reading = Reading(self._name, TOPIC, first, cursor=cursor)
+            self._first_cursor = cursor
             self._readings.append(self._reading)
         async with handle.events(TOPIC, after=self._reading.cursor, timeout=1) as events:
             async for event in events:
@@ -72,8 +80,7 @@ class Follower:
 
     async def judge(self, requests: Sequence[str]) -> None:
         """Checks that the follower gets the events of all these requests of its ledger. Raises Violation."""
-        items = [Item(TOPIC if request.startswith(EMITS) else "", 0) for request in requests]
-        last = max((place for place, item in enumerate(items) if item.topic), default=-1)
+        items, last = _items(requests)
         for _ in range(CAUGHT_UP_WITHIN * 10):
             if (now := self._reading) is not None and max([(now.first or 0) - 1, *now.places]) >= last:
                 break
@@ -82,6 +89,25 @@ class Follower:
             raise Violation(f"{self._name} does not get the event of the entry {last} within {CAUGHT_UP_WITHIN} s")
         for reading in self._readings:
             judge_reading(reading, items)
+
+    async def judge_kept(self, who: str, handle: Group, requests: Sequence[str]) -> None:
+        """Checks that a node still gives all events of the present reading. Raises Violation, or the errors of a call."""
+        items, last = _items(requests)
+        if self._reading is None or last < (self._reading.first or 0):
+            return
+        again = Reading(f"{self._name} at {who}", TOPIC, self._reading.first)
+        try:
+            async with asyncio.timeout(CAUGHT_UP_WITHIN), handle.events(TOPIC, after=self._first_cursor) as events:
+                async for event in events:
+                    again.note(event)
+                    if again.places[-1] >= last:
+                        break
+        except (EventsLost, TimeoutError) as error:
+            if isinstance(error, Refused):
+                raise
+            raise Violation(f"{again.who} gets only the events {again.places} once more: {error!r}") from error
+        judge_reading(again, items)
+        self._hits["kept events checked"] += len(again.places)
 
     async def judge_restored(self, handle: Group) -> None:
         """Checks that a restored group refuses the cursor of this follower. Raises Violation, or the errors of a call."""

@@ -25,8 +25,9 @@ from paxos.node.backup import BackupStream
 from paxos.offline.restore import restore
 from paxos.testing.cluster import SECOND, Disk, Replica, Violation
 from paxos.testing.faults import GROUPS
+from paxos.testing.ledgers import AnyLedger, Entry
 from paxos.testing.procedures import SlowOperator
-from paxos.testing.service import FIRST, Answers, Entry, NewLedger, Service, ServiceCluster
+from paxos.testing.service import FIRST, Answers, Service, ServiceCluster
 
 __all__ = ["run_with_restore"]
 
@@ -110,7 +111,7 @@ def _restore(
         disks = {node: _files(Path(directory)) for node, directory in made.directories.items()}
     kept = {group: n for group, n in acknowledged.items() if group in service.groups and group not in made.lost_groups}
     schedule = [replace(fault, target=min(fault.target, 4)) for fault in old.schedule if fault.kind in AGAIN]
-    with ServiceCluster(old.seed, 4, count, old.seconds, schedule, disks) as sim:
+    with ServiceCluster(old.seed, 4, count, old.seconds, schedule, disks, on_disk=old.on_disk) as sim:
         sim.connections.follow(old.connections)  # the backup has the results for the ids of the old clients
         for replica in sim.cluster.replicas:
             replica.set_wall_clock(old.cluster.now - sim.cluster.now)
@@ -139,7 +140,8 @@ class _RestoredService(Service):
 
     async def run(self) -> None:
         """Checks the restored states. Then the cluster grows to three voters, while clients and faults continue."""
-        await asyncio.gather(self._end_faults(), self._grow(), self._continue())
+        old_states = [self.state_faults.run(self._old.state_faults.seen)] if self._sim.on_disk else []
+        await asyncio.gather(self._end_faults(), self._grow(), self._continue(), *old_states)
         self._calm_since = self._sim.now
         await self._upgrade()
         await self._judge_all()
@@ -164,7 +166,7 @@ class _RestoredService(Service):
 
         async def read() -> tuple[int, list[Entry]]:
             handle = self._handle(self._any_node(), group)
-            return await handle.read(NewLedger.epoch(), timeout=1), (await handle.read(NewLedger.state(), timeout=1))[0]
+            return await handle.read(AnyLedger.epoch(), timeout=1), (await handle.read(AnyLedger.state(), timeout=1))[0]
 
         found = await self._repeat(group, "the first read", read)
         assert found is not None

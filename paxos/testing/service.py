@@ -5,6 +5,8 @@ in parts. Each group has a typed state machine that uses the agreed time and tim
 reaches one node after the other, and then an upgrade puts its rules in force and converts the state.
 
 Each state machine lists all that it has applied. At the end, ``judge`` compares this list with the answers to clients.
+
+The workload ``files`` is the same service with its state on disk: see :mod:`paxos.testing.disk_ledgers`.
 """
 
 from __future__ import annotations
@@ -13,19 +15,18 @@ import asyncio
 import itertools
 import math
 import random
-from collections import Counter, defaultdict, deque
-from collections.abc import Awaitable, Callable, Mapping, MutableSequence, Sequence
+from collections import Counter, defaultdict
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Any, Final, NamedTuple, TypeVar, cast
+from typing import Any, Final, TypeVar, cast
 from zlib import crc32
 
 from paxos.alarm import Alarm
 from paxos.api.client import Client
 from paxos.api.group import Group
 from paxos.api.node import Node
-from paxos.codec.classes import Transient
 from paxos.config import NodeOptions
 from paxos.errors import (
     KeyReused,
@@ -38,12 +39,13 @@ from paxos.errors import (
     UnknownVersion,
     VersionRefused,
 )
-from paxos.machine.commands import Query, command, query
-from paxos.machine.replicated import Replicated
+from paxos.machine.commands import Query
 from paxos.system.keys import Outcome
 from paxos.testing.cluster import EPOCH, SECOND, Disk, Violation
+from paxos.testing.disk_ledgers import ON_DISK, damage_ledger
 from paxos.testing.faults import Fault
-from paxos.testing.followers import EMITS, TOPIC, Follower
+from paxos.testing.followers import EMITS, Follower
+from paxos.testing.ledgers import IN_MEMORY, POISON, AnyLedger, AnyNewLedger, Entry, LastLedger, Ledger, NewLedger
 from paxos.testing.long_logs import TALLY, THREAD_TALLY, Tally, ThreadTally, TroubledTenant, Troubles, judge_logs
 from paxos.testing.many_groups import Majorities
 from paxos.testing.member_changes import ASKED_FOR
@@ -51,8 +53,9 @@ from paxos.testing.poisoned_values import Poisoned, SkippingOperator
 from paxos.testing.procedures import SlowOperator
 from paxos.testing.reused_names import WITNESS, ReusedNames, Witness
 from paxos.testing.simcluster import SimCluster
+from paxos.testing.state_faults import StateFaults
 
-__all__ = ["FIRST", "Answers", "Entry", "Ledger", "NewLedger", "Service", "ServiceCluster", "judge"]
+__all__ = ["FIRST", "Answers", "Service", "ServiceCluster", "judge"]
 
 T = TypeVar("T")
 
@@ -64,171 +67,12 @@ FIRST: Final = ""
 SERVED_WITHIN: Final = 90
 #: The longest time limit of a call that may go through a client, in seconds.
 LONGEST_CALL: Final = 3.0
-#: The request of the command that no node can apply.
-POISON: Final = "poison"
-#: Seconds from a command until its timer is due.
-TIMER: Final = 0.3
-#: The entries on one page of the new ledger.
-PAGE: Final = 8
 #: Faults set wall clocks wrong by an hour. The agreed time must stay within this many seconds of the right time.
 TIME_ERROR: Final = 2 * 3600
 #: The seconds by which the wall clock of a single node may be ahead.
 YEAR: Final = 365 * 86400
 #: All calls at a node must end within this many simulated seconds after the node has closed.
 ENDED_WITHIN: Final = 0.01
-
-
-class Entry(NamedTuple):
-    """The trace that one command, or one timer, leaves in a ledger."""
-
-    place: int
-    request: str
-    """The name of the request. A timer has an empty name."""
-    checksum: int
-    """The checksum of the payload."""
-    version: int
-    time: float
-    steady: float = 0.0
-
-
-class AnyLedger(Replicated):
-    """The commands and queries of all versions. Each subclass has its own layout of the state."""
-
-    emits = Entry
-
-    def note(self, request: str, payload: bytes) -> Entry:
-        """Adds an entry."""
-        raise NotImplementedError
-
-    def entries(self) -> list[Entry]:
-        raise NotImplementedError
-
-    def timers(self) -> MutableSequence[float]:
-        raise NotImplementedError
-
-    def announce(self, entry: Entry) -> Entry:
-        if entry.request.startswith(EMITS):
-            self.emit(TOPIC, entry)
-        return entry
-
-    @command
-    def enter(self, request: str, payload: bytes, timer: bool) -> Entry:
-        if timer:
-            self.timers().append(self.paxos.steady + TIMER)
-        return self.announce(self.note(request, payload))
-
-    @command
-    def poison(self) -> None:
-        """Fails on every node, after it has changed the state. ``judge`` finds the entry if a node keeps this state."""
-        self.emit(TOPIC, self.note(POISON, b""))
-        raise Poisoned
-
-    @query
-    def length(self) -> int:
-        return len(self.entries())
-
-    @query
-    def epoch(self) -> int:
-        return self.paxos.epoch
-
-    @query
-    def state(self) -> tuple[list[Entry], list[float]]:
-        return self.entries(), list(self.timers())
-
-    def wake_at(self) -> float | None:
-        return next(iter(self.timers()), None)
-
-    def wake(self) -> None:
-        timers = self.timers()
-        while timers and timers[0] <= self.paxos.steady:
-            del timers[0]
-        self.note("", b"")
-
-
-class Ledger(AnyLedger):
-    """The old code, which knows only version 1 of the rules."""
-
-    listed: list[Entry]
-    due: list[float]
-
-    def __init__(self) -> None:
-        self.listed, self.due = [], []
-
-    def note(self, request: str, payload: bytes) -> Entry:
-        self.listed.append(Entry(len(self.listed), request, crc32(payload), 1, self.paxos.now, self.paxos.steady))
-        return self.listed[-1]
-
-    def entries(self) -> list[Entry]:
-        return self.listed
-
-    def timers(self) -> MutableSequence[float]:
-        return self.due
-
-
-class NewLedger(AnyLedger):
-    """The new code. Version 2 has one more command and another layout, with a shared object and a transient attribute."""
-
-    versions: tuple[int, ...] = (1, 2)
-    pages: list[list[Entry]]
-    last_page: list[Entry]  # it is also in `pages`
-    due: deque[float]
-    count: Transient[int] = 0
-
-    def __init__(self) -> None:
-        self.last_page, self.due = [], deque()
-        self.pages = [self.last_page]
-
-    def upgrade_from(self, old: Ledger) -> None:
-        self.pages.insert(0, old.listed)
-        self.due.extend(old.due)
-
-    def after_restore(self) -> None:
-        self.count = sum(map(len, self.pages))
-
-    def note(self, request: str, payload: bytes) -> Entry:
-        if len(self.last_page) == PAGE:
-            self.last_page = []
-            self.pages.append(self.last_page)
-        context = self.paxos
-        self.last_page.append(Entry(self.count, request, crc32(payload), context.version, context.now, context.steady))
-        self.count += 1
-        return self.last_page[-1]
-
-    def entries(self) -> list[Entry]:
-        return [entry for page in self.pages for entry in page]
-
-    def timers(self) -> MutableSequence[float]:
-        return self.due
-
-    @command
-    def enter_new(self, request: str, payload: bytes) -> Entry:
-        return self.announce(self.note(request, payload))
-
-
-class LastLedger(NewLedger):
-    """The code after version 1 was retired."""
-
-    versions = (2,)
-
-
-class ThreadLedger(Ledger):
-    own_thread = True
-
-
-class NewThreadLedger(NewLedger):
-    own_thread = True
-
-
-class LastThreadLedger(LastLedger):
-    own_thread = True
-
-
-#: For each code, the same code on a thread of its own.
-_WITH_THREAD: Final[dict[type[AnyLedger], type[AnyLedger]]] = {
-    Ledger: ThreadLedger,
-    NewLedger: NewThreadLedger,
-    LastLedger: LastThreadLedger,
-}
 
 
 @dataclass(slots=True)
@@ -297,9 +141,9 @@ def judge(group: str, answers: Answers, entries: Sequence[Entry]) -> None:
 
 
 class ServiceCluster(SimCluster):
-    """The cluster of the service. The ``first`` nodes form it. ``code`` has the class that each node runs.
+    """The cluster of the service. The ``first`` nodes form it. ``code`` has the release that each node runs.
 
-    With the ``disks`` of a restore, all nodes begin with the new code.
+    With the ``disks`` of a restore, all nodes begin with the new code. With ``on_disk``, the ledgers are in files.
     """
 
     def __init__(
@@ -310,10 +154,15 @@ class ServiceCluster(SimCluster):
         seconds: float,
         schedule: Sequence[Fault],
         disks: Mapping[int, Disk] | None = None,
+        *,
+        on_disk: bool = False,
     ) -> None:
         dice = random.Random(f"service options {seed}")
         code = NewLedger if disks else Ledger
         self.code: dict[int, type[AnyLedger]] = dict.fromkeys(range(1, nodes + 1), code)
+        self.on_disk = on_disk
+        self.releases = ON_DISK if on_disk else IN_MEMORY
+        plain, with_thread = self.releases[code]
         self._disks = disks
         self._first = first
         self.troubles = Troubles()
@@ -323,8 +172,8 @@ class ServiceCluster(SimCluster):
         (self.procedure,) = random.Random(f"procedure {seed}").choices(["retire", "change members", ""], [2, 3, 15])
         long_log = self.procedure == "retire"  # then the logs still have the values of version 1
         super().__init__(
-            _WITH_THREAD[code] if self._first_has_thread else code,
-            kinds={KIND: code, THREAD_KIND: _WITH_THREAD[code], WITNESS: Witness},
+            with_thread if self._first_has_thread else plain,
+            kinds={KIND: plain, THREAD_KIND: with_thread, WITNESS: Witness},
             nodes=nodes, seed=seed, seconds=seconds, schedule=schedule, check_results=dice.random() < 0.9,
             on_alarm=self._reopen_if_asked, log_budget=1 << (24 if long_log else 20), segment_bytes=1 << 17, max_value=1 << 15,
             batch_bytes=dice.choice([1 << 10, 1 << 14]),
@@ -339,8 +188,9 @@ class ServiceCluster(SimCluster):
             self.cluster.allow_error(
                 UnknownVersion
             )  # a node with a new disk stops at old values, until it has a checkpoint
-        self._factories[node] = _WITH_THREAD[code] if self._first_has_thread else code
-        self._kinds[node] |= {KIND: code, THREAD_KIND: _WITH_THREAD[code], WITNESS: Witness}
+        plain, with_thread = self.releases[code]
+        self._factories[node] = with_thread if self._first_has_thread else plain
+        self._kinds[node] |= {KIND: plain, THREAD_KIND: with_thread, WITNESS: Witness}
 
     def _reopen_if_asked(self, alarm: Alarm) -> None:
         """Opens a node again if its alarm asks for it, as ``paxos serve`` does."""
@@ -384,7 +234,8 @@ class Service:
         #: The dice for the calls that go through a client. None: in this run, all calls are made at nodes.
         self._remote = random.Random(f"clients of the service {sim.seed}") if sim.seed % 7 in (0, 3) else None
         #: The subscriber of each group. None: in this run, the ledgers emit nothing.
-        self.followers: dict[str, Follower] | None = {} if sim.seed % 8 in (4, 5, 6) else None
+        self.followers: dict[str, Follower] | None = {} if sim.on_disk or sim.seed % 8 in (4, 5, 6) else None
+        self.state_faults = StateFaults(sim, self.hits, damage_ledger)
         self._connected: Client | None = None
         self._calm_since = sim.seconds  # the time of the last fault, or of the last step of an operator
 
@@ -399,6 +250,7 @@ class Service:
             self._end_faults(), self._change_tenants(), self._roll_out(), self._set_clocks(), self._reuse_names(),
             self._move_tenants(), self._set_one_clock(), self._close_a_node(), *([troubled.run()] if self._tenants else []),
             *(self._client(clients / self._rate) for _ in range(clients)),
+            *([self.state_faults.run()] if self._sim.on_disk else []),
         )  # fmt: skip
         if self._changing:
             await asyncio.sleep(ASKED_FOR + 1)  # until then, the last requests may still change the members
@@ -430,7 +282,7 @@ class Service:
     async def _caller(self, node: int, group: str) -> tuple[Group, type[AnyLedger]]:
         """Returns a handle, and the class for its calls. In some runs, half of the handles are those of a client."""
         if self._remote is None or self._remote.random() < 0.5:
-            return self._handle(node, group), self._sim.code[node]
+            return self._handle(node, group), self._sim.releases[self._sim.code[node]].plain
         if self._connected is None:
             self._connected = await self._sim.connect(breaks=0.1)
         self.hits["calls through a client"] += 1
@@ -599,14 +451,14 @@ class Service:
         try:
             if self._sim.code[node := self._any_node()] is not NewLedger:
                 return
-            entry = await self._handle(node, group).execute(NewLedger.enter_new(request, payload), timeout=1)
+            entry = await self._handle(node, group).execute(AnyNewLedger.enter_new(request, payload), timeout=1)
         except Refused as error:
             self.answers[group].refused.append(request)
             self.hits["too early" if isinstance(error, VersionRefused) else "refused"] += 1
         except OutcomeUnknown:
             self.hits["unknown"] += 1
         else:
-            if entry.version != 2:
+            if entry.version != 2 and not self._sim.on_disk:  # both versions on disk have this command
                 raise Violation(f"group {group!r} has applied a command of version 2 too early: {entry}")
             self._note(group, request, payload, entry)
 
@@ -659,16 +511,18 @@ class Service:
             handle = node if group == FIRST else node.group(group)
             if which < 2:
                 self.answers[group].asked[request] = self.real_time()
-                entry = await handle.execute(Ledger.enter(request, b"", False), key=(None, request)[which], timeout=60)
+                entry = await handle.execute(
+                    AnyLedger.enter(request, b"", False), key=(None, request)[which], timeout=60
+                )
                 self._note(group, request, b"", entry)
             elif which == 2:
-                await handle.read(Ledger.length(), timeout=60)
+                await handle.read(AnyLedger.length(), timeout=60)
             elif which == 3:
                 await handle.admin.checkpoint()
             elif which == 4:
                 await handle.wait_ready()
             else:
-                await node.group("unknown").read(Ledger.length(), timeout=60)
+                await node.group("unknown").read(AnyLedger.length(), timeout=60)
         except Refused:
             self.answers[group].refused.append(request)
         except (PaxosError, OSError):  # a checkpoint passes on the errors of its disk
@@ -712,7 +566,7 @@ class Service:
             await asyncio.sleep(dice.uniform(0.1, 0.8) * sim.seconds)
             with suppress(PaxosError):
                 node = self._any_node()
-                await self._handle(node, dice.choice(self.groups)).propose(sim.code[node].poison(), timeout=1)
+                await self._handle(node, dice.choice(self.groups)).propose(AnyLedger.poison(), timeout=1)
 
         if dice.random() < 1 / 3:
             await asyncio.gather(
@@ -828,12 +682,12 @@ class Service:
 
     async def _checkpoint_ledgers(self, id_: int) -> None:
         node = self._sim.node(id_)
-        await node.read(NewLedger.length())  # a node that has just started does not know all groups yet
+        await node.read(AnyLedger.length())  # a node that has just started does not know all groups yet
         names = [
             group.name for group in await node.groups() if group.kind in (KIND, THREAD_KIND) and id_ in group.voters
         ]
         for handle in (node, *map(node.group, names)):
-            await handle.read(NewLedger.length())
+            await handle.read(AnyLedger.length())
             await handle.admin.checkpoint()
 
     async def _judge_all(self) -> None:
@@ -874,14 +728,14 @@ class Service:
         async def execute_everywhere() -> None:
             for node in self._hosts(group):
                 request = f"{name} at node {node}"
-                entry = await self._handle(node, group).execute(NewLedger.enter_new(request, b""), key=request)
+                entry = await self._handle(node, group).execute(AnyNewLedger.enter_new(request, b""), key=request)
                 self._note(group, request, b"", entry)
 
         async def read_everywhere() -> dict[int, list[Entry]]:
             states = {}
             for node in self._hosts(group):
-                states[node], timers = await self._handle(node, group).read(NewLedger.state())
-                self.answers[group].epoch = await self._handle(node, group).read(NewLedger.epoch())
+                states[node], timers = await self._handle(node, group).read(AnyLedger.state())
+                self.answers[group].epoch = await self._handle(node, group).read(AnyLedger.epoch())
                 if timers:
                     raise NotAvailable(f"node {node} still has the timers {timers}")
             return states
@@ -899,5 +753,23 @@ class Service:
         judge(group, self.answers[group], entries)
         if self.followers and group in self.followers:
             await self.followers[group].judge([entry.request for entry in entries])
+        if self._sim.on_disk:
+            await self._repeat(group, "the kept results and events", partial(self._judge_kept, group, entries))
         self.answers[group].entries = list(entries)
         self.hits["timers"] += sum(not entry.request for entry in entries)
+
+    async def _judge_kept(self, group: str, entries: Sequence[Entry]) -> None:
+        """Checks that each voter has all results of keys, and all events. No replay brings them back to a state on disk."""
+        sent = self.answers[group].with_key
+        keyed = [entry for entry in entries if entry.request in sent]
+        for node in self._hosts(group):
+            handle = self._handle(node, group)
+            calls = [handle.execute(AnyLedger.enter(e.request, *sent[e.request]), key=e.request) for e in keyed]
+            for entry, result in zip(keyed, await asyncio.gather(*calls, return_exceptions=True), strict=True):
+                if isinstance(result, Refused | OutcomeUnknown) and not isinstance(result, KeyReused):
+                    raise result
+                if result != entry:
+                    raise Violation(f"node {node} gives {result!r} for the key of {entry} in group {group!r}")
+            self.hits["kept results checked"] += len(keyed)
+            if self.followers and group in self.followers:
+                await self.followers[group].judge_kept(f"node {node}", handle, [entry.request for entry in entries])

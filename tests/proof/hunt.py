@@ -4,7 +4,7 @@
     python -m proof.hunt explore SCOPE 0 0       # explores a scope
     python -m proof.hunt test FILE::NAME 0 0     # runs one test of the project
 
-KIND is cluster, groups, leases, moves, service, clients, "events SCENE", idle or log; see ``Mutant.hunt``. One line on stdout
+KIND is cluster, groups, leases, moves, service, files, sql, clients, "events SCENE", idle or log; see ``Mutant.hunt``. One line on stdout
 has the result. The exit status is CAUGHT if something was found. The variable PAXOS_LIKELY_SEED names a seed of the range that
 is played first.
 """
@@ -48,16 +48,16 @@ def _groups(seed: int) -> str | None:
     return run(Plan(nodes=0, seconds=10, groups=3), seed).violation
 
 
-def _service(seed: int) -> str | None:
+def _service(seed: int, workload: str = "service") -> str | None:
     from paxos.testing.campaign import Plan, run
 
-    return run(Plan(nodes=0, seconds=6, groups=None, workload="service"), seed).violation
+    return run(Plan(nodes=0, seconds=6, groups=None, workload=workload), seed).violation
 
 
-def _clients(seed: int) -> str | None:
+def _clients(seed: int, workload: str = "clients") -> str | None:
     from paxos.testing.campaign import Plan, run
 
-    return run(Plan(seconds=3, groups=None, workload="clients"), seed).violation
+    return run(Plan(seconds=3, groups=None, workload=workload), seed).violation
 
 
 def _events(scene: str, seed: int) -> str | None:
@@ -114,6 +114,7 @@ def main(arguments: Sequence[str]) -> int:
     plays = {
         "cluster": _cluster, "groups": _groups, "idle": _idle, "leases": _leases, "log": _log, "moves": _moves,
         "service": _service, "clients": _clients, "events": lambda seed: _events(scope[0], seed),
+        "files": lambda seed: _service(seed, "files"), "sql": lambda seed: _clients(seed, "sql"),
     }  # fmt: skip
     play = plays[kind]
     likely = int(os.environ.get("PAXOS_LIKELY_SEED", first))

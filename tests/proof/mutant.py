@@ -35,6 +35,8 @@ class Mutant:
     - ``leases``: campaigns of clusters with leases;
     - ``moves``: campaigns of clusters whose membership changes;
     - ``service``: campaigns with typed state machines, ``execute``, timers, tenants and a rolling upgrade;
+    - ``files``: the same with the state on disk;
+    - ``sql``: campaigns with the writers of a replicated database;
     - ``clients``: campaigns with clients whose connections break;
     - ``events SCENE``: campaigns with subscriptions or a recipe, also at such clients; SCENE is the name of a class;
     - ``idle``: idle clusters whose master is paused, cut off or killed;

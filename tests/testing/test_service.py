@@ -6,7 +6,8 @@ import pytest
 
 from paxos.testing.campaign import Outcome, Plan, run, workload_of
 from paxos.testing.cluster import EPOCH, SECOND, Violation
-from paxos.testing.service import Answers, Entry, judge
+from paxos.testing.ledgers import Entry
+from paxos.testing.service import Answers, judge
 
 NOW = EPOCH / SECOND
 #: A campaign in which one of these never happens has not tested it.
@@ -95,6 +96,8 @@ def test_a_mixed_campaign_has_all_workloads() -> None:
         "service",
         "clients",
         "events",
+        "files",
+        "sql",
     }
 
 

@@ -1,0 +1,87 @@
+"""A state machine on SQLite, with its own commands. The state may be larger than memory.
+
+python examples/stock.py --demo      one node that restarts, and replays nothing that it has stored
+"""
+
+import sqlite3
+import tempfile
+from collections.abc import Callable
+from contextlib import closing
+from pathlib import Path
+from typing import Any
+
+import paxos
+
+# Never use synchronous = off: after a loss of power, the file could be wrong and look sound.
+SETUP = """
+    pragma journal_mode = wal; pragma synchronous = normal;
+    create table if not exists stock (item text primary key, count integer not null);
+    create table if not exists marks (instance integer primary key, mark blob not null);
+"""
+
+
+class Stock(paxos.Replicated):
+    emits = str
+
+    @paxos.command(raises=ValueError)
+    def add(self, item: str, count: int) -> int:
+        if not 0 <= (total := self.count(item) + count) < 1 << 63:
+            raise ValueError(f"there cannot be {total} of {item!r}")
+        self.sql("insert or replace into stock values (?, ?)", item, total)
+        if total == 0:
+            self.emit("sold out", item)
+        return total
+
+    @paxos.query
+    def count(self, item: str) -> int:
+        return int(self.sql("select coalesce(max(count), 0) from stock where item = ?", item)[0][0])
+
+    def sql(self, statement: str, *values: object) -> list[Any]:
+        try:
+            return self.db.execute(statement, values).fetchall()
+        except sqlite3.DatabaseError as error:
+            if getattr(error, "sqlite_errorcode", 0) & 255 in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB):
+                raise paxos.DamagedState(f"{self.path}: {error}") from error  # the node rebuilds the state
+            raise
+
+    def open_files(self, directory: Path) -> None:
+        self.path = directory / "stock.db"
+        self.db = sqlite3.connect(self.path, isolation_level=None, check_same_thread=False)
+        for statement in [*SETUP.split(";"), "begin"]:  # from now on, a transaction is always open
+            self.sql(statement)
+
+    def close_files(self) -> None:
+        self.db.close()
+
+    def commit_instance(self, instance: int, mark: bytes, oldest: int) -> None:
+        self.sql("insert or replace into marks values (?, ?)", instance, mark)
+        self.sql("delete from marks where instance < ?", oldest)
+        self.sql("commit")
+        self.sql("begin")
+
+    def marks(self) -> list[tuple[int, bytes]]:
+        return self.sql("select instance, mark from marks order by instance")
+
+    def snapshot_files(self, directory: Path) -> Callable[[], None]:
+        pinned = sqlite3.connect(self.path, isolation_level=None, check_same_thread=False)
+        pinned.executescript("begin; select count(*) from marks")  # this connection sees no later commit
+
+        def copy() -> None:  # runs on another thread, while the node applies later instances
+            with closing(pinned), closing(sqlite3.connect(directory / "stock.db")) as target:
+                pinned.backup(target)
+
+        return copy
+
+    def restore_files(self, directory: Path) -> None:
+        self.close_files()
+        (directory / "stock.db").replace(self.path)
+        self.open_files(self.path.parent)
+
+
+if __name__ == "__main__":
+    with tempfile.TemporaryDirectory() as data:
+        for start in (1, 2):
+            with paxos.SyncNode.open(data, node_id=1, cluster={1: "127.0.0.1:27191"}, state_machine=Stock) as node:
+                node.wait_ready(30)
+                assert node.execute(Stock.add("pear", 5), key="delivery 17") == 5  # the key outlasts the restart
+                print(f"start {start}: {node.execute(Stock.add('pear', -1))} pears are left")

@@ -1,0 +1,135 @@
+"""The workload ``files``: the service with its ledgers in SQLite databases."""
+
+from __future__ import annotations
+
+import random
+import sqlite3
+from collections.abc import Callable, MutableSequence
+from contextlib import closing
+from pathlib import Path
+from typing import Final
+from zlib import crc32
+
+from paxos.errors import DamagedState
+from paxos.testing.ledgers import AnyLedger, AnyNewLedger, Code, Entry, LastLedger, Ledger, NewLedger
+
+__all__ = ["ON_DISK", "damage_ledger"]
+
+FILE: Final = "ledger.db"
+#: This file stands for damage. It has the name of the method that finds it. Each query and each snapshot finds it, too.
+DAMAGE: Final = "damage"
+FINDERS: Final = "open_files", "marks", "note", "commit_instance", "entries"
+
+_TABLES: Final = """
+    pragma page_size = 512; pragma journal_mode = wal; pragma synchronous = normal; pragma wal_autocheckpoint = 100;
+    begin;
+    create table if not exists entries (place integer primary key, request, checksum, version, time, steady);
+    create table if not exists timers (due);
+    create table if not exists marks (instance integer primary key, mark);
+    commit;
+"""
+
+
+class DiskLedger(AnyNewLedger):
+    """The old code. It keeps the entries and the timers in a database, in which a transaction is always open."""
+
+    def open_files(self, directory: Path) -> None:
+        self.folder = directory
+        self.db = sqlite3.connect(directory / FILE, isolation_level=None)
+        self.db.executescript(_TABLES)
+        self._begin()
+        self._notice("open_files")
+
+    def _begin(self) -> None:
+        self.db.execute("begin")
+        self.due: list[float] = [due for (due,) in self.db.execute("select due from timers order by rowid")]
+
+    def _notice(self, *finders: str) -> None:
+        if (damage := self.folder / DAMAGE).exists() and damage.read_text() in finders:
+            raise DamagedState(f"a fault has damaged {FILE}")
+
+    def close_files(self) -> None:
+        self.db.close()
+
+    def marks(self) -> list[tuple[int, bytes]]:
+        self._notice("marks")
+        return self.db.execute("select instance, mark from marks order by instance").fetchall()
+
+    def commit_instance(self, instance: int, mark: bytes, oldest: int) -> None:
+        self._notice("commit_instance")
+        self.db.execute("delete from timers")
+        self.db.executemany("insert into timers values (?)", [(due,) for due in self.due])
+        self.db.execute("insert or replace into marks values (?, ?)", (instance, mark))
+        self.db.execute("delete from marks where instance < ?", (oldest,))
+        self.db.execute("commit")
+        self.db.execute("begin")
+
+    def snapshot_files(self, directory: Path) -> Callable[[], None]:
+        self._notice(*FINDERS)
+        pinned = sqlite3.connect(self.folder / FILE, isolation_level=None)
+        pinned.execute("begin")
+        pinned.execute("select count(*) from marks").fetchall()
+
+        def copy() -> None:
+            with closing(pinned), closing(sqlite3.connect(directory / FILE)) as target:
+                pinned.backup(target)
+
+        return copy
+
+    def restore_files(self, directory: Path) -> None:
+        """Commits the marks of the node that has made the checkpoint. The node must not trust them after a crash."""
+        self.db.execute("rollback")
+        with closing(sqlite3.connect(directory / FILE)) as source:
+            source.backup(self.db)
+        self._begin()
+
+    def note(self, request: str, payload: bytes) -> Entry:
+        self._notice("note")
+        ((place,),) = self.db.execute("select coalesce(max(place) + 1, 0) from entries")
+        entry = Entry(place, request, crc32(payload), self.paxos.version, self.paxos.now, self.paxos.steady)
+        self.db.execute("insert into entries values (?, ?, ?, ?, ?, ?)", entry)
+        return entry
+
+    def entries(self) -> list[Entry]:
+        self._notice(*FINDERS)
+        return [Entry(*row) for row in self.db.execute("select * from entries order by place")]
+
+    def timers(self) -> MutableSequence[float]:
+        return self.due
+
+
+class NewDiskLedger(DiskLedger):
+    """The new code. It has the same commands and tables, and each entry shows the version in force."""
+
+    versions: tuple[int, ...] = (1, 2)
+
+
+class LastDiskLedger(NewDiskLedger):
+    """The code after version 1 was retired."""
+
+    versions = (2,)
+
+
+class ThreadDiskLedger(DiskLedger):
+    own_thread = True
+
+
+class NewThreadDiskLedger(NewDiskLedger):
+    own_thread = True
+
+
+class LastThreadDiskLedger(LastDiskLedger):
+    own_thread = True
+
+
+#: The releases, by their names.
+ON_DISK: Final[dict[type[AnyLedger], Code]] = {
+    Ledger: Code(DiskLedger, ThreadDiskLedger),
+    NewLedger: Code(NewDiskLedger, NewThreadDiskLedger),
+    LastLedger: Code(LastDiskLedger, LastThreadDiskLedger),
+}
+
+
+def damage_ledger(folder: Path, dice: random.Random) -> None:
+    """Damages the ledger in a folder."""
+    (folder / DAMAGE).write_text(dice.choice(FINDERS))

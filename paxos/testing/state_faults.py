@@ -1,0 +1,75 @@
+"""Faults that hit the state on disk. The workloads ``files`` and ``sql`` add them to the faults of their schedule."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from collections import Counter
+from collections.abc import Callable, Sequence
+from pathlib import Path
+
+from paxos.system.marks import REPAIRS
+from paxos.testing.cluster import Replica
+from paxos.testing.folders import Image, image_of, put_image
+from paxos.testing.simcluster import SimCluster
+
+__all__ = ["StateFaults"]
+
+
+class StateFaults:
+    """Cuts the power of nodes, damages their states, and puts other states into their folders.
+
+    The log and the checkpoints of a node can always replace its state. So these faults may hit all nodes. ``damage`` damages the
+    state in a folder, in a way that its state machine finds.
+    """
+
+    def __init__(self, sim: SimCluster, hits: Counter[str], damage: Callable[[Path, random.Random], object]) -> None:
+        self._sim = sim
+        self._hits = hits
+        self._spoil = damage
+        self._dice = random.Random(f"state faults {sim.seed}")
+        #: Earlier states of any node, each with its place in the data directory.
+        self.seen: list[tuple[Path, Image]] = []
+        self._damaged: Counter[tuple[Path, int]] = Counter()  # by the folder and the life of the process
+
+    async def run(self, foreign: Sequence[tuple[Path, Image]] = ()) -> None:
+        """Works until the other faults end. ``foreign`` has states of another cluster."""
+        sim, dice = self._sim, self._dice
+        self.seen += foreign
+        all_faults = self._lose_power, self._lose_power_everywhere, self._damage, self._exchange
+        faults = [fault for fault in all_faults if dice.random() < 0.6]
+        gap = dice.choice([0.3, 1])
+        while faults and sim.now + (pause := dice.expovariate(1 / gap)) < sim.seconds:
+            await asyncio.sleep(pause)
+            states = [(replica, state) for replica in sim.cluster.replicas for state in replica.folder.in_use]
+            if states:
+                replica, state = dice.choice(states)
+                self.seen.append((state.relative_to(replica.folder.path), image_of(state)))
+                dice.choice(faults)(*dice.choice(states))
+        self._hits["states set back"] += sum(replica.folder.set_back for replica in sim.cluster.replicas)
+
+    def _lose_power(self, replica: Replica, state: Path) -> None:
+        self._sim.cluster.crash(replica, power=True)
+
+    def _lose_power_everywhere(self, replica: Replica, state: Path) -> None:
+        for each in self._sim.cluster.replicas:
+            if each.up:
+                self._lose_power(each, state)
+
+    def _damage(self, replica: Replica, state: Path) -> None:
+        """Damages a state while its node runs."""
+        self._damaged[key := (state, self._sim.cluster.world.life(replica.index))] += 1
+        if self._damaged[key] < REPAIRS:  # the process may have begun with a damaged state
+            self._spoil(state, self._dice)
+            self._hits["states damaged"] += 1
+
+    def _exchange(self, replica: Replica, state: Path) -> None:
+        """Ends a node, and gives it no state, or that of another time, node, group or cluster."""
+        self._sim.cluster.crash(replica)
+        of_group = [each for each in self.seen if replica.folder.path / each[0] == state]
+        nothing: list[tuple[Path, Image]] = [(Path(), {})]
+        place, image = self._dice.choice(self._dice.choice([of_group or self.seen, self.seen, nothing]))
+        put_image(state, image)
+        replica.folder.replace(image_of(replica.folder.path))
+        origin = "no" if not image else "the same" if replica.folder.path / place == state else "another"
+        self._hits[f"states of {origin} group put in"] += 1
