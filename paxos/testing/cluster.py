@@ -101,6 +101,7 @@ class Watched(StateMachine):
         self.inner = self.__wrapped__ = inner
         self.applied = -1
         self.directory: Path | None = None  # the folder of the state machine, while it is open
+        self.pins = 0  # the functions of its snapshots that the node has not called yet
         self.commands_of = inner.commands_of  # type: ignore[misc]
         self.own_thread = inner.own_thread  # type: ignore[misc]
 
@@ -132,6 +133,21 @@ class Watched(StateMachine):
                 f"checkpoint that ends at instance {group.applied}"
             )
 
+    def _pinned(self, function: Callable[[], object] | None) -> Callable[[], object] | None:
+        if not callable(function):
+            return None
+        self.pins += 1
+
+        def call() -> object:
+            self.pins -= 1
+            return function()
+
+        return call
+
+    def _check_pins(self) -> None:
+        if self.pins:
+            raise Violation(f"node {self.node} closes or restores state machine {self.key} during its snapshot")
+
     def read(self, query: Any) -> object:
         return self.inner.read(query)
 
@@ -155,9 +171,10 @@ class Watched(StateMachine):
 class _WithStream(Watched):
     def snapshot(self, writer: SnapshotWriter) -> Any:
         self._check_snapshot()
-        return self.inner.snapshot(writer)
+        return self._pinned(self.inner.snapshot(writer))
 
     def restore(self, reader: SnapshotReader) -> None:
+        self._check_pins()
         self.inner.restore(reader)  # _Manager then calls ``restored``
         self._changed()
 
@@ -165,9 +182,10 @@ class _WithStream(Watched):
 class _WithFiles(Watched):
     def snapshot_files(self, directory: Path) -> Any:
         self._check_snapshot()
-        return self.inner.snapshot_files(directory)
+        return self._pinned(self.inner.snapshot_files(directory))
 
     def restore_files(self, directory: Path) -> None:
+        self._check_pins()
         self.inner.restore_files(directory)
         self._changed()
 
@@ -189,6 +207,7 @@ class _WithFolder(Watched):
 
     def close_files(self) -> None:
         if self.directory is not None:  # None: the process has ended
+            self._check_pins()
             self.replica.folder.closed(self.directory)
             self._close()
 

@@ -4,9 +4,9 @@
     python -m proof.hunt explore SCOPE 0 0       # explores a scope
     python -m proof.hunt test FILE::NAME 0 0     # runs one test of the project
 
-KIND is cluster, groups, leases, moves, service, files, sql, clients, "events SCENE", idle or log; see ``Mutant.hunt``. One line on stdout
-has the result. The exit status is CAUGHT if something was found. The variable PAXOS_LIKELY_SEED names a seed of the range that
-is played first.
+KIND is cluster, groups, leases, moves, service, files, sql, clients, "events SCENE", idle or log; see ``Mutant.hunt``. One line
+on stdout has the result. The exit status is CAUGHT if something was found. The variable PAXOS_LIKELY_SEED names a seed of the
+range that is played first.
 """
 
 from __future__ import annotations
