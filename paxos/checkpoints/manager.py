@@ -267,7 +267,7 @@ class CheckpointManager:
             not needed
             and log.formed
             and chosen.instance <= log.chosen
-            and (not older or any(last[id_] >= 0 for id_ in older if id_ != SYSTEM))
+            and (not older or (any(last[id_] >= 0 for id_ in older if id_ != SYSTEM) and self._state.can_replay()))
         ):
             return None
         if restore:
@@ -458,15 +458,15 @@ class CheckpointManager:
         if self._kept.newest is not None and applied + 1 == self.newest and not self._state.stopped:
             self._answer_callers(self._kept.newest, None)  # nothing was applied since the newest checkpoint
             return
+        if self.able and not self._state.stopped and self._state.unproven():
+            self._postponed = here
+            return
         if (why := UNABLE if not self.able else self._refusal()) is not None:
             self._alarms.log(logging.ERROR, "no checkpoint could be made: %s", why)
             self._answer_callers(None, StorageError(why))
             return
         assert chain is not None
         membership = self._engine.membership()
-        if self._state.unproven():
-            self._postponed = here
-            return
         if true_from(membership) > applied + 1:
             # The membership is newer than the applied instances, so this checkpoint must wait. Otherwise a node that
             # installs the checkpoint could not vote until it has learned the missing instances. Perhaps no voter could

@@ -37,6 +37,7 @@ from paxos.system.records import Check
 from paxos.system.results import OtherResults, ways_on
 from paxos.system.schemas import Code, SchemaPending
 from paxos.system.skip_list import ValueId, advice
+from paxos.system.wrong_state import note_wrong, refuse_if_wrong, why_wrong
 
 __all__ = ["Applier", "Reader"]
 
@@ -198,12 +199,21 @@ class Applier(Receiver):
     # -- a state on disk
 
     def open_files(self) -> None:
-        """Opens the stored states, and finds out how far they are. Call this first, at the start of the group."""
+        """Opens the stored states, and finds out how far they are. Raises StorageError if one must not be used.
+
+        Call this first, at the start of the group.
+        """
         if self.marked is not None:
-            self.marked.open(None)
+            self.marked.open_all(why_wrong(self._engine.files()))
             self.applied, self._claimed = min(self.marked.last.values()), max(self.marked.last.values())
             self.marked.results.jump_to(self.applied + 1)
             self.load_system()
+        self.machines.skips.begin(self.last())
+        if self._stores():
+            refuse_if_wrong(self._engine.files(), self.machines.last)
+
+    def _stores(self) -> bool:
+        return any([stores_state(each) for each in self._proposals.machines.values()])
 
     def load_system(self) -> None:
         """Prepares the system state for a replay from marks. The group may have to wait for a schema first."""
@@ -215,7 +225,7 @@ class Applier(Receiver):
 
     def close_files(self) -> None:
         """Closes the stored states, as soon as no other thread uses them."""
-        if self.marked is not None and (self.away or not self.applying):  # else its thread was left behind
+        if self.marked is not None:
             self.marked.close()
 
     def held(self) -> AbstractContextManager[None]:
@@ -243,6 +253,10 @@ class Applier(Receiver):
         """How often stored states were opened. It rises whenever one is replaced."""
         return 0 if self.marked is None else self.marked.openings()
 
+    def can_replay(self) -> bool:
+        """Returns whether the marks reach back to the system state. Otherwise the start needs a checkpoint."""
+        return self.marked is None or self.marked.reach_back()
+
     def readable(self) -> int:
         """Returns the number of instances that a read of a group with marks may count on. -1: it must wait."""
         return -1 if self._lacks_goal() else self.applied + 1
@@ -265,7 +279,7 @@ class Applier(Receiver):
         return True
 
     def repair(self, has_checkpoint: bool) -> None:
-        """Takes the group back to the time before instance 0, so that the replay builds the state again (rule 16)."""
+        """Takes the group back to the time before instance 0, so that the replay builds the state again (rule 58)."""
         marked, error = self.marked, self.damage
         assert marked is not None
         assert error is not None
@@ -274,7 +288,6 @@ class Applier(Receiver):
                 error, f"It was built again {REPAIRS} times within an hour. Check the disk and the state machine"
             )
             return
-        in_memory = [each for each in self._proposals.machines.values() if not stores_state(each)]
 
         def work() -> BaseException | None:
             try:
@@ -286,7 +299,7 @@ class Applier(Receiver):
         def done(failure: BaseException | None, no_thread: BaseException | None) -> None:
             if (failure := failure or no_thread) is not None:
                 self._give_up(error, f"The repair has raised {error_repr(failure)}. Remove the cause")
-            elif in_memory and not has_checkpoint:
+            elif marked.has_memory and not has_checkpoint:
                 self._give_up(
                     error, "Other state machines of the group are in memory, and have no checkpoint to go back to"
                 )
@@ -294,12 +307,14 @@ class Applier(Receiver):
                 marked.start_again(self.applied)
                 self.applied, self.chained = -1, False
                 self._claimed = min(self._claimed, max(marked.last.values()))
+                self.load_system()
 
         self.run_apart(work, done)
 
     def _give_up(self, error: DamagedState, why: str) -> None:
         text = f"the stored state is damaged: {error}. {why}"
         self._alarms.sound("state-damaged", "%s. This node applies no values until its restart, but still votes", text)
+        self.state.set_table_at(None if self.marked is None else self.marked.table_reached(self.applied))
         self.state.fail(error, text)
 
     # -- the fast path
@@ -402,7 +417,7 @@ class Applier(Receiver):
 
     def _apply_failed(self, instance: int, error: BaseException) -> None:
         if isinstance(error, OtherResults):
-            self.diverge(error.instance, self.explain(error))
+            self.diverge(error.instance, self.explain(error), own=error.own)
             return
         # Ctrl-C counts as a failure, too, because only a part of the instance may have been applied.
         self.resumes_from = None if self._is_too_old(error) else instance + 1
@@ -427,8 +442,20 @@ class Applier(Receiver):
             "its data directory until the new node votes"
         )
 
-    def diverge(self, instance: int, error: Diverged) -> None:
-        """Stops a group whose values or results differ from those of the majority (rule 19)."""
+    def diverge(self, instance: int, error: Diverged, *, own: bool = False) -> None:
+        """Stops a group whose values or results differ from those of the majority (rule 19).
+
+        ``own``: they only differ from those that this node has computed before its restart.
+        """
+        if self._stores() and (self.marked is not None or not own):
+            try:  # before the alarm, after which the program may end
+                note_wrong(self._engine.files(), f"this node was found to differ from others at instance {instance}")
+            except OSError as failure:
+                self._alarms.sound(
+                    "heal-failed",
+                    "this node cannot note that its stored state is wrong: %s. Before you restart the node, move the files of "
+                    "its state machines to another place", failure,
+                )  # fmt: skip
         self._alarms.sound("diverged", "%s", error, instance=instance)
         text = f"this node differs from other nodes at instance {instance} and has stopped applying: {error}"
         self.state.fail(error, text, differs=True)

@@ -150,7 +150,6 @@ class Group:
         """
         applier = self.applier
         applier.open_files()
-        applier.machines.skips.begin(applier.last())
         log = self.engine.recovered()
         applier.begin_replay(log.chosen)
         restores_later = applier.restores_apart and self.id != 0

@@ -32,7 +32,7 @@ from paxos.machine.rules import CONVERT, Rules, rules_of
 from paxos.machine.state import State, state_of
 from paxos.machine.statemachine import SnapshotReader, SnapshotWriter, StateMachine, has_marks, read_exactly
 
-__all__ = ["Replicated", "emit_into", "misfits", "serving", "states_of", "wake", "why_refused"]
+__all__ = ["Replicated", "convert_files", "emit_into", "misfits", "serving", "states_of", "wake", "why_refused"]
 
 M = TypeVar("M", bound=StateMachine)
 
@@ -65,7 +65,9 @@ class Replicated(StateMachine):
     All nodes call the same commands in the same order. So a command must not use clocks or random numbers.
 
     **State on disk.** With :meth:`open_files`, the attributes are no state, and may hold anything, such as a connection. The
-    class then writes its own snapshots.
+    class then writes its own snapshots. In a new version, only the newest class opens, commits and restores the files, and
+    the old object shares its attributes. ``open_files`` makes the tables of the oldest version. ``upgrade_from`` changes them,
+    in the transaction of its instance.
 
     **New versions.** The cluster stores the *schema* of the class: its state, its commands, and all classes in them. To change
     the schema, keep the old class as ``BankV1``. Give the new class ``versions = (1, 2)``, and a method
@@ -263,13 +265,14 @@ def _start(machine: Replicated, new: Replicated, *, newest: bool) -> _Running:
             "close_files(), commit_instance() and marks() in its place"
         )
     written = io.BytesIO()
-    if state.rules.older is not None:
+    older = None if state.rules.on_disk else state.rules.older  # a conversion of files cannot be tried out
+    if older is not None:
         state.write(new, written)
     running = _running[id(machine)] = _Running(state, written.getvalue())
     weakref.finalize(machine, _running.pop, id(machine), None).atexit = False
-    if state.rules.older is not None:
+    if older is not None:
         try:
-            _rehearse(machine, running, state.rules.older)
+            _rehearse(machine, running, older)
         except TypeError:
             del _running[id(machine)]
             raise
@@ -284,11 +287,13 @@ def _running_of(machine: Replicated) -> _Running:
 
 
 def _check_on_disk(kind: type[Replicated], rules: Rules) -> None:
-    if rules.older is not None:
+    if not all([each.on_disk for each in rules.chain]):
         raise TypeError(
-            f"{kind.__name__} has {CONVERT}(), which cannot convert a state on disk. Keep the commands as they are, and let "
-            "self.paxos.version decide what they do. For other commands, make a group of a new kind"
+            f"{kind.__name__}.{CONVERT} cannot move a state between memory and disk. Make a group of a new kind, and copy the "
+            "data with commands"
         )
+    if any([describe(each.owner).slots for each in rules.chain]) and rules.older is not None:
+        raise TypeError(f"{kind.__name__} shares its attributes with its old class, so neither may have __slots__")
     streams = kind.snapshot is not Replicated.snapshot and kind.restore is not Replicated.restore
     if not streams and kind.snapshot_files is StateMachine.snapshot_files:
         raise TypeError(
@@ -439,18 +444,39 @@ def serving(machine: M, *, changes: bool = False) -> M:
     running = _running.get(id(machine)) or _running_of(machine)
     rules = running.state.rules
     if rules.older is not None:
-        context = machine.paxos
-        if context.version < rules.versions.start:
-            if running.old is None:
-                running.old = _new_old(rules.older)
-                attach(running.old, context)
-                _running_of(running.old).record = running.record
-            return serving(running.old, changes=changes)  # type: ignore[return-value]
-        if running.old is not None:
+        if machine.paxos.version < rules.versions.start:
+            return serving(_old_of(machine, running), changes=changes)  # type: ignore[return-value]
+        if running.old is not None and not rules.on_disk:
             _take_over(machine, running, serving(running.old))
     if changes:
         running.changed = True
     return machine
+
+
+def _old_of(machine: Replicated, running: _Running) -> Replicated:
+    """Returns the object of the next older class."""
+    if running.old is None:
+        rules = running.state.rules
+        assert rules.older is not None
+        running.old = old = _new_old(rules.older)
+        attach(old, machine.paxos)
+        _running_of(old).record = running.record
+        if rules.on_disk:  # only the newest object opens the files
+            vars(machine).update(vars(old) | vars(machine))
+            object.__setattr__(old, "__dict__", vars(machine))
+    return running.old
+
+
+def convert_files(machine: StateMachine, before: int) -> None:
+    """Converts a state on disk, in the transaction of the instance that has raised the version from ``before``."""
+    if not isinstance(machine, Replicated):
+        return
+    running = _running_of(machine)
+    rules = running.state.rules
+    if rules.on_disk and rules.older is not None and before < rules.versions.start:
+        convert_files(old := _old_of(machine, running), before)
+        if rules.versions.start <= machine.paxos.version:
+            _call_without_caller(machine, CONVERT, partial(getattr(machine, CONVERT), old))
 
 
 def _take_over(machine: Replicated, running: _Running, old: Replicated) -> None:

@@ -306,7 +306,8 @@ class StateMachine:
         Commit this in one transaction with all that the instance has changed. Callers get results and events only afterwards.
 
         The commit need not wait for the disk. But a loss of power may only take away whole transactions, and only the newest
-        ones. The node then applies these instances again. Most marks have about 100 bytes, but some have many MB.
+        ones. The node then applies these instances again. Most marks have about 100 bytes, but some have many MB. A snapshot
+        may leave the marks out.
         """
 
     def marks(self) -> Iterable[tuple[int, bytes]]:

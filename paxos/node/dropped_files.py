@@ -10,6 +10,7 @@ from typing import Final
 from paxos.engine._node_engine import NodeEngine
 from paxos.log.freeing import remove_tree
 from paxos.logs import logger
+from paxos.system.folders import DISCARDED
 from paxos.system.group_table import GroupTable, group_of_file
 from paxos.tasks.runner import Task, Tasks
 
@@ -36,8 +37,11 @@ class DroppedFiles:
         self._requested = False  # whether `erase` was called after the present pass over the files began
 
     def erase(self) -> None:
-        """Deletes the files of all dropped groups soon. By then, the log says that they were dropped."""
-        if self._table.newest > len(self._table.rows):
+        """Deletes the files of all dropped groups soon. By then, the log says that they were dropped.
+
+        Also deletes the stored states of the groups that have left this node.
+        """
+        if self._table.newest > len(self._table.rows) or any(self._directory.glob(f"{DISCARDED}/*/*")):
             self._requested = True
             if self._erasing is None or self._erasing.done():
                 self._erasing = self._tasks.start(self._erase_until_none_is_left())
@@ -68,4 +72,7 @@ class DroppedFiles:
         for folder in self._directory.glob("group-*"):
             if folder.name[6:].isdecimal() and gone(int(folder.name[6:])):
                 remove_tree(folder, lambda: files.hurried)
+                names.append(folder.name)
+        for folder in list(self._directory.glob(f"{DISCARDED}/*/*")):  # an empty place may be about to get its folder
+            remove_tree(folder.parent, lambda: files.hurried)
         return len(names)

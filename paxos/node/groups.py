@@ -93,6 +93,7 @@ class Groups:
         self._early = False  # whether the table has groups that must wait until this node has joined the cluster
         self._meter: Meter | None = None
         self.first.state.watch(self._follow_own_place)
+        files.erase()  # an earlier process may have ended too soon
 
     def claim_thread(self) -> None:
         """Notes that the present thread is the applying thread. Another thread may have opened the node."""
@@ -272,6 +273,9 @@ class Groups:
                 group.state.move_away()
                 self._close(group, partial(NotAvailable, text))
                 group.engine.pause_delivery()
+                if group.applier.marked is not None:
+                    group.applier.marked.discard()
+                    self._files.erase()
 
     # -- any thread
 

@@ -290,6 +290,9 @@ class NodeRuntime:
         groups = self.groups.snapshot().values()
         stuck = (group for group in groups if group.applier.applying and group.applier.thread is None)
         self._ended = True
+        for group in groups:
+            if group.applier.marked is not None:
+                group.applier.marked.leave_open()
         next(stuck, self.first).leave_behind(seconds)
 
     def stop(self, seconds: float = 30.0) -> None:

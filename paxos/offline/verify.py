@@ -20,6 +20,7 @@ from paxos.log._files import Files
 from paxos.log._recovery import recover
 from paxos.offline.log import Progress, StoppedNode, silent
 from paxos.offline.records import Record
+from paxos.system.folders import SET_ASIDE
 from paxos.system.group_table import group_of_file
 from paxos.system.schemas import FILE as SCHEMAS
 
@@ -425,13 +426,20 @@ def _check_other_files(node: StoppedNode, report: Report) -> None:
         else:
             what = f"{size} bytes that are not part of the log"
             report.find(f"log/{name}", None, "left over", what, "The node ignores it.")
-    top = Path(node.path, "quarantine")
-    for place in sorted(top.iterdir()) if top.is_dir() else ():
-        note = place / "why.txt"
-        why = note.read_text(encoding="utf-8", errors="replace").strip() if note.is_file() else "no note says why"
-        size = sum(file.stat().st_size for file in place.rglob("*") if file.is_file())
-        report.find(
-            f"quarantine/{place.name}", None, "left over", f"a log that was set aside ({size} bytes): {why}",
-            "The node ignores it.",
-            "Keep it until this node votes again and no other node is damaged or missing: paxos recover can read it.",
-        )  # fmt: skip
+    for name, what, keep in (
+        (
+            "quarantine",
+            "log",
+            "this node votes again and no other node is damaged or missing: paxos recover can read it",
+        ),
+        (SET_ASIDE, "stored state", "its group works, and has all its data"),
+    ):
+        top = Path(node.path, name)
+        for place in sorted(top.iterdir()) if top.is_dir() else ():
+            note = place / "why.txt"
+            why = note.read_text(encoding="utf-8", errors="replace").strip() if note.is_file() else "no note says why"
+            size = sum(file.stat().st_size for file in place.rglob("*") if file.is_file())
+            report.find(
+                f"{name}/{place.name}", None, "left over", f"a {what} that was set aside ({size} bytes): {why}",
+                "The node ignores it.", f"Keep it until {keep}.",
+            )  # fmt: skip

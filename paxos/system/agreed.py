@@ -19,7 +19,7 @@ from paxos.engine._timeline import SAVED_BYTES, Timeline
 from paxos.errors import SchemaDiffers, UnknownVersion, kind_title, listed
 from paxos.machine.context import Context, attach
 from paxos.machine.inspection import UNVERSIONED, Span, known_versions, span_text
-from paxos.machine.replicated import serving, wake
+from paxos.machine.replicated import convert_files, serving, wake
 from paxos.machine.rules import classes_of
 from paxos.machine.statemachine import StateMachine, has_marks
 from paxos.system.answers import Answer, GivenMany, Runs, Step
@@ -201,9 +201,11 @@ class Agreed:
         self.in_force = self._next
         if self.in_force > self.known[1]:
             raise self._unknown(f"since instance {self._instance}, the cluster uses")
-        self._context.version = self.in_force
-        for machine in self._machines.values():
+        before, self._context.version = self._context.version, self.in_force
+        for id_, machine in self._machines.items():
             serving(machine)  # converts the state, if another class serves this version
+            if self._applies(id_):
+                convert_files(machine, before)
 
     def applies(self, machine: int) -> bool:
         """Returns whether the results of the present instance are known. A state machine may have stored it already."""
@@ -263,7 +265,8 @@ class Agreed:
         if self._resets_time:
             self._resets_time = False
             self.times.reset_time()
-        if self._with_timers:
+        # A stored state that is ahead of the replay may belong to a later version than its code would be told.
+        if self._with_timers and self._context.instance >= max(self._last.values(), default=-1):
             self.plan_wake()
 
     def plan_wake(self) -> None:
@@ -471,6 +474,7 @@ class Agreed:
         self._raise_format(saved.format)
         self.in_force = self._next = self._context.version = saved.in_force
         self.rows, self.kinds, self.schemas = saved.rows, saved.kinds, saved.schemas
+        self.unbound |= saved.unbound and bool(self.code.checksums)  # the repair of a stored state goes back
         self._check_schemas(used=not saved.unbound)
         self.times.restore(take(SAVED_BYTES))
         self._context.epoch = saved.epoch

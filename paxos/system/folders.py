@@ -4,6 +4,7 @@ state/<machine>/              a state machine of the first group
 group-<id>/state/<machine>/   a state machine of a named group
 .../<machine>.restoring       says that the folder beside it holds no state, because a restore has not ended
 set-aside/<number>/           a folder that the node no longer trusts, as state/, with the reason in why.txt
+    discarded/<number>/           a folder of a group that has left this node, until it is deleted
 """
 
 from __future__ import annotations
@@ -15,10 +16,11 @@ from typing import Final
 
 from paxos.log.freeing import remove_tree
 
-__all__ = ["SET_ASIDE", "STATE", "Folders"]
+__all__ = ["DISCARDED", "SET_ASIDE", "STATE", "Folders"]
 
 STATE: Final = "state"
 SET_ASIDE: Final = "set-aside"
+DISCARDED: Final = "discarded"
 
 
 class Folders:
@@ -68,23 +70,31 @@ class Folders:
 
     def set_aside(self, folder: Path, why: str) -> Path:
         """Moves a folder away, and leaves an empty one. Returns the new place. Nothing ever deletes it."""
-        top = self.root / SET_ASIDE
-        self._make(top)
-        number = max([int(name) for name in os.listdir(top) if name.isdecimal()], default=0)
-        while True:  # the thread of another group may take a number
-            number += 1
-            try:
-                (place := top / f"{number:03d}").mkdir(0o700)
-                break
-            except FileExistsError:
-                continue
+        place = self._new_place(SET_ASIDE)
         (place / "why.txt").write_text(f"{folder.relative_to(self.root)}: {why}\n", "utf-8", "replace")
         self.sync(place / "why.txt")
-        self.sync(top)
+        self.sync(place.parent)
         folder.rename(place / "state")
         self.sync(place)
         self._make(folder)
         return place
+
+    def discard(self, folder: Path) -> None:
+        """Moves a folder to the place that is deleted later. To delete it here would take too long."""
+        folder.rename(self._new_place(DISCARDED) / "state")
+        self.sync(folder.parent)  # the deletion must not reach the disk first
+
+    def _new_place(self, name: str) -> Path:
+        top = self.root / name
+        self._make(top)
+        number = max([int(each) for each in os.listdir(top) if each.isdecimal()], default=0)
+        while True:  # the thread of another group may take a number
+            number += 1
+            try:
+                (place := top / f"{number:03d}").mkdir(0o700)
+                return place
+            except FileExistsError:
+                continue
 
     def _make(self, folder: Path) -> None:
         if not folder.is_dir():

@@ -19,11 +19,11 @@ from typing import Final
 
 import msgspec
 
-from paxos.errors import Diverged
+from paxos.errors import DamagedState, Diverged
 from paxos.logs import logger
 from paxos.machine import samples
 from paxos.machine._checksums import Tally, checksum_of
-from paxos.machine.statemachine import StateMachine
+from paxos.machine.statemachine import StateMachine, has_marks
 from paxos.system.records import Check, Checksums, Samples
 
 __all__ = ["NO_SAMPLE", "OtherResults", "Results", "describe", "ways_on"]
@@ -90,8 +90,8 @@ class Results:
     """
 
     __slots__ = (
-        "_changed", "_machines", "_marked", "_newest", "_now", "_warned", "closed", "cost", "first", "marks", "objects",
-        "revision", "tail", "tally",
+        "_changed", "_damage", "_machines", "_marked", "_newest", "_now", "_warned", "closed", "cost", "first", "marks",
+        "objects", "revision", "tail", "tally",
     )  # fmt: skip
 
     def __init__(
@@ -118,6 +118,7 @@ class Results:
         self.cost = 0
         self._newest: Checksums | None = None  # saves a second sample of the same state
         self._warned = False
+        self._damage: DamagedState | None = None
 
     @property
     def unrecorded(self) -> bool:
@@ -171,8 +172,15 @@ class Results:
     def _bare(self, id_: int) -> StateMachine:
         return getattr(self._machines[id_], "__wrapped__", self._machines[id_])  # the simulator wraps state machines
 
+    def take_damage(self) -> DamagedState | None:
+        """Returns the damage that a sample of a stored state has found since the last call, or None."""
+        damage, self._damage = self._damage, None
+        return damage
+
     def _warn(self, id_: int, error: Exception) -> None:
-        if not self._warned:
+        if isinstance(error, DamagedState) and has_marks(self._machines[id_]):
+            self._damage = error
+        elif not self._warned:
             self._warned = True
             logger.warning(
                 "the state of %s is not compared, because a sample of it has raised %r", type(self._bare(id_)).__name__,

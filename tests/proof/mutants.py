@@ -17,6 +17,7 @@ from proof.mutants_events import EVENTS
 from proof.mutants_expiry import EXPIRY
 from proof.mutants_groups import GROUPS
 from proof.mutants_lock import LOCK
+from proof.mutants_marks import MARKS
 from proof.mutants_mastership import MASTERSHIP
 from proof.mutants_members import MEMBERS
 from proof.mutants_pages import PAGES
@@ -702,6 +703,7 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     *QUEUE,
     *EVENTS,
     *STATE,
+    *MARKS,
     *EXPIRY,
     *LOCK,
     *PAGES,

@@ -1,0 +1,629 @@
+"""State on disk: it is bound to its history (rule 56), a restart loses nothing (rule 57), and damage is repaired (rule 58)."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import io
+import shutil
+import sqlite3
+from collections.abc import Awaitable, Callable
+from pathlib import Path
+from typing import Any
+
+import msgspec
+import pytest
+
+import paxos
+from disk_machines import Added, Notes, Table, ThreadNotes, ThreadTable
+from marks import proofs
+from nodes import DEADLINE, book
+from paxos.checkpoints import maker
+from paxos.offline import verify
+from paxos.protocol._codec import checksum
+from paxos.system import marks
+from paxos.testing import SimCluster
+from proof.wrongwriter import substitute
+
+WAIT = 60.0
+
+
+def simulate(story: Callable[[SimCluster], Awaitable[None]], machine: Any = None, **options: Any) -> None:
+    async def whole() -> None:
+        await story(sim)
+
+    with SimCluster(machine, limit=600, **options) as sim:
+        sim.run(whole())
+
+
+async def until(sim: SimCluster, condition: Callable[[], object]) -> None:
+    end = sim.now + WAIT
+    while not condition():
+        assert sim.now < end, "the condition was not met in time"
+        await sim.sleep(0.05)
+
+
+def alarms(sim: SimCluster, node: int) -> dict[str, int]:
+    return dict(sim.node(node).status().result().alarms)
+
+
+def root(sim: SimCluster, node: int) -> Path:
+    return sim.cluster.replicas[node - 1].folder.path
+
+
+def set_aside(sim: SimCluster, node: int) -> list[str]:
+    """Returns the reasons of the states that a node has set aside."""
+    return [(each.parent / "why.txt").read_text() for each in sorted(root(sim, node).glob("set-aside/*/state"))]
+
+
+def side(sim: SimCluster, node: int, name: str = "") -> Any:
+    groups = sim.cluster.replicas[node - 1].groups
+    return groups.get(name) if name else groups.first
+
+
+async def same_system_states(sim: SimCluster, name: str = "") -> None:
+    await sim.sleep(4)  # an idle group records its checksums
+    await sim.settle()
+    states = set()
+    for node in range(1, len(sim.nodes) + 1):
+        side(sim, node, name).applier.machines.system.snapshot(state := io.BytesIO())
+        states.add(state.getvalue())
+    assert len(states) == 1
+
+
+def stored(folder: Path) -> dict[int, marks.Mark]:
+    with contextlib.closing(sqlite3.connect(folder / "db")) as db:
+        return {at: msgspec.msgpack.decode(data[4:], type=marks.Mark) for at, data in db.execute("select * from marks")}
+
+
+def forge(folder: Path, **fields: Any) -> None:
+    """Changes the newest mark, and gives the state a row that no node has written."""
+    instance, mark = max(stored(folder).items())
+    data = msgspec.msgpack.encode(msgspec.structs.replace(mark, **fields))
+    with contextlib.closing(sqlite3.connect(folder / "db")) as db, db:
+        head = checksum(data).to_bytes(4, "little") if fields else bytes(4)
+        db.execute("replace into marks values (?, ?)", (instance, head + data))
+        db.execute("insert into rows values (x'00')")
+
+
+class InMemory(paxos.Replicated):
+    emits = Added
+    count: int = 0
+
+    @paxos.command
+    def note(self) -> int:
+        self.count += 1
+        self.emit("memory", Added(str(self.count)))
+        return self.count
+
+
+class MoreNotes(Notes):
+    pass
+
+
+# -- the folder
+
+
+def test_each_group_has_a_folder_that_goes_with_it() -> None:
+    async def story(sim: SimCluster) -> None:
+        node = sim.node(1)
+        for name in ("alice", "bob"):
+            await (await node.create_group(name, kind="table", timeout=WAIT)).execute(name.encode(), timeout=WAIT)
+        alice, bob = (sim.machine(1, group=name) for name in ("alice", "bob"))
+        await node.drop_group("alice", timeout=WAIT)
+        await until(sim, lambda: not alice.directory.parent.parent.exists())
+        assert (alice.calls[0], alice.calls[-1]) == ("open_files", "close_files")
+        assert await (await node.create_group("alice", kind="table", timeout=WAIT)).read(None, timeout=WAIT) == []
+
+        await node.admin.set_voters("bob", [2, 3], timeout=WAIT)
+        await until(sim, lambda: not bob.directory.exists() and not any(root(sim, 1).glob("discarded/*")))
+        await node.admin.set_voters("bob", [1, 2, 3], timeout=WAIT)
+        assert await node.group("bob").read(None, timeout=WAIT) == [b"bob"]
+        assert not set_aside(sim, 1)
+
+    simulate(story, kinds={"table": Table})
+
+
+def test_a_restore_that_was_broken_off_is_no_state() -> None:
+    class Torn(Table):
+        breaks = True
+
+        def restore_files(self, directory: Path) -> None:
+            super().restore_files(directory)  # now the folder has the marks of the checkpoint
+            if Torn.breaks:
+                self.db.execute("delete from rows")
+                self.db.commit()
+                raise OSError("the disk has failed")
+
+    async def story(sim: SimCluster) -> None:
+        await sim.execute(b"a")
+        await sim.node(1).admin.checkpoint()
+        await sim.crash(1)
+        shutil.rmtree(root(sim, 1) / "state")
+        assert not sim.cluster.replicas[0].start()
+        Torn.breaks = False
+        assert await (await sim.start(1)).read(None, timeout=WAIT) == [b"a"]
+
+    simulate(story, Torn, nodes=1, check_results=False)
+
+
+class Streamed(Table):
+    snapshot_files, restore_files = paxos.StateMachine.snapshot_files, paxos.StateMachine.restore_files
+
+    def snapshot(self, writer: paxos.SnapshotWriter) -> None:
+        writer.write(repr(self.select()).encode())
+
+    def restore(self, reader: paxos.SnapshotReader) -> None:
+        raise NotImplementedError
+
+
+class WithoutMarks(paxos.StateMachine):
+    """Stands for a state that the state machine stores in a place of its own."""
+
+    def __init__(self) -> None:
+        self.last, self.odd = -1, False
+
+    def last_applied(self) -> int:
+        return self.last
+
+    def apply_batch(self, instance: int, values: Any) -> list[object]:
+        self.last = instance
+        return [self.odd] * len(values)
+
+    def snapshot(self, writer: paxos.SnapshotWriter) -> None:
+        writer.write(b"%d" % self.last)
+
+    def restore(self, reader: paxos.SnapshotReader) -> None:
+        self.last = int(reader.read(20))
+
+
+@pytest.mark.parametrize("machine", [Streamed, WithoutMarks])
+def test_an_empty_stored_state_gets_no_mirror(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, machine: Any) -> None:
+    monkeypatch.setattr(maker, "SMALL_IN_MEMORY", 0)
+    monkeypatch.setattr(maker, "Mirror", None)
+    with paxos.SyncNode.open(tmp_path, node_id=1, cluster=book(1), state_machine=machine) as node:
+        node.execute(b"x", timeout=DEADLINE)
+        assert node.admin.checkpoint() > 0
+    assert not list(tmp_path.glob("state/0/db-wal")), "the node has closed the files"
+
+
+def test_mistakes_are_refused_at_once() -> None:
+    class Half(paxos.StateMachine):
+        apply, open_files = Table.apply, Table.open_files
+
+    class Both(Table):
+        last_applied = WithoutMarks.last_applied
+
+    class NoSnapshot(Notes):
+        snapshot_files, restore_files = paxos.StateMachine.snapshot_files, paxos.StateMachine.restore_files
+
+    class Emits(InMemory):
+        def last_applied(self) -> int:
+            return -1
+
+    class Moved(Notes):
+        versions = (1, 2)
+
+        def upgrade_from(self, old: InMemory) -> None: ...
+
+    for kind, words in [
+        (Half, r"has open_files\(\) but no close_files"), (Both, "Remove last_applied"), (NoSnapshot, r"Define snapshot\(\)"),
+        (Emits, r"marks\(\) in its place"), (Moved, "between memory and disk"),
+    ]:  # fmt: skip
+        with pytest.raises(paxos.ConfigError, match=words):
+            kind().check()
+
+
+# -- a state is bound to its history
+
+
+@pytest.mark.parametrize(
+    ("fields", "why"),
+    [
+        ({"chain": 1}, "are not those in the log"),
+        ({"incarnation": bytes(16)}, "another log"),
+        *proofs(
+            ({"signature": b"x" * 16}, "another cluster"), ({"group": 7}, "group with id 7"), ({}, "wrong checksum")
+        ),
+    ],
+)
+def test_a_state_with_a_wrong_mark_is_set_aside(fields: dict[str, Any], why: str) -> None:
+    async def story(sim: SimCluster) -> None:
+        await sim.execute(b"a")
+        await sim.settle()
+        await sim.crash(3)
+        forge(root(sim, 3) / "state/0", **fields)
+        node = await sim.start(3)
+        assert b"\0" not in await node.read(None, consistency="stale", timeout=WAIT)
+        assert await node.read(None, timeout=WAIT) == [b"a"]
+        assert alarms(sim, 3) == {"state-set-aside": 1}
+        assert [why in each for each in set_aside(sim, 3)] == [True]
+
+    simulate(story, Table)
+
+
+def test_a_checkpoint_shows_a_wrong_chain() -> None:
+    async def story(sim: SimCluster) -> None:
+        await sim.execute(b"a")
+        await sim.node(1).admin.checkpoint()
+        await sim.crash(1)
+        forge(root(sim, 1) / "state/0", chain=1)
+        assert await (await sim.start(1)).read(None, timeout=WAIT) == [b"a"]
+
+    simulate(story, Table, nodes=1, check_results=False)
+
+
+def test_a_state_ahead_of_its_log_serves_nothing() -> None:
+    async def story(sim: SimCluster) -> None:
+        await sim.execute(b"a")
+        await sim.settle()
+        old = sim.cluster.world.snapshot(2)
+        await sim.execute(b"b")
+        await sim.settle()
+        await sim.crash(3)
+        sim.cluster.world.unjudged()
+        sim.cluster.world.restore(2, old)
+        sim.partition([1, 2], [3])
+        node = await sim.start(3)
+        with pytest.raises(paxos.NotAvailable):
+            await node.read(None, consistency="stale", timeout=5)
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(node.admin.checkpoint(), 5)
+
+    simulate(story, Table)
+
+
+class Fickle(Table):
+    odd = False
+
+    def apply(self, instance: int, value: bytes) -> object:
+        self.insert(value + b"?" * self.odd)
+        return self.odd
+
+
+async def differ(sim: SimCluster) -> None:
+    """Gives node 3 other results than the other nodes."""
+    sim.cluster.may_raise = (paxos.Diverged,)
+    sim.cluster.compare = lambda *_: None  # type: ignore[method-assign]
+    sim.machine(3).odd = True
+    await sim.node(1).execute(b"a", timeout=WAIT)
+    await until(sim, lambda: "diverged" in alarms(sim, 3))
+
+
+def test_a_state_that_was_found_to_differ_is_built_again() -> None:
+    async def story(sim: SimCluster) -> None:
+        await differ(sim)
+        for _ in range(2):
+            assert await (await sim.deploy(3)).read(None, timeout=WAIT) == [b"a"]
+            assert len(set_aside(sim, 3)) == 1
+
+    simulate(story, Fickle)
+
+
+def test_a_state_without_marks_that_was_found_to_differ_does_not_go_on() -> None:
+    disks = {"last": -1}
+
+    def kept() -> WithoutMarks:
+        machine = WithoutMarks()
+        machine.last = disks["last"]
+        return machine
+
+    async def story(sim: SimCluster) -> None:
+        await differ(sim)
+        disks["last"] = sim.machine(3).last
+        await sim.crash(3)
+        for _ in range(2):
+            assert not (replica := sim.cluster.replicas[2]).start()
+            assert "has stored a state that may be wrong" in str(replica.error)
+        disks["last"] = -1
+        await (await sim.start(3)).execute(b"b", timeout=WAIT)
+        disks["last"] = sim.machine(3).last
+        await (await sim.deploy(3)).execute(b"c", timeout=WAIT)
+
+    simulate(story, kept)
+
+
+@pytest.mark.proof
+def test_a_node_with_a_wrong_value_heals_its_state_too() -> None:
+    async def story(sim: SimCluster) -> None:
+        sim.cluster.may_raise = (paxos.Diverged,)
+        sim.cluster.compare = lambda *_: None  # type: ignore[method-assign]
+        for value in (b"value 1", b"value 2", b"value 3"):
+            await sim.node(1).propose(value, timeout=WAIT)
+        await sim.settle()
+        world = sim.cluster.world
+        instance = min(at for at, mark in stored(sim.machine(3).directory).items() if mark.results)
+        head, files, rest = world.snapshot(2)
+        await sim.crash(3)
+        ((name, segment),) = [(name, bytearray(data)) for name, data in files if name.endswith(".seg")]
+        assert substitute(segment, instance, b"9")
+        world.unjudged()
+        world.restore(2, (head, [*(dict(files) | {name: bytes(segment)}).items()], rest))
+        await sim.start(3)
+        await until(sim, lambda: "diverged" in alarms(sim, 3))
+        assert sim.machine(3).select()[0] == b"value 9"
+        await sim.sleep(1)
+        assert await (await sim.deploy(3)).read(None, timeout=WAIT) == [b"value 1", b"value 2", b"value 3"]
+        assert {"log-set-aside", "state-set-aside"} <= alarms(sim, 3).keys()
+
+    simulate(story, Table)
+
+
+@pytest.mark.proof
+def test_a_state_with_a_skipped_value_is_built_again() -> None:
+    class Poisoned(Table):
+        def apply(self, instance: int, value: bytes) -> object:
+            return super().apply(instance, value) if value != b"poison" else 1 / 0
+
+    async def story(sim: SimCluster) -> None:
+        sim.cluster.may_raise = (ZeroDivisionError, paxos.Diverged, paxos.StateMachineFailed)
+        sim.cluster.compare = lambda *_: None  # type: ignore[method-assign]
+        await (await sim.deploy(3, Table)).execute_many([b"a", b"poison"], timeout=WAIT)
+        await until(sim, lambda: all(side(sim, node).error for node in (1, 2)))
+        await sim.node(1).admin.skip(*side(sim, 1).applier.machines.failed)
+        await until(sim, lambda: all("value-skipped" in alarms(sim, node) for node in (1, 2, 3)))
+        for node in (1, 2, 3):
+            await sim.deploy(node)
+        assert [await node.read(None, timeout=WAIT) for node in sim.nodes] == [[b"a"]] * 3
+        assert [len(set_aside(sim, node)) for node in (1, 2, 3)] == [0, 0, 1]
+
+    simulate(story, Poisoned)
+
+
+# -- a restart loses nothing
+
+
+@pytest.mark.parametrize(
+    ("machine", "name", "base"),
+    [
+        (Notes, "", "log"),
+        (ThreadNotes, "g", "mark"),
+        *proofs(
+            (Notes, "", "mark"), (Notes, "g", "checkpoint"), (ThreadNotes, "", "checkpoint"), (Notes, "g", "too large")
+        ),
+    ],
+)
+def test_results_and_events_survive_a_restart(
+    monkeypatch: pytest.MonkeyPatch, machine: Any, name: str, base: str
+) -> None:
+    monkeypatch.setattr(marks, "WHOLE_AFTER", 4000 if base in ("mark", "too large") else 1 << 30)
+    monkeypatch.setattr(marks, "LARGEST_WHOLE", 100 if base == "too large" else 1 << 20)
+
+    async def story(sim: SimCluster) -> None:
+        await sim.node(1).create_group("g", kind="notes", timeout=WAIT)
+
+        def at(node: int) -> paxos.Group:
+            return sim.node(node).group(name) if name else sim.node(node)
+
+        _, cursor = await at(1).read(machine.texts(), with_cursor=True, timeout=WAIT)
+        for number in range(12):
+            await at(1).execute(machine.add(str(number)), key=str(number), timeout=WAIT)
+            if number == 5 and base in ("checkpoint", "too large"):
+                await at(3).admin.checkpoint()
+        await at(1).execute(machine.add("ping"), timeout=WAIT)
+        await until(sim, lambda: "pong" in sim.machine(3, group=name).select())
+        folder = sim.machine(3, group=name).directory
+        await sim.crash(3)
+        assert (min(stored(folder)) > 0) == (base in ("mark", "too large"))
+        await sim.start(3)
+        await sim.settle()
+        assert [await at(3).execute(machine.add(str(n)), key=str(n), timeout=WAIT) for n in range(12)] == [
+            *range(1, 13)
+        ]
+        async with at(3).events(after=cursor) as events:
+            assert [(await events.get(WAIT)).value.text for _ in range(14)] == [*map(str, range(12)), "ping", "pong"]
+        assert not {"insert", "restore_files"} & set(sim.machine(3, group=name).calls)
+        await same_system_states(sim, name)
+        assert not alarms(sim, 3)
+
+    simulate(story, machine, kinds={"notes": machine})
+
+
+@pytest.mark.parametrize("machine", proofs(Notes, ThreadNotes))
+def test_a_fetched_checkpoint_replaces_an_older_state(machine: Any) -> None:
+    async def story(sim: SimCluster) -> None:
+        await sim.execute(machine.add("old"))
+        await sim.settle()
+        await sim.crash(3)
+        await sim.node(1).execute(machine.add("missed"), key="k", timeout=WAIT)
+        for node in (sim.node(1), sim.node(2)):
+            while not (await node.status()).first_kept:
+                await node.execute_many([machine.add("x" * 60_000)] * 5, timeout=WAIT)
+                await node.admin.checkpoint()
+        for fetches in (True, False):
+            node = await sim.deploy(3)
+            assert await node.execute(machine.add("missed"), key="k", timeout=WAIT) == 2
+            assert ("restore_files" in sim.machine(3).calls) == fetches
+            assert not alarms(sim, 3)
+        await same_system_states(sim)
+
+    simulate(story, machine)
+
+
+def test_the_checksums_of_results_survive_a_restart() -> None:
+    class Varied(Table):
+        def apply(self, instance: int, value: bytes) -> object:
+            return {b"none": None, b"list": [1, "a"], b"long": bytes(5000), b"set": {1}}[value]
+
+    async def story(sim: SimCluster) -> None:
+        for value in (b"none", b"list", b"long", b"set"):
+            await sim.node(1).execute(value, key=value, timeout=WAIT)
+        before = side(sim, 1).applier.machines.results.tally.total
+        node = await sim.deploy(1)
+        await node.read(None, timeout=WAIT)
+        tally = side(sim, 1).applier.machines.results.tally
+        assert (tally.known, tally.total) == (True, before)
+        assert [await node.execute(value, key=value) for value in (b"none", b"list")] == [None, [1, "a"]]
+        for value in (b"long", b"set"):
+            with pytest.raises(paxos.ResultNotKept):
+                await node.execute(value, key=value)
+
+    simulate(story, Varied, nodes=1)
+
+
+@pytest.mark.parametrize("seed", [0, *proofs(1, 2, 3, 4, 5)])
+def test_several_state_machines_lose_different_instances(monkeypatch: pytest.MonkeyPatch, seed: int) -> None:
+    monkeypatch.setattr(marks, "WHOLE_AFTER", 4000)
+
+    async def story(sim: SimCluster) -> None:
+        node = sim.node(1)
+        for turn in range(3):
+            for _ in range(3):
+                await asyncio.gather(
+                    node.execute(Notes.add("ping"), machine=0, timeout=WAIT),
+                    node.execute(InMemory.note(), machine=1, timeout=WAIT),
+                    node.execute(MoreNotes.add("ping"), machine=2, timeout=WAIT),
+                )
+            if turn:
+                await sim.node(3).admin.checkpoint()
+                await node.execute(InMemory.note(), machine=1, timeout=WAIT)
+            await sim.crash(3, power=True)
+            await sim.start(3)
+            await sim.settle()
+        assert not alarms(sim, 3)
+        sim.machine(3, 2).damage = "insert"
+        await sim.node(3).execute(MoreNotes.add("x"), machine=2, timeout=WAIT)
+        await same_system_states(sim)
+        assert sim.machine(3, 1).count == 11
+
+    simulate(story, {0: Notes, 1: InMemory, 2: MoreNotes}, seed=seed)
+
+
+class NotesV2(Notes):
+    versions = (1, 2)
+
+    def upgrade_from(self, old: Notes) -> None:
+        self.db.execute("insert into rows values ('upgraded')")
+        self.db.execute("alter table rows rename column value to text")
+        self.emit("notes", Added("upgraded"))
+
+    @paxos.command
+    def count(self) -> int:
+        return int(self.db.execute("select count(text) from rows").fetchone()[0])
+
+    def wake_at(self) -> None:
+        return None
+
+
+def test_an_upgrade_converts_the_files_once() -> None:
+    async def story(sim: SimCluster) -> None:
+        await sim.execute(Notes.add("a"))
+        node = await sim.deploy(1, NotesV2)
+        assert await node.execute(NotesV2.add("b"), timeout=WAIT) == 2
+        assert await node.admin.upgrade(timeout=WAIT) == 2
+        for damage in ("", "", "commit_instance"):
+            sim.machine(1).damage = damage
+            assert await sim.node(1).execute(NotesV2.count(), timeout=WAIT) == 3
+            assert side(sim, 1).applier.machines.system.events.end == 3
+            await (await sim.deploy(1)).wait_ready(WAIT)
+
+    simulate(story, Notes, nodes=1)
+
+
+# -- a damaged state
+
+
+@pytest.mark.parametrize(
+    ("machine", "method", "nodes", "checkpoint"),
+    [
+        (Notes, "insert", 1, False),
+        (ThreadNotes, "commit_instance", 1, True),
+        (Notes, "select", 1, True),
+        *proofs(
+            (ThreadNotes, "snapshot_files", 1, False),
+            (Notes, "commit_instance", 3, True),
+            (ThreadNotes, "select", 3, False),
+        ),
+    ],
+)
+def test_a_damaged_state_is_built_again(machine: Any, method: str, nodes: int, checkpoint: bool) -> None:
+    async def story(sim: SimCluster) -> None:
+        node, client = sim.node(1), await sim.connect(1)
+        await node.execute(machine.add("a"), key="a", timeout=WAIT)
+        if checkpoint:
+            await node.admin.checkpoint()
+        await node.create_group("dropped", kind="notes", timeout=WAIT)
+        other = await node.create_group("other", kind="notes", timeout=WAIT)
+        await node.drop_group("dropped", timeout=WAIT)
+        async with node.events() as events:
+            await node.execute(machine.add("b"), timeout=WAIT)
+            sim.machine(1).damage = method
+            if method == "select":
+                with contextlib.suppress(paxos.NotAvailable):  # a client may ask again by itself
+                    await client.read(machine.texts(), timeout=WAIT)
+                assert await node.read(machine.texts(), consistency="stale", timeout=WAIT) == ["a", "b"]
+            elif method == "snapshot_files":
+                with pytest.raises(paxos.PaxosError):
+                    await node.admin.checkpoint()
+            assert await node.execute(machine.add("c"), timeout=WAIT) == 3
+            await node.execute(machine.add("d"), timeout=WAIT)
+            assert [(await events.get(WAIT)).value.text for _ in range(3)] == ["b", "c", "d"]
+        assert await node.execute(machine.add("a"), key="a", timeout=WAIT) == 1
+        assert await other.execute(machine.add("x"), timeout=WAIT) == 1
+        assert await (await node.create_group("new", kind="notes", timeout=WAIT)).execute(machine.add("x")) == 1
+        assert alarms(sim, 1) == {"state-set-aside": 1}
+        await same_system_states(sim)
+
+    simulate(story, machine, kinds={"notes": machine}, nodes=nodes)
+
+
+@pytest.mark.parametrize("machine", [Table, *proofs(ThreadTable)])
+def test_repairs_have_an_end(machine: Any) -> None:
+    class Hopeless(machine):  # type: ignore[misc]
+        def apply(self, instance: int, value: bytes) -> object:
+            raise paxos.DamagedState("always")
+
+    async def story(sim: SimCluster) -> None:
+        sim.cluster.may_raise = (paxos.DamagedState,)
+        node = sim.node(1)
+        group = await node.create_group("g", kind="hopeless", timeout=WAIT)
+        with pytest.raises(paxos.StateMachineFailed, match="built again 3 times"):
+            await group.execute(b"a", timeout=WAIT)
+        assert alarms(sim, 1) == {"state-set-aside": 1, "state-damaged": 1}
+
+    simulate(story, kinds={"hopeless": Hopeless}, nodes=1)
+
+
+def test_a_digest_may_find_the_damage() -> None:
+    class Digested(Table):
+        def digest(self) -> object:
+            return self.select()
+
+    async def story(sim: SimCluster) -> None:
+        await sim.execute(b"a")
+        sim.machine(1).damage = "select"
+        await until(sim, lambda: set_aside(sim, 1))
+
+    simulate(story, Digested, nodes=1)
+
+
+def test_a_failed_commit_stops_the_group_and_loses_nothing() -> None:
+    class Full(Table):
+        def called(self, method: str) -> None:
+            if self.damage == method:
+                raise OSError("the disk is full")
+
+    async def story(sim: SimCluster) -> None:
+        sim.cluster.may_raise = (OSError,)
+        await sim.execute(b"a")
+        sim.machine(1).damage = "commit_instance"
+        with pytest.raises(paxos.StateMachineFailed):
+            await sim.node(1).execute(b"b")
+        await sim.node(1).create_group("g", kind="table", timeout=WAIT)
+        assert await (await sim.deploy(1)).read(None, timeout=WAIT) == [b"a", b"b"]
+        assert not set_aside(sim, 1)
+
+    simulate(story, Full, kinds={"table": Table}, nodes=1)
+
+
+def test_a_real_node_repairs_a_file_that_is_no_database(tmp_path: Path) -> None:
+    options: Any = {"node_id": 1, "cluster": book(1), "state_machine": Table}
+    with paxos.SyncNode.open(tmp_path, **options) as node:
+        node.execute(b"a", timeout=DEADLINE)
+        node.admin.checkpoint()
+        node.execute(b"b", timeout=DEADLINE)
+    (tmp_path / "state/0/db").write_bytes(b"garbage" * 1000)
+    with paxos.SyncNode.open(tmp_path, **options) as node:
+        assert node.read(None, timeout=DEADLINE) == [b"a", b"b"]
+    assert (tmp_path / "set-aside/001/state/db").read_bytes() == b"garbage" * 1000
+    assert "a stored state that was set aside" in str(verify(tmp_path))
