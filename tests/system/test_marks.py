@@ -22,7 +22,7 @@ from paxos.checkpoints import maker
 from paxos.offline import verify
 from paxos.protocol._codec import checksum
 from paxos.system import marks
-from paxos.testing import SimCluster
+from paxos.testing import SimCluster, cluster
 from proof.wrongwriter import substitute
 
 WAIT = 60.0
@@ -386,7 +386,7 @@ def test_a_state_with_a_skipped_value_is_built_again() -> None:
 def test_results_and_events_survive_a_restart(
     monkeypatch: pytest.MonkeyPatch, machine: Any, name: str, base: str
 ) -> None:
-    monkeypatch.setattr(marks, "WHOLE_AFTER", 4000 if base in ("mark", "too large") else 1 << 30)
+    monkeypatch.setattr(cluster, "WHOLE_AFTER", [4000 if base in ("mark", "too large") else 1 << 30])
     monkeypatch.setattr(marks, "LARGEST_WHOLE", 100 if base == "too large" else 1 << 20)
 
     async def story(sim: SimCluster) -> None:
@@ -463,7 +463,7 @@ def test_the_checksums_of_results_survive_a_restart() -> None:
 
 @pytest.mark.parametrize("seed", [0, *proofs(1, 2, 3, 4, 5)])
 def test_several_state_machines_lose_different_instances(monkeypatch: pytest.MonkeyPatch, seed: int) -> None:
-    monkeypatch.setattr(marks, "WHOLE_AFTER", 4000)
+    monkeypatch.setattr(cluster, "WHOLE_AFTER", [4000])
 
     async def story(sim: SimCluster) -> None:
         node = sim.node(1)
