@@ -1,4 +1,4 @@
-"""The errors of a commit. Code that catches the errors of ``sqlite3`` catches these, too."""
+"""The errors of a replicated database. Code that catches the errors of ``sqlite3`` catches these, too."""
 
 from __future__ import annotations
 
@@ -7,18 +7,24 @@ import sqlite3
 __all__ = ["MayBeCommitted", "NotCommitted", "Unavailable"]
 
 
-class NotCommitted(sqlite3.OperationalError):
+class _Explained(sqlite3.OperationalError):
+    # Handlers may expect these in each error that SQLite has reported.
+    sqlite_errorcode = sqlite3.SQLITE_IOERR
+    sqlite_errorname = "SQLITE_IOERR"
+
+
+class NotCommitted(_Explained):
     """The transaction was not committed, and never will be. You may run it again. The message says why."""
 
 
-class MayBeCommitted(sqlite3.OperationalError):
+class MayBeCommitted(_Explained):
     """The transaction may have been committed, or may be committed later. Read the data before you run it again.
 
     The message says why the outcome is not known.
     """
 
 
-class Unavailable(sqlite3.OperationalError):
+class Unavailable(_Explained):
     """The database cannot be opened or read now. The statement has changed nothing. The message says why.
 
     If the library has raised an error, such as :exc:`paxos.NotAvailable` or :exc:`paxos.UnknownGroup`, it is ``__cause__``.

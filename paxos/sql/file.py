@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 import logging
 import os
 import sqlite3
@@ -11,8 +12,7 @@ import time
 from asyncio import _get_running_loop  # asyncio exports it; it returns None outside a loop
 from collections.abc import Iterator
 from contextvars import ContextVar
-from dataclasses import dataclass
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from paxos.errors import NotAvailable, PaxosError
 from paxos.sql._vfs import Pages, describe, hold, release
@@ -31,11 +31,9 @@ _EPOCH: Final = slice(8)
 _logger: Final = logging.getLogger("paxos.sql")
 
 
-@dataclass
-class _Failure:
+class _Failure(NamedTuple):
     error: BaseException
     number: int
-    raised: bool = False
 
 
 # Each thread, task and greenlet has its own values.
@@ -51,7 +49,7 @@ def last_error() -> BaseException | None:
     it. None means that there was no such error yet.
     """
     failure = _failure.get()
-    return failure and failure.error
+    return None if failure is None else failure.error
 
 
 def last_writer() -> File:
@@ -342,6 +340,10 @@ class File(Pages):
     @staticmethod
     def failed(error: BaseException, number: int) -> bool:
         """Keeps an exception. Returns whether it must reach the program even through a plain connection."""
+        cause: BaseException | None = error if isinstance(error, sqlite3.Error) else None
+        while cause is not None:  # a traceback would keep the cursors of the caller alive, and with them their locks
+            cause.__traceback__ = cause.__context__ = None
+            cause = cause.__cause__
         _failure.set(_Failure(error, number))
         return (
             isinstance(error, KeyboardInterrupt | SystemExit) and threading.current_thread() is threading.main_thread()
@@ -351,7 +353,8 @@ class File(Pages):
     def reason(since: int) -> BaseException | None:
         """The exception of a call that began when there had been ``since`` failures."""
         failure = _failure.get()
-        if failure is None or failure.number <= since or failure.raised:
+        if failure is None or failure.number <= since:
             return None
-        failure.raised = True
+        # Nobody raises the copy, so it gets no traceback. Its number keeps it from a call that encloses this one.
+        _failure.set(_Failure(copy.copy(failure.error), 0) if isinstance(failure.error, sqlite3.Error) else None)
         return failure.error

@@ -1,0 +1,487 @@
+"""What a replicated database adds to a connection: errors, stale reads, damage, restores, waits, forks and ``run``."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import fcntl
+import gc
+import os
+import shutil
+import signal
+import sqlite3
+import struct
+import subprocess
+import sys
+import threading
+import time
+import weakref
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import paxos
+import paxos.sql
+from marks import proofs
+from nodes import DEADLINE
+from paxos.offline import restore
+from paxos.sql import MayBeCommitted, NotCommitted, Unavailable, file, session
+from paxos.sql.session import Session
+from process_cluster import wait_until
+from sql_site import Site, in_child
+
+
+def table(site: Site, *values: object, **options: Any) -> paxos.sql.Connection:
+    db = site.connect(**options)
+    db.executescript("begin; create table t (v)")
+    db.executemany("insert into t values (?)", [(value,) for value in values])
+    db.commit()
+    return db
+
+
+def values(db: sqlite3.Connection) -> list[object]:
+    return [value for (value,) in db.execute("select v from t")]
+
+
+def store(site: Site) -> str:
+    return site.session().locate(False).path
+
+
+def change_store(site: Site, statement: str) -> None:
+    with contextlib.closing(sqlite3.connect(store(site), DEADLINE)) as db, db:
+        db.execute(statement)
+
+
+# -- errors
+
+
+class OwnCursor(sqlite3.Cursor):
+    def execute(self, sql: str, parameters: Any = ()) -> Any:
+        return super().execute(sql, parameters)
+
+
+def in_block(db: sqlite3.Connection) -> None:
+    with db:
+        db.executescript("begin; insert into t values (2)")
+
+
+def by_blob(db: sqlite3.Connection) -> None:
+    with db.blobopen("t", "v", 1) as blob:
+        blob.write(b"b")
+
+
+INSERT, RETURNING = "insert into t values (2)", "insert into t values (2), (3) returning v"
+COMMITS: list[Callable[[sqlite3.Connection], object]] = [
+    lambda db: db.execute(INSERT),
+    lambda db: db.executemany(INSERT, [()]),
+    lambda db: db.executescript(INSERT),
+    lambda db: db.cursor(OwnCursor).execute(INSERT),
+    lambda db: db.cursor(sqlite3.Cursor).execute(INSERT),
+    lambda db: (db.execute("begin"), db.execute(INSERT), db.commit()),
+    lambda db: (db.execute("begin"), db.execute(INSERT), setattr(db, "isolation_level", None)),
+    lambda db: db.execute(RETURNING).fetchall(),
+    lambda db: db.execute(RETURNING).fetchmany(2),
+    lambda db: list(db.execute(RETURNING)),
+    lambda db: [(cursor := db.execute(RETURNING)).fetchone(), cursor.fetchone()],
+    lambda db: db.execute(RETURNING).close(),
+    lambda db: db.execute("vacuum"),
+    in_block,
+    by_blob,
+]
+
+
+def test_each_way_to_commit_raises_the_reason(site: Site, caplog: pytest.LogCaptureFixture) -> None:
+    db = table(site, "a")
+    for number, commit in enumerate(COMMITS):
+        site.fail_commits(MayBeCommitted(f"reason {number}"))
+        with pytest.raises(MayBeCommitted, match=f"reason {number}") as caught:
+            commit(db)
+        assert caught.value.sqlite_errorname == "SQLITE_IOERR"
+        assert (db.in_transaction, values(db)) == (False, ["a"])
+    site.fail_commits(NotCommitted("in a finalizer"))
+    db.execute(RETURNING)
+    assert "in a finalizer" in caplog.text
+    with pytest.raises(sqlite3.OperationalError, match="no such table"):
+        db.execute("select * from nothing")
+
+
+def test_a_plain_connection_has_its_reason_in_last_error(site: Site) -> None:
+    table(site)
+    db = site.closing(sqlite3.connect(site.uri(), uri=True, isolation_level=None))
+    site.fail_commits()
+
+    def fail(connection: sqlite3.Connection, message: str) -> weakref.ref[sqlite3.Cursor]:
+        cursor = connection.cursor()
+        with pytest.raises(sqlite3.OperationalError, match=message):
+            cursor.execute(INSERT)
+        return weakref.ref(cursor)
+
+    for cursor in (fail(site.connect(), "the test says so"), fail(db, "disk I/O error")):
+        gc.collect()
+        assert cursor() is None
+        assert isinstance(paxos.sql.last_error(), NotCommitted)
+    with ThreadPoolExecutor(1) as pool:
+        assert pool.submit(paxos.sql.last_error).result() is None
+
+
+def test_wrong_arguments_are_named(site: Site) -> None:
+    site.node.create_group("other", kind="other")
+    for group, cause in (("nothing", paxos.UnknownGroup), ("other", paxos.ConfigError), ("a/b?c", paxos.PaxosError)):
+        with pytest.raises(Unavailable, match=group[:3]) as caught:
+            site.connect(group=group)
+        assert isinstance(caught.value.__cause__, cause)
+    with pytest.raises(ValueError, match="reads must be"):
+        site.connect(reads="fresh")
+    with pytest.raises(TypeError, match="passwort"):
+        site.uri(passwort="")
+
+    class Own(sqlite3.Connection): ...
+
+    db = site.connect(factory=Own)
+    assert isinstance(db, Own)
+    assert isinstance(db, paxos.sql.Connection)
+
+
+# -- what a reader sees
+
+
+def test_only_a_linearizable_read_sends_a_message(site: Site) -> None:
+    site.patch.setattr(file, "_TRUSTED", 1e6)
+    writer, stale = table(site, 1), site.connect(reads="stale")
+    assert values(stale) == [1]
+    writer.execute(INSERT)
+    asked: list[bool] = []
+    locate = Session.locate
+    site.patch.setattr(Session, "locate", lambda self, stale: asked.append(stale) or locate(self, stale))
+    assert (values(stale), asked) == ([1, 2], [])
+    assert (values(writer), asked) == ([1, 2], [False])
+
+
+def test_a_reader_waits_until_the_store_has_the_position(site: Site) -> None:
+    db = table(site, 1)
+    site.patch.setattr(file, "_PATIENCE", 0)
+    locate = Session.locate
+    site.patch.setattr(Session, "locate", lambda self, stale: locate(self, stale)._replace(position=2))
+    with pytest.raises(Unavailable, match="is behind"):
+        values(db)
+
+
+def test_a_stale_reader_never_goes_back_in_time(site: Site, tmp_path: Path) -> None:
+    """The store of a node that catches up after a lost disk is older than what a reader has seen."""
+    db = table(site, 1, reads="stale")
+    with contextlib.closing(sqlite3.connect(store(site))) as source:
+        source.backup(old := site.closing(sqlite3.connect(tmp_path / "old")))
+    old.execute("select * from head").fetchall()
+    db.execute(INSERT)
+    change_store(site, "update head set serving = 0")
+    site.patch.setattr(file, "_PATIENCE", 0)
+    site.patch.setattr(Session, "locate", lambda _, stale: session.Location(str(tmp_path / "old"), 1 if stale else 2))
+    with pytest.raises(Unavailable, match="is behind"):
+        values(db)
+
+
+@pytest.mark.parametrize("how", ["dropped", *proofs("closed")])
+def test_a_stale_reader_notices_that_the_database_is_gone(site: Site, how: str) -> None:
+    site.patch.setattr(file, "_TRUSTED", 1e6)
+    db, path = table(site, 1, reads="stale"), store(site)
+    site.node.drop_group("shop") if how == "dropped" else site.node.close()
+    wait_until(lambda: how == "closed" or not os.path.exists(path), "the end of the store")
+    with pytest.raises(Unavailable):
+        values(db)
+    if how == "closed":
+        site.start()
+        assert values(db) == [1]
+    else:
+        db.close()
+        assert not [name for name in Path("/proc/self/fd").iterdir() if path in os.path.realpath(name)]
+
+
+def test_a_stale_reader_asks_its_node_from_time_to_time(site: Site) -> None:
+    site.patch.setattr(file, "_TRUSTED", 0.01)
+    db = table(site, 1, reads="stale")
+
+    def killed(*_: object) -> None:
+        raise paxos.NotAvailable("killed")
+
+    site.patch.setattr(Session, "locate", killed)
+
+    def notices() -> bool:
+        with contextlib.suppress(Unavailable):
+            return not values(db)
+        return True
+
+    wait_until(notices, "an error")
+
+
+def test_another_history_with_the_same_counters_empties_the_caches(site: Site, tmp_path: Path) -> None:
+    db = table(site)
+    site.node.admin.backup(tmp_path / "backup")
+    db.executescript("begin; create table lost (v); create table u (v); insert into t values ('lost'); commit")
+    assert (values(db), db.execute("select * from u").fetchall()) == (["lost"], [])
+    header = db.serialize()[:100]
+    site.node.close()
+    shutil.rmtree(site.path / "data")
+    restore(tmp_path / "backup", to=tmp_path / "new", nodes=[1])
+    (tmp_path / "new" / "1").rename(site.path / "data")
+    site.start()
+    other = site.connect()
+    other.executescript("begin; create table u (v); create table kept (v); insert into t values ('kept'); commit")
+    assert other.serialize()[:100] == header
+    assert values(db) == ["kept"]
+    db.executescript("insert into u values (1); create table later (v)")
+    assert other.execute("select count(*) from u union all select count(*) from kept").fetchall() == [(1,), (0,)]
+    assert other.execute("select * from later").fetchall() == []
+    assert other.execute("pragma schema_version").fetchall() == [(4,)]
+
+
+@pytest.mark.parametrize(
+    "damage",
+    [
+        "update pages set data = cast(substr(data, 1, 4095) || 'b' as blob) where number = 1",
+        *proofs(
+            "delete from pages where number = 1",
+            "update pages set data = null where number = 1",
+            "update pages set (checksum, data) = (select checksum, data from pages where number = 0) where number = 1",
+        ),
+    ],
+)
+def test_a_damaged_page_is_an_error_until_it_is_repaired(site: Site, damage: str) -> None:
+    db = table(site, "a")
+    reader, path = site.connect(reads="stale"), store(site)
+    change_store(site, damage)
+    with pytest.raises(Unavailable, match=r"page 1 .* is damaged"):
+        reader.serialize()  # SQLite itself would give zeros
+
+    def repaired() -> bool:
+        with contextlib.suppress(Unavailable):
+            return values(reader) == ["a"]
+        return False
+
+    wait_until(repaired, "a new store")
+    assert store(site) != path
+    db.execute(INSERT)
+    assert values(reader) == ["a", 2]
+
+
+def test_a_damaged_page_does_not_reach_the_log(site: Site) -> None:
+    db = table(site, "a")
+    site.patch.setattr(Session, "report_damage", lambda _, number: reported.append(number))
+    reported: list[int] = []
+    change_store(site, "update pages set checksum = 1 where number = 1")
+    with pytest.raises(NotCommitted, match=r"page 1 .* is damaged"):
+        db.execute(INSERT)  # the page comes from the cache of SQLite
+    assert (reported, site.position()) == ([1], 1)
+
+
+def test_a_damaged_head_is_reported(site: Site) -> None:
+    db = table(site, "a")
+    site.patch.setattr(file, "_PATIENCE", 0)
+    site.patch.setattr(Session, "report_damage", lambda _, number: reported.append(number))
+    reported: list[int] = []
+    change_store(site, "update head set size = 1")
+    with pytest.raises(Unavailable, match="malformed"):
+        values(db)
+    assert reported == [-1]
+
+
+# -- waits
+
+
+def test_a_writer_waits_for_its_timeout(site: Site) -> None:
+    holder, waiter = table(site), site.connect(1, timeout=0.2)
+    holder.execute("begin immediate")
+    began = time.monotonic()
+    with pytest.raises(sqlite3.OperationalError, match="database is locked") as caught:
+        waiter.execute(INSERT)
+    assert time.monotonic() - began >= 0.19
+    assert caught.value.sqlite_errorcode == sqlite3.SQLITE_BUSY
+    waiter.execute("begin")
+    assert values(waiter) == []
+    holder.execute(INSERT)
+    holder.commit()
+    with pytest.raises(sqlite3.OperationalError, match="database is locked"):
+        waiter.execute(INSERT)  # it has read an older state
+
+
+def test_threads_lose_no_update(site: Site) -> None:
+    table(site, 0)
+
+    def work(number: int) -> None:
+        db = site.connect(number % 2, reads=("stale", "linearizable")[number // 2], check_same_thread=False)
+        for _ in range(5):
+            db.execute("begin immediate")
+            db.execute("update t set v = ? + 1", values(db))
+            db.commit()
+
+    with ThreadPoolExecutor(4) as pool:
+        list(pool.map(work, range(4)))
+    assert values(site.connect()) == [20]
+
+
+@pytest.mark.parametrize("plain", [False, True])
+def test_ctrl_c_ends_a_wait(site: Site, plain: bool) -> None:
+    holder = table(site)
+    waiter = site.closing(sqlite3.connect(site.uri(), 1e4, uri=True)) if plain else site.connect(timeout=1e4)
+    holder.execute("begin immediate")
+    site.patch.setattr(Session, "wait_for_turn", lambda *_: signal.raise_signal(signal.SIGINT))
+
+    def insert() -> None:
+        with contextlib.suppress(sqlite3.OperationalError):
+            waiter.execute(INSERT)
+        wait_until(lambda: False, "KeyboardInterrupt")
+
+    before = signal.signal(signal.SIGINT, signal.default_int_handler)
+    try:
+        with pytest.raises(KeyboardInterrupt):
+            insert()
+    finally:
+        signal.signal(signal.SIGINT, before)
+    site.patch.undo()
+    holder.commit()
+    waiter.execute(INSERT)
+
+
+def test_a_blocked_event_loop_is_named(site: Site) -> None:
+    db = table(site)
+
+    def silent(*_: object) -> None:
+        raise paxos.NotAvailable("no answer")
+
+    async def main() -> None:
+        values(db)
+
+    site.patch.setattr(Session, "locate", silent)
+    with pytest.raises(Unavailable, match="blocked an event loop"):
+        asyncio.run(main())
+
+
+# -- locks and forks
+
+
+def read_locks(path: str) -> bool:
+    """Whether a reader keeps the node from overwriting its state. The descriptor stays open, for the node's locks."""
+    descriptor = file._descriptors.take(f"{path}-shm")
+    try:
+        found = fcntl.fcntl(descriptor, fcntl.F_OFD_GETLK, struct.pack("hhqqi", fcntl.F_WRLCK, 0, 123, 5, 0))
+        return bool(struct.unpack("hhqqi", found)[0] != fcntl.F_UNLCK)
+    finally:
+        file._descriptors.give_back([descriptor])
+
+
+def test_a_child_has_its_own_locks_and_leaves_those_of_its_parent(site: Site) -> None:
+    idle, writing, path = table(site, 1, reads="stale"), site.connect(), store(site)
+    writing.executescript(f"pragma cache_size = 1; begin; {INSERT}")
+
+    def child() -> None:
+        with pytest.raises(sqlite3.Error, match="before a fork"):
+            writing.commit()
+        assert values(writing) == values(idle) == values(site.connect()) == [1]
+        writing.close()
+        session.disconnect()
+
+    in_child(child)
+    assert read_locks(path)
+    writing.commit()
+    cursor = idle.execute("select v from t")
+
+    def reading_child() -> None:
+        os.read(pipe[0], 1)
+        wait_until(lambda: not read_locks(path), "the end of all reads")
+        db = site.connect()
+        db.execute("begin")
+        assert values(db) == [1, 2]
+        assert read_locks(path)
+        session.disconnect()
+
+    pipe = os.pipe()
+    in_child(reading_child, meanwhile=lambda: (cursor.close(), os.write(pipe[1], b"."), *map(os.close, pipe)))
+
+
+def test_a_closed_connection_leaves_the_locks_of_a_node_in_its_process(site: Site) -> None:
+    table(site).close()
+    descriptor = file._descriptors.take(f"{store(site)}-shm")
+    found = fcntl.fcntl(descriptor, fcntl.F_OFD_GETLK, struct.pack("hhqqi", fcntl.F_WRLCK, 0, 128, 1, 0))
+    file._descriptors.give_back([descriptor])
+    assert struct.unpack("hhqqi", found)[4] == os.getpid()
+
+
+PROGRAM = """
+import sys
+{first}
+import paxos, threading
+db = paxos.sql.connect(sys.argv[1], "shop", isolation_level=None, timeout=1000, turn_timeout=500)
+def work():
+    db = paxos.sql.connect(sys.argv[1], "shop", isolation_level=None, timeout=1000, turn_timeout=500)
+    for _ in range(5):
+        db.executescript("begin immediate; update t set v = v + 1; commit")
+    db.close()
+threads = [threading.Thread(target=work) for _ in range(3)]
+[thread.start() for thread in threads]
+[thread.join() for thread in threads]
+db.submit(lambda db: db.execute("update t set v = v + 1")).result()
+db.executescript("begin; update t set v = 0")
+cursor = db.execute("select * from t, (values (1), (2))")
+assert not [name for name in sys.modules if name.startswith(("paxos.engine", "paxos.node"))]
+"""
+
+
+@pytest.mark.proof
+@pytest.mark.parametrize("first", ["", "import gevent.monkey; gevent.monkey.patch_all()"])
+def test_a_program_ends_quietly_with_an_open_transaction(site: Site, first: str) -> None:
+    db = table(site, 0, timeout=1000)
+    command = [sys.executable, "-c", PROGRAM.format(first=first), site.address]
+    done = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert (done.returncode, done.stderr) == (0, "")
+    assert values(db) == [16]
+
+
+# -- run
+
+
+def together(db: paxos.sql.Connection, *functions: Callable[[sqlite3.Connection], object]) -> list[object]:
+    """Runs the functions in one batch, and returns their results or the classes of their errors."""
+    entered, go = threading.Event(), threading.Event()
+    db.submit(lambda _: (entered.set(), go.wait(DEADLINE)))
+    assert entered.wait(DEADLINE)
+
+    async def main() -> list[object]:
+        cancelled, *tasks = [asyncio.ensure_future(db.run(each)) for each in (adding("cancelled"), *functions)]
+        await asyncio.sleep(0)
+        cancelled.cancel()
+        await asyncio.wait([cancelled])
+        await asyncio.sleep(0)
+        go.set()
+        return await asyncio.gather(*tasks, return_exceptions=True)
+
+    return [type(each) if isinstance(each, BaseException) else each for each in asyncio.run(main())]
+
+
+def adding(value: object, then: str = "select 1") -> Callable[[sqlite3.Connection], object]:
+    return lambda db: (db.execute("insert into t values (?)", (value,)), db.execute(then).fetchall(), value)[2]
+
+
+def test_functions_share_a_transaction_and_fail_alone(site: Site) -> None:
+    db = table(site)
+    db.create_function("seven", 0, lambda: 7)
+    before = site.position()
+    outcomes = together(db, adding(1), adding(2, "select nothing"), adding(3, "insert into t values (seven())"))
+    assert outcomes == [1, sqlite3.OperationalError, 3]
+    assert (values(db), site.position()) == ([1, 3, 7], before + 1)
+    site.fail_commits()
+    assert together(db, adding(4), adding(5)) == [NotCommitted] * 2
+
+
+def test_a_function_that_ends_the_transaction_or_breaks_a_key_harms_no_other(site: Site) -> None:
+    db = table(site)
+    db.executescript(
+        "pragma foreign_keys = on; create table p (id primary key);"
+        "create table c (id references p deferrable initially deferred)"
+    )
+    for number, (statement, error) in enumerate(
+        [("commit", NotCommitted), ("rollback", NotCommitted), ("insert into c values (1)", sqlite3.IntegrityError)]
+    ):
+        assert together(db, adding(number), adding("bad", statement), adding(number)) == [number, error, number]
+    assert values(db) == [0, 0, 1, 1, 2, 2]
