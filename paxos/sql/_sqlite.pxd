@@ -9,6 +9,7 @@ cdef enum:
     CORRUPT = 11
     NOTFOUND = 12
     CANTOPEN = 14
+    MISMATCH = 20
     NOTADB = 26
     ROW = 100
     DONE = 101

@@ -32,14 +32,15 @@ class Pages:
         """Opens the store with these descriptors, and returns a code. Call ``detach`` after a failure, too."""
     def detach(self) -> None: ...
     def begin(self, position: int) -> int:
-        """Begins to read. Returns SQLITE_BUSY if the store is not serving, or has not reached the position."""
+        """Begins to read. Returns SQLITE_BUSY if the store is not serving, or has not reached the position.
+
+        Returns SQLITE_MISMATCH if it has another epoch than the last state that this object has seen.
+        """
     def next_change(self, number: int) -> int | None:
         """The first page from this number on that the open transaction has written."""
     def read(self, number: int, changed: bool) -> bytes | int:
         """A verified page, with or without the changes of the open transaction; or a code."""
     def committed(self, base: bytes) -> None: ...
-    def forget_schema(self) -> None:
-        """Makes SQLite read the schema again."""
 
 def hold(descriptor: int, index: bool) -> bool:
     """Takes the lock by which a reader keeps the WAL of a store, or the index of the WAL, in place."""

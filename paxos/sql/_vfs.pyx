@@ -12,6 +12,7 @@ import google_crc32c._crc32c
 from cpython.bytes cimport PyBytes_FromStringAndSize
 from cpython.exc cimport PyErr_Fetch, PyErr_Restore
 from cpython.object cimport PyObject, PyTypeObject
+from cpython.pylifecycle cimport Py_IsInitialized
 from cpython.pythread cimport PyThread_get_thread_ident
 from cpython.ref cimport Py_DECREF, Py_INCREF
 from libc.errno cimport EACCES, EAGAIN, errno
@@ -30,7 +31,7 @@ from posix.unistd cimport pread, usleep
 from paxos.sql._sqlite cimport (
     BUSY, CANTOPEN, CORRUPT, DONE, FCNTL_COMMIT_PHASETWO, FCNTL_PDB, FCNTL_PRAGMA, FCNTL_SYNC,
     IOCAP_POWERSAFE_OVERWRITE, IOERR, IOERR_SHORT_READ, LOCK_NONE, LOCK_RESERVED, LOCK_SHARED, MUTEX_STATIC_MAIN,
-    MUTEX_STATIC_VFS1, NOMEM, NOTADB, NOTFOUND, OK, OPEN_CREATE, OPEN_DELETEONCLOSE,
+    MUTEX_STATIC_VFS1, MISMATCH, NOMEM, NOTADB, NOTFOUND, OK, OPEN_CREATE, OPEN_DELETEONCLOSE,
     OPEN_EXCLUSIVE, OPEN_MAIN_DB, OPEN_MAIN_JOURNAL, OPEN_NOMUTEX, OPEN_PRIVATECACHE, OPEN_READONLY, OPEN_READWRITE,
     OPEN_TEMP_JOURNAL, OPEN_WAL, ROW, SHM_SHARED, SHM_UNLOCK, Api, Methods, Vfs,
 )
@@ -64,6 +65,7 @@ cdef extern from "<dlfcn.h>":
 cdef enum:
     PAGE = 4096
     BASE = 24
+    EPOCH = 8               # the first bytes of a base
     IN_MEMORY = 4194304     # bytes of changes, and bytes of the journal, that need no temporary file
     BLOCK = 256             # entries in a block of the table of changed pages
     MAPPED = 65536          # the index of a WAL is mapped in such pieces: no system has larger pages
@@ -147,7 +149,8 @@ cdef int spool_write(void *file, const char *data, int amount, int64_t offset) n
     cdef char *memory
     cdef int code
     if spool.forks != forks:
-        return IOERR
+        with gil:
+            return call(hooks, b"refuse_inherited", ())
     if spool.room < min(end, IN_MEMORY):
         room = min(2 * end, IN_MEMORY)
         memory = <char *>realloc(spool.memory, room)
@@ -375,10 +378,6 @@ cdef uint32_t number_at(const char *at) noexcept nogil:
     return <uint32_t>digits[0] << 24 | digits[1] << 16 | digits[2] << 8 | digits[3]
 
 
-cdef void put_number(char *at, uint32_t number) noexcept nogil:
-    at[0], at[1], at[2], at[3] = <char>(number >> 24), <char>(number >> 16), <char>(number >> 8), <char>number
-
-
 cdef int fetch(void *statement, uint32_t number, char *into) noexcept nogil:
     """Reads a page from the store, and verifies it. Returns DONE if it has no row."""
     api.bind_int64(statement, 1, number)
@@ -415,9 +414,8 @@ cdef class Pages:
     cdef bint changed
     cdef int early          # the code of a commit in phase one, or NOTFOUND
     # What SQLite has cached.
-    cdef bint cache_is_old, schema_is_foreign
+    cdef bint cache_is_old
     cdef char version[16]   # the part of the header by which SQLite decides whether it keeps its cache
-    cdef uint32_t cookie, shift
 
     @property
     def base(self):
@@ -433,7 +431,8 @@ cdef class Pages:
         cdef bytes name = b"%d" % <uintptr_t>self.descriptors
         cdef const char *text = name
         cdef int code
-        self.descriptors[0], self.descriptors[1], self.descriptors[2], self.forks = store, wal, index, forks
+        self.descriptors[0], self.descriptors[1], self.descriptors[2] = store, wal, index
+        self.forks = self.spool.forks = forks
         with nogil:
             code = api.open_v2(text, &self.store, OPEN_READONLY | OPEN_NOMUTEX | OPEN_PRIVATECACHE, store_layer.name)
             if code == OK:  # the connection above has the cache that counts
@@ -460,6 +459,7 @@ cdef class Pages:
         return self.look(position)
 
     cdef int look(self, int64_t least) noexcept nogil:
+        api.reset(self.head)
         cdef int code = api.step(self.head)
         cdef int64_t numbers[2]
         cdef const char *base
@@ -470,7 +470,11 @@ cdef class Pages:
                 code = CORRUPT
             elif crc32c(crc32c(0, numbers, 16), base, BASE) != api.column_int64(self.head, 4):
                 code = CORRUPT
-            elif not api.column_int64(self.head, 0) or numbers[0] < least:
+            elif not api.column_int64(self.head, 0):
+                code = BUSY
+            elif self.position and memcmp(base, self.state, EPOCH) != 0:
+                code = MISMATCH     # SQLite would keep its parsed schema if the new history has the same "schema cookie"
+            elif numbers[0] < least:
                 code = BUSY
             else:
                 if memcmp(base, self.state, BASE) != 0:
@@ -564,9 +568,6 @@ cdef class Pages:
         memcpy(self.state, <const char *>base, BASE)
         self.settle(True)
 
-    def forget_schema(self):
-        self.schema_is_foreign = True
-
     # -- what SQLite calls
 
     cdef int call(self, const char *method) noexcept with gil:
@@ -582,7 +583,7 @@ cdef class Pages:
         if self.level == LOCK_NONE:     # SQLite only takes a hint from the header when it opens a file
             return short_read(into, 0, amount)
         if offset == 24 and amount == 16:
-            # The counter in the header can repeat in another history. So `base` decides. No header has these bytes.
+            # SQLite asks whether its cache is still good. `base` knows that without a read. No header has these bytes.
             memcpy(into, self.version, 16)
             if self.cache_is_old:
                 memset(into, 0xFE, 16)
@@ -596,20 +597,9 @@ cdef class Pages:
         if code != OK:
             return self.tell(number, code)
         if number == 0:
-            # SQLite keeps its parsed schema while the "schema cookie" stays the same. In another history, the same cookie
-            # can mean another schema. So this connection then sees cookies that are higher than all that it has seen.
-            if self.schema_is_foreign and number_at(page + 40) <= self.cookie:
-                self.shift = <uint32_t>(<int64_t>self.cookie + 1 - number_at(page + 40))
-            elif self.schema_is_foreign:
-                self.shift = 0
-            put_number(page + 40, <uint32_t>(<int64_t>number_at(page + 40) + self.shift))
-            self.saw_header(page)
+            memcpy(self.version, page + 24, 16)
         memcpy(into, page + start, amount)
         return OK
-
-    cdef void saw_header(self, const char *page) noexcept nogil:
-        memcpy(self.version, page + 24, 16)
-        self.cookie, self.schema_is_foreign = number_at(page + 40), False
 
     cdef int write_page(self, const char *data, int amount, int64_t offset) noexcept nogil:
         cdef char page[PAGE]
@@ -617,11 +607,8 @@ cdef class Pages:
             return self.call(b"refuse_page_size")
         if offset:
             return self.keep(offset // PAGE, data)
-        if self.schema_is_foreign:      # the database was empty
-            self.shift = 0
-        self.saw_header(data)
+        memcpy(self.version, data + 24, 16)
         memcpy(page, data, PAGE)
-        put_number(page + 40, <uint32_t>(<int64_t>self.cookie - self.shift))
         if page[18] == 2 or page[19] == 2:  # a backup has copied the header of a file in WAL mode
             page[18] = page[19] = 1
             self.cache_is_old = True
@@ -778,7 +765,6 @@ cdef int open_pages(const char *name, Handle *handle) noexcept with gil:
         return CANTOPEN
     cdef Pages pages = opened[0]
     Py_INCREF(pages)
-    pages.spool.forks = forks
     handle.methods, handle.pages = &file_methods, <PyObject *>pages
     return OK
 
@@ -830,6 +816,8 @@ cdef int call(object target, const char *method, tuple arguments) noexcept:
     cdef PyObject *value
     cdef PyObject *trace
     cdef int code = IOERR
+    if not Py_IsInitialized():          # the process ends: modules are gone, and other threads have stopped
+        return IOERR
     PyErr_Fetch(&kind, &value, &trace)  # sqlite3 resets statements while an exception is under way
     depth += 1
     try:

@@ -45,6 +45,7 @@ def uri(address: str, group: str, *, reads: Reads = "linearizable", **options: A
     :param reads: with ``"linearizable"``, a transaction sees all commits that have returned before its start, at any node.
         With ``"stale"``, it sees the state of this node, and sends no message. It still sees the commits of its own
         connection, and never an older state than before. Transactions that write are serializable with both.
+        After a failed commit or "database is locked", the next read is linearizable.
     :param options: ``turn_timeout`` is the time in seconds for which this process delays other writers if it dies or hangs;
         the default is 2. ``user``, ``password``, ``tls_ca``, ``tls_cert`` and ``tls_key`` are those of
         :func:`paxos.connect`. The name then contains the password.
@@ -88,9 +89,7 @@ def connect(address: str, group: str, *, reads: Reads = "linearizable", **argume
 @functools.lru_cache(256)
 def _mixed(factory: Any, ours: type) -> Any:
     """The program's own class of connections or cursors, with the errors of ours."""
-    if not isinstance(factory, type):
-        raise TypeError(f"the factory must be a class, not {factory!r}")
-    if issubclass(factory, ours):
+    if not isinstance(factory, type) or issubclass(factory, ours):
         return factory
     return ours if issubclass(ours, factory) else type(factory.__name__, (factory, ours), {})
 
@@ -135,7 +134,9 @@ class Connection(sqlite3.Connection):
     """A ``sqlite3.Connection`` to a replicated database. :func:`connect` returns it.
 
     In place of "disk I/O error", its methods and cursors raise :exc:`NotCommitted`, :exc:`MayBeCommitted` or
-    :exc:`Unavailable`. Its methods block, so do not call them on the event loop of the node. The rules of ``sqlite3`` for
+    :exc:`Unavailable`. After a drop of the group or a restore from a backup, make a new connection.
+
+    Its methods block, so do not call them on the event loop of the node. The rules of ``sqlite3`` for
     threads apply. In a forked child, it connects again by itself, but a transaction of the parent can only be rolled back.
     """
 

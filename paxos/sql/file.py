@@ -6,15 +6,14 @@ import copy
 import logging
 import os
 import sqlite3
-import sys
 import threading
 import time
 from asyncio import _get_running_loop  # asyncio exports it; it returns None outside a loop
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextvars import ContextVar
 from typing import Any, Final, NamedTuple
 
-from paxos.errors import NotAvailable, PaxosError
+from paxos.errors import NotAvailable, PaxosError, UnknownGroup
 from paxos.sql._vfs import Pages, describe, hold, release
 from paxos.sql.errors import MayBeCommitted, NotCommitted, Unavailable
 from paxos.sql.session import Session
@@ -25,9 +24,10 @@ __all__ = ["OPTIONS", "File", "last_error", "last_writer"]
 OPTIONS: Final = ("turn_timeout", "user", "password", "tls_ca", "tls_cert", "tls_key")
 #: A stale reader asks its node after this many seconds. The store does not show that the node was killed.
 _TRUSTED: Final = 1.0
-#: So many seconds a reader waits for a store that the node is replacing or repairing.
+#: So many seconds a reader waits for a node that is starting, or is replacing its store.
 _PATIENCE: Final = 5.0
-_EPOCH: Final = slice(8)
+_PAUSE: Final = 0.02
+_AGAIN: Final = "A connection stays in its history, so make a new one"
 _logger: Final = logging.getLogger("paxos.sql")
 
 
@@ -80,56 +80,62 @@ class _Descriptors:
     """
 
     def __init__(self) -> None:
-        self._paths: dict[int, str] = {}
-        self._spare: dict[int, str] = {}  # `pop` gives each to only one thread. A lock could meet a finalizer.
+        self.process = os.getpid()
+        self._files: dict[int, tuple[str, object]] = {}  # the path and the identity
+        self._spare: dict[int, bool] = {}  # `pop` gives each to only one thread. A lock could meet a finalizer.
+
+    def _take_spare(self, wanted: Callable[[str, object], bool]) -> Iterator[int]:
+        for descriptor in self._spare.copy():
+            if self._spare.pop(descriptor, False):
+                if wanted(*self._files[descriptor]):
+                    yield descriptor
+                else:
+                    self._spare[descriptor] = True
 
     def take(self, path: str) -> int:
-        self._sweep()
-        for descriptor, spare in self._spare.copy().items():
-            if spare == path and (found := self._spare.pop(descriptor, None)):
-                if found == path:
-                    return descriptor
-                self._spare[descriptor] = found  # another thread has closed it, and opened another file
+        there = _identity(path)
+        for descriptor in self._take_spare(lambda *file: file == (path, there)):
+            return descriptor
         descriptor = os.open(path, os.O_RDWR if path.endswith("-shm") else os.O_RDONLY)
-        self._paths[descriptor] = path
+        self._files[descriptor] = path, _identity(descriptor)
         return descriptor
 
     def give_back(self, descriptors: list[int]) -> None:
         while descriptors:
             release(descriptor := descriptors.pop())
-            self._spare[descriptor] = self._paths[descriptor]
-        self._sweep()
+            self._spare[descriptor] = True
+        there = {path: _identity(path) for path in {path for path, _ in self._files.copy().values()}}
+        # The second look is for a file that has come meanwhile.
+        for descriptor in self._take_spare(lambda path, file: there.get(path) != file and _identity(path) != file):
+            del self._files[descriptor]
+            os.close(descriptor)
 
     def is_gone(self, descriptor: int) -> bool:
-        return _identity(self._paths[descriptor]) != _identity(descriptor)
-
-    def _sweep(self) -> None:
-        for descriptor in self._spare.copy():
-            if path := self._spare.pop(descriptor, None):
-                if self.is_gone(descriptor):
-                    del self._paths[descriptor]
-                    os.close(descriptor)
-                else:
-                    self._spare[descriptor] = path
+        path, identity = self._files[descriptor]
+        return _identity(path) != identity
 
     def close_inherited(self) -> None:
         """The locks stay with the parent, and a new child has none of its own."""
-        for descriptor in self._paths:
-            os.close(descriptor)
+        while self._files:
+            os.close(self._files.popitem()[0])
 
 
-_descriptors = _Descriptors()
+_pool = _Descriptors()
+
+
+def _descriptors() -> _Descriptors:
+    """Those of this process. A server that is written in C may fork without telling Python."""
+    global _pool
+    if _pool.process != os.getpid():
+        inherited, _pool = _pool, _Descriptors()
+        inherited.close_inherited()
+    return _pool
+
+
+os.register_at_fork(after_in_child=_descriptors)
+
 #: By connection: the file that it is writing.
 _writing: Final[dict[int, File]] = {}
-
-
-def _after_fork() -> None:
-    global _descriptors
-    inherited, _descriptors = _descriptors, _Descriptors()
-    inherited.close_inherited()
-
-
-os.register_at_fork(after_in_child=_after_fork)
 
 
 class File(Pages):
@@ -150,7 +156,7 @@ class File(Pages):
         self._interruption: BaseException | None = None  # the busy handler cannot fail, so the next lock does
         self._commits = True
         self._checked = 0.0
-        self._pool, self._path = _descriptors, ""
+        self._pool, self._path = _descriptors(), ""
         self._held: list[int] = []
         options: dict[str, Any] = {name: parameters[name] for name in OPTIONS if name in parameters}
         if "turn_timeout" in options:
@@ -162,25 +168,24 @@ class File(Pages):
 
     @property
     def _inherited(self) -> bool:
-        return self._pool is not _descriptors
+        return self._pool is not _descriptors()
 
-    def _refuse_inherited(self, kind: type[sqlite3.Error]) -> None:
-        if self._inherited:
-            raise kind(
-                f"this transaction in {self._group!r} began before a fork, so it belongs to the parent. Roll it back"
-            )
+    @staticmethod
+    def refuse_inherited() -> None:
+        raise sqlite3.ProgrammingError(
+            "this transaction began before a fork, so it belongs to the parent. Roll it back"
+        )
 
     def _let_go(self) -> None:
         self.detach()
         self._path = ""
-        if not self._inherited:
+        if self._held and not self._inherited:
             self._pool.give_back(self._held)
 
     def close(self) -> None:
         self._refused = False
         self._let_go()
-        if not sys.is_finalizing():  # another thread may have stopped with a lock
-            self._session.close()
+        self._session.close()
 
     # -- reading
 
@@ -190,27 +195,31 @@ class File(Pages):
             raise interruption
         if self._inherited:
             self._let_go()
-            self._pool, self._held = _descriptors, []
-        base, position, now = self.base, self.position, time.monotonic()
+            self._pool, self._held = _descriptors(), []
+        now = time.monotonic()
         stale, code = self._stale and not self._behind, sqlite3.SQLITE_BUSY
         while code != sqlite3.SQLITE_OK:
             try:
-                location = self._session.locate(stale)
-                path = location.path
+                path, position = self._session.locate(stale)
                 if now >= self._checked + _TRUSTED:
                     self._checked = now
                     if any(map(self._pool.is_gone, self._held)):
                         self._let_go()
                 code = sqlite3.SQLITE_OK if path == self._path else self._use(path)
+            except UnknownGroup as error:
+                self._let_go()
+                raise Unavailable(f"the database {self._group!r} was dropped or restored. {_AGAIN}") from error
             except (PaxosError, OSError) as error:
-                raise _unavailable(f"cannot read the database {self._group!r}", error) from error
-            # A stale reader never goes back in time. After a restore from a backup, only a linearizable read does.
-            code = code or self.begin(max(location.position, position) if stale else location.position)
+                if not isinstance(error, NotAvailable) or time.monotonic() >= now + _PATIENCE:
+                    raise _unavailable(f"cannot read the database {self._group!r}", error) from error
+                time.sleep(_PAUSE)  # the node is starting, or repairing itself
+                continue
+            # A node that has lost its disk catches up from an older state.
+            code = code or self.begin(max(position, self.position))
+            if code == sqlite3.SQLITE_MISMATCH:
+                raise Unavailable(f"the database {self._group!r} was restored or made anew. {_AGAIN}")
             if code != sqlite3.SQLITE_OK:
                 self._wait_for_store(code, path, now + _PATIENCE)
-                stale = False
-        if position and (self.position < position or self.base[_EPOCH] != base[_EPOCH]):
-            self.forget_schema()
         self._behind, self.trusted_until = False, self._checked + _TRUSTED if self._stale else 0
 
     def _use(self, path: str) -> int:
@@ -236,7 +245,7 @@ class File(Pages):
                 sqlite3.SQLITE_CANTOPEN: "this process does not see that file. Use a node on this machine",
             }.get(code, describe(code))
             raise Unavailable(f"cannot read the database {self._group!r} from {path}: {reason}")
-        time.sleep(0.01)
+        time.sleep(_PAUSE)
 
     def _report(self, number: int) -> None:
         self.trusted_until = 0
@@ -251,13 +260,15 @@ class File(Pages):
         )
 
     def read_failed(self, number: int, code: int) -> None:
-        self._refuse_inherited(sqlite3.ProgrammingError)
+        if self._inherited:
+            self.refuse_inherited()
         raise Unavailable(self._unreadable(number, code))
 
     # -- writing
 
     def start_writing(self) -> bool:
-        self._refuse_inherited(sqlite3.ProgrammingError)
+        if self._inherited:
+            self.refuse_inherited()
         if (other := _writing.get(self.owner)) is not None:
             raise NotCommitted(
                 f"one transaction cannot write to two replicated databases, {other._group!r} and {self._group!r}. "
@@ -277,14 +288,14 @@ class File(Pages):
 
     def stop_writing(self) -> None:
         _writing.pop(self.owner, None)
-        if not sys.is_finalizing():
-            self._session.end_turn()
+        self._session.end_turn()
 
     def allow_commits(self, allowed: bool) -> None:
         self._commits = allowed
 
     def commit(self) -> None:
-        self._refuse_inherited(NotCommitted)
+        if self._inherited:
+            self.refuse_inherited()
         if not self._commits:
             raise NotCommitted("not committed: a function of `run` must not end the transaction, which others share")
         try:
@@ -292,7 +303,7 @@ class File(Pages):
         except BaseException as error:
             self._behind, self.trusted_until = True, 0
             if isinstance(error, sqlite3.Error):  # sqlite3 drops the error if a cursor commits in its finalizer
-                _logger.warning("a commit in the database %s has failed: %s", self._group, error)
+                _logger.warning("a commit in the database %s has failed: %s", self._group, str(error))
             raise
 
     def _changes(self) -> Iterator[tuple[int, bytes, bytes]]:

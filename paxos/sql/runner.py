@@ -104,6 +104,9 @@ class Runner:
         db.execute("SAVEPOINT paxos_run")
         try:
             call.result, call.error = call.function(db, *call.arguments), None
+        except StopIteration as error:  # no future of asyncio takes it
+            call.error = RuntimeError("the function has raised StopIteration")
+            call.error.__cause__ = error
         except BaseException as error:
             call.error = error
         try:

@@ -55,6 +55,10 @@ def change_store(site: Site, statement: str) -> None:
         db.execute(statement)
 
 
+def no_answer(*_: object) -> None:
+    raise paxos.NotAvailable("no answer")
+
+
 # -- errors
 
 
@@ -105,7 +109,7 @@ def test_each_way_to_commit_raises_the_reason(site: Site, caplog: pytest.LogCapt
     db.execute(RETURNING)
     assert "in a finalizer" in caplog.text
     with pytest.raises(sqlite3.OperationalError, match="no such table"):
-        db.execute("select * from nothing")
+        db.execute("select * from missing")
 
 
 def test_a_plain_connection_has_its_reason_in_last_error(site: Site) -> None:
@@ -183,30 +187,35 @@ def test_a_stale_reader_never_goes_back_in_time(site: Site, tmp_path: Path) -> N
         values(db)
 
 
-@pytest.mark.parametrize("how", ["dropped", *proofs("closed")])
-def test_a_stale_reader_notices_that_the_database_is_gone(site: Site, how: str) -> None:
+def test_a_stale_reader_notices_a_closed_node(site: Site) -> None:
+    site.patch.setattr(file, "_TRUSTED", 1e6)
+    db = table(site, 1, reads="stale")
+    site.node.close()
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(file, "_PATIENCE", 0)
+        patch.setattr(Session, "locate", no_answer)
+        with pytest.raises(Unavailable, match="no answer"):
+            values(db)
+    site.start()
+    assert values(db) == [1]
+
+
+@pytest.mark.proof
+def test_a_stale_reader_lets_go_of_a_dropped_database(site: Site) -> None:
     site.patch.setattr(file, "_TRUSTED", 1e6)
     db, path = table(site, 1, reads="stale"), store(site)
-    site.node.drop_group("shop") if how == "dropped" else site.node.close()
-    wait_until(lambda: how == "closed" or not os.path.exists(path), "the end of the store")
-    with pytest.raises(Unavailable):
+    site.node.drop_group("shop")
+    wait_until(lambda: not os.path.exists(path), "the end of the store")
+    with pytest.raises(Unavailable, match="dropped"):
         values(db)
-    if how == "closed":
-        site.start()
-        assert values(db) == [1]
-    else:
-        db.close()
-        assert not [name for name in Path("/proc/self/fd").iterdir() if path in os.path.realpath(name)]
+    assert not [name for name in Path("/proc/self/fd").iterdir() if path in os.path.realpath(name)]
 
 
 def test_a_stale_reader_asks_its_node_from_time_to_time(site: Site) -> None:
     site.patch.setattr(file, "_TRUSTED", 0.01)
     db = table(site, 1, reads="stale")
-
-    def killed(*_: object) -> None:
-        raise paxos.NotAvailable("killed")
-
-    site.patch.setattr(Session, "locate", killed)
+    site.patch.setattr(file, "_PATIENCE", 0)
+    site.patch.setattr(Session, "locate", no_answer)
 
     def notices() -> bool:
         with contextlib.suppress(Unavailable):
@@ -216,25 +225,27 @@ def test_a_stale_reader_asks_its_node_from_time_to_time(site: Site) -> None:
     wait_until(notices, "an error")
 
 
-def test_another_history_with_the_same_counters_empties_the_caches(site: Site, tmp_path: Path) -> None:
+def test_a_connection_does_not_follow_a_restore(site: Site, tmp_path: Path) -> None:
     db = table(site)
     site.node.admin.backup(tmp_path / "backup")
-    db.executescript("begin; create table lost (v); create table u (v); insert into t values ('lost'); commit")
-    assert (values(db), db.execute("select * from u").fetchall()) == (["lost"], [])
-    header = db.serialize()[:100]
+    db.executescript("begin; create table lost (v); insert into t values ('lost'); commit")
+    header, forked = db.serialize()[:100], site.connect(1)
+    assert values(forked) == ["lost"]
     site.node.close()
     shutil.rmtree(site.path / "data")
     restore(tmp_path / "backup", to=tmp_path / "new", nodes=[1])
     (tmp_path / "new" / "1").rename(site.path / "data")
     site.start()
     other = site.connect()
-    other.executescript("begin; create table u (v); create table kept (v); insert into t values ('kept'); commit")
-    assert other.serialize()[:100] == header
-    assert values(db) == ["kept"]
-    db.executescript("insert into u values (1); create table later (v)")
-    assert other.execute("select count(*) from u union all select count(*) from kept").fetchall() == [(1,), (0,)]
-    assert other.execute("select * from later").fetchall() == []
-    assert other.execute("pragma schema_version").fetchall() == [(4,)]
+    other.executescript("begin; create table kept (v); insert into t values ('kept'); commit")
+    assert other.serialize()[:100] == header  # so SQLite would keep its pages and its schema
+    with pytest.raises(Unavailable, match="make a new one"):
+        values(db)
+    session.disconnect()  # a new client does not know the old cluster, as in a forked child
+    for _ in range(2):
+        with pytest.raises(Unavailable, match="make a new one"):
+            forked.execute("insert into lost values (1)")
+    assert values(other) == ["kept"]
 
 
 @pytest.mark.parametrize(
@@ -347,13 +358,11 @@ def test_ctrl_c_ends_a_wait(site: Site, plain: bool) -> None:
 def test_a_blocked_event_loop_is_named(site: Site) -> None:
     db = table(site)
 
-    def silent(*_: object) -> None:
-        raise paxos.NotAvailable("no answer")
-
     async def main() -> None:
         values(db)
 
-    site.patch.setattr(Session, "locate", silent)
+    site.patch.setattr(file, "_PATIENCE", 0)
+    site.patch.setattr(Session, "locate", no_answer)
     with pytest.raises(Unavailable, match="blocked an event loop"):
         asyncio.run(main())
 
@@ -363,12 +372,12 @@ def test_a_blocked_event_loop_is_named(site: Site) -> None:
 
 def read_locks(path: str) -> bool:
     """Whether a reader keeps the node from overwriting its state. The descriptor stays open, for the node's locks."""
-    descriptor = file._descriptors.take(f"{path}-shm")
+    descriptor = file._descriptors().take(f"{path}-shm")
     try:
         found = fcntl.fcntl(descriptor, fcntl.F_OFD_GETLK, struct.pack("hhqqi", fcntl.F_WRLCK, 0, 123, 5, 0))
         return bool(struct.unpack("hhqqi", found)[0] != fcntl.F_UNLCK)
     finally:
-        file._descriptors.give_back([descriptor])
+        file._descriptors().give_back([descriptor])
 
 
 def test_a_child_has_its_own_locks_and_leaves_those_of_its_parent(site: Site) -> None:
@@ -385,6 +394,7 @@ def test_a_child_has_its_own_locks_and_leaves_those_of_its_parent(site: Site) ->
     in_child(child)
     assert read_locks(path)
     writing.commit()
+    in_child(lambda: (idle.execute("update t set v = v + 10"), session.disconnect()))
     cursor = idle.execute("select v from t")
 
     def reading_child() -> None:
@@ -392,7 +402,7 @@ def test_a_child_has_its_own_locks_and_leaves_those_of_its_parent(site: Site) ->
         wait_until(lambda: not read_locks(path), "the end of all reads")
         db = site.connect()
         db.execute("begin")
-        assert values(db) == [1, 2]
+        assert values(db) == [11, 12]
         assert read_locks(path)
         session.disconnect()
 
@@ -402,9 +412,9 @@ def test_a_child_has_its_own_locks_and_leaves_those_of_its_parent(site: Site) ->
 
 def test_a_closed_connection_leaves_the_locks_of_a_node_in_its_process(site: Site) -> None:
     table(site).close()
-    descriptor = file._descriptors.take(f"{store(site)}-shm")
+    descriptor = file._descriptors().take(f"{store(site)}-shm")
     found = fcntl.fcntl(descriptor, fcntl.F_OFD_GETLK, struct.pack("hhqqi", fcntl.F_WRLCK, 0, 128, 1, 0))
-    file._descriptors.give_back([descriptor])
+    file._descriptors().give_back([descriptor])
     assert struct.unpack("hhqqi", found)[4] == os.getpid()
 
 
@@ -424,7 +434,7 @@ threads = [threading.Thread(target=work) for _ in range(3)]
 db.submit(lambda db: db.execute("update t set v = v + 1")).result()
 db.executescript("begin; update t set v = 0")
 cursor = db.execute("select * from t, (values (1), (2))")
-assert not [name for name in sys.modules if name.startswith(("paxos.engine", "paxos.node"))]
+assert not [name for name in sys.modules if name.startswith(("paxos._core", "paxos.node"))]
 """
 
 
@@ -467,9 +477,10 @@ def test_functions_share_a_transaction_and_fail_alone(site: Site) -> None:
     db = table(site)
     db.create_function("seven", 0, lambda: 7)
     before = site.position()
-    outcomes = together(db, adding(1), adding(2, "select nothing"), adding(3, "insert into t values (seven())"))
+    outcomes = together(db, adding(1), adding(2, "select missing"), adding(3, "insert into t values (seven())"))
     assert outcomes == [1, sqlite3.OperationalError, 3]
     assert (values(db), site.position()) == ([1, 3, 7], before + 1)
+    assert together(db, lambda db: next(db.execute("select 1 where 0"))) == [RuntimeError]
     site.fail_commits()
     assert together(db, adding(4), adding(5)) == [NotCommitted] * 2
 

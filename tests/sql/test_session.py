@@ -4,67 +4,21 @@ from __future__ import annotations
 
 import contextlib
 import os
-import signal
 import sqlite3
 import threading
-from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
-from typing import Any
 
 import pytest
 
 import paxos
-from nodes import DEADLINE, book
+from nodes import DEADLINE
 from paxos.metrics import Collector
 from paxos.sql import Database, MayBeCommitted, NotCommitted, session
-from paxos.sql.protocol import MOST_PAGES, PAGE, ZEROS, Turn
+from paxos.sql.protocol import MOST_PAGES, PAGE, ZEROS
 from paxos.sql.session import Session
 from process_cluster import wait_until
 from scraping import figure
-
-LONG = 500.0  # no turn runs out during a test
-
-
-class Other(paxos.Replicated):
-    @paxos.command
-    def nothing(self) -> None: ...
-
-
-class Site:
-    """One node, with the database "shop"."""
-
-    def __init__(self, path: Path, **options: Any) -> None:
-        self.path, self.address = path, f"unix:{path}/s"
-        self._options = {"cluster": book(1), "kinds": {"sql": Database, "other": Other}, **options}
-        self.alarms: list[paxos.Alarm] = []
-        self.start()
-        self.node.create_group("shop", kind="sql", timeout=DEADLINE)
-
-    def start(self) -> None:
-        self.node = paxos.SyncNode.open(
-            self.path / "data", node_id=1, serve=self.address, on_alarm=self.alarms.append, check_results=False,
-            **self._options,
-        )  # fmt: skip
-
-    def session(self, process: int = 0, group: str = "shop") -> Session:
-        return Session(self.address, group, turn_timeout=LONG + process)
-
-    def turn(self) -> Turn:
-        return session._located(self.node.group("shop").read(Database.locate(), timeout=DEADLINE))[1]
-
-    def instances(self) -> int:
-        return self.node.group("shop").status().applied
-
-
-@pytest.fixture
-def site(tmp_path: Path) -> Iterator[Site]:
-    made = Site(tmp_path, max_value=1 << 17, batch_bytes=1 << 17)
-    try:
-        yield made
-    finally:
-        session.disconnect()
-        made.node.close()
+from sql_site import LONG, Site, in_child
 
 
 def view(each: Session) -> tuple[bytes, list[bytes]]:
@@ -240,18 +194,6 @@ def test_a_commit_outlasts_a_restart_of_the_node(site: Site) -> None:
     assert increase(site.session(1)) == 2
 
 
-def in_child(work: Callable[[], object]) -> None:
-    if not (child := os.fork()):
-        try:
-            signal.alarm(int(DEADLINE))
-            work()
-            os._exit(0)
-        finally:
-            os._exit(1)
-    assert os.waitpid(child, 0)[1] == 0
-
-
-@pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
 def test_a_forked_child_neither_uses_nor_ends_the_turn_of_its_parent(site: Site) -> None:
     each = site.session()
     base, _ = begin(each)

@@ -3,8 +3,12 @@
 from __future__ import annotations
 
 import contextlib
+import os
+import signal
 import sqlite3
-from collections.abc import Iterator
+import traceback
+import warnings
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -13,7 +17,7 @@ import pytest
 import paxos
 import paxos.sql
 from nodes import DEADLINE, book
-from paxos.sql import Database, session
+from paxos.sql import Database, file, session
 from paxos.sql.protocol import Turn
 from paxos.sql.session import Session
 
@@ -35,6 +39,7 @@ class Site:
         self.alarms: list[paxos.Alarm] = []
         self.stack = contextlib.ExitStack()
         self.patch = self.stack.enter_context(pytest.MonkeyPatch.context())
+        self.patch.setattr(file, "_PATIENCE", DEADLINE)
         self.start()
         self.node.create_group("shop", kind="sql", timeout=DEADLINE)
 
@@ -74,6 +79,25 @@ class Site:
 
     def instances(self) -> int:
         return self.node.group("shop").status().applied
+
+
+def in_child(work: Callable[[], object], meanwhile: Callable[[], object] = lambda: None) -> None:
+    with warnings.catch_warnings(action="ignore", category=DeprecationWarning):  # this process has threads
+        child = os.fork()
+    if not child:
+        try:
+            signal.signal(signal.SIGALRM, signal.SIG_DFL)
+            signal.alarm(int(DEADLINE))
+            work()
+            os._exit(0)
+        except BaseException:
+            traceback.print_exc()
+        finally:
+            os._exit(1)
+    try:
+        meanwhile()
+    finally:
+        assert os.waitpid(child, 0)[1] == 0
 
 
 @pytest.fixture
