@@ -22,6 +22,7 @@
 #   make bench        `pytest --benchmark`: about 3 minutes                           ARGS="-m long" runs the others
 #   make instructions instructions per value against the baseline; needs valgrind     ARGS=--record
 #   make peers        the library beside dragonboat, etcd, PySyncObj and Redis        ARGS=--help
+#   make django-suite Django's own tests, on a plain file and on three nodes          ARGS="schema migrations"
 #   make wheel        a wheel, repaired, in wheelhouse/
 # PYTHON names the interpreter to build the virtual environment with (3.11 or later).
 
@@ -47,7 +48,7 @@ STUBS   := $(subst /,.,$(patsubst %.pyi,%,$(wildcard paxos/_*.pyi paxos/*/_*.pyi
 SOURCES := $(wildcard paxos/*.pyx paxos/*.pxd paxos/*/*.pyx paxos/*/*.pxd tests/proof/*.pyx tests/proof/*.pxd) setup.py
 
 .PHONY: build demo quick test check programs proofs mutants explore log-lives idle-leases corruption-rounds kill-rounds fault-rounds sql-campaign lint docs format hints \
-        debug-test sim-coverage bench bench-once peers wheel failover fuzz instructions clean
+        debug-test sim-coverage bench bench-once peers wheel failover fuzz instructions django-suite clean
 
 # -- set-up: a stamp each, so that nothing is done twice
 
@@ -129,6 +130,9 @@ bench: build
 
 peers: build $(VENV)/.peers
 	PYTHONPATH=benchmarks $(PY) -m peers $(ARGS)
+
+django-suite: build
+	PYTHONPATH=tests/support $(PY) tests/sql/django_suite.py $(ARGS)
 
 # Each benchmark once and untimed, also the long ones, so that they cannot rot.
 bench-once: build

@@ -18,7 +18,7 @@ from paxos.errors import BackupFailed, ConfigError
 from paxos.log._data_dir import sync_directory
 from paxos.status import BackupInfo
 
-__all__ = ["save_apart", "save_backup"]
+__all__ = ["new_file", "save_apart", "save_backup"]
 
 
 def save_backup(
@@ -34,7 +34,7 @@ def save_backup(
         to.flush()
         return info
     try:
-        with _new_file(Path(to)) as file:
+        with new_file(Path(to)) as file:
             # One large sync at the end would delay the log of a node that uses the same disk.
             return _copy(read, file, lambda: os.fdatasync(file.fileno()), progress)
     except OSError as error:
@@ -77,14 +77,14 @@ def _copy(
 
 
 @contextmanager
-def _new_file(path: Path) -> Iterator[BinaryIO]:
+def new_file(path: Path) -> Iterator[BinaryIO]:
     """Yields a file that only its owner can read. It gets the name ``path`` after it is complete and durable."""
     _check_free(path)
     if not path.parent.is_dir():
         raise ConfigError(f"{path.parent} is not a directory: create it, or name a file in an existing directory")
     handle, unfinished = tempfile.mkstemp(".unfinished", f".{path.name[:50]}.", path.parent)
     try:
-        with open(handle, "wb") as file:
+        with open(unfinished, "wb", opener=lambda *_: handle) as file:  # so that its `name` is the path
             yield file
             file.flush()
             os.fsync(handle)
@@ -102,4 +102,4 @@ def _new_file(path: Path) -> Iterator[BinaryIO]:
 
 def _check_free(path: Path) -> None:
     if os.path.lexists(path):
-        raise ConfigError(f"{path} exists already: name a new file. A backup never overwrites anything")
+        raise ConfigError(f"{path} exists already: name a new file. Nothing is ever overwritten")

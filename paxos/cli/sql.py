@@ -7,7 +7,7 @@ import json
 import click
 
 import paxos
-from paxos.cli import sql_node
+from paxos.cli import sql_files, sql_node, sql_shell
 from paxos.cli.params import json_option
 from paxos.cli.target import Target, at_option
 
@@ -24,7 +24,7 @@ class _WithShell(click.Group):
 @click.group(
     "sql",
     cls=_WithShell,
-    commands=[sql_node.command],
+    commands=[sql_node.command, sql_shell.command, sql_files.import_, sql_files.export],
     epilog="""\b
 Examples:
   paxos sql node --id 1 --cluster 1=127.0.0.1:7101 --data data --serve unix:app.sock --database shop

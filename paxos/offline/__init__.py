@@ -1,7 +1,7 @@
 """Tools for the data directories of stopped nodes. They show logs, find damage in logs and checkpoints, and recover a
 cluster that has lost its majority. They never change these directories. They also check and restore backups."""
 
-from paxos.checkpoints.backup_file import save_backup
+from paxos.checkpoints.backup_file import new_file, save_backup
 from paxos.offline.judgement import Electorate, Found, LostGroup, Member, RecoveryReport, Source
 from paxos.offline.log import Place, Segment, StoppedNode, System, Write
 from paxos.offline.newcluster import NewCluster, check_place, make_cluster
@@ -33,6 +33,7 @@ __all__ = [
     "Write",
     "check_place",
     "make_cluster",
+    "new_file",
     "newest_checkpoint",
     "restore",
     "save_backup",

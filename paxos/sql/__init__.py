@@ -6,5 +6,17 @@ from paxos.sql.connection import Connection, connect, uri
 from paxos.sql.database import Database
 from paxos.sql.errors import MayBeCommitted, NotCommitted, Unavailable
 from paxos.sql.file import last_error
+from paxos.sql.orm import django_settings, sqlalchemy_url
 
-__all__ = ["Connection", "Database", "MayBeCommitted", "NotCommitted", "Unavailable", "connect", "last_error", "uri"]
+__all__ = [
+    "Connection",
+    "Database",
+    "MayBeCommitted",
+    "NotCommitted",
+    "Unavailable",
+    "connect",
+    "django_settings",
+    "last_error",
+    "sqlalchemy_url",
+    "uri",
+]

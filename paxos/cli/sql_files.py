@@ -1,0 +1,185 @@
+"""``paxos sql import`` and ``export``: copy a plain SQLite file into a replicated database, and back."""
+
+from __future__ import annotations
+
+import os
+import sqlite3
+import tempfile
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, closing, contextmanager
+from pathlib import Path
+from typing import Final, TypeAlias
+
+import click
+
+import paxos
+from paxos.cli.files import exit_on_sigterm, showing_progress
+from paxos.cli.resp_client import RequestFailed
+from paxos.cli.sql_shell import connected, interruptible, reads_option, timeout_option
+from paxos.cli.target import Target, at_option
+from paxos.offline import new_file
+from paxos.sql.protocol import PAGE
+
+_Progress: TypeAlias = Callable[[str, int, int], None]
+
+#: Pages that are copied between two updates of the progress bar.
+_STEP: Final = 1024
+
+
+def _pragma(db: sqlite3.Connection, name: str) -> int:
+    return int(db.execute(f"pragma {name}").fetchone()[0])
+
+
+def _begin_reading(db: sqlite3.Connection) -> int:
+    """Fixes the state that the connection sees, and returns its number of pages. Otherwise each write restarts a copy."""
+    db.execute("begin")
+    db.execute("select count(*) from sqlite_master").fetchall()
+    return _pragma(db, "page_count")
+
+
+def _has_content(db: sqlite3.Connection) -> bool:
+    return bool(db.execute("select 1 from sqlite_master limit 1").fetchall())
+
+
+def _check(source: sqlite3.Connection, file: Path) -> None:
+    """Raises ``sqlite3.Error`` if the file is damaged."""
+    for check in ("integrity_check", "quick_check"):
+        try:
+            (found,) = source.execute(f"pragma {check}(1)").fetchone()
+        except sqlite3.OperationalError as error:
+            if error.sqlite_errorcode & 0xFF != sqlite3.SQLITE_ERROR:
+                raise
+            # The schema needs a function or a collation that only its own program has.
+            click.echo(f"{file}: the {check} is not possible here: {error}", err=True)
+        else:
+            if found != "ok":
+                raise sqlite3.DatabaseError(f"file is damaged: {found.rpartition('***')[2].strip()}")
+            return
+
+
+@contextmanager
+def _source(file: Path, progress: _Progress) -> Iterator[sqlite3.Connection]:
+    """Yields a connection that reads one checked state of the file, with the page size of a replicated database."""
+    with ExitStack() as stack:
+        try:
+            name = f"{file.absolute().as_uri()}?mode=ro"
+            source = stack.enter_context(closing(sqlite3.connect(name, uri=True, isolation_level=None)))
+            if not _has_content(source):
+                raise sqlite3.DatabaseError("file has no tables")
+            _begin_reading(source)
+            progress("checking the file", 0, 1)
+            with interruptible(source):
+                _check(source, file)
+            progress("checking the file", 1, 1)
+            if _pragma(source, "page_size") != PAGE:
+                # /tmp is often in memory. SQLite prefers the same places for its own temporary files.
+                place = os.environ.get("SQLITE_TMPDIR") or os.environ.get("TMPDIR") or "/var/tmp"
+                copy = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="paxos-import-", dir=place)), "copy")
+                source = stack.enter_context(closing(_converted(source, copy, progress)))
+        except sqlite3.Error as error:
+            raise RequestFailed(f"{file} cannot be imported, and nothing was changed: {error}") from error
+        yield source
+
+
+def _converted(source: sqlite3.Connection, copy: Path, progress: _Progress) -> sqlite3.Connection:
+    progress("changing the size of pages", 0, 1)
+    source.execute("rollback")
+    source.execute(f"pragma page_size={PAGE}")
+    with interruptible(source):
+        source.execute("vacuum into ?", [str(copy)])  # unlike a plain VACUUM, this keeps all rowids
+    progress("changing the size of pages", 1, 1)
+    return sqlite3.connect(copy, isolation_level=None)
+
+
+@click.command(
+    "import",
+    epilog="""\b
+Examples:
+  paxos sql import shop db.sqlite3 --at unix:app.sock
+  paxos sql import shop monday.sqlite3 --replace --at unix:app.sock
+""",
+)
+@click.argument("database")
+@click.argument("file", type=click.Path(exists=True, dir_okay=False, path_type=Path))
+@at_option
+@click.option("--replace", is_flag=True, help="DELETE all that the database has now.")
+@timeout_option
+def import_(database: str, file: Path, at: Target, replace: bool, timeout: float) -> None:
+    """Copy a plain SQLite FILE into an empty database.
+
+    The import is one transaction, so the database gets all of the file or nothing. Other writers wait meanwhile. FILE is checked
+    first, and never changed. It may have any page size, and a WAL.
+
+    The command needs little memory. It needs room for up to twice the file in $SQLITE_TMPDIR, $TMPDIR or /var/tmp.
+    """
+    with (
+        exit_on_sigterm(),
+        showing_progress() as progress,
+        connected(at, database, timeout=timeout) as db,
+        connected(at, database) as watcher,
+    ):
+
+        def refuse_content() -> None:
+            if not replace and _has_content(watcher):
+                raise RequestFailed(
+                    f"the database {database!r} has tables, so nothing was imported. To delete them, add --replace. "
+                    "`paxos sql export` saves them first"
+                )
+
+        def step(status: int, left: int, pages: int) -> None:
+            nonlocal locked
+            if status in (sqlite3.SQLITE_BUSY, sqlite3.SQLITE_LOCKED):  # `backup` would try for ever
+                raise RequestFailed(f"the database {database!r} is locked by another writer, so nothing was imported")
+            if status == sqlite3.SQLITE_OK:
+                if not locked:  # somebody may have written before this connection got the lock
+                    refuse_content()
+                locked = True
+                progress("reading the file", pages - left, pages)
+                if left <= _STEP:
+                    progress("sending to the nodes", 0, 1)
+
+        locked = False
+        refuse_content()
+        with _source(file, progress) as source:
+            pages = _pragma(source, "page_count")
+            earlier = paxos.sql.last_error()
+            try:
+                # The last step commits, so there must be one before it.
+                source.backup(db, pages=max(min(_STEP, pages - 1), 1), progress=step)
+            except sqlite3.OperationalError as error:  # the plain connection knows only a code
+                if (reason := paxos.sql.last_error()) is None or reason is earlier:
+                    raise
+                raise reason from error
+    click.echo(f"{file} is imported into the database {database!r}: {pages * PAGE:,} bytes")
+
+
+@click.command("export", epilog="\b\nExample:\n  paxos sql export shop monday.sqlite3 --at unix:app.sock")
+@click.argument("database")
+@click.argument("file", type=click.Path(dir_okay=False, path_type=Path))
+@at_option
+@reads_option
+def export(database: str, file: Path, at: Target, reads: str) -> None:
+    """Copy a database into a new, plain SQLite FILE.
+
+    FILE has the database as it was at one moment, and writers go on meanwhile. FILE appears only after it is complete and on
+    disk. Only its owner can read it. An existing file is never overwritten.
+    """
+    for old in (f"{file}-wal", f"{file}-journal"):
+        if os.path.lexists(old):
+            raise RequestFailed(f"{old} exists, and SQLite would apply it to the new file: choose another name")
+    with (
+        exit_on_sigterm(),
+        showing_progress() as progress,
+        connected(at, database, reads=reads) as db,
+        new_file(file) as unfinished,
+        closing(sqlite3.connect(unfinished.name, isolation_level=None)) as copy,
+    ):
+
+        def step(status: int, left: int, pages: int) -> None:
+            os.fdatasync(unfinished.fileno())  # one large sync at the end would delay the log of the node
+            progress("copying", pages - left, pages)
+
+        copy.executescript("pragma journal_mode=off; pragma synchronous=off")  # `new_file` syncs, or removes the file
+        pages = _begin_reading(db)
+        db.backup(copy, pages=_STEP, progress=step)
+    click.echo(f"the database {database!r} is exported to {file}: {pages * PAGE:,} bytes")

@@ -1,0 +1,276 @@
+"""``paxos sql shell``: runs statements on a replicated SQLite database, and prints their rows."""
+
+from __future__ import annotations
+
+import contextlib
+import csv
+import io
+import json
+import math
+import os
+import signal
+import sqlite3
+import sys
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from pathlib import Path
+from typing import Any, Final
+
+import click
+from rich import box
+from rich.console import Console
+from rich.table import Column, Table
+from rich.text import Text
+
+import paxos
+from paxos.cli.resp_client import RequestFailed
+from paxos.cli.target import Target, at_option
+
+#: A table is printed in parts of this many rows, so that a large result needs little memory.
+_TABLE_ROWS: Final = 1000
+#: Steps of SQLite between two looks for Ctrl-C.
+_STEPS: Final = 10_000
+_HISTORY_LINES: Final = 1000
+_HELP: Final = """\
+.tables          the names of the tables and views
+.indexes [NAME]  the names of all indexes, or of those of one table
+.schema [NAME]   the statements that make all tables, or one table
+.dump            the statements that make the database with all its rows
+.mode FORMAT     print rows as table, csv or json
+.help            this text
+.quit            end the shell; so do .exit and Ctrl-D"""
+
+timeout_option = click.option("--timeout", type=click.FloatRange(0, 86400), default=30.0, show_default=True,
+                              help="Seconds to wait for another writer.")  # fmt: skip
+reads_option = click.option("--reads", type=click.Choice(["linearizable", "stale"]), default="linearizable", show_default=True,
+                            help="linearizable: reads see all commits that have returned. stale: they see the data of this "
+                            "node, which may be old, and need no majority.")  # fmt: skip
+
+
+@contextlib.contextmanager
+def connected(at: Target, database: str, **options: Any) -> Iterator[sqlite3.Connection]:
+    """Yields a connection that begins no transaction by itself. Errors of SQLite leave the block as RequestFailed."""
+    try:
+        with contextlib.closing(
+            paxos.sql.connect(str(at), database, isolation_level=None, **at.login(), **options)
+        ) as db:
+            yield db
+    except sqlite3.Error as error:
+        raise RequestFailed(str(error)) from error
+    except (KeyboardInterrupt, SystemExit) as error:
+        for note in getattr(error, "__notes__", ())[:1]:  # it says what has become of a commit
+            click.echo(note, err=True)
+        raise
+
+
+@contextlib.contextmanager
+def interruptible(db: sqlite3.Connection) -> Iterator[None]:
+    """Lets Ctrl-C end a statement with KeyboardInterrupt. A commit that has begun goes on, so that its outcome is known."""
+    before = signal.signal(signal.SIGINT, lambda number, frame: db.interrupt())
+    db.set_progress_handler(lambda: None, _STEPS)  # Python handles a signal only while it runs
+    try:
+        yield
+    except sqlite3.OperationalError as error:
+        if getattr(error, "sqlite_errorcode", None) == sqlite3.SQLITE_INTERRUPT:
+            raise KeyboardInterrupt from error
+        raise
+    finally:
+        db.set_progress_handler(None, 0)
+        signal.signal(signal.SIGINT, before)
+
+
+def _cell(value: object) -> Text:
+    if value is None:
+        return Text("NULL", style="dim")
+    if isinstance(value, int | float):
+        return Text(str(value), justify="right")
+    text = f"x'{value.hex()}'" if isinstance(value, bytes) else str(value)
+    # The data must not be able to send commands to the terminal.
+    return Text("".join(each if each.isprintable() or each == "\n" else ascii(each)[1:-1] for each in text))
+
+
+def _print_table(names: Sequence[str], cursor: sqlite3.Cursor) -> None:
+    console = Console(width=None if sys.stdout.isatty() else 1 << 30)
+    rows = cursor.fetchmany(_TABLE_ROWS)
+    while True:
+        table = Table(*(Column(_cell(name), overflow="fold") for name in names), box=box.SQUARE)
+        for row in rows:
+            table.add_row(*map(_cell, row))
+        console.print(table)
+        if not (rows := cursor.fetchmany(_TABLE_ROWS)):
+            return
+
+
+def _print_csv(names: Sequence[str], cursor: sqlite3.Cursor) -> None:
+    writer = csv.writer(sys.stdout, lineterminator="\n")
+    writer.writerow(names)
+    writer.writerows([value.hex() if isinstance(value, bytes) else value for value in row] for row in cursor)
+
+
+def _json(value: object) -> str:
+    if isinstance(value, float) and math.isinf(value):
+        return "9e999" if value > 0 else "-9e999"  # JSON has no word for it
+    return json.dumps(value.hex() if isinstance(value, bytes) else value, ensure_ascii=False)
+
+
+def _print_json(names: Sequence[str], cursor: sqlite3.Cursor) -> None:
+    sys.stdout.write("[")
+    for number, row in enumerate(cursor):
+        fields = ", ".join(f"{_json(name)}: {_json(value)}" for name, value in zip(names, row, strict=True))
+        sys.stdout.write(",\n" * bool(number) + "{" + fields + "}")
+    sys.stdout.write("]\n")
+
+
+_FORMATS: Final[dict[str, Callable[[Sequence[str], sqlite3.Cursor], None]]] = {
+    "table": _print_table,
+    "csv": _print_csv,
+    "json": _print_json,
+}
+
+
+class Shell:
+    """Collects lines, and runs each statement as soon as it is complete. Its methods raise ``sqlite3.Error``."""
+
+    def __init__(self, db: sqlite3.Connection, format_: str) -> None:
+        db.text_factory = lambda data: data.decode(errors="backslashreplace")
+        self._db = db
+        self._format = format_
+        self._begun = ""  # the start of a statement
+        self._ended = False
+
+    def run_lines(self, lines: Iterable[str]) -> None:
+        """Runs a script. Its last statement needs no semicolon."""
+        for line in lines:
+            self._take(line)
+        rest, self._begun = self._begun, ""
+        if rest:
+            self._execute(rest)
+
+    def interact(self, name: str) -> None:
+        """Runs what a person types, and prints the errors."""
+        click.echo('End each statement with a semicolon. ".help" lists the other commands.')
+        while not self._ended:
+            prompt = f"{name}{'*' * self._db.in_transaction}> "
+            try:
+                self._take(input("...> ".rjust(len(prompt)) if self._begun else prompt) + "\n")
+            except EOFError:
+                click.echo()
+                return
+            except (KeyboardInterrupt, sqlite3.Error, UnicodeError) as error:
+                self._begun = ""
+                click.echo("\ninterrupted" if isinstance(error, KeyboardInterrupt) else f"error: {error}", err=True)
+
+    def _take(self, line: str) -> None:
+        if self._ended or (not self._begun and line.lstrip().startswith("--")):
+            return
+        if not self._begun and line.lstrip().startswith("."):
+            self._dot(line.strip().removesuffix(";").split())
+            return
+        *parts, rest = line.split(";")
+        for part in parts:
+            self._begun += part + ";"
+            if sqlite3.complete_statement(self._begun.replace("\0", " ")):  # `execute` refuses this character
+                statement, self._begun = self._begun, ""
+                self._execute(statement)
+        if self._begun or (rest.strip() and not rest.lstrip().startswith("--")):
+            self._begun += rest
+
+    def _execute(self, statement: str) -> None:
+        with interruptible(self._db), contextlib.closing(self._db.execute(statement)) as cursor:
+            if cursor.description:
+                _FORMATS[self._format]([column[0] for column in cursor.description], cursor)
+        sys.stdout.flush()
+
+    def _dot(self, words: list[str]) -> None:
+        match words:
+            case [".quit" | ".exit"]:
+                self._ended = True
+            case [".help"]:
+                click.echo(_HELP)
+            case [".mode", name] if name in _FORMATS:
+                self._format = name
+            case [".tables"]:
+                self._show_schema("name", "type in ('table', 'view') order by name")
+            case [".indexes", *table] if len(table) < 2:
+                self._show_schema("name", "type = 'index' order by name", *table)
+            case [".schema", *table] if len(table) < 2:
+                self._show_schema("sql || ';'", "sql is not null order by rowid", *table)
+            case [".dump"]:
+                self._db.execute("savepoint dump")  # all tables at the same moment
+                try:
+                    with interruptible(self._db):
+                        sys.stdout.writelines(line + "\n" for line in self._db.iterdump())
+                finally:
+                    if self._db.in_transaction:
+                        self._db.execute("release dump")
+            case _:
+                raise sqlite3.ProgrammingError(f"{' '.join(words)!r} is no command: .help lists the commands")
+
+    def _show_schema(self, column: str, condition: str, table: str | None = None) -> None:
+        own = "name not glob 'sqlite_*' and tbl_name = coalesce(?, tbl_name) collate nocase"
+        for (line,) in self._db.execute(f"select {column} from sqlite_master where {own} and {condition}", [table]):
+            click.echo(line)
+
+
+@contextlib.contextmanager
+def _history() -> Iterator[None]:
+    """Lets ``input`` edit lines, and keeps them in a file that only this user can read."""
+    path = Path(os.environ.get("XDG_STATE_HOME") or os.path.expanduser("~/.local/state"), "paxos", "sql_history")
+    with contextlib.ExitStack() as stack:
+        try:
+            import readline  # some builds of Python lack it
+
+            path.parent.mkdir(parents=True, exist_ok=True)
+            path.touch(0o600)
+            if path.stat().st_size:
+                readline.read_history_file(path)
+            readline.set_history_length(_HISTORY_LINES)
+            stack.callback(readline.write_history_file, path)
+        except (ImportError, OSError) as error:
+            click.echo(f"This shell keeps no history: {error}", err=True)
+        yield
+
+
+@click.command(
+    "shell",
+    epilog="""\b
+Examples:
+  paxos sql shop --at unix:app.sock
+  paxos sql shop "select * from orders" --format csv --at unix:app.sock > orders.csv
+  paxos sql shop .tables ".schema orders" --at unix:app.sock
+  paxos sql shop --at unix:app.sock < changes.sql
+""",
+)
+@click.argument("database")
+@click.argument("statements", metavar="[SQL]...", nargs=-1)
+@at_option
+@click.option("--format", "format_", type=click.Choice(list(_FORMATS)), default="table", show_default=True,
+              help="How rows are printed. Blobs are hexadecimal. In csv, NULL is an empty field.")  # fmt: skip
+@reads_option
+@timeout_option
+def command(database: str, statements: Sequence[str], at: Target, format_: str, reads: str, timeout: float) -> None:
+    """Run SQL on a database: the arguments, or else stdin. At a terminal, this is an interactive shell.
+
+    Each statement outside BEGIN and COMMIT is a transaction of its own. The arguments and stdin stop at the first error. Ctrl-C
+    ends the running statement. ".help" lists the commands that begin with a dot.
+
+    Run the command on the machine of the node, as the user of the node.
+
+    \b
+    Exit status:
+      0  all statements have run, or the interactive shell has ended
+      1  the database cannot be used, a statement has failed, or the last transaction has no COMMIT
+    """
+    with connected(at, database, reads=reads, timeout=timeout) as db:
+        shell = Shell(db, format_)
+        if not statements and sys.stdin.isatty():
+            with _history():
+                shell.interact(database)
+        else:
+            try:
+                # The ends of lines inside a string are data, so they must stay as they are.
+                for lines in [io.StringIO(text, "\n") for text in statements] or [map(bytes.decode, sys.stdin.buffer)]:
+                    shell.run_lines(lines)
+            except UnicodeError as error:
+                raise RequestFailed(f"the statements and the output must be text in UTF-8: {error}") from error
+        if db.in_transaction:
+            raise RequestFailed("the last transaction has no COMMIT, so it was rolled back")

@@ -1,0 +1,77 @@
+"""Django's backend for SQLite, with replicated connections. A test database is a plain one, unless its name says otherwise."""
+
+from __future__ import annotations
+
+import sqlite3
+import sys
+from collections.abc import Sequence
+from typing import Any, Final
+from urllib.parse import parse_qsl, quote, unquote
+
+import django
+from django.core.exceptions import ImproperlyConfigured
+from django.db.backends.sqlite3 import base, client, creation
+
+from paxos.sql.connection import Connection
+
+if django.VERSION < (5, 1):
+    raise ImproperlyConfigured(
+        f"paxos.sql needs the option transaction_mode of Django 5.1, but this is {django.__version__}"
+    )
+
+_SCHEME: Final = "file:paxos:"
+
+
+def _group(name: object) -> str | None:
+    """Returns the group in a name from :func:`paxos.sql.uri`, or None for the name of a plain database."""
+    return unquote(str(name).removeprefix(_SCHEME).partition("?")[0]) if str(name).startswith(_SCHEME) else None
+
+
+class DatabaseClient(client.DatabaseClient):
+    """Lets ``manage.py dbshell`` run ``paxos sql``, because the program ``sqlite3`` cannot open a replicated database."""
+
+    @classmethod
+    def settings_to_cmd_args_env(cls, settings_dict: dict[str, Any], parameters: Sequence[str]) -> Any:
+        if (group := _group(settings_dict["NAME"])) is None:
+            return super().settings_to_cmd_args_env(settings_dict, parameters)
+        given = dict(parse_qsl(settings_dict["NAME"].partition("?")[2]))
+        names = given.keys() & {"reads", "user", "tls_ca", "tls_cert", "tls_key"}
+        options = [f"--at={given['address']}", *(f"--{name.replace('_', '-')}={given[name]}" for name in names)]
+        environment = {"PAXOS_PASSWORD": settings_dict["PASSWORD"]} if settings_dict["PASSWORD"] else None
+        return [sys.executable, "-m", "paxos", "sql", "shell", *options, group, *parameters], environment
+
+
+class DatabaseCreation(creation.DatabaseCreation):
+    """Keeps tests away from the real database."""
+
+    def _create_test_db(self, verbosity: int, autoclobber: bool, keepdb: bool = False) -> Any:
+        group = _group(self._get_test_db_name())
+        if group is not None and (not keepdb or group == _group(self.connection.settings_dict["NAME"])):
+            raise ImproperlyConfigured(
+                f"the tests would delete the rows of the replicated database {group!r}. Leave out TEST['NAME'] to test in "
+                "memory, or name a database that only tests use, and give --keepdb"
+            )
+        return super()._create_test_db(verbosity, autoclobber, keepdb)
+
+
+class DatabaseWrapper(base.DatabaseWrapper):
+    """A connection of Django."""
+
+    client_class = DatabaseClient
+    creation_class = DatabaseCreation
+
+    def get_connection_params(self) -> dict[str, Any]:
+        arguments: dict[str, Any] = super().get_connection_params()
+        if _group(arguments["database"]) is not None:
+            arguments.setdefault("factory", Connection)
+            if password := self.settings_dict["PASSWORD"]:
+                arguments["database"] += f"&password={quote(password, safe='')}"
+        return arguments
+
+    def is_usable(self) -> bool:
+        """Django asks after an error. An old connection does not move on to a restored database, but a new one does."""
+        try:
+            self.connection.execute("PRAGMA schema_version").fetchall()
+        except sqlite3.Error:
+            return False
+        return True

@@ -1,0 +1,54 @@
+"""Settings for Django and SQLAlchemy. Importing this module imports neither of them."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+from paxos.sql.connection import uri
+
+if TYPE_CHECKING:
+    from sqlalchemy import URL
+
+__all__ = ["django_settings", "sqlalchemy_url"]
+
+
+def django_settings(
+    address: str, group: str, *, timeout: float = 5.0, password: str | None = None, **options: Any
+) -> dict[str, Any]:
+    """Returns an entry of ``DATABASES``, for Django 5.1 or later. It does not connect, so it needs no running node.
+
+    Each ``atomic`` block takes the write lock at its beginning. If a commit fails, the ``__cause__`` of Django's
+    ``OperationalError`` is :exc:`NotCommitted` or :exc:`MayBeCommitted`. Tests use a plain database in memory.
+
+    ``timeout`` is the time in seconds that a writer waits for its turn. The other arguments are those of :func:`uri`.
+    """
+    return {
+        "ENGINE": "paxos.sql.django_backend",
+        "NAME": uri(address, group, **options),
+        "PASSWORD": password or "",  # Django's error pages show NAME, but hide this
+        "OPTIONS": {"transaction_mode": "IMMEDIATE", "timeout": timeout},
+    }
+
+
+def sqlalchemy_url(
+    address: str, group: str, *, timeout: float = 5.0, password: str | None = None, **options: Any
+) -> URL:
+    """Returns the URL for ``create_engine`` or ``create_async_engine`` of SQLAlchemy 2. The latter needs aiosqlite.
+
+    Each transaction takes the write lock at its beginning, even if it only reads. With ``isolation_level="DEFERRED"``, it
+    takes the lock at its first write. If a commit fails, the ``orig`` of SQLAlchemy's ``OperationalError`` is
+    :exc:`NotCommitted` or :exc:`MayBeCommitted`.
+
+    The arguments are those of :func:`django_settings`. Call this function in each process that uses the URL, because it also
+    registers the driver ``sqlite+paxos``.
+    """
+    from sqlalchemy import URL
+    from sqlalchemy.dialects import registry
+
+    uri(address, group, **options)  # it refuses wrong options
+    registry.register("sqlite.paxos", "paxos.sql.dialect", "Dialect")
+    given = {"address": address, "timeout": timeout, **options}
+    query = {name: str(value) for name, value in given.items() if value is not None}
+    return URL.create(
+        "sqlite+paxos", query.pop("user", "" if password else None), password, database=group, query=query
+    )

@@ -1,0 +1,222 @@
+"""Django and SQLAlchemy on a replicated database."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import subprocess
+import sys
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing
+from http.client import HTTPConnection
+from pathlib import Path
+from typing import Any
+from urllib.parse import quote
+
+import pytest
+
+import paxos.sql
+from commands import DEADLINE
+from ports import free_port
+from process_cluster import TOP, wait_until
+from sql_nodes import SqlNodes, environment
+from sql_site import LONG, Site
+
+
+def python(*arguments: str, cwd: Path, **variables: str) -> subprocess.CompletedProcess[str]:
+    """Runs Python in a process of its own, because the settings of Django are global."""
+    variables = environment(TOP / "examples", cwd, **{"DJANGO_SETTINGS_MODULE": "shop.settings", **variables})
+    command = [sys.executable, *arguments]
+    return subprocess.run(
+        command, cwd=cwd, env=variables, capture_output=True, text=True, timeout=DEADLINE, check=False
+    )
+
+
+def succeeds(*arguments: str, cwd: Path, **variables: str) -> str:
+    done = python(*arguments, cwd=cwd, **variables)
+    assert done.returncode == 0, done.stdout + done.stderr
+    return done.stdout
+
+
+@pytest.mark.processes
+def test_settings_need_no_node_and_load_no_orm(tmp_path: Path) -> None:
+    code = "import shop.settings, sys; print([name for name in ('django', 'sqlalchemy') if name in sys.modules])"
+    assert succeeds("-c", code, cwd=tmp_path) == "[]\n"
+
+
+# -- SQLAlchemy
+
+
+def engine_of(site: Site, **options: Any) -> Any:
+    import sqlalchemy  # here, so that only the process that runs these tests pays for it
+
+    engine = sqlalchemy.create_engine(paxos.sql.sqlalchemy_url(site.address, "shop", turn_timeout=LONG, **options))
+    site.stack.callback(engine.dispose)
+    return engine
+
+
+def test_a_read_of_sqlalchemy_is_inside_its_transaction(site: Site) -> None:
+    from sqlalchemy.exc import OperationalError
+
+    engine, other = engine_of(site), site.connect(timeout=0)
+    other.executescript("create table t (a); insert into t values (1)")
+    with engine.execution_options(isolation_level="DEFERRED").connect() as connection:
+        connection.exec_driver_sql("select a from t").all()
+        other.execute("update t set a = 2")
+        with pytest.raises(OperationalError, match="locked"):
+            connection.exec_driver_sql("update t set a = 1 + 1")
+    with engine.execution_options(isolation_level="AUTOCOMMIT").connect() as connection:
+        connection.exec_driver_sql("vacuum")
+    with engine.connect() as connection:  # the pool has reset the level
+        connection.exec_driver_sql("select a from t").all()
+        with pytest.raises(Exception, match="locked"):
+            other.execute("update t set a = 3")
+
+
+def test_sqlalchemy_tells_what_has_become_of_a_commit(site: Site) -> None:
+    from sqlalchemy.exc import OperationalError
+
+    engine = engine_of(site)
+    for error in (paxos.sql.NotCommitted("no"), paxos.sql.MayBeCommitted("perhaps")):
+        site.fail_commits(error)
+        with pytest.raises(OperationalError) as raised, engine.begin() as connection:
+            connection.exec_driver_sql("create table t (a)")
+        assert raised.value.orig is error
+    site.patch.undo()
+    site.node.drop_group("shop", timeout=DEADLINE)
+    site.node.create_group("shop", kind="sql", timeout=DEADLINE)
+    with pytest.raises(OperationalError), engine.begin():
+        pass
+    with engine.begin() as connection:  # the pool has new connections
+        connection.exec_driver_sql("create table t (a)")
+
+
+def test_tasks_of_sqlalchemy_lose_no_update(site: Site) -> None:
+    from sqlalchemy.ext.asyncio import create_async_engine
+
+    db = site.connect()
+    db.executescript("create table t (a); insert into t values (0)")
+    engine = create_async_engine(paxos.sql.sqlalchemy_url(site.address, "shop", timeout=DEADLINE, turn_timeout=LONG))
+    threads = set(threading.enumerate())
+
+    async def add() -> None:
+        async with engine.begin() as connection:
+            old = (await connection.exec_driver_sql("select a from t")).scalar()
+            await connection.exec_driver_sql("update t set a = ?", (old + 1,))
+
+    async def body() -> None:
+        await asyncio.gather(*(add() for _ in range(8)))
+        await engine.dispose()
+
+    asyncio.run(body())
+    assert db.execute("select a from t").fetchall() == [(8,)]
+    wait_until(lambda: set(threading.enumerate()) <= threads, "the threads of aiosqlite end")
+
+
+def test_a_password_is_not_shown_but_reaches_the_connection() -> None:
+    import sqlalchemy
+
+    options = {"user": "app", "password": "hidden &@/", "tls_ca": Path("ca.crt"), "reads": "stale"}
+    url = paxos.sql.sqlalchemy_url("localhost:1", "a/b?", **options)
+    assert "hidden" not in str(url) + paxos.sql.django_settings("localhost:1", "shop", **options)["NAME"]
+    (name,), _ = sqlalchemy.create_engine(url).dialect.create_connect_args(url)
+    assert sorted(name.split("&")) == sorted(paxos.sql.uri("localhost:1", "a/b?", **options).split("&"))
+
+
+# -- Django
+
+IN_DJANGO = """
+import django, paxos.sql, pytest, sqlite3
+from django.db import OperationalError, connection, transaction
+django.setup()
+from shop.models import Order
+
+Order.objects.create(key="kept", seat=1)
+other = paxos.sql.connect(connection.settings_dict["ADDRESS"], "shop", timeout=0, password="a&b =c")
+with transaction.atomic(), pytest.raises(sqlite3.OperationalError, match="locked"):
+    other.execute("begin immediate")
+
+def create(): Order.objects.create(key="lost", seat=2)
+for error in (paxos.sql.NotCommitted("no"), paxos.sql.MayBeCommitted("perhaps")):
+    def commit(*_): raise error
+    paxos.sql.session.Session.commit = commit
+    for write in (create, transaction.atomic(create), Order.objects.all().delete):
+        with pytest.raises(OperationalError) as raised:
+            write()
+        assert raised.value.__cause__ is error
+assert connection.is_usable()
+with paxos.connect_sync(connection.settings_dict["ADDRESS"], password="a&b =c") as client:
+    assert Order.objects.count() == 1
+    client.drop_group("shop", timeout=60)
+assert not connection.is_usable()
+"""
+
+
+@pytest.mark.processes
+@pytest.mark.proof
+def test_the_commands_and_errors_of_django(tmp_path: Path) -> None:
+    (tmp_path / "password").write_text("a&b =c")
+    address = f"127.0.0.1:{free_port()}"
+    (tmp_path / "own.py").write_text(f"""
+from shop.settings import *
+DATABASES = {{"default": paxos.sql.django_settings({address!r}, "shop", password="a&b =c") | {{"ADDRESS": {address!r}}}}}
+if "RECKLESS" in os.environ:
+    DATABASES["default"]["TEST"] = {{"NAME": DATABASES["default"]["NAME"]}}
+""")
+    own = {"cwd": tmp_path, "DJANGO_SETTINGS_MODULE": "own"}
+    succeeds("-m", "django", "test", "shop", **own)  # without a node
+    assert "would delete the rows" in python("-m", "django", "test", "shop", "--keepdb", RECKLESS="", **own).stderr
+    with SqlNodes(
+        tmp_path, "--database=shop", f"--serve={address}", "--serve-password-file", str(tmp_path / "password"), size=1
+    ):
+        succeeds("-m", "django", "migrate", **own)
+        assert succeeds("-m", "django", "dbshell", "--", ".tables", **own) == "django_migrations\nshop_order\n"
+        succeeds("-c", IN_DJANGO, **own)
+
+
+@pytest.mark.processes
+@pytest.mark.proof
+def test_the_shop_under_gunicorn_sells_each_seat_once_although_a_node_is_killed(tmp_path: Path) -> None:
+    ports = {me: free_port() for me in (1, 2, 3)}
+
+    def ask(me: int, method: str, path: str) -> Any:
+        """Returns the answer, or None if the request should be repeated."""
+        with closing(HTTPConnection("127.0.0.1", ports[me], timeout=DEADLINE)) as connection:
+            try:
+                connection.request(method, path)
+            except ConnectionRefusedError:
+                return None
+            answer = connection.getresponse()
+            return json.loads(answer.read()) if answer.status == 200 else None
+
+    def buy(keys: str, *machines: int) -> dict[str, int]:
+        def one(me: int, key: str) -> tuple[str, int]:
+            return key, wait_until(lambda: ask(me, "PUT", f"/orders/{quote(key)}"), f"machine {me} sells a seat")[
+                "seat"
+            ]
+
+        with ThreadPoolExecutor(6) as pool:
+            return dict(pool.map(one, machines * 10, (f"{keys}{number}" for number in range(30))))
+
+    with SqlNodes(tmp_path, "--database=shop") as nodes, ExitStack() as stack:
+        wait_until(lambda: python("-m", "django", "migrate", cwd=tmp_path).returncode == 0, "the table is made")
+        for me, port in ports.items():
+            variables = {"DJANGO_SETTINGS_MODULE": "shop.settings", "ME": str(me), "XDG_RUNTIME_DIR": str(tmp_path)}
+            server = subprocess.Popen(
+                [sys.executable, "-m", "gunicorn", "--preload", "--workers=2", f"--bind=127.0.0.1:{port}",
+                 "django.core.wsgi:get_wsgi_application()"],
+                cwd=tmp_path, env=environment(TOP / "examples", **variables),
+            )  # fmt: skip
+            stack.callback(server.wait, DEADLINE)
+            stack.callback(server.terminate)
+        seats = buy("a", 1, 2, 3)
+        with paxos.connect_sync(nodes.address(1), timeout=DEADLINE) as client:
+            master = wait_until(client.group("shop").master, "the database has a master").node_id
+        nodes.kill(master)
+        seats |= buy("b", *(me for me in ports if me != master))
+        nodes.start(master)
+        seats |= buy("c", master)
+        assert sorted(seats.values()) == list(range(1, len(seats) + 1))
+        for me in ports:
+            assert wait_until(lambda me=me: ask(me, "GET", "/orders"), f"machine {me} reads") == seats
