@@ -12,7 +12,7 @@ from typing import Final, TypeAlias
 
 import click
 
-import paxos
+import paxos.sql
 from paxos.cli.files import exit_on_sigterm, showing_progress
 from paxos.cli.resp_client import RequestFailed
 from paxos.cli.sql_shell import connected, interruptible, reads_option, timeout_option
@@ -112,6 +112,7 @@ def import_(database: str, file: Path, at: Target, replace: bool, timeout: float
 
     The command needs little memory. It needs room for up to twice the file in $SQLITE_TMPDIR, $TMPDIR or /var/tmp.
     """
+    locked = False
     with (
         exit_on_sigterm(),
         showing_progress() as progress,
@@ -138,7 +139,6 @@ def import_(database: str, file: Path, at: Target, replace: bool, timeout: float
                 if left <= _STEP:
                     progress("sending to the nodes", 0, 1)
 
-        locked = False
         refuse_content()
         with _source(file, progress) as source:
             pages = _pragma(source, "page_count")

@@ -11,7 +11,7 @@ from typing import Any, Final
 
 import click
 
-import paxos
+import paxos.sql
 from paxos.cli.params import parsed
 from paxos.cli.running import (
     NodeArguments,

@@ -21,7 +21,7 @@ from rich.console import Console
 from rich.table import Column, Table
 from rich.text import Text
 
-import paxos
+import paxos.sql
 from paxos.cli.resp_client import RequestFailed
 from paxos.cli.target import Target, at_option
 
@@ -268,8 +268,10 @@ def command(database: str, statements: Sequence[str], at: Target, format_: str, 
         else:
             try:
                 # The ends of lines inside a string are data, so they must stay as they are.
-                for lines in [io.StringIO(text, "\n") for text in statements] or [map(bytes.decode, sys.stdin.buffer)]:
-                    shell.run_lines(lines)
+                for text in statements:
+                    shell.run_lines(io.StringIO(text, "\n"))
+                if not statements:
+                    shell.run_lines(map(bytes.decode, sys.stdin.buffer))
             except UnicodeError as error:
                 raise RequestFailed(f"the statements and the output must be text in UTF-8: {error}") from error
         if db.in_transaction:
