@@ -10,6 +10,7 @@ import dataclasses
 import inspect
 import itertools
 import re
+import sqlite3
 import sys
 import typing
 from collections.abc import Callable, Iterator
@@ -22,6 +23,7 @@ import paxos
 import paxos.codec.classes
 import paxos.metrics
 import paxos.recipes
+import paxos.sql
 from paxos.cli.app import cli
 from paxos.config import BOUNDS
 from paxos.metrics import catalog
@@ -145,6 +147,10 @@ def members(owner: type, package: str) -> dict[str, object]:
     for base in owner.__mro__:
         if f"{base.__module__}.".startswith(f"{package}.") and EXPLAINED_AT.get(base.__name__, owner) is owner:
             found = {**found, **{key: member for key, member in vars(base).items() if key not in found}}
+    if package == "paxos.sql":  # sqlite3 explains its own methods, and only the node calls those of a database
+        return {
+            key: found[key] for key in found if owner is paxos.sql.Connection and not hasattr(sqlite3.Connection, key)
+        }
     return found
 
 
@@ -203,6 +209,10 @@ def api() -> str:
         "\n## Recipes\n\n`import paxos.recipes` offers these. [Recipes](../how-to/recipes.md) shows how to use them.\n"
     )
     out += [class_page(name, paxos.recipes) for name in paxos.recipes.__all__]
+    out.append(
+        "\n## SQLite\n\n`paxos.sql` offers these. [The page on SQLite](../how-to/sqlite.md) shows how to use them.\n"
+    )
+    out += [class_page(name, paxos.sql) for name in paxos.sql.__all__]
     out.append(
         "\n## Errors\n\nAll are subclasses of `paxos.PaxosError`.\n\n| error | outcome of a write | when |\n| --- | --- | --- |"
     )
