@@ -85,13 +85,13 @@ def judge(history: Iterable[Transaction], journal: Sequence[str]) -> None:
         assert one.outcome != BROKEN, f"an error that no fault explains: {one}"
         assert one.token in place or not one.writes or one.outcome != ACKNOWLEDGED, f"lost: {one}"
         assert one.token not in place or one.outcome != NOT_COMMITTED, f"visible, but not committed: {one}"
-        assert one.seen <= len(journal), f"it has read writes that are gone: {one}"
     for token, number in place.items():
         assert token in by_token, f"nobody has committed {token}"
         assert by_token[token].seen == number, (
             f"committed after {number} writes, which it has not read: {by_token[token]}"
         )
-    reading = [one for one in by_token.values() if one.seen >= 0]
+    # A function of `run` also sees the earlier functions of its transaction, which fail with it.
+    reading = [one for one in by_token.values() if one.seen >= 0 and (one.kind != "run" or one.token in place)]
     _check_reads(reading, [by_token[token] for token in journal])
     _check_times(reading, place)
     _check_audits(reading)
@@ -101,6 +101,7 @@ def _check_reads(reading: Sequence[Transaction], committed: Sequence[Transaction
     """A stale read and a transaction that fails later must see a true state, too."""
     model, done = Model(), 0
     for one in sorted(reading, key=lambda one: one.seen):
+        assert one.seen <= len(committed), f"it has read writes that are gone: {one}"
         for write in committed[done : one.seen]:
             model.write(write)
         done = one.seen
