@@ -29,7 +29,7 @@ from paxos.sql.protocol import (
     unpack,
     xor,
 )
-from paxos.sql.store import Head, Reader, Row, Store, create
+from paxos.sql.store import Head, Reader, Row, Store, copied_state, create
 
 __all__ = ["Database"]
 
@@ -360,9 +360,12 @@ class Database(paxos.Replicated):
         if len(paths := list(directory.absolute().glob("*.db"))) != 1:
             raise DamagedState(f"the folder {directory} must have one store, but has {len(paths)}")
         self._forget()
-        store = Store(paths[0])
+        copied, store = copied_state(paths[0]), Store(paths[0])
         try:
             self._state = _decoded(store.state(), f"the store {store.path}")
+            # SQLite drops a WAL from its first wrong byte on. The file may then have later pages, with right checksums.
+            if copied is not None and _decoded(copied, f"the store {store.path}").serial > self._state.serial:
+                raise store.damaged("its WAL ends before commits that are in the file already")
             store.prepare()
         except BaseException:
             Reader.close(store)

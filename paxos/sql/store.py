@@ -22,7 +22,7 @@ import google_crc32c
 from paxos.errors import DamagedState
 from paxos.sql.protocol import MOST_PAGES, PAGE, checksum
 
-__all__ = ["Head", "Reader", "Row", "Store", "create"]
+__all__ = ["Head", "Reader", "Row", "Store", "copied_state", "create"]
 
 #: The number of a page, its checksum, and its bytes.
 Row = tuple[int, int, bytes]
@@ -90,10 +90,10 @@ def create(directory: Path, head: Head, pages: Iterable[Row] = (), parts: Iterab
 class Reader:
     """A connection to a store, which verifies all that it reads. One thread at a time may use it."""
 
-    def __init__(self, path: Path) -> None:
+    def __init__(self, path: Path, mode: str = "mode=rw") -> None:
         self.path = path
         self._db = sqlite3.connect(
-            f"{path.as_uri()}?mode=rw", _WAIT / 1000, isolation_level=None, check_same_thread=False, uri=True
+            f"{path.as_uri()}?{mode}", _WAIT / 1000, isolation_level=None, check_same_thread=False, uri=True
         )
         self._db.text_factory = bytes  # damage may turn a blob into a text
 
@@ -146,6 +146,13 @@ class Reader:
 
     def close(self) -> None:
         self._db.close()
+
+
+def copied_state(path: Path) -> bytes | None:
+    """Returns the ``state`` in the file of a store without its WAL. None: it is unreadable, as after a crash during a copy."""
+    with contextlib.closing(Reader(path, "immutable=1")) as reader, contextlib.suppress(DamagedState):
+        return reader.state()
+    return None
 
 
 class Store(Reader):

@@ -7,6 +7,7 @@ import contextlib
 import io
 import math
 import random
+import shutil
 import sqlite3
 import struct
 import tempfile
@@ -22,6 +23,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule, run_state_machine_as_test
 
 import paxos
+from nodes import flip
 from paxos.sql import Database, database, store
 from paxos.sql.protocol import MOST_PAGES, MOST_WAITERS, PAGE, ZEROS, Outcome, Turn, checksum, following, pack
 from paxos.sql.session import _located
@@ -405,6 +407,29 @@ def test_a_damaged_store_is_found_at_the_start(bare: Bare, damage: str) -> None:
     with pytest.raises(paxos.DamagedState):  # noqa: PT012
         bare.machine.open_files(bare.folder)
         bare.machine.marks()
+
+
+@pytest.mark.parametrize("copied", [False, True])
+def test_a_damaged_wal_leaves_no_mixture_of_two_states(bare: Bare, tmp_path: Path, copied: bool) -> None:
+    """SQLite drops a WAL from its first wrong byte on. But the file may have later pages already, with right checksums."""
+    bare.write({number: page(number) for number in range(2, 40)}, 40)
+    bare.sql("pragma wal_checkpoint(truncate)")
+    bare.write({40: page(100)}, 41)
+    sound, end = bare.pages(), bare.machine._store.wal_size()
+    bare.write({20: page(101)}, 41)
+    if copied:
+        bare.sql("pragma wal_checkpoint(passive)")
+    (crashed := tmp_path / "crashed").mkdir()
+    for path in tmp_path.glob("*.db*"):
+        shutil.copy(path, crashed)
+    flip(next(crashed.glob("*-wal")), end + 100)
+    if copied:
+        with pytest.raises(paxos.DamagedState, match="its WAL ends before"):
+            Bare(crashed)
+    else:
+        (again := Bare(crashed)).machine.locate()
+        assert again.pages() == sound
+        again.machine.close_files()
 
 
 def test_a_full_disk_is_neither_a_result_nor_damage(bare: Bare) -> None:
