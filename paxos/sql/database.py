@@ -117,6 +117,7 @@ class Database(paxos.Replicated):
 
     Programs use a group of this kind with :func:`paxos.sql.connect`. The commands and queries are the protocol of that
     function, and are not meant for other callers. The pages are on disk, so a database may be larger than the memory.
+    It must be the only state machine of its group.
     """
 
     emits = Turn

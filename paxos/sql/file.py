@@ -300,6 +300,7 @@ class File(Pages):
             raise NotCommitted("not committed: a function of `run` must not end the transaction, which others share")
         try:
             self.committed(self._session.commit(self.base, self.size, self._changes()))
+            self.trusted_until = 0  # the node renews its WAL at a read, when no writer holds an old state
         except BaseException as error:
             self._behind, self.trusted_until = True, 0
             if isinstance(error, sqlite3.Error):  # sqlite3 drops the error if a cursor commits in its finalizer

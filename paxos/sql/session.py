@@ -44,12 +44,14 @@ from paxos.sql.protocol import (
 __all__ = ["Location", "Session", "disconnect"]
 
 # All times are seconds. None of them matters for safety.
-_SLICE: Final = 0.02  # a busy process keeps the turn so long while others wait, because a hand-over costs a transaction
-_LINGER: Final = 0.004  # a process is busy if it begins its next transaction within this time
+_SLICE: Final = 0.03  # a busy process keeps the turn so long while others wait, because a hand-over costs a transaction
+#: A process is busy if it begins its next transaction sooner than a hand-over would take. That time is within these bounds.
+_LINGER: Final = 0.004, 0.02
 _LONG: Final = 0.05  # after this time, a holder tells those who wait that its transaction is long
 _GONE: Final = 0.05  # a connection that was refused, and does not wait, keeps its place so long
 _COMING: Final = 0.5  # a connection that has waited keeps its place so long
 _ATTEMPT: Final = 0.25  # for a call of the thread, which has other databases to keep
+_PAUSE: Final = 0.2  # after such a call has failed
 _COMMIT: Final = 30.0  # for each value of a commit
 
 _REFUSALS: Final = {
@@ -95,57 +97,52 @@ class _Shared:
         self._last = b"", Location("", 0)
         try:
             try:
-                self.locate(True)  # a stale reader needs no majority
+                machine = self.group.read(Database.machine(), consistency="stale")  # a stale reader needs no majority
             except (UnknownGroup, NotAvailable):  # this node may not have heard of a new group yet
-                self.gone = False
-                self.locate(False)
-        except (TypeError, NotImplementedError, ConfigError, msgspec.DecodeError) as error:
-            if isinstance(error, _Unreadable):
-                raise
+                machine = self.group.read(Database.machine())
+        except (TypeError, NotImplementedError, ConfigError) as error:
             kind = next((f" of the kind {each.kind!r}" for each in client.groups() if each.name == name), "")
             raise ConfigError(f"the group {name!r}{kind} at {address} is no paxos.sql.Database: {error}") from error
+        if len({machine, this_machine()} - {""}) > 1:
+            raise ConfigError(f"{self.title} is on another machine. Run a node on this one, for example a follower")
+        self.locate(True)
 
     def locate(self, stale: bool) -> Location:
         try:
-            answer = self.group.read(_LOCATE, consistency="stale" if stale else "linearizable")
+            # As bytes, the query takes the shortest path, and an answer that has not changed needs no decoding.
+            answer = self.group.read(_LOCATE.data, consistency="stale" if stale else "linearizable")
         except UnknownGroup:
             self.gone = True
             raise
         known, location = self._last
         if answer != known:
-            name, turn = _located(answer)
-            if (path := os.fsdecode(name)) != location.path and not self._can_read(path, answer):
+            name, turn = _located(_LOCATE.method.result(answer))
+            if (path := os.fsdecode(name)) != location.path and not self._can_read(path):
                 return self.locate(stale)
             self.turns.learn(turn)
             location = Location(path, turn.position)
             self._last = answer, location
         return location
 
-    def _can_read(self, path: str, answer: bytes) -> bool:
+    def _can_read(self, path: str) -> bool:
         """Returns False if the node has just replaced the file. Never opens it, because that would cost SQLite its locks."""
-        if len({self.group.read(Database.machine(), consistency="stale"), this_machine()} - {""}) > 1:
-            raise _Unreadable(f"{self.title} is on another machine. Run a node on this one, for example a follower")
         try:
-            os.stat(path)
-            if os.access(path, os.R_OK, effective_ids=True):
-                return True
-        except PermissionError:
-            pass
+            with contextlib.suppress(PermissionError):
+                os.stat(path)
+                if os.access(path, os.R_OK, effective_ids=True):
+                    return True
+                os.stat(path)  # it may have gone meanwhile
         except (FileNotFoundError, NotADirectoryError):
-            if _located(self.group.read(_LOCATE, consistency="stale"))[0] != _located(answer)[0]:
+            if _located(self.group.read(_LOCATE, consistency="stale"))[0] != os.fsencode(path):
                 return False
-            raise _Unreadable(
+            raise ConfigError(
                 f"this process does not see the file {path} of {self.title}. If the node runs in another container, mount its "
                 "data directory here, under the same path. If the file was deleted, restart the node"
             ) from None
-        raise _Unreadable(
+        raise ConfigError(
             f"this process may not read the file {path} of {self.title}. The data directory of a node is private, so run "
             "this process as the user of the node"
         )
-
-
-class _Unreadable(ConfigError):
-    """The node answers, but this process cannot read its store."""
 
 
 class _Turns:
@@ -165,6 +162,7 @@ class _Turns:
         self._asked_at = math.inf  # since when others wait for this holder
         self._renewed_at = self._ended_at = self._pause_until = -math.inf
         self._quick = False  # whether the last transaction has begun soon after the one before it
+        self._linger = _LINGER[0]
         self._events: paxos.SyncSubscription | None = None
         self._news = True  # whether `_events` may have something
 
@@ -204,7 +202,8 @@ class _Turns:
             if self.active is not None or first not in (None, who):
                 place.until, place.coming = monotonic() + _GONE, False
                 return False
-            self._quick = monotonic() < self._ended_at + _LINGER
+            if not place.waited:
+                self._quick = monotonic() < self._ended_at + self._linger
             self.active, place.until = who, math.inf
         got = False
         try:
@@ -244,9 +243,10 @@ class _Turns:
         if self._events is None:
             self._events = self._shared.group.events("turn", machine=Database)
             self._process.start_thread()
-        self._renewed_at = monotonic()
+        self._renewed_at = begun = monotonic()
         turn = self._shared.group.execute(Database.take(self.owner, self._lease), timeout=5.0)
         with self._changed:
+            self._linger = min(max(2 * (monotonic() - begun), _LINGER[0]), _LINGER[1])
             self._left = False
             self.learn(turn)
         self._process.wake()
@@ -306,7 +306,7 @@ class _Turns:
 
     def _failed(self, error: PaxosError) -> None:
         logger.debug("%s: the turn could not be kept up: %s", self._shared.title, error)
-        self._pause_until = monotonic() + min(_ATTEMPT, self._lease / 8)
+        self._pause_until = monotonic() + min(_PAUSE, self._lease / 8)
         if isinstance(error, UnknownGroup):
             self._shared.gone = True
 
@@ -351,7 +351,7 @@ class _Turns:
                 return math.inf
             self._first()
             ends = [place.until for place in self._places.values()]
-            ends += [self._ended_at + _LINGER] if holds and self._quick else []
+            ends += [self._ended_at + self._linger] if holds and self._quick else []
             needed = math.inf if self.active is not None else max(ends, default=now)
             if needed <= now or (self._left and self.active is None):
                 self._leaving = leaves = True

@@ -1,7 +1,7 @@
 """The file in which a node keeps the pages of a database. docs/reference/sql-format.md describes it.
 
-Only SQLite may open this file and its WAL. A process that closes any descriptor of a file loses all its POSIX locks on that
-file, and a reader may be in the process of the node.
+A process that closes any descriptor of a file loses all its POSIX locks on that file. So while a store is open, only SQLite may
+close descriptors of its files.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ _DAMAGE: Final = {sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB, sqlite3.SQLITE_
 _WAIT: Final = 10_000  # ms for a lock; readers hold the lock for writing only while they repair the index of the WAL
 # These three count pages in the WAL, roughly.
 _DUE: Final = 2000  # the WAL is copied into the file after so many
-_NEAR: Final = 1000  # the applying thread copies at most so many itself
+_NEAR: Final = 1000  # the applying thread copies about so many itself
 _PAUSE: Final = 250  # between two attempts
 #: Bytes. To cut a long WAL at once would take long. So each new round of the WAL cuts off this much, down to this much.
 _CUT: Final = 32 << 20
@@ -165,8 +165,10 @@ class Store(Reader):
         self._written = 0  # pages since the WAL has begun anew
         self._due = _DUE
         self._copied: int | None = None  # `_written` when the last copy began, if that copy has left little
+        self._late = 0  # copies in a row during which too much was written
         self._copier: threading.Thread | None = None
         self._failure: Exception | None = None
+        self._descriptor: int | None = None
 
     def prepare(self) -> None:
         """Makes the connection ready for writes. Readers keep away until :meth:`commit`."""
@@ -248,7 +250,9 @@ class Store(Reader):
         """
         if self._written < self._due or (self._copier is not None and self._copier.is_alive()):
             return
-        if self._copied is None or self._written - self._copied > _NEAR:
+        # If the copies never catch up with the writes, a longer pause is better than a WAL without an end.
+        if self._copied is None or self._written - self._copied > _NEAR * (1 + self._late // 4):
+            self._late += self._copied is not None
             self._copied = None
             self._copier = threading.Thread(target=self._copy, args=(self._written,), name="paxos-sql-wal", daemon=True)
             self._copier.start()
@@ -263,6 +267,10 @@ class Store(Reader):
             with contextlib.closing(Reader(self.path)) as other:
                 other.run("pragma synchronous = normal")
                 ((busy, pages, copied),) = other.run("pragma wal_checkpoint(passive)")
+            # SQLite syncs the file only if the WAL has not grown meanwhile. The applying thread would have to sync all of it.
+            if self._descriptor is None:
+                self._descriptor = os.open(self.path, os.O_RDONLY)
+            os.fdatasync(self._descriptor)
         except Exception as error:
             self._failure = error
             return
@@ -275,7 +283,7 @@ class Store(Reader):
         self.run("pragma busy_timeout = 10")  # for short readers
         ((busy, _, _),) = self.run("pragma wal_checkpoint(restart)")
         self.run(f"pragma busy_timeout = {_WAIT}")
-        self._copied = None
+        self._copied, self._late = None, 0
         if busy:
             self._due = self._written + _PAUSE
         else:
@@ -293,3 +301,5 @@ class Store(Reader):
             logger.warning("stale readers cannot be told that the store %s is closed: %s", self.path, error)
         finally:
             super().close()
+            if self._descriptor is not None:
+                os.close(self._descriptor)

@@ -5,13 +5,16 @@ from __future__ import annotations
 import contextlib
 import os
 import sqlite3
+import subprocess
+import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 import pytest
 
 import paxos
-from nodes import DEADLINE
+from nodes import DEADLINE, PATIENT, book
 from paxos.metrics import Collector
 from paxos.sql import Database, MayBeCommitted, NotCommitted, session
 from paxos.sql.protocol import MOST_PAGES, PAGE, ZEROS
@@ -19,6 +22,11 @@ from paxos.sql.session import Session
 from process_cluster import wait_until
 from scraping import figure
 from sql_site import LONG, Site, in_child
+
+
+@pytest.fixture(autouse=True)
+def patient(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(session, "_ATTEMPT", DEADLINE)
 
 
 def view(each: Session) -> tuple[bytes, list[bytes]]:
@@ -84,6 +92,7 @@ def test_writers_of_several_processes_and_threads_lose_nothing(site: Site) -> No
     wait_until(lambda: not (turn := site.turn()).queue and not turn.asked, "an idle database")
 
 
+@pytest.mark.proof
 def test_the_connections_of_a_process_get_their_turns_in_order(site: Site) -> None:
     first, *others = [site.session() for _ in range(4)]
     base, _ = begin(first)
@@ -134,6 +143,7 @@ def test_an_idle_holder_survives_lost_events(site: Site, monkeypatch: pytest.Mon
     assert increase(site.session(1)) == 2
 
 
+@pytest.mark.proof
 def test_a_transaction_may_be_larger_than_a_value_and_have_holes(site: Site) -> None:
     each = site.session()
     pages = [os.urandom(PAGE) if number % 7 else ZEROS for number in range(2 * MOST_PAGES)] + [ZEROS]
@@ -147,6 +157,7 @@ def test_a_transaction_may_be_larger_than_a_value_and_have_holes(site: Site) -> 
     assert view(each) == (base, pages[::-1])
 
 
+@pytest.mark.proof
 def test_the_size_of_the_wal_is_a_metric(site: Site) -> None:
     collector = Collector(site.node)
     increase(site.session())
@@ -182,6 +193,7 @@ def test_a_failed_commit_says_what_is_known(site: Site, monkeypatch: pytest.Monk
             each.commit(base, len(changes) + 1, changes)
 
 
+@pytest.mark.proof
 def test_a_commit_outlasts_a_restart_of_the_node(site: Site) -> None:
     each = site.session()
     base, _ = begin(each)
@@ -207,16 +219,76 @@ def test_a_forked_child_neither_uses_nor_ends_the_turn_of_its_parent(site: Site)
         session.disconnect()
 
     in_child(child)
-    assert (site.turn().holder, site.turn().queue) == (holder, ())
+    wait_until(lambda: not site.turn().queue, "the child leaves the queue")
+    assert site.turn().holder == holder
     each.commit(base, 1, [(0, ZEROS, b"p" * PAGE)])
 
 
-def test_the_end_of_a_process_gives_the_turn_back(site: Site) -> None:
+def test_a_session_goes_on_after_disconnect(site: Site) -> None:
     each = site.session()
     increase(each)
     session.disconnect()
-    wait_until(lambda: site.turn().holder == 0, "a free turn")
+    assert site.turn().holder == 0
     assert increase(each) == 2
+
+
+PROGRAM = """
+import sys
+{before}
+import multiprocessing, paxos.sql
+from paxos.sql import session
+
+def write():
+    session._ATTEMPT = 60
+    paxos.sql.connect(sys.argv[1], "shop", turn_timeout=500, timeout=60).execute("create table t (a)")
+
+{run}
+"""
+
+
+@pytest.mark.proof
+@pytest.mark.parametrize(
+    ("before", "run"),
+    [
+        ("", "write()"),
+        ("from gevent import monkey; monkey.patch_all()", "write()"),
+        ("", "child = multiprocessing.get_context('fork').Process(target=write); child.start(); child.join()"),
+    ],
+    ids=["plain", "gevent", "multiprocessing"],
+)
+def test_the_end_of_a_process_gives_the_turn_back(site: Site, before: str, run: str) -> None:
+    holder = site.session()
+    begin(holder)
+    holder.end_turn()  # so the program must wait for an event
+    program = PROGRAM.format(before=before, run=run)
+    done = subprocess.run([sys.executable, "-c", program, site.address], capture_output=True, timeout=120, check=False)
+    assert (done.returncode, done.stderr) == (0, b"")
+    assert (site.turn().position, site.turn().holder) == (1, 0)
+
+
+@pytest.mark.proof
+def test_a_session_needs_a_node_that_holds_its_group(tmp_path: Path) -> None:
+    addresses = book(2)
+    with contextlib.ExitStack() as stack:
+        one, _ = (
+            stack.enter_context(
+                paxos.SyncNode.open(
+                    tmp_path / str(id_), node_id=id_, cluster=addresses, kinds={"sql": Database},
+                    serve=f"unix:{tmp_path}/{id_}.s", **PATIENT,
+                )
+            )
+            for id_ in addresses
+        )  # fmt: skip
+        stack.callback(session.disconnect)
+        one.create_group("shop", kind="sql", voters=[1], timeout=DEADLINE)
+        with pytest.raises(paxos.NotAvailable, match=r"shop.*\[1\]"):
+            Session(f"unix:{tmp_path}/2.s", "shop")
+        one.create_group("both", kind="sql", timeout=DEADLINE).wait_ready(DEADLINE)
+        assert [increase(Session(f"unix:{tmp_path}/{id_}.s", "both", turn_timeout=LONG)) for id_ in (2, 1, 2)] == [
+            1,
+            2,
+            3,
+        ]
 
 
 def test_wrong_addresses_and_groups_are_named(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -246,6 +318,7 @@ def test_wrong_addresses_and_groups_are_named(site: Site, monkeypatch: pytest.Mo
         site.session(1)
 
 
+@pytest.mark.proof
 def test_only_new_sessions_reach_a_new_group_with_the_same_name(site: Site) -> None:
     old, reader = site.session(), site.session(1)
     increase(old)
@@ -259,6 +332,7 @@ def test_only_new_sessions_reach_a_new_group_with_the_same_name(site: Site) -> N
     wait_until(lambda: not os.path.exists(path), "the end of the old store")
 
 
+@pytest.mark.proof
 def test_a_node_repairs_the_damage_that_a_reader_reports(site: Site) -> None:
     each = site.session()
     increase(each)
