@@ -195,8 +195,8 @@ class Database(paxos.Replicated):
             self.emit("turn", self._turn())
 
     def _news(self) -> tuple[object, ...]:
-        state = self._state
-        return (state.line[0].owner, state.line[0].until < math.inf, state.busy, state.told) if state.line else ()
+        state, line = self._state, self._state.line
+        return (line[0].owner, line[0].until < math.inf, len(line) > 1, state.busy, state.told) if line else ()
 
     def _turn(self) -> Turn:
         state = self._state

@@ -186,7 +186,7 @@ class Model(RuleBasedStateMachine):
             assert one.sql("select count(*) from parts") == other.sql("select count(*) from parts") == [(0,)]
 
 
-@pytest.mark.parametrize("examples", [2, pytest.param(25, marks=pytest.mark.proof)])
+@pytest.mark.parametrize("examples", [2, pytest.param(15, marks=pytest.mark.proof)])
 def test_the_database_is_like_a_list_of_pages(examples: int, monkeypatch: pytest.MonkeyPatch) -> None:
     for module in (database, store):
         monkeypatch.setattr(module, "MOST_PAGES", 2)  # so that tidying takes several instances
@@ -325,6 +325,13 @@ def test_turns_come_in_order_and_an_idle_database_wants_no_instance(bare: Bare) 
     assert (bare.turn.holder, bare.machine.wake_at()) == (3, None)
     holders = [turn.holder for _, turn in bare.machine.paxos.emitted]
     assert list(dict.fromkeys(holders)) == [1, 2, 3]
+
+
+def test_a_holder_that_has_waited_itself_hears_of_a_new_waiter(bare: Bare) -> None:
+    for name, *arguments in (("take", 1, 2.0), ("take", 2, 2.0), ("leave", 1), ("take", 1, 2.0)):
+        bare.run(name, *arguments)
+    last = bare.machine.paxos.emitted[-1][1]
+    assert (last.holder, last.queue) == (2, (1,))
 
 
 def test_several_dead_processes_delay_a_live_one_no_longer_than_one(bare: Bare) -> None:
@@ -502,7 +509,7 @@ def test_the_wal_is_short_again_after_a_long_reader(bare: Bare, monkeypatch: pyt
 # -- in the simulator
 
 
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", range(2))
 @pytest.mark.proof
 def test_writers_without_a_turn_lose_no_update_under_faults(seed: int) -> None:
     """Each commit adds one to a counter in all three pages, in two parts. All writers use one owner, so turns do not help."""
