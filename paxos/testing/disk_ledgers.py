@@ -4,16 +4,21 @@ from __future__ import annotations
 
 import random
 import sqlite3
-from collections.abc import Callable, MutableSequence
+from collections.abc import Callable, MutableSequence, Sequence
 from contextlib import closing
+from functools import cache
 from pathlib import Path
 from typing import Final
 from zlib import crc32
 
+from msgspec import msgpack
+
 from paxos.errors import DamagedState
+from paxos.machine.statemachine import SnapshotReader, SnapshotWriter, StateMachine
+from paxos.testing.cluster import Violation
 from paxos.testing.ledgers import AnyLedger, AnyNewLedger, Code, Entry, LastLedger, Ledger, NewLedger
 
-__all__ = ["ON_DISK", "damage_ledger"]
+__all__ = ["ON_DISK", "damage_ledger", "with_companion"]
 
 FILE: Final = "ledger.db"
 #: This file stands for damage. It has the name of the method that finds it. Each query and each snapshot finds it, too.
@@ -30,7 +35,7 @@ _TABLES: Final = """
 """
 
 
-class DiskLedger(AnyNewLedger):
+class DiskLedger(AnyLedger):
     """The old code. It keeps the entries and the timers in a database, in which a transaction is always open."""
 
     def open_files(self, directory: Path) -> None:
@@ -98,16 +103,28 @@ class DiskLedger(AnyNewLedger):
         return self.due
 
 
-class NewDiskLedger(DiskLedger):
-    """The new code. It has the same commands and tables, and each entry shows the version in force."""
+class NewDiskLedger(DiskLedger, AnyNewLedger):
+    """The new code. Its conversion fails if it runs twice, and its commands fail without it."""
 
     versions: tuple[int, ...] = (1, 2)
+
+    def upgrade_from(self, old: DiskLedger) -> None:
+        self.db.execute("create table later (place)")
+
+    def note(self, request: str, payload: bytes) -> Entry:
+        entry = super().note(request, payload)
+        self.db.execute("insert into later values (?)", (entry.place,))
+        return entry
 
 
 class LastDiskLedger(NewDiskLedger):
     """The code after version 1 was retired."""
 
     versions = (2,)
+
+    def open_files(self, directory: Path) -> None:
+        super().open_files(directory)
+        self.db.execute("create table if not exists later (place)")
 
 
 class ThreadDiskLedger(DiskLedger):
@@ -133,3 +150,40 @@ ON_DISK: Final[dict[type[AnyLedger], Code]] = {
 def damage_ledger(folder: Path, dice: random.Random) -> None:
     """Damages the ledger in a folder."""
     (folder / DAMAGE).write_text(dice.choice(FINDERS))
+
+
+class Companion(StateMachine):
+    """A second state on disk in the group of a ledger. A loss of power takes other instances from it than from the ledger."""
+
+    def open_files(self, directory: Path) -> None:
+        self._file = directory / "companion"
+        stored = self._file.read_bytes() if self._file.exists() else msgpack.encode((0, {}))
+        self._count, self._marks = msgpack.decode(stored, type=tuple[int, dict[int, bytes]])
+
+    def close_files(self) -> None:
+        """Does nothing: no file is open."""
+
+    def marks(self) -> list[tuple[int, bytes]]:
+        return sorted(self._marks.items())
+
+    def apply_batch(self, instance: int, values: Sequence[bytes]) -> Sequence[object]:
+        if instance != self._count:
+            raise Violation(f"a state that has {self._count} instances gets instance {instance}")
+        self._count += 1
+        return [None] * len(values)
+
+    def commit_instance(self, instance: int, mark: bytes, oldest: int) -> None:
+        self._marks = {each: kept for each, kept in self._marks.items() if each >= oldest} | {instance: mark}
+        self._file.write_bytes(msgpack.encode((self._count, self._marks)))
+
+    def snapshot(self, writer: SnapshotWriter) -> None:
+        writer.write(b"%d" % self._count)
+
+    def restore(self, reader: SnapshotReader) -> None:
+        self._count = int(reader.read(20))
+
+
+@cache
+def with_companion(ledger: type[AnyLedger]) -> dict[int, type[StateMachine]]:
+    """Returns the state machines of a group with this ledger and a companion, which knows the same versions."""
+    return {0: ledger, 1: type("Companion", (Companion,), {"versions": getattr(ledger, "versions", (1,))})}

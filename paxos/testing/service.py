@@ -40,9 +40,10 @@ from paxos.errors import (
     VersionRefused,
 )
 from paxos.machine.commands import Query
+from paxos.machine.statemachine import StateMachineFactory
 from paxos.system.keys import Outcome
 from paxos.testing.cluster import EPOCH, SECOND, Disk, Violation
-from paxos.testing.disk_ledgers import ON_DISK, damage_ledger
+from paxos.testing.disk_ledgers import ON_DISK, damage_ledger, with_companion
 from paxos.testing.faults import Fault
 from paxos.testing.followers import EMITS, Follower
 from paxos.testing.ledgers import IN_MEMORY, POISON, AnyLedger, AnyNewLedger, Entry, LastLedger, Ledger, NewLedger
@@ -162,7 +163,8 @@ class ServiceCluster(SimCluster):
         self.code: dict[int, type[AnyLedger]] = dict.fromkeys(range(1, nodes + 1), code)
         self.on_disk = on_disk
         self.releases = ON_DISK if on_disk else IN_MEMORY
-        plain, with_thread = self.releases[code]
+        self._companions = on_disk and random.Random(f"companions {seed}").random() < 0.3
+        plain, with_thread = self._machines_of(code)
         self._disks = disks
         self._first = first
         self.troubles = Troubles()
@@ -181,6 +183,10 @@ class ServiceCluster(SimCluster):
         )  # fmt: skip
         self.skipping = SkippingOperator(self)
 
+    def _machines_of(self, code: type[AnyLedger]) -> list[StateMachineFactory]:
+        """Returns the state machines of a release: without their own thread, and with it."""
+        return [with_companion(ledger) if self._companions else ledger for ledger in self.releases[code]]
+
     def install(self, node: int, code: type[AnyLedger]) -> None:
         """Gives a node other code, for its next start."""
         self.code[node] = code
@@ -188,7 +194,7 @@ class ServiceCluster(SimCluster):
             self.cluster.allow_error(
                 UnknownVersion
             )  # a node with a new disk stops at old values, until it has a checkpoint
-        plain, with_thread = self.releases[code]
+        plain, with_thread = self._machines_of(code)
         self._factories[node] = with_thread if self._first_has_thread else plain
         self._kinds[node] |= {KIND: plain, THREAD_KIND: with_thread, WITNESS: Witness}
 
@@ -458,7 +464,7 @@ class Service:
         except OutcomeUnknown:
             self.hits["unknown"] += 1
         else:
-            if entry.version != 2 and not self._sim.on_disk:  # both versions on disk have this command
+            if entry.version != 2:
                 raise Violation(f"group {group!r} has applied a command of version 2 too early: {entry}")
             self._note(group, request, payload, entry)
 
@@ -695,6 +701,7 @@ class Service:
             await asyncio.sleep(max(self._sim.connections.quiet_at - self._sim.loop.time(), 0) + LONGEST_CALL)
         await asyncio.gather(*map(self._judge, self.groups))
         await judge_logs(self._sim)
+        self.state_faults.judge()
 
     def _hosts(self, group: str) -> list[int]:
         """Returns the ids of the voters of a group, except those that cannot start because their log is damaged."""

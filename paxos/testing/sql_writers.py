@@ -153,13 +153,15 @@ class SqlWriters:
     async def run(self) -> None:
         """Runs the workload until the faults end, and judges all databases. Raises Violation."""
         sim, callers = self._sim, self._callers
+        state_faults = StateFaults(sim, self.hits, damage_store)
         await asyncio.gather(
-            callers.end_faults(), self._make_groups(), self._operate(), StateFaults(sim, self.hits, damage_store).run(),
+            callers.end_faults(), self._make_groups(), self._operate(), state_faults.run(),
             *(callers.live(client, lambda caller: None, 3) for client in callers.clients),
         )  # fmt: skip
         await callers.finish()
         await asyncio.sleep(max(sim.connections.quiet_at - sim.loop.time(), ASKED_FOR * callers.changing))
         await asyncio.gather(*map(self._judge, callers.groups))
+        state_faults.judge()
         if not callers.changing:
             await sim.settle()
 

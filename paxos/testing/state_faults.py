@@ -8,8 +8,10 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
+from paxos.system.folders import SET_ASIDE
 from paxos.system.marks import REPAIRS
-from paxos.testing.cluster import Replica
+from paxos.testing.cluster import Replica, Violation
+from paxos.testing.faults import GROUPS
 from paxos.testing.folders import Image, image_of, put_image
 from paxos.testing.simcluster import SimCluster
 
@@ -30,6 +32,7 @@ class StateFaults:
         self._dice = random.Random(f"state faults {sim.seed}")
         #: Earlier states of any node, each with its place in the data directory.
         self.seen: list[tuple[Path, Image]] = []
+        self._hit: set[Path] = set()  # the folders of the state machines of all groups whose state a fault has changed
         self._damaged: Counter[tuple[Path, int]] = Counter()  # by the folder and the life of the process
 
     async def run(self, foreign: Sequence[tuple[Path, Image]] = ()) -> None:
@@ -48,6 +51,16 @@ class StateFaults:
                 dice.choice(faults)(*dice.choice(states))
         self._hits["states set back"] += sum(replica.folder.set_back for replica in sim.cluster.replicas)
 
+    def judge(self) -> None:
+        """Checks that no node has set a sound state aside. Its repair would hide the bug from all other checks."""
+        if any(self._sim.faults.hits[kind] for kind in GROUPS["rot"]):
+            return  # a state goes with its log
+        for replica in self._sim.cluster.replicas:
+            for why in sorted(replica.folder.path.glob(f"{SET_ASIDE}/*/why.txt")):
+                place, _, reason = why.read_text().strip().partition(": ")
+                if (replica.folder.path / place).parent not in self._hit:
+                    raise Violation(f"node {replica.id} has set {place} aside, although no fault has hit it: {reason}")
+
     def _lose_power(self, replica: Replica, state: Path) -> None:
         self._sim.cluster.crash(replica, power=True)
 
@@ -60,6 +73,7 @@ class StateFaults:
         """Damages a state while its node runs."""
         self._damaged[key := (state, self._sim.cluster.world.life(replica.index))] += 1
         if self._damaged[key] < REPAIRS:  # the process may have begun with a damaged state
+            self._hit.add(state.parent)
             self._spoil(state, self._dice)
             self._hits["states damaged"] += 1
 
@@ -70,6 +84,7 @@ class StateFaults:
         nothing: list[tuple[Path, Image]] = [(Path(), {})]
         place, image = self._dice.choice(self._dice.choice([of_group or self.seen, self.seen, nothing]))
         put_image(state, image)
+        self._hit.add(state.parent)
         replica.folder.replace(image_of(replica.folder.path))
         origin = "no" if not image else "the same" if replica.folder.path / place == state else "another"
         self._hits[f"states of {origin} group put in"] += 1
