@@ -155,7 +155,7 @@ class Unapplied:
         #: The ``size`` when the program last asked for a checkpoint in vain; see :mod:`paxos.node.log_budget`.
         self.excused = 0
         # Where `values` has stopped: the first instance of a file, an instance in it, and the offset of that instance.
-        self._read_to = 0, 0, 0
+        self._read_to = 0, 0, _VALUES_AT
         self._covered = 0  # the instance of the newest checkpoint since the start
         self._file: File | None = None  # the file that is being written
         self._first = self._next = self._end = 0  # its first instance, the next one, and its end
@@ -171,7 +171,7 @@ class Unapplied:
     def add(self, first: int, end: int, size: int) -> None:
         """Registers a file that is durable and verified."""
         self._there[first], self._sizes[first] = end, size
-        self.size, self._read_to = sum(self._sizes.values()), (0, 0, 0)
+        self.size, self._read_to = sum(self._sizes.values()), (0, 0, _VALUES_AT)
 
     # -- at the start
 

@@ -150,3 +150,14 @@ def test_the_files_have_all_values_between_the_checkpoint_and_the_log(files: Fil
         assert unapplied.end(newest) == cut
         assert unapplied.size == sum(Path(files.path, name).stat().st_size for name in files.names())
         assert bool(unapplied.size) == (newest < cut)
+
+
+def test_a_file_may_begin_with_instance_0(files: Files) -> None:
+    engine: Any = Engine()
+    engine.first_kept = lambda: 0
+    values = [(instance, 77, [(0, [b"a"])]) for instance in range(9)]
+    unapplied = opened(engine, files)
+    unapplied.begin(0)
+    for value in values:
+        unapplied.take(*value)
+    assert unapplied.values(0) == values
