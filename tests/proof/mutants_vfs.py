@@ -1,0 +1,87 @@
+"""Mutants of the layer below SQLite, and of the connections of ``paxos.sql``."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from proof.mutant import Mutant
+
+__all__ = ["VFS"]
+
+_CONNECTION: Final = "test sql/test_connection.py::"
+_FILE: Final = "test sql/test_like_a_file.py::"
+
+VFS: Final[tuple[Mutant, ...]] = (
+    Mutant(
+        "sql-reader-trusts-a-page",
+        "56: a caller does not verify the pages that it reads",
+        "sql/_vfs.pyx:fetch",
+        "crc32c(crc32c(0, &number, 4), data, PAGE) == api.column_int64(statement, 0)",
+        "True",
+        hunt=f"{_CONNECTION}test_a_damaged_page_does_not_reach_the_log",
+    ),
+    Mutant(
+        "sql-connection-follows-a-restore",
+        "56: a connection takes its parsed schema into another history",
+        "sql/_vfs.pyx:look",
+        "self.position and memcmp(base, self.state, EPOCH) != 0",
+        "False",
+        hunt=f"{_CONNECTION}test_a_connection_does_not_follow_a_restore",
+    ),
+    Mutant(
+        "sql-reader-ignores-the-position",
+        "56: a linearizable read uses a store that is behind",
+        "sql/file.py:start_reading",
+        "max(position, self.position)",
+        "self.position",
+        hunt=f"{_CONNECTION}test_a_reader_waits_until_the_store_has_the_position",
+    ),
+    Mutant(
+        "sql-reader-goes-back",
+        "56: a stale reader sees an older state than before",
+        "sql/file.py:start_reading",
+        "max(position, self.position)",
+        "position",
+        hunt=f"{_CONNECTION}test_a_stale_reader_never_goes_back_in_time",
+    ),
+    Mutant(
+        "sql-reader-unlocks-the-node",
+        "56: a caller closes the store, and the node in its process loses its locks",
+        "sql/file.py:give_back",
+        "there.get(path) != file and _identity(path) != file",
+        "True",
+        hunt=f"{_CONNECTION}test_a_closed_connection_leaves_the_locks_of_a_node_in_its_process",
+    ),
+    Mutant(
+        "sql-child-unlocks-its-parent",
+        "56: a forked child releases the locks under which its parent reads",
+        "sql/file.py:_descriptors",
+        "inherited.close_inherited()",
+        "inherited.give_back(list(inherited._files))",
+        hunt=f"{_CONNECTION}test_a_child_has_its_own_locks_and_leaves_those_of_its_parent",
+    ),
+    Mutant(
+        "sql-rollback-commits",
+        "57: the layer commits whenever SQLite syncs",
+        "sql/_vfs.pyx:control",
+        "argument != NULL and self.changed",
+        "self.changed",
+        hunt=f"{_FILE}test_a_rollback_proposes_nothing",
+    ),
+    Mutant(
+        "sql-two-databases-commit",
+        "57: a transaction commits in one database, and may fail in the next",
+        "sql/file.py:start_writing",
+        "(other := _writing.get(self.owner)) is not None",
+        "False",
+        hunt=f"{_FILE}test_no_transaction_writes_to_two_replicated_databases",
+    ),
+    Mutant(
+        "sql-function-commits-for-others",
+        "57: a function of `run` commits the changes of others, which are then made again",
+        "sql/file.py:commit",
+        "not self._commits",
+        "False",
+        hunt=f"{_CONNECTION}test_a_function_that_ends_the_transaction_or_breaks_a_key_harms_no_other",
+    ),
+)
