@@ -379,7 +379,7 @@ cdef uint32_t number_at(const char *at) noexcept nogil:
 
 
 cdef int fetch(void *statement, uint32_t number, char *into) noexcept nogil:
-    """Reads a page from the store, and verifies it. Returns DONE if it has no row."""
+    """Reads a page from the store, and verifies it (rule 59). Returns DONE if it has no row."""
     api.bind_int64(statement, 1, number)
     cdef int code = api.step(statement)
     cdef const char *data
@@ -657,7 +657,7 @@ cdef class Pages:
         return self.call(b"commit")
 
     cdef int control(self, int operation, void *argument) noexcept nogil:
-        if operation == FCNTL_COMMIT_PHASETWO:      # unlike FCNTL_SYNC, this is never a part of a rollback
+        if operation == FCNTL_COMMIT_PHASETWO:      # unlike FCNTL_SYNC, this is never a part of a rollback (rule 60)
             self.early = NOTFOUND
             return self.store_changes() if self.changed else OK
         if operation == FCNTL_SYNC and argument != NULL and self.changed:

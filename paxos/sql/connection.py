@@ -138,6 +138,11 @@ class Connection(sqlite3.Connection):
 
     Its methods block, so do not call them on the event loop of the node. The rules of ``sqlite3`` for
     threads apply. In a forked child, it connects again by itself, but a transaction of the parent can only be rolled back.
+
+    The pragmas ``journal_mode``, ``locking_mode``, ``page_size``, ``mmap_size`` and ``synchronous`` have no effect. Changes
+    beyond 4 MiB wait for the commit in a temporary file, in the folder that ``SQLITE_TMPDIR`` names. A transaction may also
+    write to an attached plain file, but a failure can commit only one of the two. If the plain file is the main database, do not
+    set ``journal_mode=off`` or ``locking_mode=exclusive`` without ``main.``: SQLite would not ask the replicated one.
     """
 
     def __init__(self, *arguments: Any, **keywords: Any) -> None:

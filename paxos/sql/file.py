@@ -155,7 +155,7 @@ class File(Pages):
         self._refused = False
         self._interruption: BaseException | None = None  # the busy handler cannot fail, so the next lock does
         self._commits = True
-        self._checked = 0.0
+        self._checked = self._due = 0.0
         self._pool, self._path = _descriptors(), ""
         self._held: list[int] = []
         options: dict[str, Any] = {name: parameters[name] for name in OPTIONS if name in parameters}
@@ -343,8 +343,10 @@ class File(Pages):
         if file is None or not file._refused:
             return False
         try:
-            file._refused = False
-            file._session.wait_for_turn(seconds)
+            # SQLite adds up the times that it has asked for, beginning with 1 ms. But attempts take time, and waits end early.
+            now, file._refused = time.monotonic(), False
+            file._due = (now if seconds <= 0.001 or file._due < now - 1 else file._due) + seconds
+            file._session.wait_for_turn(max(file._due - now, 0))
         except BaseException as error:
             file._interruption = error
         return True

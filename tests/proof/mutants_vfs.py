@@ -14,7 +14,7 @@ _FILE: Final = "test sql/test_like_a_file.py::"
 VFS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "sql-reader-trusts-a-page",
-        "56: a caller does not verify the pages that it reads",
+        "59: a caller does not verify the pages that it reads",
         "sql/_vfs.pyx:fetch",
         "crc32c(crc32c(0, &number, 4), data, PAGE) == api.column_int64(statement, 0)",
         "True",
@@ -22,7 +22,7 @@ VFS: Final[tuple[Mutant, ...]] = (
     ),
     Mutant(
         "sql-connection-follows-a-restore",
-        "56: a connection takes its parsed schema into another history",
+        "59: a connection takes its parsed schema into another history",
         "sql/_vfs.pyx:look",
         "self.position and memcmp(base, self.state, EPOCH) != 0",
         "False",
@@ -30,7 +30,7 @@ VFS: Final[tuple[Mutant, ...]] = (
     ),
     Mutant(
         "sql-reader-ignores-the-position",
-        "56: a linearizable read uses a store that is behind",
+        "59: a linearizable read uses a store that is behind",
         "sql/file.py:start_reading",
         "max(position, self.position)",
         "self.position",
@@ -38,7 +38,7 @@ VFS: Final[tuple[Mutant, ...]] = (
     ),
     Mutant(
         "sql-reader-goes-back",
-        "56: a stale reader sees an older state than before",
+        "59: a stale reader sees an older state than before",
         "sql/file.py:start_reading",
         "max(position, self.position)",
         "position",
@@ -46,7 +46,7 @@ VFS: Final[tuple[Mutant, ...]] = (
     ),
     Mutant(
         "sql-reader-unlocks-the-node",
-        "56: a caller closes the store, and the node in its process loses its locks",
+        "59: a caller closes the store, and the node in its process loses its locks",
         "sql/file.py:give_back",
         "there.get(path) != file and _identity(path) != file",
         "True",
@@ -54,7 +54,7 @@ VFS: Final[tuple[Mutant, ...]] = (
     ),
     Mutant(
         "sql-child-unlocks-its-parent",
-        "56: a forked child releases the locks under which its parent reads",
+        "59: a forked child releases the locks under which its parent reads",
         "sql/file.py:_descriptors",
         "inherited.close_inherited()",
         "inherited.give_back(list(inherited._files))",
@@ -62,7 +62,7 @@ VFS: Final[tuple[Mutant, ...]] = (
     ),
     Mutant(
         "sql-rollback-commits",
-        "57: the layer commits whenever SQLite syncs",
+        "60: the layer commits whenever SQLite syncs",
         "sql/_vfs.pyx:control",
         "argument != NULL and self.changed",
         "self.changed",
@@ -70,7 +70,7 @@ VFS: Final[tuple[Mutant, ...]] = (
     ),
     Mutant(
         "sql-two-databases-commit",
-        "57: a transaction commits in one database, and may fail in the next",
+        "60: a transaction commits in one database, and may fail in the next",
         "sql/file.py:start_writing",
         "(other := _writing.get(self.owner)) is not None",
         "False",
@@ -78,7 +78,7 @@ VFS: Final[tuple[Mutant, ...]] = (
     ),
     Mutant(
         "sql-function-commits-for-others",
-        "57: a function of `run` commits the changes of others, which are then made again",
+        "60: a function of `run` commits the changes of others, which are then made again",
         "sql/file.py:commit",
         "not self._commits",
         "False",

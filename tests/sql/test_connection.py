@@ -149,7 +149,7 @@ def test_wrong_arguments_are_named(site: Site) -> None:
     assert isinstance(db, paxos.sql.Connection)
 
 
-# -- what a reader sees
+# -- what a reader sees (rule 59)
 
 
 def test_only_a_linearizable_read_sends_a_message(site: Site) -> None:

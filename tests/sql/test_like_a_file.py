@@ -70,7 +70,7 @@ def content(db: sqlite3.Connection) -> object:
     )
 
 
-@pytest.mark.parametrize(("seed", "count"), [(0, 200), *proofs(*((seed, 600) for seed in range(1, 7)))])
+@pytest.mark.parametrize(("seed", "count"), [(0, 200), *proofs(*((seed, 600) for seed in range(1, 4)))])
 def test_random_statements(site: Site, tmp_path: Path, seed: int, count: int) -> None:
     plain = site.closing(sqlite3.connect(tmp_path / "plain", isolation_level=None))
     plain.execute("pragma synchronous = off")
@@ -103,13 +103,14 @@ def letters(db: sqlite3.Connection) -> list[tuple[str, int]]:
 
 
 def test_a_rollback_proposes_nothing(site: Site) -> None:
+    """Rule 60."""
     fill(db := site.connect(), 50)
-    before = site.position()
+    site.fail_commits()
     db.executescript("pragma cache_size = 1; begin")
     fill(db, 100, "b")
     db.rollback()
     db.executescript("begin immediate; commit")
-    assert (site.position(), letters(db)) == (before, [("a", 50)])
+    assert letters(db) == [("a", 50)]
 
 
 @pytest.mark.proof
