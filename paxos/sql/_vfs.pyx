@@ -135,11 +135,15 @@ cdef int short_read(char *into, int64_t got, int amount) noexcept nogil:
 
 # -- A spool keeps bytes in memory up to a limit, and the rest in a temporary file. A journal is a spool.
 
+cdef struct UsualFile:
+    const Methods *methods
+
+
 cdef struct Spool:
     const Methods *methods
     char *memory
     int64_t room, size
-    Methods **file
+    UsualFile *file
     int forks               # a child shares the file with its parent, so it must not use it
 
 
@@ -163,7 +167,7 @@ cdef int spool_write(void *file, const char *data, int amount, int64_t offset) n
         memcpy(spool.memory + offset, data, first)
     if first < amount:
         if spool.file == NULL:
-            spool.file = <Methods **>calloc(1, usual.file_size)
+            spool.file = <UsualFile *>calloc(1, usual.file_size)
             if spool.file == NULL:
                 return NOMEM
             code = OPEN_TEMP_JOURNAL | OPEN_READWRITE | OPEN_CREATE | OPEN_EXCLUSIVE | OPEN_DELETEONCLOSE
@@ -172,7 +176,7 @@ cdef int spool_write(void *file, const char *data, int amount, int64_t offset) n
                 free(spool.file)
                 spool.file = NULL
                 return code
-        code = spool.file[0].write(spool.file, data + first, <int>(amount - first), offset + first - IN_MEMORY)
+        code = spool.file.methods.write(spool.file, data + first, <int>(amount - first), offset + first - IN_MEMORY)
         if code != OK:
             return code
     spool.size = max(spool.size, end)
@@ -188,7 +192,7 @@ cdef int spool_read(void *file, char *into, int amount, int64_t offset) noexcept
     if first:
         memcpy(into, spool.memory + offset, first)
     if first < there:
-        code = spool.file[0].read(spool.file, into + first, <int>(there - first), offset + first - IN_MEMORY)
+        code = spool.file.methods.read(spool.file, into + first, <int>(there - first), offset + first - IN_MEMORY)
         if code != OK:
             return code
     return short_read(into, there, amount)
@@ -199,7 +203,7 @@ cdef int spool_truncate(void *file, int64_t size) noexcept nogil:
     if spool.forks != forks:
         return IOERR
     spool.size = min(spool.size, size)
-    return spool.file[0].truncate(spool.file, max(0, size - IN_MEMORY)) if spool.file != NULL else OK
+    return spool.file.methods.truncate(spool.file, max(0, size - IN_MEMORY)) if spool.file != NULL else OK
 
 
 cdef int spool_size(void *file, int64_t *size) noexcept nogil:
@@ -211,7 +215,7 @@ cdef int spool_close(void *file) noexcept nogil:
     """Leaves an empty spool."""
     cdef Spool *spool = <Spool *>file
     if spool.file != NULL:
-        spool.file[0].close(spool.file)
+        spool.file.methods.close(spool.file)
     free(spool.file)
     free(spool.memory)
     spool.file, spool.memory, spool.room, spool.size, spool.forks = NULL, NULL, 0, 0, forks

@@ -216,9 +216,11 @@ class File(Pages):
                 continue
             # A node that has lost its disk catches up from an older state.
             code = code or self.begin(max(position, self.position))
-            if code == sqlite3.SQLITE_MISMATCH:
+            if code == sqlite3.SQLITE_MISMATCH and stale:
+                stale = False  # that older state may be from before the epoch
+            elif code == sqlite3.SQLITE_MISMATCH:
                 raise Unavailable(f"the database {self._group!r} was restored or made anew. {_AGAIN}")
-            if code != sqlite3.SQLITE_OK:
+            elif code != sqlite3.SQLITE_OK:
                 self._wait_for_store(code, path, now + _PATIENCE)
         self._behind, self.trusted_until = False, self._checked + _TRUSTED if self._stale else 0
 
