@@ -7,6 +7,7 @@ import contextlib
 import fcntl
 import gc
 import os
+import resource
 import shutil
 import signal
 import sqlite3
@@ -129,6 +130,27 @@ def test_a_plain_connection_has_its_reason_in_last_error(site: Site) -> None:
         assert isinstance(paxos.sql.last_error(), NotCommitted)
     with ThreadPoolExecutor(1) as pool:
         assert pool.submit(paxos.sql.last_error).result() is None
+
+
+@pytest.mark.proof
+def test_an_attached_file_that_fails_after_the_commit_is_named(site: Site, tmp_path: Path) -> None:
+    db, commit = table(site), Session.commit
+
+    def fill_the_disk(*arguments: Any) -> bytes:
+        base = commit(*arguments)
+        resource.setrlimit(resource.RLIMIT_FSIZE, (50_000, 50_000))
+        return base
+
+    def child() -> None:
+        site.patch.setattr(Session, "commit", fill_the_disk)
+        db.execute("attach ? as plain", (str(tmp_path / "plain"),))
+        db.executescript(f"create table plain.u (v); begin; {INSERT}; insert into u values (zeroblob(100000))")
+        with pytest.raises(MayBeCommitted, match="not in an attached file"):
+            db.commit()
+        assert (values(db), db.execute("select * from u").fetchall()) == ([2], [])
+        session.disconnect()
+
+    in_child(child)
 
 
 def test_wrong_arguments_are_named(site: Site) -> None:
