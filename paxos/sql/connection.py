@@ -43,8 +43,8 @@ def uri(address: str, group: str, *, reads: Reads = "linearizable", **options: A
     :param address: the option ``serve`` of a node on this machine: ``unix:PATH`` or ``HOST:PORT``.
     :param group: the name of a group whose state machine is a :class:`Database`.
     :param reads: with ``"linearizable"``, a transaction sees all commits that have returned before its start, at any node.
-        With ``"stale"``, it sees the state of this node, and sends no message. It still sees the commits of its own
-        connection, and never an older state than before. Transactions that write are serializable with both.
+        With ``"stale"``, it sees the state of this node, and only asks once a second whether the node runs. It still sees
+        the commits of its own connection, and never an older state than before. Writes are serializable with both.
         After a failed commit or "database is locked", the next read is linearizable.
     :param options: ``turn_timeout`` is the time in seconds for which this process delays other writers if it dies or hangs;
         the default is 2. ``user``, ``password``, ``tls_ca``, ``tls_cert`` and ``tls_key`` are those of
