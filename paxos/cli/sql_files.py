@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import os
 import sqlite3
 import tempfile
@@ -18,6 +19,7 @@ from paxos.cli.resp_client import RequestFailed
 from paxos.cli.sql_shell import connected, interruptible, reads_option, timeout_option
 from paxos.cli.target import Target, at_option
 from paxos.offline import new_file
+from paxos.sql.file import last_writer
 from paxos.sql.protocol import PAGE
 
 _Progress: TypeAlias = Callable[[str, int, int], None]
@@ -132,12 +134,11 @@ def import_(database: str, file: Path, at: Target, replace: bool, timeout: float
             if status in (sqlite3.SQLITE_BUSY, sqlite3.SQLITE_LOCKED):  # `backup` would try for ever
                 raise RequestFailed(f"the database {database!r} is locked by another writer, so nothing was imported")
             if status == sqlite3.SQLITE_OK:
-                if not locked:  # somebody may have written before this connection got the lock
-                    refuse_content()
+                if not locked:
+                    refuse_content()  # somebody may have written before this connection got the lock
+                    last_writer().watch_commits(functools.partial(progress, "sending to the nodes"))
                 locked = True
-                progress("reading the file", pages - left, pages)
-                if left <= _STEP:
-                    progress("sending to the nodes", 0, 1)
+                progress("reading the file", pages - left, pages - min(left, _STEP))  # the last step sends, too
 
         refuse_content()
         with _source(file, progress) as source:

@@ -156,6 +156,7 @@ class File(Pages):
         self._interruption: BaseException | None = None  # the busy handler cannot fail, so the next lock does
         self._commits = True
         self._checked = self._due = 0.0
+        self._progress: Callable[[int, int], None] | None = None
         self._pool, self._path = _descriptors(), ""
         self._held: list[int] = []
         options: dict[str, Any] = {name: parameters[name] for name in OPTIONS if name in parameters}
@@ -295,6 +296,10 @@ class File(Pages):
     def allow_commits(self, allowed: bool) -> None:
         self._commits = allowed
 
+    def watch_commits(self, progress: Callable[[int, int], None]) -> None:
+        """Lets each commit tell the number of the page that it has reached, and the number of all pages."""
+        self._progress = progress
+
     def commit(self) -> None:
         if self._inherited:
             self.refuse_inherited()
@@ -312,6 +317,8 @@ class File(Pages):
     def _changes(self) -> Iterator[tuple[int, bytes, bytes]]:
         number: int | None = -1
         while number is not None and (number := self.next_change(number + 1)) is not None:
+            if self._progress is not None and not number % 256:
+                self._progress(number, self.size)
             old, new = self._page(number, False), self._page(number, True)
             if old != new or number >= self.old_size:
                 yield number, old, new

@@ -118,6 +118,8 @@ def main() -> int:
         wanted = outcomes("on_a_file", {alias: plain(folder / alias) for alias in ALIASES}, *run)
         with SqlNodes(folder, *(f"--database={alias}" for alias in ALIASES)) as nodes:
             found = outcomes("on_nodes", {alias: replicated(nodes.address(1), alias) for alias in ALIASES}, *run)
+            with paxos.connect_sync(nodes.address(3)) as client:
+                print("instances at node 3:", {alias: client.group(alias).status().applied for alias in ALIASES})
     different = sorted(test for test in wanted.keys() | found.keys() if wanted.get(test) != found.get(test))
     for test in different:
         print(f"{test}: {wanted.get(test, 'not run')} on a file, but {found.get(test, 'not run')} on nodes")

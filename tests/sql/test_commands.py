@@ -143,6 +143,11 @@ def test_an_import_replaces_tables_only_on_request(site: Site, sql: Sql, tmp_pat
     db.rollback()
     site.fail_commits()
     assert one_line(sql("import", "shop", tmp_path / "file", "--replace")[2]).endswith("the test says so")
+    interrupted = KeyboardInterrupt()
+    interrupted.add_note("the transaction may be committed")
+    site.fail_commits(interrupted)
+    status, _, err = sql("import", "shop", tmp_path / "file", "--replace")
+    assert (status, "may be committed" in err) == (130, True)
     site.patch.undo()
     assert sql("import", "shop", tmp_path / "file", "--replace")[0] == 0
     assert (content(db), sql("shop", ".tables")[1]) == (content(source), "t\n")
@@ -255,7 +260,7 @@ def test_nodes_without_code_are_replaced_backed_up_and_restored(tmp_path: Path) 
     assert main(["certs", "--secret", str(tmp_path / "secret")]) == 0
     with SqlNodes(tmp_path, "--database=shop", "--database=second", f"--secret={tmp_path}/secret") as nodes:
         at = ["--at", nodes.address(2)]
-        soon_ready = ["sql", "shop", "create table if not exists t as select 7", *at]
+        soon_ready = ["sql", "shop", "create table if not exists t as select 7 as a", *at]
         wait_until(lambda: main(soon_ready) == 0, "the database takes a write")
         nodes.kill(1)
         del nodes.cluster[1]
@@ -263,13 +268,19 @@ def test_nodes_without_code_are_replaced_backed_up_and_restored(tmp_path: Path) 
         assert main(["member", "replace", "1", "4", nodes.cluster[4], *at]) == 0
         nodes.start(4)
         assert soon(nodes.address(4)) == [(7,)]
+        nodes.cluster[5] = f"127.0.0.1:{free_port()}"
+        assert main(["member", "add", "5", nodes.cluster[5], "--follower", *at]) == 0
+        nodes.start(5)
+        assert soon(nodes.address(5)) == [(7,)]
+        write = ["sql", "shop", "update t set a = 8", "--at", nodes.address(5)]
+        wait_until(lambda: main(write) == 0, "a follower takes a write")
         assert main(["backup", str(tmp_path / "backup"), *at]) == 0
         nodes.running[3].terminate()
         assert nodes.running[3].wait(DEADLINE) == 0
         assert main(["verify", str(tmp_path / "3")]) == 0
     assert main(["restore", str(tmp_path / "backup"), "--cluster", "1=127.0.0.1:1", "--to", str(tmp_path / "new")]) == 0
     with SqlNodes(tmp_path / "new", size=1) as nodes:
-        assert soon(nodes.address(1)) == [(7,)]
+        assert soon(nodes.address(1)) == [(8,)]
 
 
 @pytest.mark.processes

@@ -114,6 +114,40 @@ def test_tasks_of_sqlalchemy_lose_no_update(site: Site) -> None:
     wait_until(lambda: set(threading.enumerate()) <= threads, "the threads of aiosqlite end")
 
 
+FORKING = """
+import multiprocessing, sys, paxos.sql, sqlalchemy
+from sqlalchemy import orm
+
+class Base(orm.DeclarativeBase): ...
+class Counter(Base):
+    __tablename__ = "counter"
+    id: orm.Mapped[int] = orm.mapped_column(primary_key=True)
+    value: orm.Mapped[int]
+
+def count():
+    for _ in range(10):
+        with orm.Session(engine) as session:
+            session.get(Counter, 1).value += 1
+            session.commit()
+
+engine = sqlalchemy.create_engine(paxos.sql.sqlalchemy_url(sys.argv[1], "shop", timeout=60, turn_timeout=500))
+Base.metadata.create_all(engine)
+with orm.Session(engine) as session, session.begin():
+    session.add(Counter(id=1, value=0))
+children = [multiprocessing.get_context("fork").Process(target=count) for _ in range(3)]
+for child in children: child.start()
+count()
+for child in children: child.join()
+"""
+
+
+@pytest.mark.processes
+@pytest.mark.proof
+def test_forked_sessions_use_the_pool_of_their_parent_and_lose_no_update(site: Site, tmp_path: Path) -> None:
+    succeeds("-c", FORKING, site.address, cwd=tmp_path)
+    assert site.connect().execute("select value from counter").fetchall() == [(40,)]
+
+
 def test_a_password_is_not_shown_but_reaches_the_connection() -> None:
     import sqlalchemy
 
