@@ -16,6 +16,7 @@ import os
 import subprocess
 import sys
 from collections.abc import Sequence
+from functools import partial
 from pathlib import Path
 
 __all__ = ["CAUGHT", "main"]
@@ -48,16 +49,22 @@ def _groups(seed: int) -> str | None:
     return run(Plan(nodes=0, seconds=10, groups=3), seed).violation
 
 
-def _service(seed: int, workload: str = "service") -> str | None:
+def _service(seed: int) -> str | None:
     from paxos.testing.campaign import Plan, run
 
-    return run(Plan(nodes=0, seconds=6, groups=None, workload=workload), seed).violation
+    return run(Plan(nodes=0, seconds=6, groups=None, workload="service"), seed).violation
 
 
-def _clients(seed: int, workload: str = "clients") -> str | None:
+def _clients(seed: int) -> str | None:
     from paxos.testing.campaign import Plan, run
 
-    return run(Plan(seconds=3, groups=None, workload=workload), seed).violation
+    return run(Plan(seconds=3, groups=None, workload="clients"), seed).violation
+
+
+def _on_disk(workload: str, seed: int) -> str | None:
+    from paxos.testing.campaign import Plan, run
+
+    return run(Plan(seconds=3, groups=1, workload=workload), seed).violation
 
 
 def _events(scene: str, seed: int) -> str | None:
@@ -114,7 +121,7 @@ def main(arguments: Sequence[str]) -> int:
     plays = {
         "cluster": _cluster, "groups": _groups, "idle": _idle, "leases": _leases, "log": _log, "moves": _moves,
         "service": _service, "clients": _clients, "events": lambda seed: _events(scope[0], seed),
-        "files": lambda seed: _service(seed, "files"), "sql": lambda seed: _clients(seed, "sql"),
+        "files": partial(_on_disk, "files"), "sql": partial(_on_disk, "sql"),
     }  # fmt: skip
     play = plays[kind]
     likely = int(os.environ.get("PAXOS_LIKELY_SEED", first))

@@ -13,6 +13,7 @@ from proof.mutants_agreed import AGREED
 from proof.mutants_campaign import CAMPAIGN
 from proof.mutants_clients import CLIENTS
 from proof.mutants_dict import DICT
+from proof.mutants_disk import DISK
 from proof.mutants_events import EVENTS
 from proof.mutants_expiry import EXPIRY
 from proof.mutants_groups import GROUPS
@@ -705,6 +706,7 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     *EVENTS,
     *STATE,
     *MARKS,
+    *DISK,
     *EXPIRY,
     *LOCK,
     *PAGES,

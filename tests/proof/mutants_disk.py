@@ -1,0 +1,66 @@
+"""Mutants of states on disk that the workloads ``files`` and ``sql`` must catch."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Final
+
+from proof.mutant import Mutant
+
+__all__ = ["DISK"]
+
+_files: Final = partial(Mutant, hunt="files")
+_sql: Final = partial(Mutant, hunt="sql")
+
+DISK: Final[tuple[Mutant, ...]] = (
+    _files(
+        "replay-loses-results-in-silence",
+        "57: a replay from marks forgets the results of keys, but has their checksum",
+        "system/marks.py:_apply_one",
+        "[_result(kept) for kept in mark.results]",
+        "[_NOT_KEPT for _ in mark.results]",
+    ),
+    _files(
+        "replay-loses-events-in-silence",
+        "57: a replay from marks forgets the events, and compares no checksum",
+        "system/marks.py:_stored_mark",
+        "if mark.events:",
+        "self.results.void()\n        if False:",
+    ),
+    _files(
+        "marks-deleted-too-early",
+        "57: a group with two stored states deletes marks that no checkpoint replaces",
+        "system/marks.py:_commit",
+        "min(self._oldest, mark.instance)",
+        "mark.instance if self._too_large else min(self._oldest, mark.instance)",
+    ),
+    _files(
+        "state-of-another-group-is-used",
+        "56: a node takes the stored state of one of its other groups",
+        "system/marks.py:_misfit",
+        "(mark.group, mark.machine, mark.instance) != (self._engine.id, id_, instance)",
+        "False",
+        more=(("system/marks.py:check_chain", "mark.chain != chain", "False"),),
+    ),
+    _sql(
+        "sql-base-counts-only-with-a-turn",
+        "54: the base counts only while a process has the turn",
+        "sql/database.py:_write",
+        "onto != state.base:",
+        "onto != state.base and bool(state.line):",
+    ),
+    _sql(
+        "sql-newest-writer-first",
+        "liveness: a new writer passes those who wait",
+        "sql/database.py:take",
+        "state.line.append(",
+        "state.line.insert(1, ",
+    ),
+    _sql(
+        "sql-snapshot-is-not-pinned",
+        "55: a checkpoint has pages of later commits",
+        "sql/database.py:snapshot",
+        'reader.run("begin")',
+        "pass",
+    ),
+)
