@@ -6,7 +6,6 @@ import random
 import sqlite3
 from collections.abc import Callable, MutableSequence, Sequence
 from contextlib import closing
-from functools import cache
 from pathlib import Path
 from typing import Final
 from zlib import crc32
@@ -183,7 +182,6 @@ class Companion(StateMachine):
         self._count = int(reader.read(20))
 
 
-@cache
 def with_companion(ledger: type[AnyLedger]) -> dict[int, type[StateMachine]]:
     """Returns the state machines of a group with this ledger and a companion, which knows the same versions."""
     return {0: ledger, 1: type("Companion", (Companion,), {"versions": getattr(ledger, "versions", (1,))})}
