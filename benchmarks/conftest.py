@@ -37,6 +37,13 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         "still checked (also PAXOS_BENCH_TINY=1, and with --benchmark-disable)",
     )
     parser.addoption(
+        "--benchmark-megabytes",
+        type=int,
+        default=500,
+        metavar="N",
+        help="the size of the database in test_large_state.py (default: 500); the disk needs nine times as much",
+    )
+    parser.addoption(
         "--benchmark-checkout",
         type=Path,
         metavar="FOLDER",

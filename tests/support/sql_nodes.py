@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Self
 
@@ -21,8 +22,10 @@ def environment(*folders: Path, **more: str) -> dict[str, str]:
 class SqlNodes:
     """The nodes 1 to ``size``, with their files in ``folder``. ``with`` starts them, and kills them at the end."""
 
-    def __init__(self, folder: Path, *arguments: str, size: int = 3) -> None:
-        self.folder, self.arguments = folder, arguments
+    def __init__(
+        self, folder: Path, *arguments: str, size: int = 3, each: Mapping[int, Sequence[str]] | None = None
+    ) -> None:
+        self.folder, self.arguments, self.each = folder, arguments, each or {}
         self.cluster = {node: f"127.0.0.1:{free_port()}" for node in range(1, size + 1)}
         self.running: dict[int, subprocess.Popen[bytes]] = {}
 
@@ -39,6 +42,7 @@ class SqlNodes:
             command = [
                 sys.executable, "-m", "paxos", "sql", "node", "--id", str(node), "--cluster", cluster,
                 "--data", str(self.folder / str(node)), "--serve", self.address(node), *self.arguments,
+                *self.each.get(node, ()),
             ]  # fmt: skip
             with (self.folder / f"{node}.log").open("wb") as log:
                 self.running[node] = subprocess.Popen(command, stdout=log, stderr=log, env=environment())
