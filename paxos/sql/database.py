@@ -7,7 +7,7 @@ import math
 import os
 import struct
 from collections.abc import Callable, Iterable, Iterator
-from itertools import chain, pairwise
+from itertools import pairwise
 from pathlib import Path
 from typing import Final
 
@@ -412,7 +412,9 @@ class Database(paxos.Replicated):
         def write() -> None:
             with contextlib.closing(reader):
                 writer.write(_LENGTH.pack(len(encoded)) + encoded)
-                for row in chain((reader.page(number, merging) for number in range(end)), reader.parts(apart)):
+                for rows in reader.pages(end, merging):
+                    writer.write(b"".join([_ROW.pack(*row) for row in rows]))
+                for row in reader.parts(apart):
                     writer.write(_ROW.pack(*row))
 
         return write

@@ -1,7 +1,7 @@
 """The file in which a node keeps the pages of a database. docs/reference/sql-format.md describes it.
 
 A process that closes any descriptor of a file loses all its POSIX locks on that file. So while a store is open, only SQLite may
-close descriptors of its files.
+close descriptors of its files. The WAL is an exception, because it has no locks.
 """
 
 from __future__ import annotations
@@ -36,6 +36,7 @@ create table head (serving integer, position integer, size integer, base blob, c
 #: A file that SQLite cannot make sense of gives one of these errors. The statements of this module are right.
 _DAMAGE: Final = {sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB, sqlite3.SQLITE_ERROR, sqlite3.SQLITE_CONSTRAINT}
 _WAIT: Final = 10_000  # ms for a lock; readers hold the lock for writing only while they repair the index of the WAL
+_AT_ONCE: Final = 256  # pages in one statement of a snapshot
 # These three count pages in the WAL, roughly.
 _DUE: Final = 2000  # the WAL is copied into the file after so many
 _NEAR: Final = 1000  # the applying thread copies about so many itself
@@ -127,6 +128,15 @@ class Reader:
         if not rows or rows[0][0] != number:
             raise self.damaged(f"page {number} is missing")
         return self._sound(rows[0])
+
+    def pages(self, end: int, merging: bool) -> Iterator[list[Row]]:
+        """Yields the pages below ``end``, many at a time."""
+        for first in range(0, end, _AT_ONCE):
+            numbers, found = range(first, min(first + _AT_ONCE, end)), {}
+            for table in ("pages", "parts") if merging else ("pages",):
+                rows = self.run(f"select * from {table} where number between ? and ? limit {_AT_ONCE}", first, numbers[-1])
+                found |= {row[0]: row for row in rows}
+            yield [self._sound(found[number]) if number in found else self.page(number, merging) for number in numbers]
 
     def parts(self, count: int) -> Iterator[Row]:
         """Yields the rows of ``parts``, which must be ``count``."""
@@ -264,6 +274,9 @@ class Store(Reader):
 
     def _copy(self, written: int) -> None:
         try:
+            # A long reader, such as a snapshot, keeps SQLite from syncing the WAL. One sync at its end would hold up the log.
+            with open(f"{self.path}-wal", "rb") as wal:
+                os.fdatasync(wal.fileno())
             with contextlib.closing(Reader(self.path)) as other:
                 other.run("pragma synchronous = normal")
                 ((busy, pages, copied),) = other.run("pragma wal_checkpoint(passive)")
