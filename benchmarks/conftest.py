@@ -41,7 +41,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         type=int,
         default=500,
         metavar="N",
-        help="the size of the database in test_large_state.py (default: 500); the disk needs nine times as much",
+        help="the size of the database in test_large_state.py (default: 500); the disk needs ten times as much",
     )
     parser.addoption(
         "--benchmark-checkout",

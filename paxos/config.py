@@ -143,7 +143,8 @@ class Options:
     """Planned size of the log, at least four times ``segment_bytes`` and four times the largest value. When the log
     reaches about half of this size, the node makes a checkpoint. It then deletes the part of the log that the checkpoint
     covers. If a checkpoint takes long or fails, the log exceeds this size as long as the disk has room. On a small
-    volume, the planned size is at most half of the room that is left."""
+    volume, the planned size is at most half of the room that is left. Large states on disk raise it by the size of their
+    checkpoints."""
     log_hold: int = _number(10_000, Bounds(0, 1 << 50))
     """Number of instances that stay in the log although a checkpoint covers them. Nodes that return after a short
     absence learn these instances from the log. The kept instances take at most a quarter of ``log_budget``."""
@@ -161,7 +162,8 @@ class Options:
     """Number of checkpoints that stay on disk. The older checkpoints are used if the newest one is damaged."""
     checkpoint_rate: int = _number(0, Bounds(64 << 10, 1 << 50, "bytes per second", or_zero=True))
     """Largest speed for writing a checkpoint, in bytes per second. With a limit, writing a checkpoint slows down the
-    writes to the log less. 0: no limit."""
+    writes to the log less. The limit does not hold while values wait for a snapshot, nor for files that a state machine
+    writes itself. 0: no limit."""
     fetch_rate: int = _number(0, Bounds(64 << 10, 1 << 50, "bytes per second", or_zero=True))
     """Largest speed for fetching a checkpoint from another node, in bytes per second. 0: no limit."""
     scrub_rate: int = _number(4 << 20, Bounds(0, 1 << 50, "bytes per second"))

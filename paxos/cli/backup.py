@@ -71,7 +71,7 @@ def command(file: str, at: Target, partial: bool, rate: float | None, timeout: f
     if file == "-" and sys.stdout.isatty():
         raise click.UsageError("stdout is a terminal: name a file, or use a pipe")
     to = sys.stdout.buffer if file == "-" else file
-    words = ["BEGIN", "PARTIAL"] if partial else ["BEGIN"]
+    words = ["BEGIN", "PARTIAL", "PROGRESS"] if partial else ["BEGIN", "PROGRESS"]
     part, asked = io.BytesIO(), 0.0
 
     async def fetch() -> io.BytesIO:

@@ -359,6 +359,9 @@ class StateMachine:
         Another node or an older release may have written the snapshot. If the state machine stores its own state,
         :meth:`last_applied` must afterwards return the last instance of the checkpoint. If the data cannot be read,
         raise an exception. The node then stops using this object.
+
+        If the state machine stores its own state, the node restores it on another thread, also without :attr:`own_thread`. No
+        other method runs meanwhile. ``reader.read`` raises if the node closes.
         """
         raise NotImplementedError(f"{type(self).__name__} has no restore()")
 

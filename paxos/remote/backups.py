@@ -1,9 +1,9 @@
 """The command ``BACKUP``, with which ``paxos backup`` and clients fetch a backup::
 
-    BACKUP BEGIN [PARTIAL]      begins a backup, and returns its first bytes
-    BACKUP NEXT                 returns the next bytes, and none at the end
+    BACKUP BEGIN [PARTIAL] [PROGRESS]   begins a backup, and returns its first bytes
+    BACKUP NEXT                         returns the next bytes, and none at the end
 
-While a checkpoint advances, a Redis client gets two numbers each second in place of the bytes: see ``run_with_progress``.
+``PROGRESS`` is for Redis clients: see ``run_with_progress``.
 
 A client sends these words in the call BACKUP, after the seconds within which each group must catch up.
 
@@ -56,6 +56,7 @@ class BackupSender:
         self._part: asyncio.Future[bytes] | None = None
         self._idle: asyncio.TimerHandle | None = None
         self._owed: asyncio.Future[bytes] | None = None  # the part whose reply has only shown progress
+        self._tells = False  # whether the client wants such replies
         self._stalled = False
         self._closed = False
 
@@ -83,12 +84,19 @@ class BackupSender:
         return self._part
 
     async def run_with_progress(self, words: Sequence[bytes]) -> bytes | list[int]:
-        """Like ``run``, but the reply may be the bytes that a checkpoint has so far, and about how many it will have.
+        """Like ``run``, but ``BEGIN`` may end with ``PROGRESS``.
 
-        The client then sends ``NEXT``. So its time limit need not cover the whole checkpoint.
+        While a checkpoint advances, a reply is then the bytes that it has so far, and about how many it will have. The client
+        goes on with ``NEXT``. So its time limit need not cover the whole checkpoint.
         """
+        words = [word.upper() for word in words]
+        if words[:1] == [b"BEGIN"]:
+            self._tells = words[-1] == b"PROGRESS"
+            words = words[: len(words) - self._tells]
+        if not self._tells:
+            return await self.run(words)
         part, self._owed = self._owed, None
-        if part is None or self._stalled or [word.upper() for word in words] != [b"NEXT"]:
+        if part is None or self._stalled or words != [b"NEXT"]:
             part = self.run(words)
         self._stop_timer()
         while not (await asyncio.wait([part], timeout=TELL_EVERY))[0]:

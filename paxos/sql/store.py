@@ -134,7 +134,9 @@ class Reader:
         for first in range(0, end, _AT_ONCE):
             numbers, found = range(first, min(first + _AT_ONCE, end)), {}
             for table in ("pages", "parts") if merging else ("pages",):
-                rows = self.run(f"select * from {table} where number between ? and ? limit {_AT_ONCE}", first, numbers[-1])
+                rows = self.run(
+                    f"select * from {table} where number between ? and ? limit {_AT_ONCE}", first, numbers[-1]
+                )
                 found |= {row[0]: row for row in rows}
             yield [self._sound(found[number]) if number in found else self.page(number, merging) for number in numbers]
 
@@ -275,7 +277,7 @@ class Store(Reader):
     def _copy(self, written: int) -> None:
         try:
             # A long reader, such as a snapshot, keeps SQLite from syncing the WAL. One sync at its end would hold up the log.
-            with open(f"{self.path}-wal", "rb") as wal:
+            with contextlib.suppress(FileNotFoundError), open(f"{self.path}-wal", "rb") as wal:
                 os.fdatasync(wal.fileno())
             with contextlib.closing(Reader(self.path)) as other:
                 other.run("pragma synchronous = normal")
