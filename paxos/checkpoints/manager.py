@@ -183,7 +183,7 @@ class CheckpointManager:
         return self._kept.newest.stored if self._kept.newest is not None else 0
 
     def release(self, then: Callable[[], object]) -> bool:
-        """Returns whether the state may be closed or replaced now.
+        """Returns whether the state may be closed or replaced now (rule 61).
 
         If a function of a state machine still copies the state, gives that checkpoint up, and returns False. Then calls
         ``then`` when the function has ended, also after ``close``.
@@ -314,7 +314,8 @@ class CheckpointManager:
         folders = FolderWatch(self._tasks.background)
 
         def progress() -> int:
-            return self.store.reading.steps + folders.changes(partial(bytes_below, self._directory / STATE))
+            grown = folders.changes(partial(bytes_below, self._directory / STATE))
+            return self.store.reading.steps + grown + self._state.freeing_steps()
 
         def work() -> BaseException | None:
             nonlocal unread

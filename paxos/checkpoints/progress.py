@@ -32,12 +32,12 @@ class Copy:
     """Accompanies work that copies a state: counts its progress, limits its speed, and lets another thread end it.
 
     ``rate`` is the largest speed of writing, in bytes per second. None: no limit. ``hurried`` returns whether the node closes,
-    so that large files must be freed at once.
+    so that large files must be freed at once. None: they are freed at once after ``break_off``.
     """
 
-    def __init__(self, rate: float | None = None, hurried: Callable[[], bool] = bool) -> None:
+    def __init__(self, rate: float | None = None, hurried: Callable[[], bool] | None = None) -> None:
         self._rate = rate
-        self.hurried = hurried
+        self._hurried = hurried
         #: Grows as long as the work goes on.
         self.steps = 0
         #: The bytes that state machines have given to the checkpoint.
@@ -58,6 +58,11 @@ class Copy:
         if self.ended is not None:
             raise CheckpointFailed(self.ended)
         self.steps += 1
+
+    def freeing(self) -> bool:
+        """Counts a step in which a part of a file was freed. Returns whether the rest must be freed at once."""
+        self.steps += 1
+        return self.ended is not None if self._hurried is None else self._hurried()
 
     def took(self, size: int) -> None:
         """Is ``step`` for bytes of a state machine."""

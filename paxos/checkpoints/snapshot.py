@@ -196,7 +196,7 @@ class Writing:
         durable."""
         if self._taken:
             for left in set(self._work.iterdir()).difference(directory for _, directory in self._taken):
-                remove_tree(left, self._copy.hurried)  # a killed process has left it
+                remove_tree(left, self._copy.freeing)  # a killed process has left it
         self.fill()
         for id_, directory in self._taken:
             for path in _files_below(directory):
@@ -223,7 +223,7 @@ class Writing:
     def _clear(self) -> None:
         taken, self._taken = self._taken, []
         for _, directory in taken:
-            remove_tree(directory, self._copy.hurried)
+            remove_tree(directory, self._copy.freeing)
         if taken and self._work.exists() and not any(self._work.iterdir()):
             self._work.rmdir()
 
@@ -271,14 +271,14 @@ def restore_machines(
                 stream.close()
         elif has_files(machine):  # no entry in the checkpoint means that the state machine had no files
             directory = work / f"restored-{id_}"
-            remove_tree(directory, lambda: store.reading.ended is not None)  # a killed process may have left it
+            remove_tree(directory, store.reading.freeing)  # a killed process may have left it
             directory.mkdir(0o700, parents=True)
             try:
                 store.extract(manifest, id_, directory)
                 machine.restore_files(directory)
             finally:
                 # The state machine may have moved the directory away.
-                remove_tree(directory, lambda: store.reading.ended is not None)
+                remove_tree(directory, store.reading.freeing)
                 work.rmdir()
         else:
             raise ConfigError(

@@ -238,6 +238,10 @@ class Applier(Receiver):
             return nullcontext()
         return self.marked.restoring(machines, manifest.instance - 1, manifest.chain, manifest.signature)
 
+    def freeing_steps(self) -> int:
+        """Returns a number that grows while the node empties a large folder."""
+        return 0 if self.marked is None else self.marked.freeing_steps()
+
     def covered(self, instance: int) -> None:
         """Notes that this node has a checkpoint of the instances below this one."""
         if self.marked is not None:
@@ -309,7 +313,7 @@ class Applier(Receiver):
                 self._claimed = min(self._claimed, max(marked.last.values()))
                 self.load_system()
 
-        self.run_apart(work, done)
+        self.run_apart(work, done, self.freeing_steps)
 
     def _give_up(self, error: DamagedState, why: str) -> None:
         text = f"the stored state is damaged: {error}. {why}"

@@ -318,6 +318,8 @@ class Group:
         elif type(event) is FellBehind:
             if self.applier.suspended and event.first_kept <= self.engine.chosen():
                 return  # only the state machines lack instances, and the files may have these
+            if self.checkpoints.installed and event.first_kept <= min(self.checkpoints.newest, self.applied + 1):
+                return  # this event has waited for a long restore. A second fetch would be followed by a third one
             if self.state.error is None or self.state.hangs:
                 self.guard(self.checkpoints.catch_up)
             else:

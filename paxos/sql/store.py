@@ -132,7 +132,8 @@ class Reader:
     def pages(self, end: int, merging: bool) -> Iterator[list[Row]]:
         """Yields the pages below ``end``, many at a time."""
         for first in range(0, end, _AT_ONCE):
-            numbers, found = range(first, min(first + _AT_ONCE, end)), {}
+            numbers = range(first, min(first + _AT_ONCE, end))
+            found: dict[int, Row] = {}
             for table in ("pages", "parts") if merging else ("pages",):
                 rows = self.run(
                     f"select * from {table} where number between ? and ? limit {_AT_ONCE}", first, numbers[-1]

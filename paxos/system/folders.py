@@ -33,6 +33,12 @@ class Folders:
     def __init__(self, root: Path, hurried: Callable[[], bool] = bool) -> None:
         self.root = root
         self._hurried = hurried
+        #: Grows while a large folder is emptied.
+        self.steps = 0
+
+    def _freeing(self) -> bool:
+        self.steps += 1
+        return self._hurried()
 
     def of(self, group: int, machine: int) -> Path:
         """Returns the folder of a state machine."""
@@ -55,7 +61,7 @@ class Folders:
         self._make(folder.parent)
         _flag(folder).touch(0o600)
         self.sync(folder.parent)
-        remove_tree(folder, self._hurried)
+        remove_tree(folder, self._freeing)
         self._make(folder)
 
     def end_restore(self, folder: Path) -> None:

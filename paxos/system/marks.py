@@ -378,6 +378,10 @@ class MarkedMachines(Machines):
 
     # -- checkpoints
 
+    def freeing_steps(self) -> int:
+        """Returns a number that grows while the node empties a large folder. May be called on any thread."""
+        return self._folders.steps
+
     def covered(self, instance: int) -> None:
         """Notes that a checkpoint has the system state before this instance. May be called on any thread."""
         if self._too_large:

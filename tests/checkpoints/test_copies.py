@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import os
 import random
 import shutil
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -18,11 +19,12 @@ import pytest
 import paxos
 from disk_machines import Table
 from failing import BUDGET, LARGE, Failing, Sum
-from nodes import DEADLINE, Cluster, run, until
+from nodes import DEADLINE, Cluster, book, run, until
 from paxos.checkpoints import kept, manager, progress
 from paxos.checkpoints.checkpoint import CheckpointStore
 from paxos.checkpoints.manifest import PLAIN, Entry, Manifest
 from paxos.checkpoints.policy import CheckpointPolicy, Schedule, StoredSizes
+from paxos.cli import main
 from paxos.testing.background import hang_while
 
 
@@ -217,6 +219,32 @@ def test_a_drop_ends_the_copy(tmp_path: Path) -> None:
     run(tmp_path, story, count=1, kinds={"endless": partial(Endless, gate)}, mirror=False)
 
 
+def test_a_drop_closes_the_files_only_after_the_function(tmp_path: Path) -> None:
+    """Rule 61."""
+    gate = Gate()
+
+    class Pinned(Table):
+        def snapshot_files(self, directory: Path) -> Any:
+            return Pinning(gate).pin(len)
+
+        def close_files(self) -> None:
+            gate.notes.append("closed")
+            super().close_files()
+
+    async def story(c: Cluster) -> None:
+        try:
+            making = await begin(await c.nodes[1].create_group("shop", kind="pinned"), gate)
+            await c.nodes[1].drop_group("shop")
+            with pytest.raises(paxos.PaxosError):
+                await making
+        finally:
+            gate.open.set()
+        await until(lambda: len(gate.notes) == 3, "the files are closed")
+        assert gate.notes == ["begun", "released", "closed"]
+
+    run(tmp_path, story, count=1, kinds={"pinned": Pinned}, mirror=False)
+
+
 def test_the_rate_limits_what_a_function_writes_and_what_the_node_copies(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -264,6 +292,26 @@ def test_the_copy_of_files_counts_as_progress_also_while_it_waits_for_the_rate(
         assert seen[-1][1] > 2 << 20
 
     play(tmp_path, story, InFiles, checkpoint_rate=64 << 10)
+
+
+def test_the_command_for_backups_hears_of_the_progress(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    at, shown = book(1)[1], []
+
+    @contextlib.contextmanager
+    def bars() -> Iterator[Any]:
+        yield lambda what, done, total: shown.append(done)
+
+    async def story(c: Cluster, gate: Gate) -> None:
+        await c.nodes[1].propose(b"x")
+        command = asyncio.create_task(asyncio.to_thread(main, ["backup", "--at", at, str(tmp_path / "backup")]))
+        await until(lambda: len(set(shown)) > 3, "the bar has moved")
+        gate.open.set()
+        assert await command == 0
+
+    monkeypatch.setattr("paxos.remote.backups.TELL_EVERY", 0.01)
+    monkeypatch.setattr("paxos.cli.backup.showing_progress", bars)
+    monkeypatch.setattr("paxos.cli.backup.exit_on_sigterm", contextlib.nullcontext)  # only the main thread has signals
+    play(tmp_path, story, Endless, serve=at)
 
 
 def test_a_function_that_hangs_is_given_up(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -332,7 +380,7 @@ async def leave_behind(sim: Failing, name: str = "") -> None:
 
 
 def test_a_fetched_checkpoint_waits_for_the_function(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The log goes on meanwhile, so the node votes."""
+    """Rule 61. The log goes on meanwhile, so the node votes."""
     held: list[Callable[[], object]] = []
 
     class Pinned(Sum):
@@ -378,13 +426,16 @@ def test_a_restore_hangs_only_without_progress(advances: bool) -> None:
         group = side(sim, 3)
         await sim.until(lambda: group.applier.away)
         assert group.state.needs_checkpoint, "another node should lead"
+        catch_up = group.checkpoints.catch_up = Mock(wraps=group.checkpoints.catch_up)
         for _ in range(7):
+            await sim.node(1).execute(b"0")
             await asyncio.sleep(2)
             if advances:
                 group.checkpoints.store.reading.step()
         assert group.state.hangs != advances
         slow.clear()
         assert await sim.total(3, "") == 2
+        assert not (advances and catch_up.called), "the events from the time of the restore cause no second fetch"
         assert ("stuck" in [alarm.kind for alarm in sim.alarms]) != advances
 
     simulated(story, Slow, log_hold=0)
@@ -503,6 +554,7 @@ def damage_newest(tmp_path: Path) -> None:
     file.write_bytes(file.read_bytes()[:-1] + bytes([file.read_bytes()[-1] ^ 1]))
 
 
+@pytest.mark.proof
 def test_a_restore_at_the_start_does_not_stop_the_event_loop(tmp_path: Path) -> None:
     async def story(c: Cluster, gate: Gate) -> None:
         shutil.rmtree(next(tmp_path.glob("1/group-*/state")))

@@ -12,6 +12,7 @@ from proof.mutant import Mutant
 from proof.mutants_agreed import AGREED
 from proof.mutants_campaign import CAMPAIGN
 from proof.mutants_clients import CLIENTS
+from proof.mutants_copies import COPIES
 from proof.mutants_dict import DICT
 from proof.mutants_disk import DISK
 from proof.mutants_events import EVENTS
@@ -707,6 +708,7 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     *STATE,
     *MARKS,
     *DISK,
+    *COPIES,
     *EXPIRY,
     *LOCK,
     *PAGES,
