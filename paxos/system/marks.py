@@ -15,7 +15,7 @@ import logging
 import threading
 from collections import deque
 from collections.abc import Container, Iterator, Mapping, MutableMapping, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -311,10 +311,8 @@ class MarkedMachines(Machines):
         """Returns the system state for a mark, or nothing if no mark can have it."""
         whole = b""
         if len(self._machines) == 1:
-            try:
+            with suppress(_TooLarge):
                 whole = self._system_state(_Bounded())
-            except _TooLarge:
-                whole = b""
         self._too_large = not whole
         self._until_whole = max(self._whole_after, 2 * len(whole)) if whole else 8 * LARGEST_WHOLE
         return whole

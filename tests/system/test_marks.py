@@ -580,6 +580,7 @@ def test_repairs_have_an_end(machine: Any) -> None:
         with pytest.raises(paxos.StateMachineFailed, match="built again 3 times"):
             await group.execute(b"a", timeout=WAIT)
         assert alarms(sim, 1) == {"state-set-aside": 1, "state-damaged": 1}
+        assert sim.machine(1, group="g").calls.count("open_files") == 4
 
     simulate(story, kinds={"hopeless": Hopeless}, nodes=1)
 
