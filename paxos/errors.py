@@ -172,7 +172,7 @@ class ResultNotKept(Applied):
     - The result had more than 4096 bytes.
     - The result was not of type ``bytes``.
     - The result of a key has made room for newer results.
-    - The state machine stores its own state, and was restarted after it had executed the proposal.
+    - The state machine has ``last_applied``, and was restarted after it had executed the proposal.
     """
 
 

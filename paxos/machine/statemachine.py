@@ -356,8 +356,8 @@ class StateMachine:
     def restore(self, reader: SnapshotReader) -> None:
         """Replaces the whole state with the state in a snapshot.
 
-        Another node or an older release may have written the snapshot. If the state machine stores its own state,
-        :meth:`last_applied` must afterwards return the last instance of the checkpoint. If the data cannot be read,
+        Another node or an older release may have written the snapshot. If the state machine has
+        :meth:`last_applied`, that must afterwards return the last instance of the checkpoint. If the data cannot be read,
         raise an exception. The node then stops using this object.
 
         If the state machine stores its own state, the node restores it on another thread, also without :attr:`own_thread`. No
