@@ -490,17 +490,18 @@ def test_no_log_is_deleted_below_a_checkpoint_that_the_start_has_not_read(monkey
         await verify(self, on_damage)
 
     async def story(sim: Failing) -> None:
-        node = sim.node(1)
-        await node.create_group("busy", kind="sum")
-        await node.propose(b"1")
-        await asyncio.sleep(3)
-        instance = await node.admin.checkpoint()
-        await sim.restart(1)
-        await sim.total(1, "busy")
-        group = side(sim, 1)
-        making = asyncio.create_task(sim.node(1).admin.checkpoint())
+        await sim.node(1).create_group("busy", kind="sum")
+        await sim.node(1).execute(b"1")
+        await asyncio.sleep(5)
+        # The restart of a follower adds no instance. So its checkpoint has all that the group needs from the log.
+        follower = next(node for node in (2, 3) if not side(sim, node).leads())
+        instance = await sim.node(follower).admin.checkpoint()
+        await sim.restart(follower)
+        await sim.total(follower, "busy")
+        group = side(sim, follower)
+        making = asyncio.create_task(sim.node(follower).admin.checkpoint())
         for _ in range(50):
-            await sim.at(1, "busy").propose(LARGE)
+            await sim.at(1, "busy").execute(LARGE)
             await asyncio.sleep(0.1)
         assert group.engine.first_kept() < instance == group.checkpoints.newest
         assert not making.done()
@@ -510,7 +511,7 @@ def test_no_log_is_deleted_below_a_checkpoint_that_the_start_has_not_read(monkey
 
     monkeypatch.setattr(kept, "READ_AT_ONCE", 0)
     monkeypatch.setattr(kept.KeptCheckpoints, "verify_rest", later)
-    simulated(story, Table, nodes=1, first=1, log_hold=1000)
+    simulated(story, Table, log_hold=1000)
 
 
 # -- the start of a real node
