@@ -57,9 +57,10 @@ class Head(NamedTuple):
     """Whether the rows of ``parts`` are committed, and hide those of ``pages``."""
     state: bytes
 
-    def row(self, serving: bool) -> tuple[object, ...]:
+    def row(self, serving: bool, last_mark: int = -1) -> tuple[object, ...]:
         seen = google_crc32c.value(struct.pack("<QQ", self.position, self.size) + self.base)
-        state = struct.pack("<I", google_crc32c.value(self.state)) + self.state
+        state = struct.pack("<q", last_mark) + self.state
+        state = struct.pack("<I", google_crc32c.value(state)) + state
         return serving * (1 + self.merging), self.position, self.size, self.base, seen, state
 
 
@@ -97,6 +98,7 @@ class Reader:
             f"{path.as_uri()}?{mode}", _WAIT / 1000, isolation_level=None, check_same_thread=False, uri=True
         )
         self._db.text_factory = bytes  # damage may turn a blob into a text
+        self._last_mark = -1  # its instance, as the head names it
 
     def damaged(self, what: str) -> DamagedState:
         return DamagedState(f"the store {self.path} is damaged: {what}")
@@ -117,8 +119,10 @@ class Reader:
         """Verifies the head, and returns its ``state``."""
         match rows := self.run("select serving, position, size, base, checksum, state from head"):
             case [(0 | 1 | 2, int(position), int(size), bytes(base), _, bytes(state))] if min(position, size) >= 0:
-                if Head(position, size, base, False, state[4:]).row(False)[1:] == rows[0][1:]:
-                    return state[4:]
+                last_mark = int.from_bytes(state[4:12], "little", signed=True)
+                if Head(position, size, base, False, state[12:]).row(False, last_mark)[1:] == rows[0][1:]:
+                    self._last_mark = last_mark
+                    return state[12:]
         raise self.damaged("its head has a wrong checksum")
 
     def page(self, number: int, merging: bool) -> Row:
@@ -223,10 +227,14 @@ class Store(Reader):
         rows = self.run("select instance, mark from marks order by instance")
         if any(type(mark) is not bytes for _, mark in rows):
             raise self.damaged("a mark is no blob")
+        # One wrong bit can hide a row. The node would then apply the last instance a second time.
+        if (rows[-1][0] if rows else -1) != self._last_mark:
+            raise self.damaged(f"its newest mark is not that of instance {self._last_mark}")
         return rows
 
     def mark(self, instance: int, mark: bytes, oldest: int) -> None:
         self._change("replace into marks values (?, ?)", instance, mark)
+        self._last_mark = instance
         if oldest != self._oldest:
             self._change("delete from marks where instance < ?", oldest)
             self._oldest = oldest
@@ -236,7 +244,7 @@ class Store(Reader):
         """Shows all changes to the readers."""
         if self._failure is not None:
             raise self._failure
-        if (row := head.row(True)) != self._head:
+        if (row := head.row(True, self._last_mark)) != self._head:
             self._change("update head set (serving, position, size, base, checksum, state) = (?, ?, ?, ?, ?, ?)", *row)
             self._head = row
         if self._db.in_transaction:

@@ -398,6 +398,7 @@ def test_a_damaged_page_never_becomes_a_result_or_a_checkpoint(bare: Bare, damag
         "update head set state = 'x'",
         "delete from head",
         "delete from marks",
+        "update marks set instance = instance - 1",  # the newest one is lost, so a replay would apply its instance twice
         "file",
         "gone",
     ],
