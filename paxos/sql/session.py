@@ -43,10 +43,11 @@ from paxos.sql.protocol import (
 
 __all__ = ["Location", "Session", "disconnect"]
 
+_SLICE: Final = 5  # a busy process keeps the turn for the time of so many hand-overs while others wait
 # All times are seconds. None of them matters for safety.
-_SLICE: Final = 0.03  # a busy process keeps the turn so long while others wait, because a hand-over costs a transaction
+_ROUND: Final = 0.25  # for the slices of all processes in the queue together
 #: A process is busy if it begins its next transaction sooner than a hand-over would take. That time is within these bounds.
-_LINGER: Final = 0.004, 0.02
+_LINGER: Final = 0.005, 0.02
 _LONG: Final = 0.05  # after this time, a holder tells those who wait that its transaction is long
 _GONE: Final = 0.05  # a connection that was refused, and does not wait, keeps its place so long
 _COMING: Final = 0.5  # a connection that has waited keeps its place so long
@@ -269,7 +270,8 @@ class _Turns:
     def keeps(self) -> bool:
         """Returns whether the process should keep the turn after this transaction, although others may wait."""
         with self._changed:
-            return (self._quick or self._first() is not None) and monotonic() < self._asked_at + _SLICE
+            seconds = min(_SLICE * self._linger, _ROUND / max(len(self.turn.queue), 1))
+            return (self._quick or self._first() is not None) and monotonic() < self._asked_at + seconds
 
     def end(self, who: object, *, closes: bool) -> None:
         """Ends a transaction. A connection that ``closes`` sends nothing, because a finalizer may close it on any thread."""
@@ -359,7 +361,7 @@ class _Turns:
                 leaves, busy = False, holds and self._writing
                 due = max(self._renewed_at, self._asked_at if holds else 0) + self._lease / 4
                 if busy and turn.queue and not turn.busy:
-                    due = min(due, self._asked_at + _LONG)
+                    due = min(due, max(self._asked_at, self._ended_at) + _LONG)
                 if now < due:  # a connection that waits may give up without a word
                     return min(due, needed, now + _COMING)
         if leaves:
