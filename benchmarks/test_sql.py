@@ -151,8 +151,8 @@ def test_one_writer(report: Report, databases: Databases, tmp_path: Path, rows: 
     def insert_at_dqlite() -> None:
         assert client.execute(statement, texts(rows)) == rows
 
-    def ours(place: str) -> Figures:
-        with databases.connect(place) as db:
+    def ours(place: str, reads: str = "linearizable") -> Figures:
+        with databases.connect(place, reads=reads) as db:
             insert(db)
             return databases.window(partial(insert, db))
 
@@ -164,6 +164,8 @@ def test_one_writer(report: Report, databases: Databases, tmp_path: Path, rows: 
     with databases.connect("master") as db:
         db.execute(TABLE)
     loads = {place: partial(ours, place) for place in ("master", "follower")}
+    loads["master, stale reads"] = partial(ours, "master", "stale")
+    places = list(loads)
     with contextlib.ExitStack() as stack:
         if not dqlite.missing():
             client = stack.enter_context(dqlite.running(tmp_path, free_ports(NODES)))
@@ -171,11 +173,11 @@ def test_one_writer(report: Report, databases: Databases, tmp_path: Path, rows: 
             statement, loads["dqlite"] = INSERT + ", (?)" * (rows - 1), theirs
         found = databases.in_turns(loads)
     figures: dict[str, object] = {**medians(found)}
-    for place in "master", "follower":
+    for place in places:
         figures[f"{place} / dqlite"] = ratio(found, place, "dqlite") if "dqlite" in found else "needs libdqlite0"
     report.times("sql", times(found["master"]), figures)
     # A lone writer keeps its turn. So a transaction needs one round trip for its read, and one for its commit.
-    for place in "master", "follower":
+    for place in places:
         assert figures[f"{place}: log entries"] < 1.5
         assert figures[f"{place}: syncs"] < 1.5
         assert figures[f"{place}: round trips"] < 2.5
