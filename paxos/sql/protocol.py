@@ -5,6 +5,7 @@ from __future__ import annotations
 import enum
 import hashlib
 import struct
+import threading
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -44,6 +45,16 @@ _ENTRY: Final = struct.Struct("<II")  # the number of a page, and its new checks
 
 #: The number of a page, its old bytes, and its new bytes.
 Change = tuple[int, bytes, bytes]
+
+
+class _Zstd(threading.local):
+    """To make these objects takes longer than to use them for a small commit. Threads must not share them."""
+
+    def __init__(self) -> None:
+        self.compressor, self.decompressor = zstandard.ZstdCompressor(1), zstandard.ZstdDecompressor()
+
+
+_zstd: Final = _Zstd()
 
 
 class Outcome(enum.IntEnum):
@@ -94,7 +105,7 @@ def xor(old: bytes, other: bytes) -> bytes:
 def pack(changes: Sequence[Change]) -> bytes:
     """Returns changed pages as they travel."""
     entries = [_ENTRY.pack(number, checksum(number, new)) for number, _, new in changes]
-    differences = zstandard.compress(b"".join([xor(old, new) for _, old, new in changes]), 1)
+    differences = _zstd.compressor.compress(b"".join([xor(old, new) for _, old, new in changes]))
     return b"".join([_COUNT.pack(len(changes)), *entries, differences])
 
 
@@ -109,7 +120,7 @@ def unpack(packed: bytes) -> list[tuple[int, int, bytes]] | None:
         # The decompressor takes as much memory as the frame announces.
         if zstandard.frame_content_size(frame) != count * PAGE:
             return None
-        data = zstandard.decompress(frame)
+        data = _zstd.decompressor.decompress(frame)
     except zstandard.ZstdError as error:
         if "Allocation" in str(error):  # other nodes have the memory, so this must not become a result
             raise MemoryError(str(error)) from error
