@@ -190,7 +190,7 @@ class Campaign:
         for machine in victims:
             machine.kill()
             machine.kill_callers()
-            seed = self.choose.choice([None, self.choose.randrange(1 << 32)])
+            seed = None if self.cluster.lie else self.choose.choice([None, self.choose.randrange(1 << 32)])
             self.counts["writes that a power loss undid"] += shim.power_loss(machine.data, machine.state, seed).undone
         yield
 
@@ -426,18 +426,17 @@ def campaign(
     seed: int,
     *,
     partitions: bool,
-    lie: bool = False,
     rate: float = RATE,
     processes: int = 2,
 ) -> Iterator[Campaign]:
     """Gives a campaign with its files in ``folder``, and ends all its processes.
 
-    Each machine has so many ``processes`` with callers. Partitions need root and ``ip``. For ``lie``, see ``shim``.
+    Each machine has so many ``processes`` with callers. Partitions need root and ``ip``.
     """
     with contextlib.ExitStack() as stack:
         network = stack.enter_context(netns.Network(3)) if partitions else None
         places = {"hosts": network.hosts, "prefixes": network.prefixes} if network else {}
-        cluster = stack.enter_context(contextlib.closing(Machines(folder, library=library, lie=lie, **places)))
+        cluster = stack.enter_context(contextlib.closing(Machines(folder, library=library, **places)))
         yield Campaign(cluster, network, seed, rate, processes)
 
 
