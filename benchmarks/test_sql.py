@@ -234,7 +234,8 @@ def test_a_query_by_key(report: Report, databases: Databases, tmp_path: Path, pl
             with db:
                 db.execute(TABLE)
                 db.executemany(INSERT, zip(texts(count)))
-        with paxos.connect_sync(databases.addresses[databases.nodes.master()]) as first:  # both kinds of reads get the same master
+        # The client reads in the first group, which must have the same master as the database.
+        with paxos.connect_sync(databases.addresses[databases.nodes.master()]) as first:
             first.admin.transfer(first.group(databases.name).status().master_id, STEP)
         databases.nodes.wait_for_idle_logs()
         found = databases.in_turns({

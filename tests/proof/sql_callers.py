@@ -27,6 +27,7 @@ from pathlib import Path
 from typing import Any
 
 import paxos.sql
+from paxos.sql import session
 from proof.sql_judge import ACCOUNTS, ACKNOWLEDGED, BALANCE, BROKEN, NOT_COMMITTED, UNKNOWN, Transaction
 
 GROUP = "bank"
@@ -34,6 +35,8 @@ THREADS = 2
 #: The kinds of transactions, and how often each is drawn.
 KINDS = {"immediate": 30, "deferred": 15, "run": 4, "large": 2, "rollback": 2, "vacuum": 0.1, "read": 25, "stale": 20}
 MAX_VALUE = 1 << 16
+#: Seconds after which a commit ends with "may be committed". With the usual time, it would outlast all faults.
+GIVES_UP = 1.0
 #: After so many writes the callers go on to new lists, so that the lists stay short.
 LISTS_FOR = 200
 #: Each account fills half a page, so a transfer changes several pages.
@@ -180,6 +183,8 @@ def callers(name: str, audits: bool, **settings: Any) -> None:
         threading.__excepthook__(failure)
         os._exit(1)
 
+    assert session._COMMIT > GIVES_UP
+    session._COMMIT = GIVES_UP
     threading.excepthook = end_process
     faulthandler.register(signal.SIGUSR1)
     for number in range(THREADS):

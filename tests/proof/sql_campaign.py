@@ -152,12 +152,14 @@ class Campaign:
 
     @contextlib.contextmanager
     def kill(self, victims: Sequence[Machine]) -> Iterator[None]:
+        self.wait_for_a_commit(victims)
         for machine in victims:
             machine.kill()
         yield
 
     @contextlib.contextmanager
     def pause_nodes(self, victims: Sequence[Machine]) -> Iterator[None]:
+        self.wait_for_a_commit(victims)
         with _stopped([machine.process for machine in victims if machine.process]):
             yield
 
@@ -202,6 +204,7 @@ class Campaign:
         for machine in victims:
             machine.full.touch()
             machine.was_full = True
+        time.sleep(1)  # only some writes need room
         yield
         for machine in victims:
             machine.full.unlink(missing_ok=True)
@@ -349,7 +352,7 @@ class Campaign:
     # -- waiting and reporting
 
     def wait_for_a_commit(self, victims: Sequence[Machine]) -> None:
-        """Waits a little for a moment at which a caller of the victims writes. It then probably has the turn."""
+        """Waits a little for a moment at which a caller of the victims commits, and so has the turn."""
         names = [name for machine in victims for name in machine.callers]
         files = [path for name in names for path in self.cluster.base.glob(f"{name}.*.history")]
         end = time.monotonic() + 1
@@ -379,7 +382,9 @@ class Campaign:
         print(f"{time.strftime('%H:%M:%S')} after {self.history.writes} writes: {text}", flush=True)
 
     def __str__(self) -> str:
-        outcomes = Counter(f"{one.kind}, {one.outcome}" for one in self.history.by_token.values())
+        outcomes = Counter(
+            f"{one.kind}, {one.outcome if one.ended else 'killed'}" for one in self.history.by_token.values()
+        )
         return "\n".join(
             f"{count:8} {name}" for name, count in [*sorted(outcomes.items()), *sorted(self.counts.items())]
         )
