@@ -508,7 +508,7 @@ class Applier(Receiver):
         self._alarms.sound(
             "apply-failed",
             "the state machine raised at instance %d%s. This node stops applying and gives up the mastership, but "
-            "still votes. Correct the state machine (or after a MemoryError, give the node more memory), and restart the "
+            "still votes. Correct the state machine (or give the node the memory or disk space that it lacks), and restart the "
             "node: it continues with instance %d. If another node has a later checkpoint, this node continues with that "
             "checkpoint by itself%s",
             instance, which, self.applied + 1, way_out, instance=instance, place=value.place if value else None,

@@ -116,6 +116,8 @@ class Caller:
             one.outcome = UNKNOWN
         elif isinstance(error, paxos.sql.NotCommitted | paxos.sql.Unavailable) or str(error) == "database is locked":
             one.outcome = NOT_COMMITTED
+        elif one.kind == "stale" and str(error) == "no such table: journal":
+            one.outcome = NOT_COMMITTED  # a node with a new disk begins with an empty database
         else:
             one.outcome, one.error = BROKEN, "".join(traceback.format_exception(error))
         self.record(one)
@@ -176,6 +178,8 @@ class Caller:
             db.execute("update large set data = ?", (data,))
         db.execute("insert into journal (token) values (?)", (one.token,))
         self.record(one)
+        if self.choose.random() < 0.2:
+            time.sleep(0.03)  # a fault can come between the last read and the commit
 
 
 def callers(name: str, audits: bool, **settings: Any) -> None:
