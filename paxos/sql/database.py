@@ -142,7 +142,7 @@ class Database(paxos.Replicated):
         with self._changing() as state:
             sound = 0 < owner < 1 << 63 and LEASES[0] <= seconds <= LEASES[1]
             if sound and not self._renew(owner, False) and len(state.line) <= MOST_WAITERS:
-                state.line.append(_Lease(owner, float(seconds), math.inf))
+                state.line.append(_Lease(int(owner), float(seconds), math.inf))  # True passes for an int
                 state.told = len(state.line) == 1
                 self._renew(owner, False)
         return self._turn()
@@ -274,7 +274,7 @@ class Database(paxos.Replicated):
         # The pages that were apart count from now on. Later instances move them, so this one is short at any size.
         state.merging = state.merging or after.apart > 0
         state.chores += math.ceil(max(after.apart, state.size - size) / MOST_PAGES)
-        state.position, state.size, state.base, state.upload = state.position + 1, size, name, None
+        state.position, state.size, state.base, state.upload = state.position + 1, int(size), name, None
         self._do_chore()
         return Outcome.DONE
 

@@ -305,6 +305,13 @@ def test_the_queue_is_bounded_and_takes_only_sound_numbers(bare: Bare) -> None:
     bare.restore(bare.snapshot())
 
 
+def test_true_in_place_of_a_number_leaves_a_state_that_can_be_read(bare: Bare) -> None:
+    bare.run("take", True, True)
+    assert bare.write({0: page(2)}, True) == Outcome.DONE
+    bare.reopen()
+    assert _located(bare.machine.locate())[1].size == 1
+
+
 # -- turns
 
 
