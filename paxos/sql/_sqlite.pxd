@@ -95,5 +95,6 @@ cdef struct Api:        # from sqlite3_api_routines; ROUTINES in _vfs.pyx has th
     int (*open_v2)(const char *name, void **db, int flags, const char *vfs) noexcept nogil
     Vfs *(*vfs_find)(const char *name) noexcept nogil
     int (*vfs_register)(Vfs *vfs, int default) noexcept nogil
+    const char *(*db_filename)(void *db, const char *schema) noexcept nogil
     const char *(*errstr)(int code) noexcept nogil
     const char *(*uri_parameter)(const char *name, const char *key) noexcept nogil

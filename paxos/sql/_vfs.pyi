@@ -1,3 +1,4 @@
+import sqlite3
 from collections.abc import Callable
 from typing import Any, TypeVar
 
@@ -26,6 +27,9 @@ class Pages:
     @property
     def old_size(self) -> int: ...
     @property
+    def level(self) -> int:
+        """The lock that SQLite holds. 0 is none."""
+    @property
     def owner(self) -> int:
         """The same number for all files of one connection."""
     def attach(self, store: int, wal: int, index: int) -> int:
@@ -46,8 +50,22 @@ def hold(descriptor: int, index: bool) -> bool:
     """Takes the lock by which a reader keeps the WAL of a store, or the index of the WAL, in place."""
 
 def release(descriptor: int) -> None: ...
-def explained(method: _F) -> _F:
-    """Wraps a method of sqlite3, so that it raises the exception of the layer in place of "disk I/O error"."""
+
+@disjoint_base
+class Gate:
+    """Lets only one thread or greenlet at a time into a connection.
+
+    SQLite holds its mutex while the layer waits for the GIL, and sqlite3 holds the GIL while it waits for that mutex. A second
+    greenlet would even get the mutex, in the middle of the first one's statement.
+    """
+
+    def __init__(self) -> None: ...
+
+def finalize(cursor: sqlite3.Cursor) -> None:
+    """Keeps a dying cursor until the present call of its connection has ended. Its reset could repeat a commit."""
+
+def guarded(method: _F, gate_of: Callable[[Any], Gate]) -> _F:
+    """Wraps a method of sqlite3: it passes the gate, and raises the exception of the layer in place of "disk I/O error"."""
 
 def describe(code: int) -> str: ...
 def register(file_class: type[Pages]) -> bool:

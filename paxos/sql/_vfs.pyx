@@ -6,6 +6,7 @@ below the connections of the program. ``paxos-store`` is below the connections w
 
 import os
 import sqlite3
+import threading
 
 import google_crc32c._crc32c
 
@@ -17,8 +18,8 @@ from cpython.pythread cimport PyThread_get_thread_ident
 from cpython.ref cimport Py_DECREF, Py_INCREF
 from libc.errno cimport EACCES, EAGAIN, errno
 from libc.stdint cimport int64_t, uint32_t, uintptr_t
-from libc.stdio cimport snprintf
-from libc.stdlib cimport calloc, free, realloc, strtoull
+from libc.stdio cimport snprintf, sscanf
+from libc.stdlib cimport calloc, free, realloc
 from libc.string cimport memcmp, memcpy, memset, strcmp, strlen, strncmp
 from posix.dlfcn cimport RTLD_LAZY, dlopen, dlsym
 from posix.fcntl cimport F_RDLCK, F_UNLCK, F_WRLCK, fcntl, flock
@@ -79,7 +80,7 @@ cdef enum:
 ROUTINES = {
     "bind_int64": 5, "close": 16, "column_blob": 19, "column_bytes": 20, "column_int64": 29, "exec": 55, "finalize": 57,
     "mprintf": 69, "reset": 77, "step": 94, "prepare_v2": 116, "mutex_alloc": 130, "mutex_leave": 133, "mutex_try": 134,
-    "open_v2": 135, "vfs_find": 141, "vfs_register": 142, "errstr": 183, "uri_parameter": 189,
+    "open_v2": 135, "vfs_find": 141, "vfs_register": 142, "db_filename": 180, "errstr": 183, "uri_parameter": 189,
 }
 
 cdef Api api
@@ -338,13 +339,13 @@ store_methods.barrier, store_methods.unmap = store_barrier, ignore
 
 
 cdef int store_open(Vfs *vfs, const char *name, void *file, int flags, int *opened) noexcept nogil:
-    """The name is the address of three descriptors: of the store, its WAL, and the index of the WAL."""
+    """The name has three descriptors: of the store, its WAL, and the index of the WAL."""
     cdef StoreFile *store = <StoreFile *>file
+    cdef int main = -1, wal = -1
     memset(store, 0, sizeof(StoreFile))
-    if not flags & (OPEN_MAIN_DB | OPEN_WAL):
+    if name == NULL or not flags & (OPEN_MAIN_DB | OPEN_WAL) or sscanf(name, b"%d,%d,%d", &main, &wal, &store.index) != 3:
         return CANTOPEN
-    cdef const int *descriptors = <const int *><uintptr_t>strtoull(name, NULL, 10)
-    store.methods, store.descriptor, store.index = &store_methods, descriptors[1 if flags & OPEN_WAL else 0], descriptors[2]
+    store.methods, store.descriptor = &store_methods, wal if flags & OPEN_WAL else main
     if opened != NULL:
         opened[0] = OPEN_READONLY
     return OK
@@ -405,8 +406,8 @@ cdef class Pages:
     cdef void *page
     cdef void *part         # the node is still moving the pages of a large commit from `parts` to `pages`
     cdef bint merging
-    cdef int descriptors[3]
-    cdef int forks, level
+    cdef int forks
+    cdef readonly int level
     cdef void **connection
     cdef char state[BASE]
     cdef readonly int64_t position, size, old_size
@@ -432,10 +433,9 @@ cdef class Pages:
     # -- the store
 
     def attach(self, int store, int wal, int index):
-        cdef bytes name = b"%d" % <uintptr_t>self.descriptors
+        cdef bytes name = b"%d,%d,%d" % (store, wal, index)
         cdef const char *text = name
         cdef int code
-        self.descriptors[0], self.descriptors[1], self.descriptors[2] = store, wal, index
         self.forks = self.spool.forks = forks
         with nogil:
             code = api.open_v2(text, &self.store, OPEN_READONLY | OPEN_NOMUTEX | OPEN_PRIVATECACHE, store_layer.name)
@@ -624,9 +624,14 @@ cdef class Pages:
         if level == LOCK_SHARED and self.level == LOCK_NONE:
             clock_gettime(CLOCK_MONOTONIC, &now)
             if now.tv_sec + now.tv_nsec * 1e-9 >= self.trusted_until or self.forks != forks or self.look(self.position):
+                # A pragma without a schema holds for all files, but SQLite shows it only to the main one.
+                if self.connection == NULL or not is_replicated(api.db_filename(self.connection[0], b"main")):
+                    return self.call(b"refuse_plain_main")
                 code = self.call(b"start_reading")
         elif level >= LOCK_RESERVED and self.level < LOCK_RESERVED:
             code, self.early = self.call(b"start_writing"), NOTFOUND
+            if code == IOERR:   # a signal may have raised after the turn had come
+                self.call(b"stop_writing")
         if code == OK:
             self.level = max(self.level, level)
         return code
@@ -651,13 +656,11 @@ cdef class Pages:
     cdef int store_changes(self) noexcept nogil:
         cdef char zeros[PAGE]
         cdef int64_t number
-        cdef int code
         memset(zeros, 0, PAGE)
         for number in range(self.old_size, self.size):  # SQLite does not write pages that it does not use
             if self.entry(number) == NULL or not self.entry(number).changed:
-                code = self.keep(number, zeros)
-                if code != OK:
-                    return code
+                if self.keep(number, zeros) != OK:
+                    return IOERR    # after another code, SQLite would keep the changes in its cache
         return self.call(b"commit")
 
     cdef int control(self, int operation, void *argument) noexcept nogil:
@@ -669,9 +672,9 @@ cdef class Pages:
             self.size = min(self.size, number_at(self.version + 4))
             self.early = self.store_changes()
             return self.early
-        if operation == FCNTL_SYNC and self.early != NOTFOUND:
-            # A rollback after that leaves a wrong cache. An error makes SQLite drop it.
-            return self.call(b"rolled_back_late") if self.early == OK else IOERR
+        if operation == FCNTL_SYNC and self.early == OK:
+            # A rollback after that commit leaves a wrong cache. An error makes SQLite drop it.
+            return self.call(b"rolled_back_late")
         if operation == FCNTL_PRAGMA:
             return pragma(<char **>argument)
         if operation == FCNTL_PDB:
@@ -857,11 +860,37 @@ cdef object reason_since(int64_t before):
     return hooks.reason(before)
 
 
-def explained(method):
+cdef class Gate:
+    cdef object lock
+    cdef int calls
+    cdef list orphans
+
+    def __init__(self):
+        self.lock, self.orphans = threading.RLock(), []
+
+    cdef object through(self, method, tuple arguments, dict keywords):
+        with self.lock:
+            self.calls += 1
+            try:
+                return method(*arguments, **keywords)
+            finally:
+                while self.orphans and self.calls == 1:
+                    self.orphans.pop()
+                self.calls -= 1
+
+
+def finalize(cursor):
+    cdef Gate gate = getattr(cursor.connection, "_paxos_gate", None)
+    if gate is not None and gate.calls:
+        gate.orphans.append(cursor)
+
+
+def guarded(method, gate_of):
     def wrapper(*arguments, **keywords):
         cdef int64_t before = failures
+        cdef Gate gate = gate_of(arguments[0])
         try:
-            result = method(*arguments, **keywords)
+            result = gate.through(method, arguments, keywords)
         except sqlite3.Error:
             reason = reason_since(before)
             if reason is None:

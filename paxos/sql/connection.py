@@ -9,10 +9,11 @@ import sqlite3
 import sys
 from collections.abc import Callable
 from concurrent.futures import Future
-from typing import TYPE_CHECKING, Any, Literal, TypeVar
+from operator import attrgetter
+from typing import TYPE_CHECKING, Any, Literal, Self, TypeVar
 from urllib.parse import quote, urlencode
 
-from paxos.sql._vfs import explained, register
+from paxos.sql._vfs import Gate, finalize, guarded, register
 from paxos.sql.file import OPTIONS, File
 from paxos.sql.runner import Definitions, Runner
 
@@ -35,10 +36,12 @@ _ARGUMENTS = (
 
 
 def uri(address: str, group: str, *, reads: Reads = "linearizable", **options: Any) -> str:
-    """The name of a replicated database for ``sqlite3.connect(name, uri=True)``, for ``ATTACH``, or for an ORM.
+    """The name of a replicated database for ``sqlite3.connect(name, uri=True)``, or for an ORM.
 
     Call it in each process that uses the name, because it also registers the layer below SQLite. It does not connect.
-    Such a connection is as safe as one of :func:`connect`, but :func:`last_error` must explain its errors.
+    :func:`last_error` must explain the errors of such a connection. Only one thread or greenlet at a time may use it and its
+    cursors, or the process may hang. ``factory=paxos.sql.Connection`` lifts both limits. ``ATTACH`` takes the name, too, if the
+    main database is a replicated one.
 
     :param address: the option ``serve`` of a node on this machine: ``unix:PATH`` or ``HOST:PORT``.
     :param group: the name of a group whose state machine is a :class:`Database`.
@@ -94,56 +97,71 @@ def _mixed(factory: Any, ours: type) -> Any:
     return ours if issubclass(ours, factory) else type(factory.__name__, (factory, ours), {})
 
 
-def _explain(*names: str) -> Callable[[type[T]], type[T]]:
-    """These inherited methods may read or commit."""
+def _guard(gate: str, names: str) -> Callable[[type[T]], type[T]]:
+    """These methods enter SQLite."""
 
     def decorate(cls: type[T]) -> type[T]:
-        for name in names:
+        for name in names.split():
             if hasattr(cls, name):  # an old SQLite lacks some
-                setattr(cls, name, explained(getattr(cls, name)))
+                setattr(cls, name, guarded(getattr(cls, name), attrgetter(gate)))
         return cls
 
     return decorate
 
 
-@_explain("execute", "executemany", "executescript", "fetchone", "fetchmany", "fetchall", "__next__", "close")
+@_guard("connection._paxos_gate", "execute executemany executescript fetchone fetchmany fetchall __next__ close")
 class Cursor(sqlite3.Cursor):
-    pass
+    __del__ = finalize
 
 
 class _Blob:
     """A ``sqlite3.Blob``, which allows no subclass. It drops the error of the commit at its close."""
 
-    def __init__(self, blob: sqlite3.Blob) -> None:
-        self._blob = blob
+    def __init__(self, blob: sqlite3.Blob, gate: Gate) -> None:
+        self._blob, self._gate = blob, gate
 
     def __enter__(self) -> _Blob:
         return self
 
 
 def _forward(name: str) -> Callable[..., object]:
-    return explained(lambda self, *arguments: getattr(self._blob, name)(*arguments))
+    return guarded(lambda self, *arguments: getattr(self._blob, name)(*arguments), attrgetter("_gate"))
 
 
 for _name in ("read", "write", "seek", "tell", "close", "__exit__", "__len__", "__getitem__", "__setitem__"):
     setattr(_Blob, _name, _forward(_name))
 
 
-@_explain("__init__", "__exit__", "__setattr__", "commit", "rollback", "backup", "serialize", "blobopen")
+@_guard(
+    "_paxos_gate",
+    "__init__ __exit__ __setattr__ commit rollback backup serialize deserialize blobopen _close set_progress_handler "
+    "set_trace_callback enable_load_extension load_extension getlimit setlimit getconfig setconfig",
+)
 class Connection(sqlite3.Connection):
     """A ``sqlite3.Connection`` to a replicated database. :func:`connect` returns it.
 
     In place of "disk I/O error", its methods and cursors raise :exc:`NotCommitted`, :exc:`MayBeCommitted` or
     :exc:`Unavailable`. After a drop of the group or a restore from a backup, make a new connection.
 
-    Its methods block, so do not call them on the event loop of the node. The rules of ``sqlite3`` for
-    threads apply. In a forked child, it connects again by itself, but a transaction of the parent can only be rolled back.
+    Its methods block, so do not call them on the event loop of the node. Threads and greenlets may share it as with a
+    plain file; their calls run one after the other. In a forked child, it connects again by itself, but a transaction of the
+    parent can only be rolled back.
 
     The pragmas ``journal_mode``, ``locking_mode``, ``page_size``, ``mmap_size`` and ``synchronous`` have no effect. Changes
     beyond 4 MiB wait for the commit in a temporary file, in the folder that ``SQLITE_TMPDIR`` names. A transaction may also
-    write to an attached plain file, but a failure can commit only one of the two. If the plain file is the main database, do not
-    set ``journal_mode=off`` or ``locking_mode=exclusive`` without ``main.``: SQLite would not ask the replicated one.
+    write to an attached plain file, but a failure can commit only one of the two.
+
+    Outside a transaction, a statement with ``RETURNING`` commits when its last row is fetched or its cursor is closed. If the
+    program does neither, ``sqlite3`` drops an error of that commit, and only the log has it.
     """
+
+    _paxos_gate: Gate
+    _close = sqlite3.Connection.close
+
+    def __new__(cls, *arguments: Any, **keywords: Any) -> Self:
+        self = super().__new__(cls)
+        vars(self)["_paxos_gate"] = Gate()  # a subclass may set attributes before it calls __init__
+        return self
 
     def __init__(self, *arguments: Any, **keywords: Any) -> None:
         self._runners: dict[int, Runner] = {}  # by process, because a forked child lacks the thread
@@ -166,7 +184,7 @@ class Connection(sqlite3.Connection):
             return _cursor(self, Cursor).executescript(script)
 
         def blobopen(self, *arguments, **keywords):
-            return _Blob(super().blobopen(*arguments, **keywords))
+            return _Blob(super().blobopen(*arguments, **keywords), self._paxos_gate)
 
         def deserialize(self, data, /, *, name="main"):
             if name.lower() == "main":
@@ -177,7 +195,7 @@ class Connection(sqlite3.Connection):
 
     def close(self) -> None:
         """Closes the connection, after the functions of :meth:`run` that are waiting. An open transaction is rolled back."""
-        super().close()
+        self._close()
         if runner := self._runners.pop(os.getpid(), None):
             runner.close()
 
@@ -239,6 +257,6 @@ def _shared(name: str) -> Callable[..., None]:
 
 
 for _name in ("create_function", "create_aggregate", "create_window_function", "create_collation", "set_authorizer"):
-    setattr(Connection, _name, _shared(_name))
+    setattr(Connection, _name, guarded(_shared(_name), attrgetter("_paxos_gate")))
 
 _cursor = sqlite3.Connection.cursor

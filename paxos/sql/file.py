@@ -155,7 +155,7 @@ class File(Pages):
         self._refused = False
         self._interruption: BaseException | None = None  # the busy handler cannot fail, so the next lock does
         self._commits = True
-        self._checked = self._due = 0.0
+        self._checked = self._asked = self._due = 0.0
         self._progress: Callable[[int, int], None] | None = None
         self._pool, self._path = _descriptors(), ""
         self._held: list[int] = []
@@ -177,6 +177,11 @@ class File(Pages):
             "this transaction began before a fork, so it belongs to the parent. Roll it back"
         )
 
+    def refuse_plain_main(self) -> None:
+        raise sqlite3.NotSupportedError(
+            f"the database {self._group!r} can only be attached to a replicated one. Connect to it, and attach the plain file"
+        )
+
     def _let_go(self) -> None:
         self.detach()
         self._path = ""
@@ -186,7 +191,7 @@ class File(Pages):
     def close(self) -> None:
         self._refused = False
         self._let_go()
-        self._session.close()
+        self._session.end_turn()
 
     # -- reading
 
@@ -277,6 +282,7 @@ class File(Pages):
                 f"one transaction cannot write to two replicated databases, {other._group!r} and {self._group!r}. "
                 "To only read one of them, add &mode=ro to its URI"
             )
+        self._asked = time.monotonic()
         try:
             taken = self._session.take_turn(self.base)
         except PaxosError as error:
@@ -290,7 +296,8 @@ class File(Pages):
         return taken
 
     def stop_writing(self) -> None:
-        _writing.pop(self.owner, None)
+        if _writing.get(self.owner) is self:
+            del _writing[self.owner]
         self._session.end_turn()
 
     def allow_commits(self, allowed: bool) -> None:
@@ -354,7 +361,7 @@ class File(Pages):
         try:
             # SQLite adds up the times that it has asked for, beginning with 1 ms. But attempts take time, and waits end early.
             now, file._refused = time.monotonic(), False
-            file._due = (now if seconds <= 0.001 or file._due < now - 1 else file._due) + seconds
+            file._due = (file._asked if seconds <= 0.001 or file._due < now - 1 else file._due) + seconds
             file._session.wait_for_turn(max(file._due - now, 0))
         except BaseException as error:
             file._interruption = error

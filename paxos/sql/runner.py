@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from paxos.sql.errors import NotCommitted
-from paxos.sql.file import last_writer
+from paxos.sql.file import File, last_writer
 
 __all__ = ["Definitions", "Runner"]
 
@@ -64,10 +64,13 @@ class Runner:
         try:
             db = self._connection()
             db.execute("BEGIN IMMEDIATE")
+            file = last_writer()
             try:
-                again = self._attempt(db, calls)
+                again = self._attempt(db, file, calls)
             finally:
                 db.rollback()
+                if file.level:  # a function has left a cursor open, which holds the connection in its old state
+                    self._db, self._defined = None, {}
         except BaseException as error:
             for call in calls:
                 call.error = error
@@ -84,9 +87,9 @@ class Runner:
                 self._defined[key] = define
         return self._db
 
-    def _attempt(self, db: sqlite3.Connection, calls: list[_Call]) -> list[_Call]:
+    def _attempt(self, db: sqlite3.Connection, file: File, calls: list[_Call]) -> list[_Call]:
         # Otherwise a function could commit the changes of the others, and these would be made twice.
-        (file := last_writer()).allow_commits(False)
+        file.allow_commits(False)
         for call in calls:
             if not self._in_savepoint(db, call):
                 return [other for other in calls if other is not call]

@@ -49,10 +49,12 @@ _ROUND: Final = 0.25  # for the slices of all processes in the queue together
 #: A process is busy if it begins its next transaction sooner than a hand-over would take. That time is within these bounds.
 _LINGER: Final = 0.005, 0.02
 _LONG: Final = 0.05  # after this time, a holder tells those who wait that its transaction is long
+_SILENT: Final = 0.25  # a holder that says nothing for so long counts as one in a transaction
 _GONE: Final = 0.05  # a connection that was refused, and does not wait, keeps its place so long
 _COMING: Final = 0.5  # a connection that has waited keeps its place so long
 _ATTEMPT: Final = 0.25  # for a call of the thread, which has other databases to keep
 _PAUSE: Final = 0.2  # after such a call has failed
+_JOIN: Final = 5.0  # for a place in the queue
 _COMMIT: Final = 30.0  # for each value of a commit
 
 _REFUSALS: Final = {
@@ -89,11 +91,9 @@ class _Shared:
     def __init__(self, process: _Process, client: paxos.SyncClient, address: str, name: str, lease: float) -> None:
         self.title = f"the database {name!r} at {address}"
         self.group = client.group(name) if name else client
-        self.turns = _Turns(process, self, lease)
+        self._process, self.turns = process, _Turns(process, self, lease)
         #: Whether the group was dropped. New sessions then need another object.
         self.gone = False
-        #: Whether all sessions need another object: after a fork, or after :func:`disconnect`.
-        self.closed = False
         self.most_pages = MOST_PAGES
         self._last = b"", Location("", 0)
         try:
@@ -107,6 +107,11 @@ class _Shared:
         if len({machine, this_machine()} - {""}) > 1:
             raise ConfigError(f"{self.title} is on another machine. Run a node on this one, for example a follower")
         self.locate(True)
+
+    @property
+    def closed(self) -> bool:
+        """Whether all sessions need another object: after a fork, or after :func:`disconnect`."""
+        return _process.get(os.getpid()) is not self._process
 
     def locate(self, stale: bool) -> Location:
         try:
@@ -153,12 +158,13 @@ class _Turns:
         self._process, self._shared, self._lease = process, shared, lease
         self.owner = secrets.randbelow((1 << 63) - 1) + 1
         self.turn = Turn(-1, 0, 0, b"", 0, (), False, False)
-        self._changed = threading.Condition()
+        self._lock = threading.RLock()  # Ctrl-C could leave it held in `with self._changed`, which is written in Python
+        self._changed = threading.Condition(self._lock)
         self._places: dict[object, _Place] = {}
         #: The connection that speaks for the process, and whether it has got the turn.
         self.active: object = None
         self._writing = False
-        self._leaving = False  # whether `leave` is under way
+        self._leaving = False  # whether `leave` is due or under way
         self._left = False  # whether `leave` was sent after the last `take`; it may still be applied
         self._asked_at = math.inf  # since when others wait for this holder
         self._renewed_at = self._ended_at = self._pause_until = -math.inf
@@ -174,7 +180,7 @@ class _Turns:
         return self.owner in self.turn.queue and not self._left
 
     def learn(self, turn: Turn) -> None:
-        with self._changed:
+        with self._lock:
             if turn.order() <= self.turn.order():
                 return
             self.turn = turn
@@ -195,7 +201,7 @@ class _Turns:
     # -- for the threads of the connections
 
     def take(self, who: object, base: bytes) -> bool:
-        with self._changed:
+        with self._lock:
             if self.active is who:
                 return True
             first = self._first()
@@ -208,9 +214,9 @@ class _Turns:
             self.active, place.until = who, math.inf
         got = False
         try:
-            got = self._claim(base)
+            got = self._claim(base, 0 if place.waited else _SILENT)
         finally:
-            with self._changed:
+            with self._lock:
                 if got:
                     self._writing = True
                     self._places.pop(who, None)
@@ -221,19 +227,22 @@ class _Turns:
                     self._process.wake()
         return got
 
-    def _claim(self, base: bytes) -> bool:
-        """Waits until the process has the turn, or until it is sure that another transaction is in the way."""
-        fresh = False  # whether `turn` is newer than this call
+    def _claim(self, base: bytes, patience: float) -> bool:
+        """Waits until the process has the turn, or another transaction is in the way, or the holder is silent."""
+        fresh, until = False, math.inf  # whether `turn` is newer than this call
         while True:
-            with self._changed:
-                self._changed.wait_for(lambda: not self._leaving)
+            with self._lock:
+                self._changed.wait_for(lambda: not self._leaving, _JOIN)
                 turn, placed = self.turn, self._holds() or self._queued()
                 if self._holds() and turn.base == base:
                     return True
                 if fresh and (turn.base != base or turn.busy or (not placed and len(turn.queue) >= MOST_WAITERS)):
                     return False
-                if fresh and placed and self._changed.wait(self._lease / 2):
-                    continue
+                if fresh and placed:
+                    if (until := min(until, monotonic() + patience)) <= monotonic():
+                        return False
+                    if self._changed.wait(min(until - monotonic(), self._lease / 2)):
+                        continue
             if placed:
                 self._shared.locate(False)
             else:
@@ -242,11 +251,11 @@ class _Turns:
 
     def _join(self) -> None:
         if self._events is None:
-            self._events = self._shared.group.events("turn", machine=Database)
             self._process.start_thread()
+            self._events = self._shared.group.events("turn", machine=Database)
         self._renewed_at = begun = monotonic()
-        turn = self._shared.group.execute(Database.take(self.owner, self._lease), timeout=5.0)
-        with self._changed:
+        turn = self._shared.group.execute(Database.take(self.owner, self._lease), timeout=_JOIN)
+        with self._lock:
             self._linger = min(max(2 * (monotonic() - begun), _LINGER[0]), _LINGER[1])
             self._left = False
             self.learn(turn)
@@ -257,11 +266,11 @@ class _Turns:
             full = len(self.turn.queue) >= MOST_WAITERS and not self._holds()
             return self.active is None and self._first() is who and not self._queued() and not full
 
-        with self._changed:
+        with self._lock:
             place = self._places.setdefault(who, _Place())
             # SQLite begins with very short waits, and each further attempt costs a read.
             until = monotonic() + (seconds if place.waited else max(seconds, _LONG))
-            place.until, place.coming, place.waited = math.inf, True, True
+            place.until, place.coming, place.waited = until + _COMING, True, True
             try:
                 self._changed.wait_for(has_come, until - monotonic())
             finally:
@@ -269,33 +278,35 @@ class _Turns:
 
     def keeps(self) -> bool:
         """Returns whether the process should keep the turn after this transaction, although others may wait."""
-        with self._changed:
+        with self._lock:
             seconds = min(_SLICE * self._linger, _ROUND / max(len(self.turn.queue), 1))
             return (self._quick or self._first() is not None) and monotonic() < self._asked_at + seconds
 
-    def end(self, who: object, *, closes: bool) -> None:
-        """Ends a transaction. A connection that ``closes`` sends nothing, because a finalizer may close it on any thread."""
-        with self._changed:
-            if closes and self._places.pop(who, None) is not None:
-                self._changed.notify_all()
+    def end(self, who: object) -> None:
+        """Ends a transaction or a wait. It sends nothing, because a finalizer may call it on the thread of the client.
+
+        A signal may break it off anywhere. A second call then does the rest.
+        """
+        with self._lock:
+            self._changed.notify_all()
+            if self.turn.asked:
+                self._process.wake()
+            self._places.pop(who, None)
             if self.active is not who:
                 return
-            self.active, self._writing, self._ended_at = None, False, monotonic()
-            self._changed.notify_all()
-            if not (self._holds() and self.turn.asked):
-                return
-            if closes or (self.keeps() and not self.turn.busy):
-                self._process.wake()
-                return
-            self._leaving = True
-        self.leave()  # at once, so that nobody is refused for a transaction that has ended
+            self._ended_at = monotonic()
+            if self._holds() and self.turn.asked and (self.turn.busy or not self.keeps()):
+                self._leaving = self._left = True
+            self.active, self._writing = None, False
+            if self.turn.busy:  # nobody should be refused for a transaction that has ended
+                self._changed.wait_for(lambda: not self._leaving, _ATTEMPT)
 
     def leave(self) -> None:
         self._left = True
         try:
             self._send(Database.leave(self.owner))
         finally:
-            with self._changed:
+            with self._lock:
                 self._leaving = False
                 self._changed.notify_all()
             self._process.wake()
@@ -338,24 +349,28 @@ class _Turns:
         """Does what is due. Returns the time at which more may be due."""
         if self._events is None:
             return math.inf
-        if self._news and monotonic() >= self._pause_until:
-            self._hear()
-        due = self._keep_place()
+        try:
+            if self._news and monotonic() >= self._pause_until:
+                self._hear()
+            due = self._keep_place()
+        except Exception:  # without this thread, each long transaction of the process would lose its turn
+            logger.exception("%s: the turn could not be kept up", self._shared.title)
+            due = self._pause_until = monotonic() + _PAUSE
         return min(due, max(self._pause_until, 0)) if self._news else due
 
     def _keep_place(self) -> float:
-        with self._changed:
+        with self._lock:
             now, turn = monotonic(), self.turn
             holds = turn.holder == self.owner
             if now < self._pause_until:
                 return self._pause_until
-            if self._leaving or not (turn.asked if holds else self.owner in turn.queue):
+            if not (self._leaving or (turn.asked if holds else self.owner in turn.queue)):
                 return math.inf
             self._first()
             ends = [place.until for place in self._places.values()]
             ends += [self._ended_at + self._linger] if holds and self._quick else []
             needed = math.inf if self.active is not None else max(ends, default=now)
-            if needed <= now or (self._left and self.active is None):
+            if self._leaving or needed <= now or (self._left and self.active is None):
                 self._leaving = leaves = True
             else:
                 leaves, busy = False, holds and self._writing
@@ -428,14 +443,14 @@ class _Process:
             self._woken.put(True)
             thread.join()
         for shared in list(self.databases.values()):
-            shared.closed = True
             shared.turns.close()
         for client in list(self._clients.values()):
             client.close()
 
 
-# It is made at the first use, because a worker of gunicorn loads gevent after its fork.
-_process: Final[dict[None, _Process]] = {}
+# By process id, because a server that is written in C may fork without telling Python. It is made at the first use, because a
+# worker of gunicorn loads gevent after its fork.
+_process: Final[dict[int, _Process]] = {}
 
 
 def disconnect() -> None:
@@ -443,18 +458,12 @@ def disconnect() -> None:
 
     The exit of the process calls this function. No transaction should be under way.
     """
-    if (process := _process.pop(None, None)) is not None:
+    if (process := _process.pop(os.getpid(), None)) is not None:
         process.close()
 
 
-def _after_fork() -> None:
-    if (process := _process.pop(None, None)) is not None:
-        for shared in process.databases.values():
-            shared.closed = True
-
-
 atexit.register(disconnect)
-os.register_at_fork(after_in_child=_after_fork)
+os.register_at_fork(after_in_child=_process.clear)
 
 
 def _filled(changes: Iterable[Change], old_size: int, size: int) -> Iterator[Change]:
@@ -493,7 +502,7 @@ class Session:
         self._shared = self._find()
 
     def _find(self) -> _Shared:
-        return (_process.get(None) or _process.setdefault(None, _Process())).database(*self._arguments)
+        return (_process.get(os.getpid()) or _process.setdefault(os.getpid(), _Process())).database(*self._arguments)
 
     def _live(self) -> _Shared:
         if self._shared.closed:
@@ -525,9 +534,9 @@ class Session:
         self._live().turns.wait(self, seconds)
 
     def end_turn(self) -> None:
-        """Says that the write transaction has ended."""
+        """Gives up the turn or the place. A finalizer may call it."""
         if not self._shared.closed:
-            self._shared.turns.end(self, closes=False)
+            self._shared.turns.end(self)
 
     def commit(self, base: bytes, size: int, changes: Iterable[Change]) -> bytes:
         """Commits changed pages, which come in ascending order. Returns the new base, after the node's store has it.
@@ -573,8 +582,9 @@ class Session:
             if sent and not isinstance(error, Refused):
                 raise MayBeCommitted(f"may be committed: {shared.title}: {error}") from error
             raise NotCommitted(f"not committed: {shared.title}: {error}") from error
-        except (KeyboardInterrupt, SystemExit) as error:
-            error.add_note(f"the transaction {'may be' if sent else 'is not'} committed")
+        except BaseException as error:  # from a signal handler, or from gevent
+            if not isinstance(error, NotCommitted):
+                error.add_note(f"the transaction {'may be' if sent else 'is not'} committed")
             raise
 
     def report_damage(self, number: int) -> None:
@@ -583,8 +593,3 @@ class Session:
             self._live().group.read(Database.verify(number), consistency="stale")
         except PaxosError as error:
             logger.warning("%s: the node has checked page %d: %s", self._shared.title, number, error)
-
-    def close(self) -> None:
-        """Gives up the turn or the place. It does not wait, so a finalizer may call it."""
-        if not self._shared.closed:
-            self._shared.turns.end(self, closes=True)

@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import fcntl
 import gc
+import itertools
 import os
 import resource
 import shutil
@@ -20,6 +21,7 @@ import weakref
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from types import FrameType, SimpleNamespace
 from typing import Any
 
 import pytest
@@ -29,10 +31,10 @@ import paxos.sql
 from marks import proofs
 from nodes import DEADLINE
 from paxos.offline import restore
-from paxos.sql import MayBeCommitted, NotCommitted, Unavailable, file, session
+from paxos.sql import Database, MayBeCommitted, NotCommitted, Unavailable, file, session
 from paxos.sql.session import Session
 from process_cluster import wait_until
-from sql_site import Site, in_child
+from sql_site import LONG, Site, in_child
 
 
 def table(site: Site, *values: object, **options: Any) -> paxos.sql.Connection:
@@ -339,6 +341,69 @@ def test_a_writer_waits_for_its_timeout(site: Site) -> None:
         waiter.execute(INSERT)  # it has read an older state
 
 
+def test_a_silent_holder_does_not_lengthen_the_timeout(site: Site) -> None:
+    site.node.group("shop").execute(Database.take(7, LONG))
+    site.patch.setattr(session, "_SILENT", 0.01)
+    for timeout in (0, 0.05):
+        with pytest.raises(sqlite3.OperationalError, match="database is locked"):
+            site.connect(timeout=timeout).execute("begin immediate")
+
+
+def test_the_thread_of_the_turns_survives_an_exception(site: Site, caplog: pytest.LogCaptureFixture) -> None:
+    keep_place, faults = session._Turns._keep_place, [RuntimeError("unforeseen")]
+
+    def faulty(turns: session._Turns) -> float:
+        if faults:
+            raise faults.pop()
+        return keep_place(turns)
+
+    site.patch.setattr(session._Turns, "_keep_place", faulty)
+    table(site)
+    site.connect(1).execute(INSERT)  # the idle holder must give the turn up
+    assert "unforeseen" in caplog.text
+
+
+def test_a_cursor_that_dies_during_a_commit_does_not_repeat_it(site: Site) -> None:
+    """The garbage collector may run in any call of the layer."""
+    db, commit, commits = table(site, 1, 1, 1), Session.commit, []
+    db.execute("begin")
+    cursors = [db.execute("select v from t")]
+    db.execute(INSERT)
+    site.patch.setattr(Session, "commit", lambda *given: (commits.append(cursors.clear()), commit(*given))[1])
+    db.commit()
+    site.patch.setattr(Session, "commit", commit)
+    site.connect().execute(INSERT)
+    assert (len(commits), values(db)) == (1, [1, 1, 1, 2, 2])
+
+
+@pytest.mark.proof
+@pytest.mark.parametrize("end", ["commit", "rollback"])
+def test_ctrl_c_at_any_point_leaves_the_database_usable(site: Site, end: str) -> None:
+    db, neighbour, other = table(site), site.connect(), site.connect(1)
+    folder, left = os.path.dirname(session.__file__), 0
+
+    def interrupt(frame: FrameType, event: str, _: object) -> None:
+        nonlocal left
+        if event in ("call", "c_return") and frame.f_code.co_filename.startswith(folder) and (left := left - 1) == 0:
+            raise KeyboardInterrupt
+
+    for point in itertools.count(1):
+        left, said = point, ""
+        try:
+            sys.setprofile(interrupt)
+            db.executescript(f"begin immediate; insert into t values ({point}); {end}")
+            sys.setprofile(None)
+        except KeyboardInterrupt as error:
+            said = str(getattr(error, "__notes__", ""))
+        db.rollback()
+        neighbour.executescript("begin immediate; rollback")
+        other.executescript("begin immediate; rollback")
+        assert "is not committed" not in said or point not in values(other)
+        if left > 0:
+            break
+    assert point > 50
+
+
 def test_threads_lose_no_update(site: Site) -> None:
     table(site, 0)
 
@@ -440,17 +505,36 @@ def test_a_closed_connection_leaves_the_locks_of_a_node_in_its_process(site: Sit
     assert struct.unpack("hhqqi", found)[4] == os.getpid()
 
 
+def test_a_fork_that_python_does_not_see_gets_its_own_client(site: Site) -> None:
+    """Servers such as uWSGI fork in C, so only the id of the process tells."""
+    parents = site.session()
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(session, "os", SimpleNamespace(**{**vars(os), "getpid": lambda: 1}))
+        with pytest.raises(NotCommitted, match="before a fork"):
+            parents.commit(b"", 0, [])
+        assert site.session()._shared is not parents._shared
+        session.disconnect()
+    assert not parents._shared.closed
+
+
 PROGRAM = """
 import sys
 {first}
 import paxos, threading
-db = paxos.sql.connect(sys.argv[1], "shop", isolation_level=None, timeout=1000, turn_timeout=500)
+db = paxos.sql.connect(sys.argv[1], "shop", isolation_level=None, timeout=1000, turn_timeout=500, check_same_thread=False)
 def work():
     db = paxos.sql.connect(sys.argv[1], "shop", isolation_level=None, timeout=1000, turn_timeout=500)
     for _ in range(5):
         db.executescript("begin immediate; update t set v = v + 1; commit")
     db.close()
 threads = [threading.Thread(target=work) for _ in range(3)]
+[thread.start() for thread in threads]
+[thread.join() for thread in threads]
+def share():
+    for _ in range(10):
+        db.execute("update t set v = v + ?", (1,))
+        db.execute("select v, ? from t", (1,)).fetchall()
+threads = [threading.Thread(target=share) for _ in range(3)]
 [thread.start() for thread in threads]
 [thread.join() for thread in threads]
 db.submit(lambda db: db.execute("update t set v = v + 1")).result()
@@ -462,12 +546,12 @@ assert not [name for name in sys.modules if name.startswith(("paxos._core", "pax
 
 @pytest.mark.proof
 @pytest.mark.parametrize("first", ["", "import gevent.monkey; gevent.monkey.patch_all()"])
-def test_a_program_ends_quietly_with_an_open_transaction(site: Site, first: str) -> None:
+def test_a_program_shares_a_connection_and_ends_quietly_with_an_open_transaction(site: Site, first: str) -> None:
     db = table(site, 0, timeout=1000)
     command = [sys.executable, "-c", PROGRAM.format(first=first), site.address]
-    done = subprocess.run(command, capture_output=True, text=True, check=False)
+    done = subprocess.run(command, capture_output=True, text=True, check=False, timeout=DEADLINE)
     assert (done.returncode, done.stderr) == (0, "")
-    assert values(db) == [16]
+    assert values(db) == [46]
 
 
 # -- run
@@ -505,6 +589,14 @@ def test_functions_share_a_transaction_and_fail_alone(site: Site) -> None:
     assert together(db, lambda db: next(db.execute("select 1 where 0"))) == [RuntimeError]
     site.fail_commits()
     assert together(db, adding(4), adding(5)) == [NotCommitted] * 2
+
+
+def test_a_cursor_that_a_function_leaves_open_harms_no_later_one(site: Site) -> None:
+    db = table(site, 1, 1, 1)
+    cursor = db.submit(lambda db: db.execute("select v from t")).result()
+    db.execute(INSERT)
+    assert db.submit(adding(3)).result() == 3
+    cursor.close()
 
 
 def test_a_function_that_ends_the_transaction_or_breaks_a_key_harms_no_other(site: Site) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import random
+import secrets
 import sqlite3
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -199,22 +200,32 @@ def test_a_source_with_another_page_size_is_refused(site: Site, size: int, rows:
     assert letters(db) == [("a", 1)] * bool(rows) + [("b", 1)]
 
 
-@pytest.mark.parametrize("main", ["replicated", "plain"])
-def test_one_transaction_covers_an_attached_file(site: Site, tmp_path: Path, main: str) -> None:
-    names = {"replicated": site.uri(), "plain": f"file:{tmp_path}/plain"}
-    db = site.closing(sqlite3.connect(names.pop(main), uri=True, isolation_level=None, factory=paxos.sql.Connection))
-    db.execute("attach ? as other", (*names.values(),))
+def test_only_a_replicated_database_attaches_one(site: Site) -> None:
+    """The layer would not see the pragmas of a plain main database, which hold for all files."""
+    db = site.closing(sqlite3.connect(":memory:", uri=True, factory=paxos.sql.Connection))
+    db.execute("pragma locking_mode = exclusive")
+    with pytest.raises(sqlite3.NotSupportedError, match="attach the plain file"):
+        db.execute("attach ? as shop", (site.uri(),))
+    with pytest.raises(sqlite3.OperationalError, match="unable to open"):
+        db.execute("attach 'file:12?vfs=paxos-store' as inner_layer")
+
+
+def test_one_transaction_covers_an_attached_file(site: Site, tmp_path: Path) -> None:
+    site.node.create_group(name := f"shop{secrets.token_hex(8)}", kind="sql")
+    db = site.connect(group=name)
+    db.execute("attach ? as other", (str(tmp_path / "plain"),))
     db.executescript("pragma main.auto_vacuum = 1; pragma other.auto_vacuum = 1; create table other.t (v)")
     fill(db, 20)
     db.executescript("begin; insert into other.t select v from main.t; delete from main.t where id > 5; commit")
-    ours, plain = site.connect(), site.closing(sqlite3.connect(tmp_path / "plain"))
+    ours, plain = site.connect(group=name), site.closing(sqlite3.connect(tmp_path / "plain"))
     assert sorted(letters(ours) + letters(plain)) == [("a", 5), ("a", 20)]
-    assert len(ours.serialize()) == 4096 * site.turn().size
+    assert len(ours.serialize()) == 4096 * site.session(group=name)._shared.turns.turn.size
     site.fail_commits()
     with pytest.raises(paxos.sql.NotCommitted):
         db.executescript("begin; delete from other.t; delete from main.t; commit")
     assert sorted(letters(ours) + letters(plain)) == [("a", 5), ("a", 20)]
     assert db.execute("select count(*) from main.t, other.t").fetchall() == [(100,)]
+    assert not list(Path("/var/tmp").glob(f"paxos:{name}*"))  # the super-journal
 
 
 def test_no_transaction_writes_to_two_replicated_databases(site: Site) -> None:

@@ -40,6 +40,7 @@ class Site:
         self.stack = contextlib.ExitStack()
         self.patch = self.stack.enter_context(pytest.MonkeyPatch.context())
         self.patch.setattr(file, "_PATIENCE", DEADLINE)
+        self.patch.setattr(session, "_SILENT", DEADLINE)
         self.start()
         self.node.create_group("shop", kind="sql", timeout=DEADLINE)
 
