@@ -59,8 +59,6 @@ class Gate:
     greenlet would even get the mutex, in the middle of the first one's statement.
     """
 
-    def __init__(self) -> None: ...
-
 def finalize(cursor: sqlite3.Cursor) -> None:
     """Keeps a dying cursor until the present call of its connection has ended. Its reset could repeat a commit."""
 

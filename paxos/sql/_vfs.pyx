@@ -865,7 +865,7 @@ cdef class Gate:
     cdef int calls
     cdef list orphans
 
-    def __init__(self):
+    def __cinit__(self):
         self.lock, self.orphans = threading.RLock(), []
 
     cdef object through(self, method, tuple arguments, dict keywords):
