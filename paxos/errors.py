@@ -10,7 +10,9 @@ The type of an error tells whether the proposal was executed:
 from __future__ import annotations
 
 import shlex
+import threading
 from collections.abc import Sequence
+from typing import Self
 
 __all__ = [
     "AccessDenied",
@@ -247,7 +249,30 @@ class DamagedState(StorageError):
 
     The error never becomes a result. The node raises an alarm, sets the folder aside, and builds the state again from a
     checkpoint and the log. Do not raise it for a full disk or a failed read, because a new state would not help then.
+
+    The node also does this if a command or a query catches the error, for example with ``except Exception``.
     """
+
+    def __new__(cls, *args: object, **named: object) -> Self:
+        _made.damage[:] = [args]  # not the error, whose traceback would keep cursors and files open
+        return super().__new__(cls, *args, **named)
+
+
+class _Made(threading.local):
+    def __init__(self) -> None:
+        self.damage: list[tuple[object, ...]] = []
+
+
+_made = _Made()
+
+
+def caught_damage() -> DamagedState | None:
+    """Returns a copy of the last DamagedState that this thread has made since the last call, or None."""
+    if not _made.damage:
+        return None
+    error = DamagedState(*_made.damage[0])
+    _made.damage.clear()
+    return error
 
 
 class DirectoryInUse(StorageError):

@@ -253,6 +253,8 @@ class CheckpointManager:
         if self._kept.unverified:
             self._tasks.start(self._kept.verify_rest(self._found_damaged))
         chosen = self._kept.newest
+        if stored and self.newest < (lost := max([first_kept, *self._kept.damaged])):
+            self._tasks.start(self._replace_lost(lost))
         if chosen is None or chosen.instance < first_kept:
             if needed and self._engine.alone and not self._state.stopped:
                 raise self._no_checkpoint(first_kept)
@@ -285,6 +287,7 @@ class CheckpointManager:
             f"the log begins at instance {first_kept}, but no checkpoint with the earlier instances verifies "
             f"({'damaged: ' + ', '.join(map(str, damaged)) if damaged else 'none is damaged'}). No "
             "other node has the data: restore a backup, or repair the disk"
+            + (". Keep this directory: its stored state may be newer than the backup" if self._stored() else "")
         )
 
     def _found_damaged(self, manifest: Manifest, why: str) -> None:
@@ -613,6 +616,16 @@ class CheckpointManager:
         await self._kept.read_again(instance)
         if self.newest < instance and not self._state.stopped:
             self.make(lambda manifest, error: None, here=True)
+
+    async def _replace_lost(self, instance: int) -> None:
+        """Makes a checkpoint in place of one that the start has missed. A stored state runs without it, but has no repair."""
+        while self.able and self.newest < instance and not self._state.stopped:
+            if (present := self._state.applied + 1) >= instance and self.may_make():
+                if present in self._kept.damaged:  # the new checkpoint needs its name
+                    await self._kept.clear_away(present)
+                    continue
+                self.make(lambda manifest, error: None)
+            await self._tasks.sleep(READ_AGAIN)
 
     # -- fetching
 

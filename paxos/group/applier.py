@@ -23,6 +23,7 @@ from paxos.errors import (
     SchemaDiffers,
     UnknownVersion,
     WrongDirectory,
+    caught_damage,
     error_repr,
 )
 from paxos.group.proposals import SKIPPED, Proposals
@@ -31,6 +32,7 @@ from paxos.group.state import GroupState
 from paxos.logs import logger
 from paxos.machine.statemachine import StateMachine, stores_state
 from paxos.system.answers import Runs
+from paxos.system.folders import SET_ASIDE
 from paxos.system.machines import Machines
 from paxos.system.marks import REPAIRS, MarkedMachines
 from paxos.system.records import Check
@@ -452,17 +454,21 @@ class Applier(Receiver):
         ``own``: they only differ from those that this node has computed before its restart.
         """
         if self._stores() and (self.marked is not None or not own):
-            try:  # before the alarm, after which the program may end
-                note_wrong(self._engine.files(), f"this node was found to differ from others at instance {instance}")
-            except OSError as failure:
-                self._alarms.sound(
-                    "heal-failed",
-                    "this node cannot note that its stored state is wrong: %s. Before you restart the node, move the files of "
-                    "its state machines to another place", failure,
-                )  # fmt: skip
+            self._note_wrong(f"this node was found to differ from others at instance {instance}")
         self._alarms.sound("diverged", "%s", error, instance=instance)
         text = f"this node differs from other nodes at instance {instance} and has stopped applying: {error}"
         self.state.fail(error, text, differs=True)
+
+    def _note_wrong(self, why: str) -> None:
+        """Keeps the next start from using the stored states. Call this before the alarm, after which the program may end."""
+        try:
+            note_wrong(self._engine.files(), why)
+        except OSError as failure:
+            self._alarms.sound(
+                "heal-failed",
+                "this node cannot note that its stored state is wrong: %s. Before you restart the node, move the files of "
+                "its state machines to another place", failure,
+            )  # fmt: skip
 
     def _is_too_old(self, error: BaseException) -> bool:
         """Returns whether the code of this node lacks newer rules or formats. Then it can use no later checkpoint either."""
@@ -504,6 +510,16 @@ class Applier(Receiver):
             )  # fmt: skip
             self.state.fail(error, str(error))
             return
+        if differs:  # no method has raised, and no checkpoint may replace this state
+            self._alarms.sound(
+                "apply-failed",
+                "%s. This node applies no values, but still votes",
+                error,
+                instance=instance,
+                error=error,
+            )
+            self.state.fail(error, str(error), differs=True)
+            return
         which, way_out = advice(value, self.state.name)
         self._alarms.sound(
             "apply-failed",
@@ -515,7 +531,7 @@ class Applier(Receiver):
             checksum=value.checksum if value else None, error=error,
         )  # fmt: skip
         text = f"the state machine of this node raised at instance {instance}: {error_repr(error)}"
-        self.state.fail(error, text, differs=differs)
+        self.state.fail(error, text)
 
     def check_claim(self, instance: int) -> None:
         """Stops applying if a state machine claims this instance, which was not chosen when this process started."""
@@ -533,11 +549,16 @@ class Applier(Receiver):
         Its state may be the last copy of some values. So no checkpoint of another node may replace it.
         """
         if self.state.error is None:
-            error = ConfigError(
+            why = (
                 f"the state machine has applied instance {max(self.applied, self._claimed)}, but the cluster is "
                 f"only at instance {chosen}: the state belongs to another cluster, or the cluster has lost its log"
             )
-            self._fail(self.applied, error, differs=True)
+            text = f"{why}. Keep the state, because it may be the last copy of some values"
+            if self.marked is not None:
+                # Otherwise the next start may fetch a later checkpoint, whose restore deletes the state.
+                self._note_wrong(why)
+                text += f". The next start moves it to {SET_ASIDE}/, and goes on without these values"
+            self._fail(self.applied, ConfigError(text), differs=True)
 
     def report_left_behind(self, seconds: float) -> None:
         """Logs that the node closes although the applying thread has not ended within ``seconds``."""
@@ -672,7 +693,11 @@ class Reader(StateMachine):
         applier = self._applier
         if applier.damage is None:
             try:
-                return self._machine.read_batch(queries)
+                caught_damage()
+                answers = self._machine.read_batch(queries)
+                if (caught := caught_damage()) is None:
+                    return answers
+                applier.damaged(caught)  # a query has made an answer of it
             except DamagedState as error:
                 applier.damaged(error)
         raise applier.state.explain(

@@ -44,7 +44,7 @@ class Replay:
             if applier.awaited:
                 return
         if not applier.stopped and applier.damage is not None:
-            if not self._checkpoints.release(self._engine.poke):
+            if not self._checkpoints.release(self._wake):
                 return
             applier.repair(self._checkpoints.newest > 0)
         elif not applier.stopped and self._checkpoints.newest > applier.applied + 1:

@@ -12,6 +12,7 @@ from paxos.log.freeing import remove_tree
 from paxos.logs import logger
 from paxos.system.folders import DISCARDED
 from paxos.system.group_table import GroupTable, group_of_file
+from paxos.system.marks import MarkedMachines
 from paxos.tasks.runner import Task, Tasks
 
 __all__ = ["DroppedFiles"]
@@ -35,6 +36,11 @@ class DroppedFiles:
         self._directory = directory
         self._erasing: Task | None = None
         self._requested = False  # whether `erase` was called after the present pass over the files began
+        self._open: dict[int, MarkedMachines] = {}  # the dropped groups that may still use their files
+
+    def wait_for(self, id_: int, machines: MarkedMachines) -> None:
+        """Keeps the files of a dropped group until its state machines have closed them (rule 61)."""
+        self._open[id_] = machines
 
     def erase(self) -> None:
         """Deletes the files of all dropped groups soon. By then, the log says that they were dropped.
@@ -50,8 +56,10 @@ class DroppedFiles:
         pause = AFTER
         while self._requested:
             await self._tasks.sleep(pause)
-            self._requested, pause = False, AFTER
-            deleting = self._tasks.submit(partial(self._delete, self._table.newest, frozenset(self._table.rows)))
+            self._open = {id_: machines for id_, machines in self._open.items() if not machines.ended}
+            self._requested, pause = bool(self._open), AFTER
+            alive = frozenset([*self._table.rows, *self._open])
+            deleting = self._tasks.submit(partial(self._delete, self._table.newest, alive))
             if (error := await deleting.error()) is not None:
                 logger.warning("the files of a dropped group could not be removed: %s", error)
                 self._requested, pause = True, AGAIN

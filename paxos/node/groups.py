@@ -184,7 +184,7 @@ class Groups:
             self.first.alarms.sound(
                 "group-failed",
                 "group %r cannot run on this node: its kind %r raised %r. This node votes in the group, but cannot read it "
-                "or apply its values. Correct the kind, and start the node again",
+                "or apply its values. Remove the cause, or correct the kind. Then start the node again",
                 row.name, row.kind, error, error=error,
             )  # fmt: skip
             if ends_process(error):
@@ -231,6 +231,8 @@ class Groups:
         self._unstarted.pop(id_, None)
         if (group := self.running.get(id_)) is not None:
             self._close(group, partial(dropped, group.name))
+            if (marked := group.applier.marked) is not None:
+                self._files.wait_for(id_, marked)
         with self._lock:
             self._failed.pop(id_, None)
         self._engine.drop_group(id_)

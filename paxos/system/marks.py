@@ -12,9 +12,10 @@ from __future__ import annotations
 
 import io
 import logging
+import operator
 import threading
 from collections import deque
-from collections.abc import Container, Iterator, Mapping, MutableMapping, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping, MutableMapping, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
@@ -24,7 +25,7 @@ import msgspec
 
 from paxos.alarm import Alarms
 from paxos.engine._node_engine import GroupEngine
-from paxos.errors import DamagedState, NodeClosed, error_text
+from paxos.errors import ConfigError, DamagedState, NodeClosed, caught_damage, error_repr, error_text
 from paxos.machine._checksums import Tally
 from paxos.machine.replicated import emit_into
 from paxos.machine.statemachine import StateMachine, has_marks, stores_state
@@ -49,6 +50,8 @@ LARGEST_WHOLE = 32 << 20
 #: A group builds a damaged state again at most this often within this many ns. Then the cause is not in the files.
 REPAIRS: Final = 3
 REPAIRS_WITHIN: Final = 3600 * 10**9
+#: The node reads this many marks of a new state back. A mistake must not wait for the next start.
+READ_BACK: Final = 2
 
 #: A result as the system state keeps it: itself, a list with its MessagePack, or 0 if it is not kept.
 _Kept = bytes | list[bytes] | int | None
@@ -101,9 +104,12 @@ class _Files:
         self.machine, self.folder = machine, folder
         self.is_open = False
         self.openings = 0
+        #: The marks that a new state has got. None: the state is not new, or has given enough marks back.
+        self.given: dict[int, bytes] | None = None
 
     def open(self) -> None:
         self.openings += 1
+        self.given = None
         self.is_open = True  # it may have opened a part of its files when it raises
         self.machine.open_files(self.folder)
 
@@ -111,6 +117,37 @@ class _Files:
         if self.is_open:
             self.is_open = False
             self.machine.close_files()
+
+    def marks(self) -> dict[int, bytes]:
+        """Returns the stored marks in the order of their instances. Raises ConfigError if they are no pairs."""
+        found, marks = self.machine.marks(), {}
+        for pair in found if isinstance(found, Iterable) else [found]:
+            try:
+                instance, mark = pair
+                # A damaged database may give any type for a mark. That is then a mark with a wrong checksum.
+                marks[operator.index(instance)] = (
+                    bytes(mark) if isinstance(mark, bytes | bytearray | memoryview) else b""
+                )
+            except (TypeError, ValueError):
+                raise ConfigError(f"marks() must return pairs of an int and bytes, but gave {pair!r:.60}") from None
+        return dict(sorted(marks.items()))
+
+    def read_back(self, instance: int, mark: bytes, oldest: int) -> None:
+        """Raises ConfigError unless a new state gives its marks back, also on another thread, as after a restore."""
+        assert self.given is not None
+        self.given[instance] = mark
+        given, self.given = self.given, self.given if len(self.given) < READ_BACK else None
+        stored = self.marks()
+        if (error := _error_on_a_thread(self.marks)) is not None:
+            raise ConfigError(
+                f"marks() has raised {error_repr(error)} on another thread. The node calls a state machine from several "
+                "threads, one after the other. With sqlite3, connect with check_same_thread=False"
+            ) from error
+        if wrong := [at for at, data in given.items() if at >= oldest and stored.get(at) != data]:
+            raise ConfigError(
+                f"marks() does not return the mark that commit_instance() has got for instance {wrong[0]}. Store each mark as "
+                "it is, delete only those below `oldest`, and return all others"
+            )
 
 
 class MarkedMachines(Machines):
@@ -160,6 +197,8 @@ class MarkedMachines(Machines):
         self._lock = threading.Lock()  # protects the next two fields
         self._holders = 0
         self._closed = False
+        #: Whether the files are closed for good. May be read on any thread.
+        self.ended = False
         for id_, machine in machines.items():  # the simulator wraps state machines
             emit_into(getattr(machine, "__wrapped__", machine), partial(self._emit, id_))
 
@@ -179,7 +218,7 @@ class MarkedMachines(Machines):
             except DamagedState as error:
                 self._replace(id_, error)
                 marks = {}
-            self._stored[id_] = marks
+            self._stored[id_], files.given = marks, None if marks else {}
             self._last[id_] = max(marks, default=-1)
             self._oldest = max(self._oldest, min(marks, default=0))
             self.goal = max(self.goal, self._last[id_])
@@ -194,8 +233,8 @@ class MarkedMachines(Machines):
 
     def _read_marks(self, id_: int) -> dict[int, Mark]:
         marks = {}
-        for instance, data in self._files[id_].machine.marks():
-            if type(data) is not bytes or checksum(data[4:]).to_bytes(4, "little") != data[:4]:
+        for instance, data in self._files[id_].marks().items():
+            if len(data) <= 4 or checksum(data[4:]).to_bytes(4, "little") != data[:4]:
                 raise DamagedState(f"the mark of instance {instance} has a wrong checksum")
             try:
                 mark = marks[instance] = _decode(data[4:])
@@ -275,8 +314,11 @@ class MarkedMachines(Machines):
             else:
                 present[id_] = self._stored_mark(id_, instance, chain)
         whole = self._whole() if self._until_whole <= 0 and instance > max(last.values()) else b""
+        caught_damage()
         results = self.apply(instance, runs)
         try:
+            if (caught := caught_damage()) is not None:  # a command has made a result of it
+                raise caught
             self._commit_all(instance, runs, whole)
         except BaseException:
             self.complete_table(instance, ())
@@ -304,7 +346,10 @@ class MarkedMachines(Machines):
     def _commit(self, mark: Mark) -> int:
         data = _encode(mark)
         data = checksum(data).to_bytes(4, "little") + data
-        self._files[mark.machine].machine.commit_instance(mark.instance, data, min(self._oldest, mark.instance))
+        files, oldest = self._files[mark.machine], min(self._oldest, mark.instance)
+        files.machine.commit_instance(mark.instance, data, oldest)
+        if files.given is not None:
+            files.read_back(mark.instance, data, oldest)
         return len(data)
 
     def _whole(self) -> bytes:
@@ -506,6 +551,23 @@ class MarkedMachines(Machines):
                 files.close()
             except Exception as error:  # the node must still close all else
                 self._alarms.log(logging.ERROR, "close_files() has raised %r", error)
+        self.ended = True
+
+
+def _error_on_a_thread(function: Callable[[], object]) -> Exception | None:
+    errors = []
+
+    def call() -> None:
+        try:
+            function()
+        except Exception as error:
+            errors.append(error)
+
+    thread = threading.Thread(target=call, name="paxos-marks", daemon=True)
+    with suppress(RuntimeError):  # the system has refused a thread. That must not stop the group
+        thread.start()
+        thread.join()
+    return errors[0] if errors else None
 
 
 def _kept(result: object) -> _Kept:

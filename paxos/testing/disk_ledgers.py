@@ -39,7 +39,7 @@ class DiskLedger(AnyLedger):
 
     def open_files(self, directory: Path) -> None:
         self.folder = directory
-        self.db = sqlite3.connect(directory / FILE, isolation_level=None)
+        self.db = sqlite3.connect(directory / FILE, isolation_level=None, check_same_thread=False)
         self.db.executescript(_TABLES)
         self._begin()
         self._notice("open_files")
@@ -70,7 +70,7 @@ class DiskLedger(AnyLedger):
 
     def snapshot_files(self, directory: Path) -> Callable[[], None]:
         self._notice(*FINDERS)
-        pinned = sqlite3.connect(self.folder / FILE, isolation_level=None)
+        pinned = sqlite3.connect(self.folder / FILE, isolation_level=None, check_same_thread=False)
         pinned.execute("begin")
         pinned.execute("select count(*) from marks").fetchall()
 

@@ -25,6 +25,8 @@ from paxos.checkpoints.checkpoint import CheckpointStore
 from paxos.checkpoints.manifest import PLAIN, Entry, Manifest
 from paxos.checkpoints.policy import CheckpointPolicy, Schedule, StoredSizes
 from paxos.cli import main
+from paxos.node import dropped_files
+from paxos.testing import SimCluster
 from paxos.testing.background import hang_while
 
 
@@ -219,9 +221,10 @@ def test_a_drop_ends_the_copy(tmp_path: Path) -> None:
     run(tmp_path, story, count=1, kinds={"endless": partial(Endless, gate)}, mirror=False)
 
 
-def test_a_drop_closes_the_files_only_after_the_function(tmp_path: Path) -> None:
-    """Rule 61."""
+def test_a_drop_closes_the_files_only_after_the_function(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Rule 61. It deletes them only afterwards, too."""
     gate = Gate()
+    monkeypatch.setattr(dropped_files, "AFTER", 0.01)
 
     class Pinned(Table):
         def snapshot_files(self, directory: Path) -> Any:
@@ -234,15 +237,21 @@ def test_a_drop_closes_the_files_only_after_the_function(tmp_path: Path) -> None
     async def story(c: Cluster) -> None:
         try:
             making = await begin(await c.nodes[1].create_group("shop", kind="pinned"), gate)
+            (folder,) = tmp_path.rglob("group-*")
+            (later := folder.with_name("group-2")).mkdir()
             await c.nodes[1].drop_group("shop")
             with pytest.raises(paxos.PaxosError):
                 await making
+            await c.nodes[1].create_group("later", kind="plain")
+            await c.nodes[1].drop_group("later")
+            await until(lambda: not later.exists(), "the files of the other group are deleted")
+            assert (folder / "state/0/db").exists()
         finally:
             gate.open.set()
-        await until(lambda: len(gate.notes) == 3, "the files are closed")
+        await until(lambda: not folder.exists(), "the files are deleted")
         assert gate.notes == ["begun", "released", "closed"]
 
-    run(tmp_path, story, count=1, kinds={"pinned": Pinned}, mirror=False)
+    run(tmp_path, story, count=1, kinds={"pinned": Pinned, "plain": Sum}, mirror=False)
 
 
 def test_the_rate_limits_what_a_function_writes_and_what_the_node_copies(
@@ -381,7 +390,6 @@ async def leave_behind(sim: Failing, name: str = "") -> None:
 
 def test_a_fetched_checkpoint_waits_for_the_function(monkeypatch: pytest.MonkeyPatch) -> None:
     """Rule 61. The log goes on meanwhile, so the node votes."""
-    held: list[Callable[[], object]] = []
 
     class Pinned(Sum):
         def snapshot(self, writer: paxos.SnapshotWriter) -> Any:
@@ -390,8 +398,7 @@ def test_a_fetched_checkpoint_waits_for_the_function(monkeypatch: pytest.MonkeyP
     async def story(sim: Failing) -> None:
         await sim.node(3).execute(b"1")
         group = side(sim, 3)
-        workers = group.checkpoints._maker._workers
-        monkeypatch.setattr(workers, "run", lambda *call, run=workers.run: held.append(partial(run, *call)))
+        held = hold_workers(group, monkeypatch)
         making = asyncio.create_task(sim.node(3).admin.checkpoint())
         await sim.until(lambda: held)
         await leave_behind(sim)
@@ -407,6 +414,82 @@ def test_a_fetched_checkpoint_waits_for_the_function(monkeypatch: pytest.MonkeyP
         assert group.applier.restores == 1
 
     simulated(story, Pinned, mirror=False, log_hold=0)
+
+
+def hold_workers(group: Any, monkeypatch: pytest.MonkeyPatch) -> list[Callable[[], object]]:
+    """Keeps the next function of a snapshot from running. Returns a list that gets the call which lets it run."""
+    held: list[Callable[[], object]] = []
+    workers = group.checkpoints._maker._workers
+
+    def hold(*call: Any, run: Any = workers.run) -> None:
+        monkeypatch.setattr(workers, "run", run)
+        held.append(partial(run, *call))
+
+    monkeypatch.setattr(workers, "run", hold)
+    return held
+
+
+def test_the_checkpoint_for_a_failed_group_waits_for_the_function(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Rule 61."""
+
+    class Pinned(Sum):
+        fails = False
+
+        def apply(self, instance: int, value: bytes) -> Any:
+            return 1 / 0 if self.fails else super().apply(instance, value)
+
+        def snapshot(self, writer: paxos.SnapshotWriter) -> Any:
+            return partial(writer.write, b"%d" % self.total)
+
+    async def story(sim: Failing) -> None:
+        sim.cluster.may_raise = (ZeroDivisionError,)
+        await sim.node(3).execute(b"1")
+        group = side(sim, 3)
+        held = hold_workers(group, monkeypatch)
+        making = asyncio.create_task(sim.node(3).admin.checkpoint())
+        await sim.until(lambda: held)
+        sim.machine(3).fails = True
+        await sim.execute(b"1")
+        await sim.until(lambda: group.error)
+        sim.machine(3).fails = False
+        await sim.node(1).read(None)
+        await sim.node(1).admin.checkpoint()
+        await sim.until(lambda: group.checkpoints.hangs)  # the fetch has ended, and the own checkpoint was given up
+        assert group.applier.restores == 0
+        held.pop()()
+        with pytest.raises(paxos.PaxosError):
+            await making
+        await sim.until(lambda: not group.error)
+        assert await sim.total(3, "") == 2
+
+    simulated(story, Pinned, mirror=False)
+
+
+def test_a_repair_waits_for_the_function(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Rule 61."""
+
+    class Pinned(Table):
+        def snapshot_files(self, directory: Path) -> Any:
+            super().snapshot_files(directory)
+            return int
+
+    async def story(sim: SimCluster) -> None:
+        node = sim.node(1)
+        await sim.execute(b"a")
+        held = hold_workers(sim.cluster.replicas[0].side(0), monkeypatch)
+        making = asyncio.create_task(node.admin.checkpoint())
+        await asyncio.sleep(1)
+        sim.machine(1).damage = "insert"
+        writing = asyncio.create_task(node.execute(b"b", timeout=60))
+        await asyncio.sleep(1)
+        assert "close_files" not in sim.machine(1).calls
+        held.pop()()
+        with pytest.raises(paxos.CheckpointFailed, match="replaces its state"):
+            await making
+        assert await writing == 2
+
+    with SimCluster(Pinned, nodes=1) as sim:
+        sim.run(story(sim))
 
 
 @pytest.mark.parametrize("advances", [True, False])

@@ -98,6 +98,22 @@ MARKS: Final[tuple[Mutant, ...]] = (
         hunt="test system/test_marks.py::test_repairs_have_an_end",
     ),
     Mutant(
+        "caught-damage-is-a-result",
+        "58: a command catches DamagedState, and its result counts",
+        "system/marks.py:apply_marked",
+        "raise caught",
+        "pass",
+        hunt="test system/test_marks.py::test_damage_that_the_state_machine_catches_is_no_result",
+    ),
+    Mutant(
+        "state-ahead-is-forgotten",
+        "56: a restart forgets that the state was ahead of the cluster",
+        "group/applier.py:fail_ahead",
+        "self._note_wrong(why)",
+        "pass",
+        hunt="test system/test_marks.py::test_a_state_ahead_of_the_cluster_is_never_deleted",
+    ),
+    Mutant(
         "damaged-state-is-deleted",
         "58: a damaged state that may be a last copy is deleted",
         "system/marks.py:empty_folders",

@@ -23,6 +23,7 @@ from paxos.offline import verify
 from paxos.protocol._codec import checksum
 from paxos.system import marks
 from paxos.testing import SimCluster, cluster
+from process_cluster import wait_until
 from proof.wrongwriter import substitute
 
 WAIT = 60.0
@@ -214,6 +215,59 @@ def test_mistakes_are_refused_at_once() -> None:
             kind().check()
 
 
+class Forgets(Table):
+    def marks(self) -> Any:
+        return []
+
+
+class KeepsOne(Table):
+    def commit_instance(self, instance: int, mark: bytes, oldest: int) -> None:
+        super().commit_instance(instance, mark, instance)
+
+
+class GivesText(Table):
+    def marks(self) -> Any:
+        return [(str(instance), mark) for instance, mark in super().marks()]
+
+
+class OneThread(Table):
+    def open_files(self, directory: Path) -> None:
+        super().open_files(directory)
+        self.db.close()
+        self.db = sqlite3.connect(directory / "db")
+
+
+@pytest.mark.parametrize(
+    ("machine", "words"),
+    [
+        (Forgets, "does not return the mark"),
+        (OneThread, "check_same_thread=False"),
+        *proofs((KeepsOne, "does not return the mark"), (GivesText, "pairs of an int and bytes")),
+    ],
+)
+def test_wrong_marks_do_not_wait_for_a_restart(machine: Any, words: str) -> None:
+    async def story(sim: SimCluster) -> None:
+        sim.cluster.may_raise = (paxos.ConfigError,)
+        group = await sim.node(1).create_group("g", kind="wrong", timeout=WAIT)
+        with contextlib.suppress(paxos.StateMachineFailed, paxos.NotAvailable):
+            await group.execute(b"a", timeout=WAIT)
+        assert words in str(side(sim, 1, "g").error)
+
+    simulate(story, kinds={"wrong": machine}, nodes=1)
+
+
+def test_marks_may_be_buffers_in_any_order(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    class Loose(Table):
+        def marks(self) -> Any:
+            return [(instance, memoryview(mark)) for instance, mark in super().marks()][::-1]
+
+    monkeypatch.setattr(marks, "WHOLE_AFTER", 4000)
+    for row in (1, 2, 3):
+        with paxos.SyncNode.open(tmp_path, node_id=1, cluster=book(1), state_machine=Loose) as node:
+            assert node.execute(b"a", timeout=DEADLINE) == row
+    assert not (tmp_path / "set-aside").exists()
+
+
 # -- a state is bound to its history
 
 
@@ -271,6 +325,22 @@ def test_a_state_ahead_of_its_log_serves_nothing() -> None:
             await asyncio.wait_for(node.admin.checkpoint(), 5)
 
     simulate(story, Table)
+
+
+def test_a_state_ahead_of_the_cluster_is_never_deleted(tmp_path: Path) -> None:
+    options: Any = {"node_id": 1, "cluster": book(1), "state_machine": Table}
+    new, old = tmp_path / "new", tmp_path / "old"
+    with paxos.SyncNode.open(new, **options) as node:
+        node.execute(b"a", timeout=DEADLINE)
+    shutil.copytree(new, old, ignore=shutil.ignore_patterns("state"))
+    with paxos.SyncNode.open(new, **options) as node:
+        for _ in range(3):
+            node.execute(b"b", timeout=DEADLINE)
+    shutil.copytree(new / "state", old / "state")
+    with paxos.SyncNode.open(old, **options) as node, pytest.raises(paxos.NotAvailable, match="may be the last copy"):
+        node.read(None, timeout=DEADLINE)
+    with paxos.SyncNode.open(old, **options):
+        assert "the cluster is only at" in (old / "set-aside/001/why.txt").read_text()
 
 
 class Fickle(Table):
@@ -583,6 +653,47 @@ def test_repairs_have_an_end(machine: Any) -> None:
         assert sim.machine(1, group="g").calls.count("open_files") == 4
 
     simulate(story, kinds={"hopeless": Hopeless}, nodes=1)
+
+
+class Careless(Table):
+    def apply(self, instance: int, value: bytes) -> object:
+        with contextlib.suppress(Exception):
+            return self.insert(value)
+        return "failed"
+
+    def read(self, query: object) -> object:
+        with contextlib.suppress(Exception):
+            return self.select()
+        return "failed"
+
+
+@pytest.mark.parametrize("method", ["insert", "select"])
+def test_damage_that_the_state_machine_catches_is_no_result(method: str) -> None:
+    async def story(sim: SimCluster) -> None:
+        sim.cluster.compare = lambda *_: None  # type: ignore[method-assign]
+        await sim.execute(b"a")
+        sim.machine(1).damage = method
+        assert await sim.node(1).execute(b"b", timeout=WAIT) == 2
+        with contextlib.suppress(paxos.NotAvailable):
+            assert await sim.node(1).read(None, timeout=WAIT) == [b"a", b"b"]
+        assert await sim.node(1).read(None, timeout=WAIT) == [b"a", b"b"]
+        assert len(set_aside(sim, 1)) == 1
+
+    simulate(story, Careless, nodes=1)
+
+
+@pytest.mark.proof
+def test_a_checkpoint_that_the_start_finds_damaged_is_replaced(tmp_path: Path) -> None:
+    """The state needs no checkpoint for its start. But it needs one for its next repair."""
+    options: Any = {"node_id": 1, "cluster": book(1), "state_machine": Table}
+    with paxos.SyncNode.open(tmp_path, **options) as node:
+        node.execute(b"a", timeout=DEADLINE)
+        node.admin.checkpoint()
+    for file in tmp_path.glob("checkpoints/*.data"):
+        file.write_bytes(bytes(file.stat().st_size))
+    with paxos.SyncNode.open(tmp_path, **options) as node:
+        assert "checkpoint-damaged" in node.status().alarms
+        wait_until(lambda: node.status().checkpoint, "a new checkpoint is made")
 
 
 def test_a_digest_may_find_the_damage() -> None:
