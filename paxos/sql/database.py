@@ -133,6 +133,7 @@ class Database(paxos.Replicated):
         self._spent = 0  # of the budget of this instance
         self._unread = 0  # instances since the last call of `locate`
         self._restored = False
+        self._expected_wal = 0  # bytes that the largest transaction accounts for; they sound no alarm
 
     # -- the turn. It only saves writers from repeating their work.
 
@@ -270,6 +271,8 @@ class Database(paxos.Replicated):
         after = _Upload(name, last, before.end + added, before.apart + len(rows) - added if apart else 0)
         if size is None:
             state.upload = after
+            # Its writer reads the store until the commit, so the WAL gets all parts. Changed pages are written twice.
+            self._expected_wal = max(self._expected_wal, 3 * PAGE * (after.end - state.size + after.apart))
             return Outcome.DONE
         # The pages that were apart count from now on. Later instances move them, so this one is short at any size.
         state.merging = state.merging or after.apart > 0
@@ -344,11 +347,15 @@ class Database(paxos.Replicated):
         return {"database_bytes": self._state.size * PAGE, "wal_bytes": self._store.wal_size()}
 
     def local_warning(self) -> str | None:
-        if (size := self._store.wal_size()) <= _LONG_WAL:
+        size = self._store.wal_size()
+        if self._state.upload is None and not self._state.chores:
+            self._expected_wal = min(self._expected_wal, size)
+        if size <= _LONG_WAL + self._expected_wal:
             return None
         return (
             f"the WAL of the store {self._store.path} has {size >> 20} MiB. It grows while a reader on this machine keeps its "
-            "transaction or its cursor open, and during a checkpoint. End long readers. The WAL then shrinks with later writes"
+            "transaction or its cursor open. An export, a checkpoint and a large commit are such readers, too. End other long "
+            "readers. The WAL shrinks only with later writes"
         )
 
     # -- the files

@@ -514,6 +514,24 @@ def test_the_wal_is_short_again_after_a_long_reader(bare: Bare, monkeypatch: pyt
     assert bare.machine.local_warning() is None
 
 
+def test_a_large_transaction_is_no_long_reader(bare: Bare, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(database, "_LONG_WAL", 100 * PAGE)
+    bare.reopen()
+    bare.run("take", 1, 60.0)
+    onto = bare.turn.base
+    with bare.connection() as reader:
+        reader.execute("begin")
+        reader.execute("select * from head").fetchall()
+        for first, size in ((2, None), (102, None), (202, 302)):
+            packed = pack([(number, ZEROS, page(1)) for number in range(first, first + 100)])
+            assert bare.run("write", 1, onto, packed, size, True)[0] == Outcome.DONE
+            onto = following(onto, packed, size)
+            assert bare.machine.local_warning() is None
+        assert bare.machine.local_figures()["wal_bytes"] > 300 * PAGE
+        bare.write({number: page(2) for number in range(150)}, 302)  # but this reader stays
+        assert "reader" in str(bare.machine.local_warning())
+
+
 # -- in the simulator
 
 
