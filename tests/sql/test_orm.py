@@ -179,7 +179,11 @@ for error in (paxos.sql.NotCommitted("no"), paxos.sql.MayBeCommitted("perhaps"))
         with pytest.raises(OperationalError) as raised:
             write()
         assert raised.value.__cause__ is error
-assert connection.is_usable()
+with pytest.raises(OperationalError):
+    create()
+assert not connection.is_usable()  # after an error, it does not wait for a node
+connection.close_if_unusable_or_obsolete()
+assert Order.objects.count() == 1 and connection.is_usable()
 with paxos.connect_sync(connection.settings_dict["ADDRESS"], password="a&b =c") as client:
     assert Order.objects.count() == 1
     client.drop_group("shop", timeout=60)

@@ -69,7 +69,9 @@ class DatabaseWrapper(base.DatabaseWrapper):
         return arguments
 
     def is_usable(self) -> bool:
-        """Django asks after an error. An old connection does not move on to a restored database, but a new one does."""
+        """An old connection does not move on to a restored database, but a new one does."""
+        if self.errors_occurred and _group(self.settings_dict["NAME"]) is not None:
+            return False  # without a node, a query would keep the worker from its next request for 5 s
         try:
             self.connection.execute("PRAGMA schema_version").fetchall()
         except sqlite3.Error:
