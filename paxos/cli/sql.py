@@ -51,7 +51,7 @@ def create(database: str, at: Target) -> None:
     """Make an empty database on all nodes. If the database exists already, the command changes nothing."""
     with paxos.connect_sync(str(at), **at.login()) as client:
         client.create_group(database, kind=sql_node.KIND)
-    click.echo(f"the database {database!r} exists")
+    click.echo(f"the database {database!r} is ready")
 
 
 @command.command("list", epilog="\b\nExample:\n  paxos sql list --at unix:app.sock")

@@ -343,7 +343,7 @@ class Groups:
             raise dropped(name)
         if row is None:
             raise UnknownGroup(
-                f"there is no group {name!r} (known here: {len(self.table.rows)} groups). It was not created yet, or was "
+                f"there is no group {name!r} (groups known here: {len(self.table.rows)}). It was not created yet, or was "
                 "dropped, or this node has not caught up"
             )
         self._start_now(row)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import copy
+import errno
 import logging
 import os
 import sqlite3
@@ -58,11 +59,15 @@ def last_writer() -> File:
 
 
 def _unavailable(what: str, error: Exception) -> Unavailable:
-    if isinstance(error, NotAvailable) and _get_running_loop() is not None:
-        return Unavailable(
-            f"{what}: {error}. This call has blocked an event loop. If the node runs on it, use a thread"
-        )
-    return Unavailable(f"{what}: {error}")
+    """Adds the advice for a user of SQL to an error of the library."""
+    message = f"{what}: {error}".replace("consistency='stale'", "reads='stale'")
+    if isinstance(error, UnknownGroup):
+        message += ". `paxos sql list` names the databases, and `paxos sql create` makes one"
+    elif os.strerror(errno.EACCES) in message:
+        message += ". Run this process as the user of the node"
+    elif isinstance(error, NotAvailable) and _get_running_loop() is not None:
+        message += ". This call has blocked an event loop. If the node runs on it, use a thread"
+    return Unavailable(message)
 
 
 def _identity(file: int | str) -> tuple[int, int] | None:

@@ -155,6 +155,18 @@ def test_an_attached_file_that_fails_after_the_commit_is_named(site: Site, tmp_p
     in_child(child)
 
 
+@pytest.mark.parametrize(
+    ("error", "advice"),
+    [
+        (paxos.UnknownGroup("there is no group"), "`paxos sql create` makes one"),
+        (paxos.NotAvailable("no node could be reached (unix:a: Permission denied)"), "as the user of the node"),
+        (paxos.NotAvailable("A read with consistency='stale' needs no other node"), "with reads='stale' needs"),
+    ],
+)
+def test_an_error_of_the_library_gets_advice_for_sql(error: Exception, advice: str) -> None:
+    assert advice in str(file._unavailable("cannot open", error))
+
+
 def test_wrong_arguments_are_named(site: Site) -> None:
     site.node.create_group("other", kind="other")
     for group, cause in (("nothing", paxos.UnknownGroup), ("other", paxos.ConfigError), ("a/b?c", paxos.PaxosError)):
