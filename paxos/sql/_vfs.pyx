@@ -885,6 +885,15 @@ def finalize(cursor):
         gate.orphans.append(cursor)
 
 
+cdef begin_again(db):
+    """With `autocommit=False`, sqlite3 relies on an open transaction. Without one, each later statement would commit alone."""
+    try:
+        if getattr(db, "autocommit", None) is False and not db.in_transaction:
+            db.execute("BEGIN")
+    except sqlite3.ProgrammingError:    # it is not open
+        pass
+
+
 def guarded(method, gate_of):
     def wrapper(*arguments, **keywords):
         cdef int64_t before = failures
@@ -899,6 +908,7 @@ def guarded(method, gate_of):
             reason = reason_since(before)
             if reason is None:
                 return result
+        begin_again(arguments[0].connection if isinstance(arguments[0], sqlite3.Cursor) else arguments[0])
         raise reason
 
     wrapper.__name__, wrapper.__qualname__, wrapper.__doc__ = method.__name__, method.__qualname__, method.__doc__

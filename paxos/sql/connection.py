@@ -40,8 +40,9 @@ def uri(address: str, group: str, *, reads: Reads = "linearizable", **options: A
 
     Call it in each process that uses the name, because it also registers the layer below SQLite. It does not connect.
     :func:`last_error` must explain the errors of such a connection. Only one thread or greenlet at a time may use it and its
-    cursors, or the process may hang. ``factory=paxos.sql.Connection`` lifts both limits. ``ATTACH`` takes the name, too, if the
-    main database is a replicated one.
+    cursors, or the process may hang. The garbage collector counts as such a thread, so close each cursor that has rows left.
+    ``factory=paxos.sql.Connection`` lifts these limits. ``ATTACH`` takes the name, too, if the main
+    database is a replicated one.
 
     :param address: the option ``serve`` of a node on this machine: ``unix:PATH`` or ``HOST:PORT``.
     :param group: the name of a group whose state machine is a :class:`Database`.

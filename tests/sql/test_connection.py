@@ -115,6 +115,21 @@ def test_each_way_to_commit_raises_the_reason(site: Site, caplog: pytest.LogCapt
         db.execute("select * from missing")
 
 
+def test_a_failed_commit_does_not_switch_autocommit_on(site: Site) -> None:
+    class Older(sqlite3.Connection):
+        autocommit = False
+
+    table(site)
+    db = site.connect(autocommit=False) if sys.version_info >= (3, 12) else site.connect(factory=Older)
+    db.executescript(INSERT if db.in_transaction else f"begin; {INSERT}")
+    site.fail_commits()
+    with pytest.raises(NotCommitted):
+        db.commit()
+    db.execute(INSERT)
+    db.rollback()
+    assert values(db) == []
+
+
 def test_a_plain_connection_has_its_reason_in_last_error(site: Site) -> None:
     table(site)
     db = site.closing(sqlite3.connect(site.uri(), uri=True, isolation_level=None))
