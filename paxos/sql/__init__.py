@@ -7,6 +7,7 @@ from paxos.sql.database import Database
 from paxos.sql.errors import MayBeCommitted, NotCommitted, Unavailable
 from paxos.sql.file import last_error
 from paxos.sql.orm import django_settings, sqlalchemy_url
+from paxos.sql.session import disconnect
 
 __all__ = [
     "Connection",
@@ -15,6 +16,7 @@ __all__ = [
     "NotCommitted",
     "Unavailable",
     "connect",
+    "disconnect",
     "django_settings",
     "last_error",
     "sqlalchemy_url",

@@ -61,6 +61,7 @@ def last_writer() -> File:
 def _unavailable(what: str, error: Exception) -> Unavailable:
     """Adds the advice for a user of SQL to an error of the library."""
     message = f"{what}: {error}".replace("consistency='stale'", "reads='stale'")
+    message = message.replace("make a new client", "call paxos.sql.disconnect() and connect again")
     if isinstance(error, UnknownGroup):
         message += ". `paxos sql list` names the databases, and `paxos sql create` makes one"
     elif os.strerror(errno.EACCES) in message:

@@ -456,7 +456,9 @@ _process: Final[dict[int, _Process]] = {}
 def disconnect() -> None:
     """Gives all turns of this process back, and ends its clients and threads. The next use of a database makes new ones.
 
-    The exit of the process calls this function. No transaction should be under way.
+    A process keeps its clients after its last connection, and they refuse an unrelated cluster at the same address. So call
+    this function if you have made a new cluster there, for example between two tests. The exit of the process calls it, too.
+    No other thread may use a database meanwhile.
     """
     if (process := _process.pop(os.getpid(), None)) is not None:
         process.close()

@@ -17,7 +17,6 @@ from kv_certificates import certificate
 from nodes import DEADLINE, PATIENT, book
 from paxos.cli.certs import Authority
 from paxos.offline import restore
-from paxos.sql import session
 from ports import free_port
 from process_cluster import wait_until
 from scraping import figure
@@ -61,7 +60,7 @@ def fleet(tmp_path: Path) -> Iterator[Fleet]:
         try:
             yield Fleet(tmp_path, stack)
         finally:
-            session.disconnect()
+            paxos.sql.disconnect()
 
 
 def add(db: sqlite3.Connection, note: str) -> None:
@@ -178,3 +177,17 @@ def test_a_caller_logs_in_over_tls_and_the_metrics_count_its_commits(fleet: Flee
     applied = fleet.nodes[1].group("shop").status().applied
     assert applied > 5
     wait_until(lambda: figure(metrics, "applied_instances", group="shop") >= applied, "the metrics have the commits")
+
+
+def test_a_new_cluster_at_the_same_address_is_refused_until_disconnect(fleet: Fleet) -> None:
+    cluster = {1: f"127.0.0.1:{free_port()}"}
+    fleet.form(cluster, "shop")
+    add(fleet.connect(1, "shop"), "old")
+    fleet.nodes.pop(1).close()
+    fleet.open(1, cluster, fleet.folder / "new")
+    fleet.form(cluster, "shop")
+    with pytest.raises(paxos.sql.Unavailable, match=r"call paxos\.sql\.disconnect\(\) and connect again"):
+        notes(fleet.connect(1, "shop"))
+    paxos.sql.disconnect()
+    add(db := fleet.connect(1, "shop"), "new")
+    assert notes(db) == ["new"]
