@@ -46,6 +46,9 @@ class Pages:
         """A verified page, with or without the changes of the open transaction; or a code."""
     def committed(self, base: bytes) -> None: ...
 
+def xor(old: bytes, other: bytes) -> bytes:
+    """Returns the difference of two pages, or the new page for a difference."""
+
 def hold(descriptor: int, index: bool) -> bool:
     """Takes the lock by which a reader keeps the WAL of a store, or the index of the WAL, in place."""
 

@@ -383,6 +383,19 @@ cdef uint32_t number_at(const char *at) noexcept nogil:
     return <uint32_t>digits[0] << 24 | digits[1] << 16 | digits[2] << 8 | digits[3]
 
 
+def xor(bytes old not None, bytes other not None):
+    if len(old) != PAGE or len(other) != PAGE:
+        raise ValueError(f"a page has {PAGE} bytes, but these have {len(old)} and {len(other)}")
+    cdef bytes page = PyBytes_FromStringAndSize(NULL, PAGE)
+    cdef char *into = page
+    cdef const char *first = old
+    cdef const char *second = other
+    cdef int at
+    for at in range(PAGE):
+        into[at] = first[at] ^ second[at]
+    return page
+
+
 cdef int fetch(void *statement, uint32_t number, char *into) noexcept nogil:
     """Reads a page from the store, and verifies it (rule 59). Returns DONE if it has no row."""
     api.bind_int64(statement, 1, number)
@@ -611,6 +624,10 @@ cdef class Pages:
             return self.call(b"refuse_page_size")
         if offset:
             return self.keep(offset // PAGE, data)
+        # Each commit raises the change counter and its copy. `base` does their work. So they stay 0, and most commits need
+        # not send this page. `data` is the page in the cache of SQLite, which must have the same bytes as the store.
+        memset(<char *>data + 24, 0, 4)
+        memset(<char *>data + 92, 0, 4)
         memcpy(self.version, data + 24, 16)
         memcpy(page, data, PAGE)
         if page[18] == 2 or page[19] == 2:  # a backup has copied the header of a file in WAL mode

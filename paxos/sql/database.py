@@ -186,18 +186,18 @@ class Database(paxos.Replicated):
         """Surrounds a change of the state. Tells the callers if it concerns them."""
         state = self._state
         self._follow_epoch()
-        before = self._news()
+        before, told = self._news(), state.told
         yield state
         state.serial += 1
         if len(state.line) > 1 and state.line[0].until == math.inf:
             # The time begins only now. A lone writer begins its transactions without a word, so it may be in one.
             state.line[0].until = self.paxos.steady + state.line[0].seconds
-        if self._news() != before:
+        if self._news() != before or (state.told and not told):
             self.emit("turn", self._turn())
 
     def _news(self) -> tuple[object, ...]:
         state, line = self._state, self._state.line
-        return (line[0].owner, line[0].until < math.inf, len(line) > 1, state.busy, state.told) if line else ()
+        return (line[0].owner, line[0].until < math.inf, len(line) > 1, state.busy) if line else ()
 
     def _turn(self) -> Turn:
         state = self._state
@@ -324,7 +324,8 @@ class Database(paxos.Replicated):
             if not self._state.serial:  # a new group has its epoch before its first instance
                 self._follow_epoch()
             # After a start, readers may come only now, because the node answers only from a state that it trusts.
-            self._store.commit(self._state.head())
+            if not self._unread:  # else an instance has committed the head
+                self._store.commit(self._state.head())
             self._store.keep_wal_short(quiet=True)
             self._located, self._unread = msgspec.msgpack.encode((os.fsencode(self._store.path), self._turn())), 0
         return self._located

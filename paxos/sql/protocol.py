@@ -14,6 +14,8 @@ from typing import Final
 import google_crc32c
 import zstandard
 
+from paxos.sql._vfs import xor
+
 __all__ = [
     "LEASES",
     "MOST_PAGES",
@@ -93,13 +95,6 @@ def checksum(number: int, data: bytes) -> int:
     """Returns the checksum of a page. It covers the number, so a page in a wrong place is damaged, too."""
     result: int = google_crc32c.extend(google_crc32c.value(_COUNT.pack(number)), data)
     return result
-
-
-def xor(old: bytes, other: bytes) -> bytes:
-    """Returns the difference of two pages, or the new page for a difference."""
-    if old == ZEROS:
-        return other
-    return (int.from_bytes(old, "little") ^ int.from_bytes(other, "little")).to_bytes(PAGE, "little")
 
 
 def pack(changes: Sequence[Change]) -> bytes:

@@ -43,7 +43,7 @@ from paxos.sql.protocol import (
 
 __all__ = ["Location", "Session", "disconnect"]
 
-_SLICE: Final = 5  # a busy process keeps the turn for the time of so many hand-overs while others wait
+_SLICE: Final = 10  # a busy process keeps the turn for the time of so many hand-overs while others wait
 # All times are seconds. None of them matters for safety.
 _ROUND: Final = 0.25  # for the slices of all processes in the queue together
 #: A process is busy if it begins its next transaction sooner than a hand-over would take. That time is within these bounds.
@@ -83,6 +83,8 @@ class _Place:
     #: Whether it waits, or has just waited. Otherwise it may have given up, so others may pass it.
     coming: bool = False
     waited: bool = False
+    #: Whether a commit of another process has caused its last refusal.
+    overtaken: bool = False
 
 
 class _Shared:
@@ -183,12 +185,12 @@ class _Turns:
         with self._lock:
             if turn.order() <= self.turn.order():
                 return
-            self.turn = turn
+            before, self.turn = self.turn, turn
             asked = turn.holder == self.owner and turn.asked
             self._asked_at = min(self._asked_at, monotonic()) if asked else math.inf
             if self._places:
                 self._changed.notify_all()
-            if asked:
+            if asked and (before.holder, before.asked, before.busy) != (turn.holder, True, turn.busy):
                 self._process.wake()
 
     def _first(self) -> object:
@@ -214,7 +216,7 @@ class _Turns:
             self.active, place.until = who, math.inf
         got = False
         try:
-            got = self._claim(base, 0 if place.waited else _SILENT)
+            got = self._claim(base, place.waited)
         finally:
             with self._lock:
                 if got:
@@ -222,14 +224,15 @@ class _Turns:
                     self._places.pop(who, None)
                 else:
                     self.active, place.until, place.coming = None, monotonic() + _GONE, False
+                    place.overtaken = self.turn.base != base
                     self._changed.notify_all()
-                if not got or self.turn.asked:
                     self._process.wake()
         return got
 
-    def _claim(self, base: bytes, patience: float) -> bool:
+    def _claim(self, base: bytes, waited: bool) -> bool:
         """Waits until the process has the turn, or another transaction is in the way, or the holder is silent."""
-        fresh, until = False, math.inf  # whether `turn` is newer than this call
+        fresh = waited and self._queued()  # whether `turn` is new enough; after a wait, SQLite has just read
+        until, patience = math.inf, 0 if waited else _SILENT
         while True:
             with self._lock:
                 self._changed.wait_for(lambda: not self._leaving, _JOIN)
@@ -270,16 +273,21 @@ class _Turns:
             place = self._places.setdefault(who, _Place())
             # SQLite begins with very short waits, and each further attempt costs a read.
             until = monotonic() + (seconds if place.waited else max(seconds, _LONG))
+            round_ends = monotonic() + _ROUND if place.overtaken and not place.waited else until
             place.until, place.coming, place.waited = until + _COMING, True, True
             try:
                 self._changed.wait_for(has_come, until - monotonic())
+                self._changed.wait_for(lambda: has_come() or self.turn.busy, round_ends - monotonic())
             finally:
                 place.until = monotonic() + _COMING
 
-    def keeps(self) -> bool:
-        """Returns whether the process should keep the turn after this transaction, although others may wait."""
+    def keeps(self, *, commits: bool = False) -> bool:
+        """Returns whether the process should keep the turn after this transaction, although others may wait.
+
+        A commit hands the turn on at no cost. So it does that if the slice may end while it is under way.
+        """
         with self._lock:
-            seconds = min(_SLICE * self._linger, _ROUND / max(len(self.turn.queue), 1))
+            seconds = min(_SLICE * self._linger, _ROUND / max(len(self.turn.queue), 1)) - commits * self._linger
             return (self._quick or self._first() is not None) and monotonic() < self._asked_at + seconds
 
     def end(self, who: object) -> None:
@@ -289,7 +297,7 @@ class _Turns:
         """
         with self._lock:
             self._changed.notify_all()
-            if self.turn.asked:
+            if self.turn.asked and (self.turn.busy or self.active is not who or not self.keeps()):
                 self._process.wake()
             self._places.pop(who, None)
             if self.active is not who:
@@ -377,8 +385,8 @@ class _Turns:
                 due = max(self._renewed_at, self._asked_at if holds else 0) + self._lease / 4
                 if busy and turn.queue and not turn.busy:
                     due = min(due, max(self._asked_at, self._ended_at) + _LONG)
-                if now < due:  # a connection that waits may give up without a word
-                    return min(due, needed, now + _COMING)
+                if now < due:  # a connection may give up its wait, or end a short transaction, without a word
+                    return min(due, needed, now + (self._linger if holds and not turn.busy else _COMING))
         if leaves:
             self.leave()
         else:
@@ -532,7 +540,10 @@ class Session:
         return self._live().turns.take(self, base)
 
     def wait_for_turn(self, seconds: float) -> None:
-        """Waits until :meth:`take_turn` is worth another call, or for ``seconds``. The first wait may take 0.05 s."""
+        """Waits until :meth:`take_turn` is worth another call, or for ``seconds``.
+
+        The first wait may take 0.05 s, or 0.25 s while other processes commit short transactions.
+        """
         self._live().turns.wait(self, seconds)
 
     def end_turn(self) -> None:
@@ -563,7 +574,7 @@ class Session:
                     return base
                 part = waiting[: shared.most_pages]
                 packed, new_size = pack(part), size if len(part) == len(waiting) else None
-                command = Database.write(turns.owner, onto, packed, new_size, turns.keeps())
+                command = Database.write(turns.owner, onto, packed, new_size, turns.keeps(commits=True))
                 sent = new_size is not None
                 try:
                     outcome, after = shared.group.execute(command, timeout=_COMMIT)

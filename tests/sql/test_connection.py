@@ -100,6 +100,17 @@ COMMITS: list[Callable[[sqlite3.Connection], object]] = [
 ]
 
 
+def test_a_small_commit_sends_one_page(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    db, other, sent, pack = table(site, 1), site.connect(), [], session.pack
+    assert values(other) == [1]
+    monkeypatch.setattr(session, "pack", lambda changes: sent.extend(changes) or pack(changes))
+    with db:
+        db.execute("update t set v = 2")
+    assert [number for number, _, _ in sent] == [1]
+    assert values(other) == [2]
+    assert db.serialize() == other.serialize()
+
+
 def test_each_way_to_commit_raises_the_reason(site: Site, caplog: pytest.LogCaptureFixture) -> None:
     db = table(site, "a")
     for number, commit in enumerate(COMMITS):
