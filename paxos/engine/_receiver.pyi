@@ -1,18 +1,20 @@
 """The fast path: from the caller of a proposal to the engine, and from the engine to the state machine."""
 
 from collections.abc import Callable, Sequence
-from typing import Any, TypeVar
+from typing import Any, TypeAlias, TypeVar
 
 from typing_extensions import disjoint_base
 
 from paxos.engine._meter import Meter
 from paxos.engine._timeline import Timeline
+from paxos.engine.events import Settled
 from paxos.machine._checksums import Tally
 
 __test__: dict[str, str]
 _E = TypeVar("_E", bound=BaseException)
 _R = TypeVar("_R")
 _T = TypeVar("_T")
+_AfterValues: TypeAlias = Callable[[int, int, list[bytes], list[object]], object]
 
 def plain_size(values: list[Any]) -> int:
     """Returns the number of bytes that the values take in a chunk, or -1 unless they all have the type ``bytes``."""
@@ -60,7 +62,7 @@ class Receiver:
     """
 
     def __init__(
-        self, callers: Callers, timeline: Timeline, tally: Tally, typed: bool, after_values: Callable[[], object] | None
+        self, callers: Callers, timeline: Timeline, tally: Tally, typed: bool, after_values: _AfterValues | None
     ) -> None:
         """``tally`` gets all results. ``typed`` says whether the first state machine takes commands."""
     #: Whether the next chosen instance may take the fast path. False while something else has to happen first.
@@ -83,12 +85,15 @@ class Receiver:
     calls: Any
     #: Gets the steady time of each instance with a stamp, before its values. None: the group has no keys and no timer.
     after_stamp: Callable[[int], object] | None
-    #: Is called after the values of each instance. None: the group has no timer.
-    after_values: Callable[[], object] | None
+    #: Gets each instance after its values: its number, chain checksum, values and results. None: no timer, and no marks.
+    after_values: _AfterValues | None
     def timed(self, apply: Callable[[int, _R], _T], instance: int, runs: _R) -> _T:
         """Returns ``apply(instance, runs)``, and tells the meter how long it took."""
-    def raised(self, instance: int, values: list[bytes], place: int | None, error: BaseException) -> None:
+    def raised(
+        self, instance: int, values: list[bytes], place: int | None, error: BaseException, settled: Settled
+    ) -> None:
         """Called after the state machine could not apply an instance on the fast path.
 
         ``values`` also has the records. ``place`` is the index of the value that caused the error, if it is known.
+        ``settled`` has the callers that still wait.
         """

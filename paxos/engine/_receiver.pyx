@@ -4,7 +4,7 @@
 In a node with many groups, most instances have one value. So the cost of an instance counts more than that of a value.
 Most instances have only values for the only state machine of their group, plain or in batches of ``execute``, and nothing
 else happens in the group. A Receiver applies such an instance at once: without an event object, and without a call of Python
-code of this library, unless the group has keys or a timer.
+code of this library, unless the group has keys, a timer or marks.
 All other events take the general path, through Group.handle.
 """
 
@@ -191,7 +191,7 @@ cdef class Receiver:
         self.machine = callers.machine
         self.applied = self.since = -1
 
-    def raised(self, instance, values, place, error):
+    def raised(self, instance, values, place, error, settled):
         raise NotImplementedError
 
     def timed(self, apply, instance, runs):
@@ -263,12 +263,13 @@ cdef class Receiver:
                                 f"instance {e.instance}")
             self.tally.add(e.instance, self.machine, results, self.typed)
             if self.after_values is not None:
-                self.after_values()
+                self.after_values(e.instance, e.a, entries, results)
             if places is not None:
                 answers = self.calls.leave(results)
         except BaseException as error:
             self.applying = False
-            self.raised(e.instance, entries, place if place is None or places is None else _place(places, place), error)
+            place = place if place is None or places is None else _place(places, place)
+            self.raised(e.instance, entries, place, error, _own_chunks(d, e.value.data, end))
             return 0
         self.applying = False
         self.applied = <int64_t>e.instance
@@ -312,6 +313,23 @@ cdef class Receiver:
                     values += entries[first:at + head.count]
             at += head.count
         return values
+
+
+cdef list _own_chunks(const Queues *d, const uint8_t *p, const uint8_t *end):
+    """Returns the proposals of this process from `p` to `end`, in the form of `Chosen.settled`."""
+    cdef list settled = []
+    cdef ChunkHead head
+    cdef uint32_t machine = 0
+    cdef Py_ssize_t run = -1, start = 0
+    while p < end:
+        memcpy(&head, p, sizeof(ChunkHead))
+        p += sizeof(ChunkHead) + head.size
+        if run < 0 or head.machine != machine:
+            machine, run, start = head.machine, run + 1, 0
+        if own_chunk(d, &head):
+            settled.append((head.seq, run, start, head.count))
+        start += head.count
+    return settled
 
 
 cdef object _place(list places, index):

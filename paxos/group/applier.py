@@ -8,6 +8,7 @@ import threading
 from collections.abc import Callable, MutableMapping, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from functools import partial
+from types import MethodType
 from typing import Any, ClassVar, Final, TypeVar
 
 from paxos.alarm import Alarms, ends_process
@@ -34,7 +35,7 @@ from paxos.machine.statemachine import StateMachine, stores_state
 from paxos.system.answers import Runs
 from paxos.system.folders import SET_ASIDE
 from paxos.system.machines import Machines
-from paxos.system.marks import REPAIRS, MarkedMachines
+from paxos.system.marks import REPAIRS, MarkedMachines, watched
 from paxos.system.records import Check
 from paxos.system.results import OtherResults, ways_on
 from paxos.system.schemas import Code, SchemaPending
@@ -82,7 +83,8 @@ class Applier(Receiver):
     ) -> None:
         typed = proposals.machines[proposals.machine].commands_of is not None
         agreed = machines.agreed
-        after_values = agreed.plan_wake if agreed.has_timers else None
+        marked = machines if isinstance(machines, MarkedMachines) else None
+        after_values = self._commit if marked is not None else agreed.plan_wake if agreed.has_timers else None
         super().__init__(proposals, agreed.times, machines.results.tally, typed, after_values)
         self._engine = engine
         self.state = state
@@ -109,9 +111,10 @@ class Applier(Receiver):
         #: The other thread on which a method of the state machines runs now, or None.
         self.thread: threading.Thread | None = None
         #: The same object as ``machines`` if a state machine has marks, else None.
-        self.marked = machines if isinstance(machines, MarkedMachines) else None
-        if len(proposals.machines) == 1 and self.marked is None:
-            self.apply_batch = proposals.machines[self.machine].apply_batch
+        self.marked = marked
+        if len(proposals.machines) == 1:
+            machine = proposals.machines[self.machine]
+            self.apply_batch = machine.apply_batch if marked is None else MethodType(_apply_watched, machine)
 
     # -- the thread of the state machines
 
@@ -328,14 +331,15 @@ class Applier(Receiver):
     def open_fast_path(self) -> None:
         """Lets the engine apply the next instances itself, if they need no work of the library; see Receiver."""
         if self.apply_batch is not None and self.state.serves and self.machines.agreed.plain and not self._rewinding:
-            if self.suspended or self._unanswered:
+            if self.suspended or self._unanswered or (self.marked is not None and not self.marked.plain):
                 return
             self.since = max(self.machines.last.values())
             system = self.machines.system
             self.calls = None if system.parts else system.callers  # on the general path, a batch lets old parts expire
             agreed = system.agreed
             if agreed.has_timers:
-                self.after_stamp = agreed.pass_time
+                pass_time = agreed.pass_time
+                self.after_stamp = pass_time if self.marked is None else partial(watched, pass_time)
             else:
                 self.after_stamp = agreed.keys.forget if agreed.keys else None  # only the general path adds keys
             self.fast_path = not self.machines.skips.instances
@@ -344,12 +348,22 @@ class Applier(Receiver):
         """Makes the next instances arrive as events."""
         self.fast_path = False
 
-    def raised(self, instance: int, values: list[bytes], place: int | None, error: BaseException) -> None:
+    def _commit(self, instance: int, chain: int, values: list[bytes], results: list[object]) -> None:
+        """Ends an instance of a state machine with marks on the fast path."""
+        assert self.marked is not None
+        if not self.marked.commit_applied(instance, chain, values, results):
+            self.fast_path = False
+
+    def raised(
+        self, instance: int, values: list[bytes], place: int | None, error: BaseException, settled: Settled
+    ) -> None:
         if place is not None:
             self.machines.blame(instance, place, values[place])
+        if self.marked is not None:
+            self.marked.note_begun(instance)
         self.machines.complete_table(instance, ())  # an instance on the fast path has no records about the cluster
         self._engine.poke()  # the fast path brings no event, but the group must do its due work after a failure
-        self._apply_failed(instance, error)
+        self._not_applied(instance, error, settled)
 
     # -- the general path
 
@@ -368,10 +382,7 @@ class Applier(Receiver):
             apply = self.machines.apply if self.marked is None else partial(self.marked.apply_marked, chain)
             results = self.timed(apply, instance, runs)
         except BaseException as error:
-            if self.damaged(error):
-                self.pass_over(instance, settled)
-                return
-            self._apply_failed(instance, error)
+            self._not_applied(instance, error, settled)
             return
         finally:
             self.applying = False
@@ -420,6 +431,12 @@ class Applier(Receiver):
     def table_applied(self) -> int:
         """The last instance whose records the table of groups has."""
         return self.applied if self.state.table_at is None else self.state.table_at
+
+    def _not_applied(self, instance: int, error: BaseException, settled: Settled) -> None:
+        if self.damaged(error):
+            self.pass_over(instance, settled)
+        else:
+            self._apply_failed(instance, error)
 
     def _apply_failed(self, instance: int, error: BaseException) -> None:
         if isinstance(error, OtherResults):
@@ -681,6 +698,10 @@ class Applier(Receiver):
                 self.damaged(error)
             else:
                 self._note_progress(self.marked)
+
+
+def _apply_watched(machine: StateMachine, instance: int, values: Sequence[bytes]) -> Sequence[object]:
+    return watched(machine.apply_batch, instance, values)
 
 
 class Reader(StateMachine):

@@ -301,10 +301,7 @@ class ThreadApplier(Applier):
                 self._applied(instance, chain, results, settled)
                 return
             assert error is not None
-            if self.damaged(error):
-                self.pass_over(instance, settled)
-            else:
-                self._apply_failed(instance, error)
+            self._not_applied(instance, error, settled)
 
         apply = self.machines.apply if self.marked is None else partial(self.marked.apply_marked, chain)
         self.run(partial(self.timed, apply, instance, runs), done)

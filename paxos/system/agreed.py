@@ -269,8 +269,8 @@ class Agreed:
         if self._with_timers and self._context.instance >= max(self._last.values(), default=-1):
             self.plan_wake()
 
-    def plan_wake(self) -> None:
-        """Sets ``due``. Call this after each instance of a group with timers."""
+    def plan_wake(self, *_instance: object) -> None:
+        """Sets ``due``. Call this after each instance of a group with timers. It needs no arguments."""
         first = _NEVER
         for machine in self._with_timers.values():
             if (at := _wake_at(machine)) < first:

@@ -19,7 +19,7 @@ from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Mu
 from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import Final, TypeVar
 
 import msgspec
 
@@ -38,7 +38,9 @@ from paxos.system.records import SYSTEM
 from paxos.system.results import Results
 from paxos.system.skip_list import SkipList
 
-__all__ = ["REPAIRS", "MarkedMachines"]
+__all__ = ["REPAIRS", "MarkedMachines", "watched"]
+
+T = TypeVar("T")
 
 FORMAT: Final = 1
 #: A mark gets the system state after this many bytes of values and marks, and after twice the size of that state.
@@ -106,6 +108,8 @@ class _Files:
         self.openings = 0
         #: The marks that a new state has got. None: the state is not new, or has given enough marks back.
         self.given: dict[int, bytes] | None = None
+        #: Those of the present instance.
+        self.events: list[_Event] = []
 
     def open(self) -> None:
         self.openings += 1
@@ -192,6 +196,7 @@ class MarkedMachines(Machines):
         self.damage: DamagedState | None = None
         #: The times at which the last damages were found.
         self.repairs: tuple[int, ...] = ()
+        self._begun = -1  # the last instance that has begun on the general path, or has failed on the fast path
         self._rebuilds = False  # whether the replay is building the state again
         self._lacks_checkpoint = False  # whether the state machines in memory have yet to go back
         self._lock = threading.Lock()  # protects the next two fields
@@ -302,38 +307,61 @@ class MarkedMachines(Machines):
     def apply_marked(self, chain: int, instance: int, runs: Runs) -> list[Sequence[object]]:
         """Is ``apply``, but also commits the instance. Raises DamagedState if a stored state does not fit the log."""
         present, last = self._present, self._last
+        self._prepare_marks()
+        for id_, files in self._files.items():
+            files.events = []  # a failed instance may have left some
+            if instance > last[id_]:
+                present[id_] = self._new_mark(id_, instance, chain, [])
+            else:
+                present[id_] = self._stored_mark(id_, instance, chain)
+        self._begun = instance
+        whole = self._whole() if self._until_whole <= 0 and instance > max(last.values()) else b""
+        caught_damage()
+        results = self.apply(instance, runs)
+        try:
+            _raise_caught()
+            self._commit_all(instance, sum([sum(map(len, values)) for _, values in runs]), whole)
+        except BaseException:
+            self.complete_table(instance, ())
+            raise
+        return results
+
+    @property
+    def plain(self) -> bool:
+        """Whether the next instance may take the fast path. It then needs no stored mark, and its mark no system state."""
+        return self.goal < 0 and self._until_whole > 0
+
+    def commit_applied(self, instance: int, chain: int, values: list[bytes], results: list[object]) -> bool:
+        """Commits an instance that the fast path has given to the only state machine. Returns ``plain``."""
+        self._prepare_marks()
+        if self.agreed.has_timers:
+            watched(self.agreed.plan_wake)
+        (id_,) = self._files
+        mark = self._present[id_] = self._new_mark(id_, instance, chain, None)
+        self._keep_results(mark, results)
+        self._commit_all(instance, sum(map(len, values)), b"")
+        return self.plain
+
+    def note_begun(self, instance: int) -> None:
+        """Call this after an instance has failed on the fast path. A repair has not ended before it is applied."""
+        self._begun = instance
+
+    def _prepare_marks(self) -> None:
         if (found := self.results.take_damage()) is not None:
             raise found
         if self._lacks_checkpoint:
             raise DamagedState("the checkpoint for its repair cannot be used")
         if not self._signature and self._engine.node.formed():
             self._signature = bytes.fromhex(self._engine.node.signature())
-        for id_ in self._files:
-            if instance > last[id_]:
-                present[id_] = self._new_mark(id_, instance, chain, [])
-            else:
-                present[id_] = self._stored_mark(id_, instance, chain)
-        whole = self._whole() if self._until_whole <= 0 and instance > max(last.values()) else b""
-        caught_damage()
-        results = self.apply(instance, runs)
-        try:
-            if (caught := caught_damage()) is not None:  # a command has made a result of it
-                raise caught
-            self._commit_all(instance, runs, whole)
-        except BaseException:
-            self.complete_table(instance, ())
-            raise
-        return results
 
-    def _commit_all(self, instance: int, runs: Runs, whole: bytes) -> None:
+    def _commit_all(self, instance: int, size: int, whole: bytes) -> None:
         if whole:
             self._oldest = instance
-        weight = EACH_INSTANCE
-        for _, values in runs:
-            weight += sum(map(len, values))
+        weight = EACH_INSTANCE + size
         for id_, mark in self._present.items():
             if instance > self._last[id_]:
-                mark.system = whole
+                files = self._files[id_]
+                mark.system, mark.events, files.events = whole, files.events, []
                 weight += self._commit(mark) - len(whole)
         self._until_whole -= weight
 
@@ -398,19 +426,22 @@ class MarkedMachines(Machines):
                 self.results.add_total(mark.total if mark.revision == self.results.revision else None)
             return [_result(kept) for kept in mark.results]
         results = super()._apply_one(id_, instance, values)
+        self._keep_results(mark, results)
+        return results
+
+    def _keep_results(self, mark: Mark, results: Sequence[object]) -> None:
         mark.results = [each if type(each) is bytes and len(each) <= MAX_RESULT else _kept(each) for each in results]
         if self.results.revision is not None:
             tally = Tally(True)  # that of the group also counts events, which a replay adds by themselves
-            tally.add(instance, id_, list(results), self._machines[id_].commands_of is not None)
+            tally.add(mark.instance, mark.machine, list(results), self._machines[mark.machine].commands_of is not None)
             mark.revision, mark.total = self.results.revision, tally.total
-        return results
 
     def _emit(self, id_: int, topic: bytes, data: bytes) -> None:
         if self._due_events:
             self._emit_stored()
         self.system.events.add(id_, topic, data)
-        if (mark := self._present.get(id_)) is not None:
-            mark.events.append((self.system.events.end, topic, data))
+        if (files := self._files.get(id_)) is not None:
+            files.events.append((self.system.events.end, topic, data))
 
     def _emit_stored(self) -> None:
         """Adds the stored events whose turn has come. Other state machines may emit between them."""
@@ -480,8 +511,7 @@ class MarkedMachines(Machines):
     def start_again(self, applied: int) -> None:
         """Goes back to the time before instance 0. State machines in memory must then restore a checkpoint."""
         # Reads have seen the instances up to `applied`. The table of groups may also have the one that has failed.
-        begun = [mark.instance for mark in self._present.values()]
-        self.goal = max(applied, *begun, self.goal if self._rebuilds else 0)
+        self.goal = max(applied, self._begun, self.goal if self._rebuilds else 0)
         self.damage, self._rebuilds, self._lacks_checkpoint = None, True, self.has_memory
         if self._table is not None:
             self.system.use_table(GroupTable())  # the other groups go on, so their table must not go back
@@ -552,6 +582,19 @@ class MarkedMachines(Machines):
             except Exception as error:  # the node must still close all else
                 self._alarms.log(logging.ERROR, "close_files() has raised %r", error)
         self.ended = True
+
+
+def watched(method: Callable[..., T], *arguments: object) -> T:
+    """Calls a state machine. Raises a DamagedState that it has caught."""
+    caught_damage()
+    result = method(*arguments)
+    _raise_caught()
+    return result
+
+
+def _raise_caught() -> None:
+    if (caught := caught_damage()) is not None:  # a command has made a result of it
+        raise caught
 
 
 def _error_on_a_thread(function: Callable[[], object]) -> Exception | None:

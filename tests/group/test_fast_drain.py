@@ -85,7 +85,7 @@ def test_a_drain_without_values_does_the_other_work() -> None:
 
 def test_a_failure_after_some_values_does_the_other_work() -> None:
     f = First()
-    f.meanwhile.side_effect = lambda: f.first.applier.raised(1, [b"a"], 0, ValueError())
+    f.meanwhile.side_effect = lambda: f.first.applier.raised(1, [b"a"], 0, ValueError(), ())
     assert f.goes_on()
 
 

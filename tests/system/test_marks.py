@@ -637,6 +637,28 @@ def test_a_damaged_state_is_built_again(machine: Any, method: str, nodes: int, c
     simulate(story, machine, kinds={"notes": machine}, nodes=nodes)
 
 
+def test_the_fast_path_leaves_whole_marks_and_repairs_to_the_general_one(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(cluster, "WHOLE_AFTER", [10 * marks.EACH_INSTANCE])
+
+    async def story(sim: SimCluster) -> None:
+        node, general = sim.node(1), []
+        await node.execute(Notes.add("first"), timeout=WAIT)
+        apply = marks.MarkedMachines.apply_marked
+        monkeypatch.setattr(marks.MarkedMachines, "apply_marked", lambda *all_: general.append(1) or apply(*all_))
+        for _ in range(40):
+            await node.propose(Notes.add("a"), timeout=WAIT)
+        assert len(general) < 10
+        assert len(stored(sim.machine(1).directory)) < 20
+        for count in 44, 47:  # only one of two instances in a row can get the system state
+            sim.machine(1).damage = "commit_instance"
+            calls = [node.propose(Notes.add("b"), timeout=WAIT), node.execute(Notes.add("c"), timeout=WAIT)]
+            calls.append(node.propose(Notes.add("d"), timeout=WAIT))
+            assert sorted([await call for call in calls]) == [count - 2, count - 1, count]
+            await node.read(Notes.texts(), timeout=WAIT)
+
+    simulate(story, Notes, nodes=1, check_results=False)
+
+
 @pytest.mark.parametrize("machine", [Table, *proofs(ThreadTable)])
 def test_repairs_have_an_end(machine: Any) -> None:
     class Hopeless(machine):  # type: ignore[misc]
