@@ -689,13 +689,13 @@ class Careless(Table):
         return "failed"
 
 
-@pytest.mark.parametrize("method", ["insert", "select"])
-def test_damage_that_the_state_machine_catches_is_no_result(method: str) -> None:
+@pytest.mark.parametrize(("method", "key"), [("insert", None), ("insert", "takes the general path"), ("select", None)])
+def test_damage_that_the_state_machine_catches_is_no_result(method: str, key: str | None) -> None:
     async def story(sim: SimCluster) -> None:
         sim.cluster.compare = lambda *_: None  # type: ignore[method-assign]
         await sim.execute(b"a")
         sim.machine(1).damage = method
-        assert await sim.node(1).execute(b"b", timeout=WAIT) == 2
+        assert await sim.node(1).execute(b"b", key=key, timeout=WAIT) == 2
         with contextlib.suppress(paxos.NotAvailable):
             assert await sim.node(1).read(None, timeout=WAIT) == [b"a", b"b"]
         assert await sim.node(1).read(None, timeout=WAIT) == [b"a", b"b"]
