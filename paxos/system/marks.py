@@ -196,7 +196,6 @@ class MarkedMachines(Machines):
         self.damage: DamagedState | None = None
         #: The times at which the last damages were found.
         self.repairs: tuple[int, ...] = ()
-        self._begun = -1  # the last instance that has begun on the general path, or has failed on the fast path
         self._rebuilds = False  # whether the replay is building the state again
         self._lacks_checkpoint = False  # whether the state machines in memory have yet to go back
         self._lock = threading.Lock()  # protects the next two fields
@@ -314,7 +313,6 @@ class MarkedMachines(Machines):
                 present[id_] = self._new_mark(id_, instance, chain, [])
             else:
                 present[id_] = self._stored_mark(id_, instance, chain)
-        self._begun = instance
         whole = self._whole() if self._until_whole <= 0 and instance > max(last.values()) else b""
         caught_damage()
         results = self.apply(instance, runs)
@@ -344,7 +342,7 @@ class MarkedMachines(Machines):
 
     def note_begun(self, instance: int) -> None:
         """Call this after an instance has failed on the fast path. A repair has not ended before it is applied."""
-        self._begun = instance
+        self._present.update({id_: self._new_mark(id_, instance, 0, None) for id_ in self._files})
 
     def _prepare_marks(self) -> None:
         if (found := self.results.take_damage()) is not None:
@@ -511,7 +509,8 @@ class MarkedMachines(Machines):
     def start_again(self, applied: int) -> None:
         """Goes back to the time before instance 0. State machines in memory must then restore a checkpoint."""
         # Reads have seen the instances up to `applied`. The table of groups may also have the one that has failed.
-        self.goal = max(applied, self._begun, self.goal if self._rebuilds else 0)
+        begun = [mark.instance for mark in self._present.values()]
+        self.goal = max(applied, *begun, self.goal if self._rebuilds else 0)
         self.damage, self._rebuilds, self._lacks_checkpoint = None, True, self.has_memory
         if self._table is not None:
             self.system.use_table(GroupTable())  # the other groups go on, so their table must not go back

@@ -85,7 +85,7 @@ MARKS: Final[tuple[Mutant, ...]] = (
         "repaired-state-is-read-early",
         "58: a stale read sees a state that has gone back",
         "system/marks.py:start_again",
-        "max(applied, self._begun, self.goal if self._rebuilds else 0)",
+        "max(applied, *begun, self.goal if self._rebuilds else 0)",
         "0",
         hunt="test system/test_marks.py::test_a_damaged_state_is_built_again",
     ),
