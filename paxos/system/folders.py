@@ -4,7 +4,7 @@ state/<machine>/              a state machine of the first group
 group-<id>/state/<machine>/   a state machine of a named group
 .../<machine>.restoring       says that the folder beside it holds no state, because a restore has not ended
 set-aside/<number>/           a folder that the node no longer trusts, as state/, with the reason in why.txt
-    discarded/<number>/           a folder of a group that has left this node, until it is deleted
+discarded/<number>/           a folder of a group that has left this node, until it is deleted
 """
 
 from __future__ import annotations
