@@ -94,7 +94,7 @@ class _Shared:
         self.title = f"the database {name!r} at {address}"
         self.group = client.group(name) if name else client
         self._process, self.turns = process, _Turns(process, self, lease)
-        #: Whether the group was dropped. New sessions then need another object.
+        #: Whether the group was dropped. New sessions then need another object, and nobody keeps the turns of this one.
         self.gone = False
         self.most_pages = MOST_PAGES
         self._last = b"", Location("", 0)
@@ -115,13 +115,19 @@ class _Shared:
         """Whether all sessions need another object: after a fork, or after :func:`disconnect`."""
         return _process.get(os.getpid()) is not self._process
 
-    def locate(self, stale: bool) -> Location:
+    def _ask(self, stale: bool) -> bytes:
         try:
             # As bytes, the query takes the shortest path, and an answer that has not changed needs no decoding.
-            answer = self.group.read(_LOCATE.data, consistency="stale" if stale else "linearizable")
+            answer: bytes = self.group.read(_LOCATE.data, consistency="stale" if stale else "linearizable")
         except UnknownGroup:
+            if stale:  # a node with a new disk knows no group at first, so only the cluster can tell of a drop
+                return self._ask(False)
             self.gone = True
             raise
+        return answer
+
+    def locate(self, stale: bool) -> Location:
+        answer = self._ask(stale)
         known, location = self._last
         if answer != known:
             name, turn = _located(_LOCATE.method.result(answer))
@@ -141,7 +147,7 @@ class _Shared:
                     return True
                 os.stat(path)  # it may have gone meanwhile
         except (FileNotFoundError, NotADirectoryError):
-            if _located(self.group.read(_LOCATE, consistency="stale"))[0] != os.fsencode(path):
+            if _located(_LOCATE.method.result(self._ask(True)))[0] != os.fsencode(path):
                 return False
             raise ConfigError(
                 f"this process does not see the file {path} of {self.title}. If the node runs in another container, mount its "
@@ -571,6 +577,10 @@ class Session:
             while True:
                 waiting += islice(pages, max(shared.most_pages + 1 - len(waiting), 0))
                 if not waiting and size == turn.size:
+                    # No value travels, so no node compares the base. The same writes might change a newer state.
+                    shared.locate(False)
+                    if turns.turn.base != base:
+                        raise NotCommitted(f"not committed: {_REFUSALS[Outcome.OUTDATED]}")
                     return base
                 part = waiting[: shared.most_pages]
                 packed, new_size = pack(part), size if len(part) == len(waiting) else None

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import math
 import os
 import sqlite3
 import subprocess
@@ -16,6 +17,7 @@ import pytest
 import paxos
 from nodes import DEADLINE, PATIENT, book
 from paxos.metrics import Collector
+from paxos.node.groups import Groups
 from paxos.sql import Database, MayBeCommitted, NotCommitted, session
 from paxos.sql.protocol import MOST_PAGES, PAGE, ZEROS
 from paxos.sql.session import Session
@@ -193,6 +195,18 @@ def test_a_failed_commit_says_what_is_known(site: Site, monkeypatch: pytest.Monk
             each.commit(base, len(changes) + 1, changes)
 
 
+def test_a_commit_without_a_difference_needs_the_newest_state(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    each = site.session()
+    increase(each)
+    base, (page,) = view(each)
+    assert each.commit(base, 1, [(0, page, page)]) == base
+    monkeypatch.setattr(each._shared.turns, "tend", lambda: math.inf)  # the events are late
+    site.node.group("shop").execute(Database.leave(site.turn().holder))
+    increase(site.session(1))
+    with pytest.raises(NotCommitted, match="has changed since"):
+        each.commit(base, 1, [(0, page, page)])
+
+
 @pytest.mark.proof
 def test_a_commit_outlasts_a_restart_of_the_node(site: Site) -> None:
     each = site.session()
@@ -316,6 +330,22 @@ def test_wrong_addresses_and_groups_are_named(site: Site, monkeypatch: pytest.Mo
     os.unlink(site.session().locate(False).path)
     with pytest.raises(paxos.ConfigError, match="mount its data directory"):
         site.session(1)
+
+
+def test_a_process_keeps_its_turns_if_its_node_has_not_heard_of_the_group(site: Site) -> None:
+    """A node with a new disk serves clients before it has the table of groups."""
+    each, get = site.session(), Groups.get
+    increase(each)
+
+    def unknown(*_: object) -> None:
+        site.patch.setattr(Groups, "get", get)
+        raise paxos.UnknownGroup("this node has not caught up")
+
+    site.patch.setattr(Groups, "get", unknown)
+    assert each.locate(True).position == 1
+    assert Groups.get is get
+    site.node.group("shop").execute(Database.take(7, LONG))
+    wait_until(lambda: site.turn().holder == 7, "the hand-over")
 
 
 @pytest.mark.proof
