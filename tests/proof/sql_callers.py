@@ -114,6 +114,8 @@ class Caller:
             one.outcome = NOT_COMMITTED if one.kind == "rollback" else ACKNOWLEDGED
         elif isinstance(error, paxos.sql.MayBeCommitted):
             one.outcome = UNKNOWN
+        elif isinstance(error.__cause__, paxos.UnknownGroup):  # no fault drops the database
+            one.outcome, one.error = BROKEN, "".join(traceback.format_exception(error))
         elif isinstance(error, paxos.sql.NotCommitted | paxos.sql.Unavailable) or str(error) == "database is locked":
             one.outcome = NOT_COMMITTED
         elif one.kind == "stale" and str(error) == "no such table: journal":
@@ -158,7 +160,7 @@ class Caller:
             one.blob = zlib.crc32(db.execute("select data from large").fetchone()[0])
         if one.kind == "audit":
             ((sound,), *_), data = db.execute("pragma integrity_check"), db.serialize()
-            one.audit = sound, int.from_bytes(data[24:28], "big"), hashlib.sha256(data).hexdigest()
+            one.audit = sound, int.from_bytes(data[40:44], "big"), hashlib.sha256(data).hexdigest()
         one.seen = seen
 
     def write(self, db: sqlite3.Connection, one: Transaction) -> None:

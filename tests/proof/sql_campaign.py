@@ -268,7 +268,7 @@ class Campaign:
         self.heal()
 
     def heal(self) -> None:
-        """Starts what is dead. Waits until all nodes vote, and each process commits and gets new data from stale reads."""
+        """Starts what is dead. Waits until all nodes vote, each caller commits, and each process gets new stale reads."""
         self.history.forget()
         known = self.history.writes
         self.cluster.start()
@@ -279,15 +279,12 @@ class Campaign:
                 given |= {"name": name, "pause": self.pause, "audits": not machine.callers}
                 machine.callers[name] = machine.spawn(machine.program(sql_callers.callers, **given))
         self.wait(self.all_vote, "all nodes vote and apply values")
-        names = {name for machine in self.machines for name in machine.callers}
-        for what, done in (
-            ("commit", lambda one: one.writes),
-            ("get new data from a stale read", lambda one: one.kind == "stale" and one.seen > known),
-        ):
-            self.wait(
-                lambda done=done: names <= {one.token.partition(".")[0] for one in self.history.read() if done(one)},
-                f"all processes {what}",
-            )
+        names = [name for machine in self.machines for name in machine.callers]
+        threads = [f"{name}.{number}" for name in names for number in range(THREADS)]
+        self.wait_for_each(threads, lambda one: one.writes, "all callers commit")
+        self.wait_for_each(
+            names, lambda one: one.kind == "stale" and one.seen > known, "all processes get new data from a stale read"
+        )
         for machine in self.machines:
             machine.was_full = False
         self.counts["longest healing, ms"] = max(
@@ -359,7 +356,29 @@ class Campaign:
         while time.monotonic() < end and not any(b'"ended": 0.0' in _last_line(path) for path in files):
             time.sleep(0.002)
 
-    def wait(self, condition: Callable[[], object], what: str) -> None:
+    def wait_for_each(self, names: Sequence[str], done: Callable[[Transaction], object], what: str) -> None:
+        """Waits for a transaction of each of these processes or threads."""
+
+        def missing() -> list[str]:
+            tokens = [one.token for one in self.history.read() if done(one)]
+            return [name for name in names if not any(token.startswith(f"{name}.") for token in tokens)]
+
+        self.wait(lambda: not missing(), what, missing)
+
+    def describe(self, missing: Sequence[str]) -> Iterator[str]:
+        """Yields the last transactions and the stacks of the callers with these names. The outputs get all stacks."""
+        for machine in self.machines:
+            for name, process in machine.callers.items():
+                start = machine.output.stat().st_size
+                process.send_signal(signal.SIGUSR1)
+                time.sleep(0.5)
+                if own := [each for each in missing if each.partition(".")[0] == name]:
+                    yield f"--- waiting for {', '.join(own)} at node {machine.id}; it is {time.monotonic():.1f} now"
+                    for path in sorted(self.cluster.base.glob(f"{name}.*.history")):
+                        yield _last_line(path).decode()[:300]
+                    yield machine.output.read_bytes()[start:].decode(errors="replace")
+
+    def wait(self, condition: Callable[[], object], what: str, missing: Callable[[], list[str]] = list) -> None:
         def check() -> object:
             for machine in self.machines:
                 machine.check_alive()
@@ -373,10 +392,7 @@ class Campaign:
             failed = [one for one in self.history.by_token.values() if one.error and one.began > self.history.since]
             errors = Counter(f"node {one.node}, {one.kind}: {one.error}" for one in failed).most_common(12)
             lines = [str(error), *(f"{count} x {text}" for text, count in errors), *map(Node.last_words, self.machines)]
-            for process in [each for machine in self.machines for each in machine.callers.values()]:
-                process.send_signal(signal.SIGUSR1)  # its stacks go to the output of its machine
-                time.sleep(0.1)
-            raise AssertionError("\n".join(lines)) from None
+            raise AssertionError("\n".join([*lines, *self.describe(missing())])) from None
 
     def say(self, text: str) -> None:
         print(f"{time.strftime('%H:%M:%S')} after {self.history.writes} writes: {text}", flush=True)

@@ -43,7 +43,7 @@ class Transaction:
     """From which account, to which account, and how much."""
     new_blob: int | None = None
     audit: tuple[str, int, str] | None = None
-    """The result of ``integrity_check``, SQLite's count of changes of the file, and a hash of the file."""
+    """The result of ``integrity_check``, SQLite's schema cookie, which each VACUUM raises, and a hash of the file."""
 
     @property
     def writes(self) -> bool:
