@@ -235,8 +235,9 @@ def test_a_query_by_key(report: Report, databases: Databases, tmp_path: Path, pl
                 db.execute(TABLE)
                 db.executemany(INSERT, zip(texts(count)))
         # The client reads in the first group, which must have the same master as the database.
-        with paxos.connect_sync(databases.addresses[databases.nodes.master()]) as first:
-            first.admin.transfer(first.group(databases.name).status().master_id, STEP)
+        if (wanted := client.group(databases.name).status().master_id) != (master := databases.nodes.master()):
+            with paxos.connect_sync(databases.addresses[master]) as first:
+                first.admin.transfer(wanted, STEP)
         databases.nodes.wait_for_idle_logs()
         found = databases.in_turns({
             "plain file": partial(repeat, partial(query, plain), databases.seconds / 2),
