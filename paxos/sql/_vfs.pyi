@@ -17,6 +17,8 @@ class Pages:
 
     #: Until this time of ``time.monotonic``, a read may begin without a call of ``start_reading``.
     trusted_until: float
+    #: The connection whose main file this is, if it is a plain one. Read it only while SQLite runs one of its statements.
+    plain: sqlite3.Connection | None
     @property
     def base(self) -> bytes: ...
     @property
@@ -61,6 +63,9 @@ class Gate:
     SQLite holds its mutex while the layer waits for the GIL, and sqlite3 holds the GIL while it waits for that mutex. A second
     greenlet would even get the mutex, in the middle of the first one's statement.
     """
+
+    #: The main file of the connection, if it is a replicated one.
+    main: Pages | None
 
 def finalize(cursor: sqlite3.Cursor) -> None:
     """Keeps a dying cursor until the present call of its connection has ended. Its reset could repeat a commit."""

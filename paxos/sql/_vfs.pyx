@@ -422,6 +422,7 @@ cdef class Pages:
     cdef int forks
     cdef readonly int level
     cdef void **connection
+    cdef PyObject *borrowed     # see `plain`; a reference would keep the connection open for ever
     cdef char state[BASE]
     cdef readonly int64_t position, size, old_size
     cdef public double trusted_until
@@ -431,6 +432,8 @@ cdef class Pages:
     cdef int64_t block_count
     cdef bint changed
     cdef int early          # the code of a commit in phase one, or NOTFOUND
+    # Python runs during a commit. If it resets a statement of this connection, SQLite commits once more (rule 60).
+    cdef bint committing, repeated, broken
     # What SQLite has cached.
     cdef bint cache_is_old
     cdef char version[16]   # the part of the header by which SQLite decides whether it keeps its cache
@@ -442,6 +445,14 @@ cdef class Pages:
     @property
     def owner(self):
         return <uintptr_t>self.connection[0] if self.connection != NULL else 0
+
+    @property
+    def plain(self):
+        return <object>self.borrowed if self.borrowed != NULL else None
+
+    @plain.setter
+    def plain(self, db):
+        self.borrowed = <PyObject *>db
 
     # -- the store
 
@@ -620,6 +631,8 @@ cdef class Pages:
 
     cdef int write_page(self, const char *data, int amount, int64_t offset) noexcept nogil:
         cdef char page[PAGE]
+        if self.committing or self.broken:
+            return self.call(b"refuse_entered")
         if amount != PAGE or offset % PAGE or (offset == 0 and number_at(data + 16) >> 16 != PAGE):
             return self.call(b"refuse_page_size")
         if offset:
@@ -638,6 +651,8 @@ cdef class Pages:
     cdef int lock(self, int level) noexcept nogil:
         cdef timespec now
         cdef int code = OK
+        if self.broken:
+            return self.call(b"refuse_entered")
         if level == LOCK_SHARED and self.level == LOCK_NONE:
             clock_gettime(CLOCK_MONOTONIC, &now)
             if now.tv_sec + now.tv_nsec * 1e-9 >= self.trusted_until or self.forks != forks or self.look(self.position):
@@ -655,6 +670,8 @@ cdef class Pages:
 
     cdef int unlock(self, int level) noexcept nogil:
         cdef int64_t block
+        if self.committing:     # SQLite unlocks again after the outer commit
+            return OK
         if self.level >= LOCK_RESERVED:
             self.settle(False)
             if self.call(b"stop_writing") != OK:    # a signal that came earlier raises in the first line of Python
@@ -670,24 +687,32 @@ cdef class Pages:
         self.level = min(self.level, level)
         return OK
 
-    cdef int store_changes(self) noexcept nogil:
+    cdef int store_changes(self, bint early) noexcept nogil:
         cdef char zeros[PAGE]
         cdef int64_t number
+        cdef int code
         memset(zeros, 0, PAGE)
         for number in range(self.old_size, self.size):  # SQLite does not write pages that it does not use
             if self.entry(number) == NULL or not self.entry(number).changed:
                 if self.keep(number, zeros) != OK:
                     return IOERR    # after another code, SQLite would keep the changes in its cache
-        return self.call(b"commit")
+        self.committing, self.repeated = True, False
+        code = self.call(b"commit")
+        # SQLite has taken the inner commit for done. So it can neither restore its schema nor go on with phase one.
+        self.committing, self.broken = False, self.repeated and (code != OK or early)
+        return code
 
     cdef int control(self, int operation, void *argument) noexcept nogil:
+        if self.committing and (operation == FCNTL_SYNC or operation == FCNTL_COMMIT_PHASETWO):
+            self.repeated = True
+            return OK
         if operation == FCNTL_COMMIT_PHASETWO:      # unlike FCNTL_SYNC, this is never a part of a rollback (rule 60)
             self.early = NOTFOUND
-            return self.store_changes() if self.changed else OK
+            return self.store_changes(False) if self.changed else OK
         if operation == FCNTL_SYNC and argument != NULL and self.changed:
             # The transaction has a super-journal, so SQLite would ignore an error in phase two. It truncates only then.
             self.size = min(self.size, number_at(self.version + 4))
-            self.early = self.store_changes()
+            self.early = self.store_changes(True)
             return self.early
         if operation == FCNTL_SYNC and self.early == OK:
             # A rollback after that commit leaves a wrong cache. An error makes SQLite drop it.
@@ -757,6 +782,8 @@ cdef int file_close(void *file) noexcept nogil:
     file_unlock(file, LOCK_NONE)
     if (<Pages>(<Handle *>file).pages).call(b"close") != OK:
         (<Pages>(<Handle *>file).pages).call(b"close")
+    (<Pages>(<Handle *>file).pages).connection = NULL   # the object may outlive the connection
+    (<Pages>(<Handle *>file).pages).borrowed = NULL
     with gil:
         Py_DECREF(<object>(<Handle *>file).pages)
     return OK
@@ -848,7 +875,7 @@ cdef int call(object target, const char *method, tuple arguments) noexcept:
         code = BUSY if getattr(target, method.decode())(*arguments) is False else OK
     except BaseException as error:
         failures += 1
-        if hooks.failed(error, failures):
+        if hooks.failed(target, error, failures):
             interruption, interrupted_thread = error, PyThread_get_thread_ident()
     finally:
         depth -= 1
@@ -881,12 +908,15 @@ cdef class Gate:
     cdef object lock
     cdef int calls
     cdef list orphans
+    cdef public Pages main
 
     def __cinit__(self):
         self.lock, self.orphans = threading.RLock(), []
 
     cdef object through(self, method, tuple arguments, dict keywords):
         with self.lock:
+            if self.main is not None and self.main.committing and method is not sqlite3.Cursor.close:
+                raise sqlite3.ProgrammingError("a signal handler or a finalizer cannot use a connection during its commit")
             self.calls += 1
             try:
                 return method(*arguments, **keywords)

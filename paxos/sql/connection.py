@@ -14,10 +14,10 @@ from typing import TYPE_CHECKING, Any, Literal, Self, TypeVar
 from urllib.parse import quote, urlencode
 
 from paxos.sql._vfs import Gate, finalize, guarded, register
-from paxos.sql.file import OPTIONS, File
+from paxos.sql.file import OPTIONS, File, opening
 from paxos.sql.runner import Definitions, Runner
 
-__all__ = ["Connection", "connect", "uri"]
+__all__ = ["Connection", "connect", "mixed", "uri"]
 
 T = TypeVar("T")
 Reads = Literal["linearizable", "stale"]
@@ -39,10 +39,10 @@ def uri(address: str, group: str, *, reads: Reads = "linearizable", **options: A
     """The name of a replicated database for ``sqlite3.connect(name, uri=True)``, or for an ORM.
 
     Call it in each process that uses the name, because it also registers the layer below SQLite. It does not connect.
-    :func:`last_error` must explain the errors of such a connection. Only one thread or greenlet at a time may use it and its
-    cursors, or the process may hang. The garbage collector counts as such a thread, so close each cursor that has rows left.
-    ``factory=paxos.sql.Connection`` lifts these limits. ``ATTACH`` takes the name, too, if the main
-    database is a replicated one.
+    :func:`last_error` must explain the errors of such a connection. It is refused with ``check_same_thread=False`` or under
+    gevent, and cannot write with ``autocommit=False``. Close each cursor that has rows left, or the garbage collector may make
+    a call hang. ``factory=paxos.sql.Connection`` lifts these limits. ``ATTACH`` takes the name, too, if the main database is a
+    replicated one.
 
     :param address: the option ``serve`` of a node on this machine: ``unix:PATH`` or ``HOST:PORT``.
     :param group: the name of a group whose state machine is a :class:`Database`.
@@ -85,13 +85,13 @@ def connect(address: str, group: str, *, reads: Reads = "linearizable", **argume
     :raises sqlite3.NotSupportedError: the SQLite of this Python cannot be reached.
     """
     name = uri(address, group, reads=reads, **{key: arguments.pop(key) for key in OPTIONS if key in arguments})
-    factory = _mixed(arguments.pop("factory", Connection), Connection)
+    factory = mixed(arguments.pop("factory", Connection), Connection)
     db: Connection = sqlite3.connect(name, **{**arguments, "uri": True, "factory": factory})
     return db
 
 
 @functools.lru_cache(256)
-def _mixed(factory: Any, ours: type) -> Any:
+def mixed(factory: Any, ours: type) -> Any:
     """The program's own class of connections or cursors, with the errors of ours."""
     if not isinstance(factory, type) or issubclass(factory, ours):
         return factory
@@ -145,8 +145,8 @@ class Connection(sqlite3.Connection):
     :exc:`Unavailable`. After a drop of the group or a restore from a backup, make a new connection.
 
     Its methods block, so do not call them on the event loop of the node. Threads and greenlets may share it as with a
-    plain file; their calls run one after the other. In a forked child, it connects again by itself, but a transaction of the
-    parent can only be rolled back.
+    plain file; their calls run one after the other. A signal handler cannot use it during its commit. In a forked child,
+    it connects again by itself, but a transaction of the parent can only be rolled back.
 
     The pragmas ``journal_mode``, ``locking_mode``, ``page_size``, ``mmap_size`` and ``synchronous`` have no effect. Changes
     beyond 4 MiB wait for the commit in a temporary file, in the folder that ``SQLITE_TMPDIR`` names. A transaction may also
@@ -168,12 +168,16 @@ class Connection(sqlite3.Connection):
         self._runners: dict[int, Runner] = {}  # by process, because a forked child lacks the thread
         self._definitions: Definitions = {}
         self._arguments = {**dict(zip(_ARGUMENTS, arguments, strict=False)), **keywords}
-        super().__init__(*arguments, **keywords)
+        token = opening.set(self._paxos_gate)
+        try:
+            super().__init__(*arguments, **keywords)
+        finally:
+            opening.reset(token)
 
     if not TYPE_CHECKING:  # the types are those of sqlite3
 
         def cursor(self, factory=Cursor):
-            return super().cursor(Cursor if factory is Cursor else _mixed(factory, Cursor))
+            return super().cursor(Cursor if factory is Cursor else mixed(factory, Cursor))
 
         def execute(self, sql, parameters=(), /):
             return _cursor(self, Cursor).execute(sql, parameters)

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import copy
 import errno
+import functools
 import logging
 import os
 import sqlite3
+import sys
 import threading
 import time
 from asyncio import _get_running_loop  # asyncio exports it; it returns None outside a loop
@@ -15,11 +17,11 @@ from contextvars import ContextVar
 from typing import Any, Final, NamedTuple
 
 from paxos.errors import NotAvailable, PaxosError, UnknownGroup
-from paxos.sql._vfs import Pages, describe, hold, release
+from paxos.sql._vfs import Gate, Pages, describe, hold, release
 from paxos.sql.errors import MayBeCommitted, NotCommitted, Unavailable
 from paxos.sql.session import Session
 
-__all__ = ["OPTIONS", "File", "last_error", "last_writer"]
+__all__ = ["OPTIONS", "File", "last_error", "last_writer", "opening"]
 
 #: The options of a session.
 OPTIONS: Final = ("turn_timeout", "user", "password", "tls_ca", "tls_cert", "tls_key")
@@ -29,6 +31,7 @@ _TRUSTED: Final = 1.0
 _PATIENCE: Final = 5.0
 _PAUSE: Final = 0.02
 _AGAIN: Final = "A connection stays in its history, so make a new one"
+_FACTORY: Final = "Give factory=paxos.sql.Connection to sqlite3.connect, or use paxos.sql.connect"
 _logger: Final = logging.getLogger("paxos.sql")
 
 
@@ -40,6 +43,9 @@ class _Failure(NamedTuple):
 # Each thread, task and greenlet has its own values.
 _failure: Final[ContextVar[_Failure | None]] = ContextVar("paxos-sql-failure", default=None)
 _writer: Final[ContextVar[File]] = ContextVar("paxos-sql-writer")
+_opened: Final[ContextVar[File | None]] = ContextVar("paxos-sql-opened", default=None)
+#: The gate of the :class:`Connection` that is being opened.
+opening: Final[ContextVar[Gate | None]] = ContextVar("paxos-sql-opening", default=None)
 
 
 def last_error() -> BaseException | None:
@@ -142,6 +148,21 @@ os.register_at_fork(after_in_child=_descriptors)
 
 #: By connection: the file that it is writing.
 _writing: Final[dict[int, File]] = {}
+#: By plain connection: its main file.
+_plain: Final[dict[int, File]] = {}
+
+
+@functools.cache
+def _watch_plain_connections() -> None:
+    """Only an audit hook gets the connection from ``sqlite3``. It costs time, so only a process that needs it has it."""
+    sys.addaudithook(_audit)
+
+
+def _audit(event: str, arguments: tuple[Any, ...]) -> None:
+    if event.startswith("sqlite3.connect") and (file := _opened.get()) is not None:
+        _opened.set(None)
+        if event == "sqlite3.connect/handle":  # otherwise the file was attached to an earlier connection
+            file.admit_plain(arguments[0])
 
 
 class File(Pages):
@@ -173,6 +194,23 @@ class File(Pages):
         except PaxosError as error:
             raise _unavailable(f"cannot open the database {group!r} at {self._address}", error) from error
 
+    def admit_plain(self, db: sqlite3.Connection) -> None:
+        def try_it() -> None:  # no attribute tells check_same_thread. With gevent, this runs in a greenlet.
+            try:
+                sqlite3.Connection.cursor(db)
+            except sqlite3.ProgrammingError as error:
+                refusals.append(str(error))
+
+        refusals: list[str] = []
+        (thread := threading.Thread(target=try_it)).start()
+        thread.join()
+        if "same thread" not in "".join(refusals):
+            raise sqlite3.NotSupportedError(
+                f"the process may hang if threads or greenlets share a plain connection to the database {self._group!r}, "
+                f"and check_same_thread=False or gevent allows that. {_FACTORY}"
+            )
+        self.plain, _plain[self.owner] = db, self
+
     @property
     def _inherited(self) -> bool:
         return self._pool is not _descriptors()
@@ -188,6 +226,12 @@ class File(Pages):
             f"the database {self._group!r} can only be attached to a replicated one. Connect to it, and attach the plain file"
         )
 
+    def refuse_entered(self) -> None:
+        raise Unavailable(
+            f"a finalizer or a signal handler has used this connection to the database {self._group!r} during a commit. "
+            "Close it, and make a new one"
+        )
+
     def _let_go(self) -> None:
         self.detach()
         self._path = ""
@@ -195,6 +239,8 @@ class File(Pages):
             self._pool.give_back(self._held)
 
     def close(self) -> None:
+        if _plain.get(self.owner) is self:
+            del _plain[self.owner]
         self._refused = False
         self._let_go()
         self._session.end_turn()
@@ -283,6 +329,11 @@ class File(Pages):
     def start_writing(self) -> bool:
         if self._inherited:
             self.refuse_inherited()
+        if (main := _plain.get(self.owner)) is not None and getattr(main.plain, "autocommit", None) is False:
+            raise NotCommitted(
+                f"not committed: a plain connection with autocommit=False cannot write to the database {self._group!r}. "
+                f"After a failed commit, each of its statements would commit alone. {_FACTORY}"
+            )
         if (other := _writing.get(self.owner)) is not None:
             raise NotCommitted(
                 f"one transaction cannot write to two replicated databases, {other._group!r} and {self._group!r}. "
@@ -357,6 +408,11 @@ class File(Pages):
     @classmethod
     def open(cls, group: bytes, parameters: dict[str, bytes], opened: list[File]) -> None:
         opened.append(cls(os.fsdecode(group), {name: os.fsdecode(value) for name, value in parameters.items()}))
+        if (gate := opening.get()) is not None:
+            gate.main = opened[0]
+        else:
+            _watch_plain_connections()
+            _opened.set(opened[0])
 
     @staticmethod
     def wait_for_turn(seconds: float) -> bool:
@@ -374,13 +430,14 @@ class File(Pages):
         return True
 
     @staticmethod
-    def failed(error: BaseException, number: int) -> bool:
+    def failed(target: object, error: BaseException, number: int) -> bool:
         """Keeps an exception. Returns whether it must reach the program even through a plain connection."""
         cause: BaseException | None = error if isinstance(error, sqlite3.Error) else None
         while cause is not None:  # a traceback would keep the cursors of the caller alive, and with them their locks
             cause.__traceback__ = cause.__context__ = None
             cause = cause.__cause__
-        _failure.set(_Failure(error, number))
+        # A call of another connection may enclose this one, and must not take the error for its own.
+        _failure.set(_Failure(error, 0 if isinstance(target, File) and target.owner in _plain else number))
         return (
             isinstance(error, KeyboardInterrupt | SystemExit) and threading.current_thread() is threading.main_thread()
         )

@@ -84,4 +84,12 @@ VFS: Final[tuple[Mutant, ...]] = (
         "False",
         hunt=f"{_CONNECTION}test_a_function_that_ends_the_transaction_or_breaks_a_key_harms_no_other",
     ),
+    Mutant(
+        "sql-commit-is-repeated",
+        "60: a cursor that dies during a commit proposes it again, and the caller is told that it has failed",
+        "sql/_vfs.pyx:control",
+        "self.committing and (operation == FCNTL_SYNC or operation == FCNTL_COMMIT_PHASETWO)",
+        "False",
+        hunt=f"{_CONNECTION}test_a_cursor_that_dies_during_a_commit_does_not_repeat_it[plain]",
+    ),
 )

@@ -45,6 +45,10 @@ def table(site: Site, *values: object, **options: Any) -> paxos.sql.Connection:
     return db
 
 
+def plain(site: Site, **options: Any) -> sqlite3.Connection:
+    return site.closing(sqlite3.connect(site.uri(), DEADLINE, uri=True, isolation_level=None, **options))
+
+
 def values(db: sqlite3.Connection) -> list[object]:
     return [value for (value,) in db.execute("select v from t")]
 
@@ -126,12 +130,31 @@ def test_each_way_to_commit_raises_the_reason(site: Site, caplog: pytest.LogCapt
         db.execute("select * from missing")
 
 
-def test_a_failed_commit_does_not_switch_autocommit_on(site: Site) -> None:
-    class Older(sqlite3.Connection):
-        autocommit = False
+class Older(sqlite3.Connection):
+    autocommit = False
 
+
+NO_AUTOCOMMIT: dict[str, Any] = {"autocommit": False} if sys.version_info >= (3, 12) else {"factory": Older}
+
+
+def test_a_plain_connection_refuses_what_is_not_safe(site: Site) -> None:
+    table(site, 1)
+    with pytest.raises(sqlite3.NotSupportedError, match=r"may hang.*factory=paxos\.sql\.Connection"):
+        plain(site, check_same_thread=False)
+    plain(site, check_same_thread=False, factory=paxos.sql.Connection).execute("attach ? as same", [site.uri()])
+    sqlite3.connect(":memory:", check_same_thread=False).close()
+    db = plain(site, **NO_AUTOCOMMIT)
+    db.execute("attach ? as same", [site.uri()])
+    for name in ("main", "same"):
+        with pytest.raises(sqlite3.OperationalError):
+            db.execute(f"insert into {name}.t values (2)")
+        assert "autocommit=False" in str(paxos.sql.last_error())
+    assert values(db) == [1]
+
+
+def test_a_failed_commit_does_not_switch_autocommit_on(site: Site) -> None:
     table(site)
-    db = site.connect(autocommit=False) if sys.version_info >= (3, 12) else site.connect(factory=Older)
+    db = site.connect(**NO_AUTOCOMMIT)
     db.executescript(INSERT if db.in_transaction else f"begin; {INSERT}")
     site.fail_commits()
     with pytest.raises(NotCommitted):
@@ -143,7 +166,7 @@ def test_a_failed_commit_does_not_switch_autocommit_on(site: Site) -> None:
 
 def test_a_plain_connection_has_its_reason_in_last_error(site: Site) -> None:
     table(site)
-    db = site.closing(sqlite3.connect(site.uri(), uri=True, isolation_level=None))
+    db = plain(site)
     site.fail_commits()
 
     def fail(connection: sqlite3.Connection, message: str) -> weakref.ref[sqlite3.Cursor]:
@@ -401,17 +424,73 @@ def test_the_thread_of_the_turns_survives_an_exception(site: Site, caplog: pytes
     assert "unforeseen" in caplog.text
 
 
-def test_a_cursor_that_dies_during_a_commit_does_not_repeat_it(site: Site) -> None:
-    """The garbage collector may run in any call of the layer."""
-    db, commit, commits = table(site, 1, 1, 1), Session.commit, []
-    db.execute("begin")
+def during_commits(site: Site, work: Callable[[], object]) -> list[object]:
+    """The garbage collector and signal handlers may run in any call of the layer. The list grows with each commit."""
+    commit, commits = Session.commit, []
+    site.patch.setattr(Session, "commit", lambda *given: (commits.append(work()), commit(*given))[1])
+    return commits
+
+
+@pytest.mark.parametrize("kind", ["plain", *proofs("ours", "attached")])
+def test_a_cursor_that_dies_during_a_commit_does_not_repeat_it(site: Site, tmp_path: Path, kind: str) -> None:
+    other = table(site, 1, 1, 1)
+    db = site.connect() if kind == "ours" else plain(site)
+    if kind == "attached":
+        db.executescript(f"attach '{tmp_path}/plain' as plain; create table plain.u (v)")
+    db.executescript("begin; insert into u values (1)" if kind == "attached" else "begin")
     cursors = [db.execute("select v from t")]
     db.execute(INSERT)
-    site.patch.setattr(Session, "commit", lambda *given: (commits.append(cursors.clear()), commit(*given))[1])
+    commits = during_commits(site, cursors.clear)
     db.commit()
+    other.execute(INSERT)
+    if kind == "attached":  # SQLite is in the middle of a commit that has ended
+        with pytest.raises(sqlite3.OperationalError):
+            values(db)
+        db = site.closing(sqlite3.connect(tmp_path / "plain"))
+        assert db.execute("select v from u").fetchall() == [(1,)]
+    assert (len(commits), values(other if kind == "attached" else db)) == (2, [1, 1, 1, 2, 2])
+
+
+def test_a_connection_ends_if_a_cursor_dies_during_a_commit_that_fails(site: Site) -> None:
+    """SQLite has taken the commit for done, so it would keep the schema of the transaction."""
+    other, db = table(site, 1, 1, 1), plain(site)
+    db.executescript("begin; create table lost (v)")
+    cursors, commit = [db.execute("select v from t")], Session.commit
+    site.fail_commits()
+    during_commits(site, cursors.clear)
+    with pytest.raises(sqlite3.OperationalError):
+        db.commit()
     site.patch.setattr(Session, "commit", commit)
-    site.connect().execute(INSERT)
-    assert (len(commits), values(db)) == (1, [1, 1, 1, 2, 2])
+    other.execute("create table kept (v)")
+    with pytest.raises(sqlite3.OperationalError):
+        db.execute("insert into lost values (1)")
+    assert "make a new one" in str(paxos.sql.last_error())
+
+
+@pytest.mark.proof
+def test_a_commit_does_not_get_the_error_of_another_connection(site: Site) -> None:
+    def fail() -> None:
+        with pytest.raises(sqlite3.OperationalError):
+            other.execute(INSERT)
+
+    db, other = table(site), plain(site, **NO_AUTOCOMMIT)
+    during_commits(site, fail)
+    db.execute(INSERT)
+    assert values(db) == [2]
+
+
+@pytest.mark.proof
+@pytest.mark.parametrize("ours", [False, True])
+def test_a_write_during_a_commit_is_refused(site: Site, ours: bool) -> None:
+    def write() -> None:
+        with pytest.raises(sqlite3.ProgrammingError if ours else sqlite3.OperationalError):
+            db.executescript("insert into t values (3)")
+
+    other, db = table(site, 1), site.connect() if ours else plain(site)
+    db.executescript(f"begin; {INSERT}")
+    during_commits(site, write)
+    db.commit()
+    assert values(db) == values(other) == [1, 2]
 
 
 @pytest.mark.proof
@@ -457,10 +536,10 @@ def test_threads_lose_no_update(site: Site) -> None:
     assert values(site.connect()) == [20]
 
 
-@pytest.mark.parametrize("plain", [False, True])
-def test_ctrl_c_ends_a_wait(site: Site, plain: bool) -> None:
+@pytest.mark.parametrize("ours", [False, True])
+def test_ctrl_c_ends_a_wait(site: Site, ours: bool) -> None:
     holder = table(site)
-    waiter = site.closing(sqlite3.connect(site.uri(), 1e4, uri=True)) if plain else site.connect(timeout=1e4)
+    waiter = site.connect(timeout=1e4) if ours else site.closing(sqlite3.connect(site.uri(), 1e4, uri=True))
     holder.execute("begin immediate")
     site.patch.setattr(Session, "wait_for_turn", lambda *_: signal.raise_signal(signal.SIGINT))
 
@@ -558,7 +637,7 @@ def test_a_fork_that_python_does_not_see_gets_its_own_client(site: Site) -> None
 PROGRAM = """
 import sys
 {first}
-import paxos, threading
+import paxos, sqlite3, threading
 db = paxos.sql.connect(sys.argv[1], "shop", isolation_level=None, timeout=1000, turn_timeout=500, check_same_thread=False)
 def work():
     db = paxos.sql.connect(sys.argv[1], "shop", isolation_level=None, timeout=1000, turn_timeout=500)
@@ -575,6 +654,12 @@ def share():
 threads = [threading.Thread(target=share) for _ in range(3)]
 [thread.start() for thread in threads]
 [thread.join() for thread in threads]
+try:
+    sqlite3.connect(paxos.sql.uri(sys.argv[1], "shop"), uri=True).close()
+except sqlite3.NotSupportedError:
+    assert "gevent" in sys.modules
+else:
+    assert "gevent" not in sys.modules
 db.submit(lambda db: db.execute("update t set v = v + 1")).result()
 db.executescript("begin; update t set v = 0")
 cursor = db.execute("select * from t, (values (1), (2))")

@@ -12,7 +12,7 @@ import django
 from django.core.exceptions import ImproperlyConfigured
 from django.db.backends.sqlite3 import base, client, creation
 
-from paxos.sql.connection import Connection
+from paxos.sql.connection import Connection, mixed
 
 if django.VERSION < (5, 1):
     raise ImproperlyConfigured(
@@ -63,7 +63,7 @@ class DatabaseWrapper(base.DatabaseWrapper):
     def get_connection_params(self) -> dict[str, Any]:
         arguments: dict[str, Any] = super().get_connection_params()
         if _group(arguments["database"]) is not None:
-            arguments.setdefault("factory", Connection)
+            arguments["factory"] = mixed(arguments.get("factory", Connection), Connection)
             if password := self.settings_dict["PASSWORD"]:
                 arguments["database"] += f"&password={quote(password, safe='')}"
         return arguments
