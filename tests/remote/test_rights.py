@@ -247,7 +247,7 @@ def test_operators_log_in_and_leave_a_line(caplog: pytest.LogCaptureFixture, mon
                 client.group("a").admin.set_key_limit(5, timeout=DEADLINE)
     lines = [line.partition("the user ")[2].split() for line in caplog.messages if " asks for " in line]
     assert [" ".join([words[0], *words[5:]]) for words in lines] == [
-        "operator 'BACKUP BEGIN'",
+        "operator 'BACKUP BEGIN PROGRESS'",
         "admin 'RESETTIME {}'",
         "admin 'BACKUP 30.0 BEGIN'",
         """admin 'SETKEYLIMIT GROUP a {"keys":5}'""",

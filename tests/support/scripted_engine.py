@@ -142,7 +142,8 @@ def end_tasks() -> None:
 
 
 def no_checkpoints(*parts: object) -> Mock:
-    return Mock(under_way=False, timed=False, unapplied=Mock(size=0), **{"open.return_value": None})
+    answers = {"open.return_value": None, "extra_budget.return_value": 0}
+    return Mock(under_way=False, timed=False, unapplied=Mock(size=0), **answers)
 
 
 def node(
