@@ -20,9 +20,10 @@ from paxos.engine._queues cimport (
 from paxos.engine._state cimport PEER_BACKLOG, Group, group_of
 from paxos.engine._step_log cimport step_log_switch
 from paxos.log._store cimport index_chain
-from paxos.protocol._codec cimport crc32c
+from paxos.protocol._codec cimport chain_next, crc32c
 from paxos.protocol._formation cimport STATE_FORMED
 from paxos.protocol._membership cimport membership_place, membership_read
+from paxos.protocol._replica cimport Replica, Slot, slot_of
 from paxos.protocol._types cimport FRAME_PEER_MESSAGE, NOWHERE, Frame, Membership, Value, bit, value_unref
 
 
@@ -43,11 +44,28 @@ cdef void send_peer_message(Host *h, uint32_t group, uint32_t node, Value *bytes
             h.link.send(h.link.context, bit(i), out, sizeof(out), bytes)
 
 
+cdef uint32_t _accepted_chain(Replica *r, uint64_t instance) noexcept nogil:
+    """Returns the chain checksum after an instance above the watermark, if the accepted values are chosen. 0: one is missing."""
+    cdef uint64_t at = r.chosen
+    cdef uint32_t chain = r.chain
+    cdef Slot *s
+    while at <= instance:
+        s = slot_of(r, at)
+        if s == NULL or s.value == NULL:
+            return 0
+        chain = chain_next(chain, at, s.value)
+        at += 1
+    return chain
+
+
 cdef void tell_chain(Host *h, const Group *g, uint64_t instance) noexcept nogil:
+    """The fields `a` and `b` of the event are `chain` and `logged` of a ChainAnswer."""
     cdef Event *event = queues_event(&h.queues, EVENT_CHAIN, g.id)
     event.instance = instance
     if g.replica != NULL and instance < g.replica.chosen:
-        event.a = index_chain(&g.index, instance)
+        event.a = event.b = index_chain(&g.index, instance)
+    elif g.replica != NULL:
+        event.b = _accepted_chain(<Replica *>g.replica, instance)
 
 
 cdef bint _for_node(Host *h, const Order *o) noexcept nogil:

@@ -250,7 +250,7 @@ cdef object to_python(Queues *d, const Event *e):
     if e.type == EVENT_MEMBERSHIP:
         return MembershipChanged(e.group, e.a)
     if e.type == EVENT_CHAIN:
-        return ChainAnswer(e.group, e.instance, e.a)
+        return ChainAnswer(e.group, e.instance, e.a, e.b)
     if e.type == EVENT_MASTERSHIP:
         return MastershipChosen(e.group, e.a, e.b, e.instance)
     if e.type == EVENT_READ_INDEX:

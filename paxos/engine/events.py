@@ -81,6 +81,8 @@ class ChainAnswer(GroupEvent):
     instance: int
     #: The chain checksum after the instance. 0: this node does not know the checksum.
     chain: int
+    #: The same, but the values that this node has only accepted count, too. 0: the log lacks a value.
+    logged: int
 
 
 class ReadAnswer(GroupEvent):

@@ -572,7 +572,7 @@ class Applier(Receiver):
             )
             text = f"{why}. Keep the state, because it may be the last copy of some values"
             if self.marked is not None:
-                # Otherwise the next start may fetch a later checkpoint, whose restore deletes the state.
+                # Otherwise the next start would stop here again.
                 self._note_wrong(why)
                 text += f". The next start moves it to {SET_ASIDE}/, and goes on without these values"
             self._fail(self.applied, ConfigError(text), differs=True)

@@ -167,6 +167,8 @@ class Group:
         self.state.need_checkpoint(restores_later or (first < log.first_kept and not replays and self.error is None))
         recovered(self)
         applier.started(self.engine.start(first - 1))
+        if applier.marked is not None:
+            applier.marked.ask_log(log.first_kept)
         if replays:
             applier.suspend()
         if (replays or self.error is not None) and first < log.first_kept:
@@ -227,6 +229,8 @@ class Group:
                 self.checkpoints.unapplied.take(event.instance, event.chain, event.runs)
                 if self.applier.suspended:
                     self.applier.pass_over(event.instance, event.settled)
+            elif type(event) is ChainAnswer and self.applier.marked is not None:
+                self.applier.marked.log_has(event.instance, event.logged)
         return [event for event in new if type(event) is not Chosen] if self.applier.suspended else new
 
     def _handle_during_hang(self, new: Sequence[Event]) -> None:

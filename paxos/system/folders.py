@@ -3,6 +3,7 @@
 state/<machine>/              a state machine of the first group
 group-<id>/state/<machine>/   a state machine of a named group
 .../<machine>.restoring       says that the folder beside it holds no state, because a restore has not ended
+.../<machine>.ahead           says that the state beside it has values that the log lacks, so that no restore deletes it
 set-aside/<number>/           a folder that the node no longer trusts, as state/, with the reason in why.txt
 discarded/<number>/           a folder of a group that has left this node, until it is deleted
 """
@@ -74,6 +75,18 @@ class Folders:
         _flag(folder).unlink()
         self.sync(folder.parent)
 
+    def is_ahead(self, folder: Path) -> bool:
+        """Returns what ``note_ahead`` has noted last."""
+        return _flag(folder, "ahead").exists()
+
+    def note_ahead(self, folder: Path, ahead: bool) -> None:
+        """Notes whether the state in a folder has values that the log lacks. The files may be open."""
+        if ahead:
+            _flag(folder, "ahead").touch(0o600)
+        else:
+            _flag(folder, "ahead").unlink(missing_ok=True)
+        self.sync(folder.parent)
+
     def set_aside(self, folder: Path, why: str) -> Path:
         """Moves a folder away, and leaves an empty one. Returns the new place. Nothing ever deletes it."""
         place = self._new_place(SET_ASIDE)
@@ -117,5 +130,5 @@ class Folders:
             os.close(descriptor)
 
 
-def _flag(folder: Path) -> Path:
-    return folder.with_name(f"{folder.name}.restoring")
+def _flag(folder: Path, what: str = "restoring") -> Path:
+    return folder.with_name(f"{folder.name}.{what}")

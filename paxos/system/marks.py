@@ -38,7 +38,7 @@ from paxos.system.records import SYSTEM
 from paxos.system.results import Results
 from paxos.system.skip_list import SkipList
 
-__all__ = ["REPAIRS", "MarkedMachines", "watched"]
+__all__ = ["NEVER_COMPARED", "REPAIRS", "MarkedMachines", "watched"]
 
 T = TypeVar("T")
 
@@ -54,6 +54,7 @@ REPAIRS: Final = 3
 REPAIRS_WITHIN: Final = 3600 * 10**9
 #: The node reads this many marks of a new state back. A mistake must not wait for the next start.
 READ_BACK: Final = 2
+NEVER_COMPARED: Final = "it has values that the log of this node lacks, and no other node can confirm them any more"
 
 #: A result as the system state keeps it: itself, a list with its MessagePack, or 0 if it is not kept.
 _Kept = bytes | list[bytes] | int | None
@@ -110,6 +111,10 @@ class _Files:
         self.given: dict[int, bytes] | None = None
         #: Those of the present instance.
         self.events: list[_Event] = []
+        #: The newest mark that the start has found, until the log or a checkpoint has reached it.
+        self.unproven: Mark | None = None
+        #: Whether the log lacks values of that mark. Then the state may be their last copy.
+        self.ahead = False
 
     def open(self) -> None:
         self.openings += 1
@@ -214,6 +219,7 @@ class MarkedMachines(Machines):
         self._signature = bytes.fromhex(log.signature) if log.formed else b""
         for id_, files in self._files.items():
             self._folders.prepare(files.folder)
+            files.ahead = self._folders.is_ahead(files.folder)
             try:
                 files.open()
                 marks = self._read_marks(id_)
@@ -224,11 +230,46 @@ class MarkedMachines(Machines):
                 marks = {}
             self._stored[id_], files.given = marks, None if marks else {}
             self._last[id_] = max(marks, default=-1)
+            files.unproven = marks.get(self._last[id_])
+            if not marks:
+                self._end_doubt(files)
             self._oldest = max(self._oldest, min(marks, default=0))
             self.goal = max(self.goal, self._last[id_])
             if len(self._machines) == 1 and (whole := [mark for mark in marks.values() if mark.system]):
                 self._system_to_load, self._last[SYSTEM] = whole[-1].system, whole[-1].instance - 1
                 self._until_whole = max(self._whole_after, 2 * len(whole[-1].system))
+
+    def ask_log(self, first_kept: int) -> None:
+        """Asks whether the log has the values of the stored states. ``log_has`` gets the answers before any fetch ends.
+
+        The log loses values only to a checkpoint. So for a state below ``first_kept``, an earlier start has asked.
+        """
+        for files in self._files.values():
+            if (mark := files.unproven) is not None and mark.instance >= first_kept:
+                self._engine.ask_chain(mark.instance)
+
+    def log_has(self, instance: int, chain: int) -> None:
+        """Takes the chain checksum of the chosen and accepted values in the log. Another thread may apply meanwhile.
+
+        Accepted values count, because after a crash the log rarely says that its last values were chosen.
+        """
+        for files in self._files.values():
+            if (mark := files.unproven) is not None and mark.instance == instance and mark.chain != chain:
+                files.ahead = True
+                self._note_ahead(files)
+
+    def _end_doubt(self, files: _Files) -> None:
+        """Call this when a state has proved to be a part of the history, or has left its folder."""
+        files.unproven = None
+        if files.ahead:
+            files.ahead = False
+            self._note_ahead(files)
+
+    def _note_ahead(self, files: _Files) -> None:
+        try:
+            self._folders.note_ahead(files.folder, files.ahead)
+        except OSError as error:  # this process still knows it
+            self._alarms.log(logging.ERROR, "cannot note whether %s is ahead of the log: %s", files.folder, error)
 
     def reach_back(self) -> bool:
         """Returns whether each stored state has the marks that a replay from the present system state needs."""
@@ -264,22 +305,26 @@ class MarkedMachines(Machines):
 
     def _replace(self, id_: int, error: DamagedState, *, keep: bool = True) -> None:
         """Gives a state machine an empty folder."""
-        files, why = self._files[id_], error_text(error)
+        files = self._files[id_]
         try:
             files.close()
         except DamagedState as again:
             self._alarms.log(logging.WARNING, "close_files() of a damaged state has raised %r", again)
         if keep:
-            place = self._folders.set_aside(files.folder, why)
-            self._alarms.sound(
-                "state-set-aside",
-                "the stored state of %s cannot be used: %s. It was moved to %s; nothing was deleted. This node builds the "
-                "state again from a checkpoint and the log. Keep that folder until the group works, and has all its data",
-                self.agreed.classes[id_].__name__, why, place, path=str(place),
-            )  # fmt: skip
+            self._set_aside(id_, error_text(error))
         else:
             self._folders.empty(files.folder)
+        self._end_doubt(files)
         files.open()
+
+    def _set_aside(self, id_: int, why: str) -> None:
+        place = self._folders.set_aside(self._files[id_].folder, why)
+        self._alarms.sound(
+            "state-set-aside",
+            "the stored state of %s cannot be used: %s. It was moved to %s; nothing was deleted. This node builds the "
+            "state again from a checkpoint and the log. Keep that folder until the group works, and has all its data",
+            self.agreed.classes[id_].__name__, why, place, path=str(place),
+        )  # fmt: skip
 
     def load_system(self) -> bool:
         """Gives the system state machine the state with which the replay begins. Returns whether the table has changed.
@@ -399,9 +444,11 @@ class MarkedMachines(Machines):
 
     def check_chain(self, instance: int, chain: int) -> None:
         """Raises DamagedState if a stored state has other values up to this instance than the cluster has chosen."""
-        for marks in self._stored.values():
+        for id_, marks in self._stored.items():
             if (mark := marks.get(instance)) is not None and mark.chain != chain:
                 raise DamagedState(f"its values up to instance {instance} are not those in the log")
+            if mark is not None and mark is self._files[id_].unproven:
+                self._end_doubt(self._files[id_])
 
     def _apply(self, instance: int, runs: Runs) -> list[Sequence[object]]:
         results = super()._apply(instance, runs)
@@ -466,6 +513,9 @@ class MarkedMachines(Machines):
         with self.held():
             for id_, files in replaced.items():
                 files.close()
+                if files.ahead and files.unproven is not None:
+                    self._set_aside(id_, f"{NEVER_COMPARED} (up to instance {files.unproven.instance})")
+                self._end_doubt(files)
                 self._stored[id_] = {}
                 self._folders.begin_restore(files.folder)
                 files.open()

@@ -9,7 +9,7 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 
 from paxos.system.folders import SET_ASIDE
-from paxos.system.marks import REPAIRS
+from paxos.system.marks import NEVER_COMPARED, REPAIRS
 from paxos.testing.cluster import Replica, Violation
 from paxos.testing.faults import GROUPS
 from paxos.testing.folders import Image, image_of, put_image
@@ -58,7 +58,8 @@ class StateFaults:
         for replica in self._sim.cluster.replicas:
             for why in sorted(replica.folder.path.glob(f"{SET_ASIDE}/*/why.txt")):
                 place, _, reason = why.read_text().strip().partition(": ")
-                if (replica.folder.path / place).parent not in self._hit:
+                # A crash may take a value from the log that the node has applied before its write was durable.
+                if (replica.folder.path / place).parent not in self._hit and not reason.startswith(NEVER_COMPARED):
                     raise Violation(f"node {replica.id} has set {place} aside, although no fault has hit it: {reason}")
 
     def _lose_power(self, replica: Replica, state: Path) -> None:

@@ -114,6 +114,22 @@ MARKS: Final[tuple[Mutant, ...]] = (
         hunt="test system/test_marks.py::test_damage_that_the_state_machine_catches_is_no_result",
     ),
     Mutant(
+        "restore-deletes-a-state-ahead",
+        "56: a restore deletes a state with values that the log lacks",
+        "system/marks.py:restoring",
+        "files.ahead and",
+        "False and",
+        hunt="test system/test_marks.py::test_a_checkpoint_does_not_delete_a_state_ahead_of_its_log",
+    ),
+    Mutant(
+        "restart-forgets-what-the-log-lacked",
+        "56: a restart after a fetch forgets that the state was ahead of the log",
+        "system/marks.py:open_all",
+        "self._folders.is_ahead(files.folder)",
+        "False",
+        hunt="test system/test_marks.py::test_a_checkpoint_does_not_delete_a_state_ahead_of_its_log",
+    ),
+    Mutant(
         "state-ahead-is-forgotten",
         "56: a restart forgets that the state was ahead of the cluster",
         "group/applier.py:fail_ahead",

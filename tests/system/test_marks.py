@@ -343,6 +343,85 @@ def test_a_state_ahead_of_the_cluster_is_never_deleted(tmp_path: Path) -> None:
         assert "the cluster is only at" in (old / "set-aside/001/why.txt").read_text()
 
 
+async def outrun(sim: SimCluster, name: str = "") -> None:
+    """Writes until the logs of the nodes 1 and 2 no longer have what node 3 lacks."""
+    for node in (sim.node(1), sim.node(2)):
+        group = node.group(name) if name else node
+        while (await group.status()).first_kept <= 10:
+            await group.execute_many([b"x" * 60_000] * 5, timeout=WAIT)
+            await group.admin.checkpoint()
+
+
+class Brief(Table):
+    def apply(self, instance: int, value: bytes) -> object:
+        return self.insert(value[:10])
+
+
+class ThreadBrief(Brief):
+    own_thread = True
+
+
+@pytest.mark.parametrize(
+    ("machine", "name", "restarts"), proofs((Brief, "", False), (Brief, "", True), (ThreadBrief, "g", False))
+)
+def test_a_checkpoint_does_not_delete_a_state_ahead_of_its_log(machine: Any, name: str, restarts: bool) -> None:
+    """All disks have lost an acknowledged write. Only the state of node 3 has it."""
+
+    async def story(sim: SimCluster) -> None:
+        world = sim.cluster.world
+        group = await sim.node(1).create_group(name, kind="brief", timeout=WAIT) if name else sim.node(1)
+        await group.execute(b"a", timeout=WAIT)
+        await sim.settle()
+        old = [world.snapshot(index) for index in range(3)]
+        await group.execute(b"last copy", timeout=WAIT)
+        await sim.settle()
+        world.unjudged()
+        sim.cluster.compare = lambda *_: None  # type: ignore[method-assign]
+        for node in (1, 2, 3):
+            folder = sim.machine(node, group=name).directory
+            await sim.crash(node)
+            world.restore(node - 1, old[node - 1])
+            if node != 3:
+                shutil.rmtree(folder)
+        for each in [await sim.start(1), await sim.start(2)]:
+            await each.read(None, timeout=WAIT)
+        await outrun(sim, name)
+        await sim.start(3)
+        if restarts:  # the log goes on after the checkpoint, but only the next start restores it
+            side(sim, 3).applier.state.fail(error := OSError("stopped"), "stopped")
+            sim.cluster.may_raise = (type(error),)
+            await until(sim, lambda: side(sim, 3).engine.first_kept() > 10)
+            assert not set_aside(sim, 3)
+            await sim.deploy(3)
+        await sim.node(3).read(None, timeout=WAIT)
+        group = sim.node(3).group(name) if name else sim.node(3)
+        assert b"last copy" not in await group.read(None, timeout=WAIT)
+        assert alarms(sim, 3) == {"state-set-aside": 1}
+        with contextlib.closing(sqlite3.connect(root(sim, 3) / "set-aside/001/state/db")) as db:
+            assert (b"last copy",) in db.execute("select value from rows").fetchall()
+        assert not list(root(sim, 3).rglob("*.ahead"))
+
+    simulate(story, machine, kinds={"brief": machine}, check_results=False)
+
+
+@pytest.mark.proof
+def test_a_node_that_only_lags_keeps_no_copy() -> None:
+    """After a kill, the log has the last applied value, but does not say that it was chosen."""
+
+    async def story(sim: SimCluster) -> None:
+        await sim.execute(b"a")
+        await until(sim, lambda: sim.machine(3).select())
+        await sim.crash(3)
+        await outrun(sim)
+        node = await sim.start(3)
+        assert side(sim, 3).applier.marked.goal >= side(sim, 3).engine.chosen()
+        assert (await node.read(None, timeout=WAIT))[0] == b"a"
+        assert "restore_files" in sim.machine(3).calls
+        assert not alarms(sim, 3)
+
+    simulate(story, Brief, check_results=False)
+
+
 class Fickle(Table):
     odd = False
 
