@@ -701,7 +701,13 @@ class Applier(Receiver):
 
 
 def _apply_watched(machine: StateMachine, instance: int, values: Sequence[bytes]) -> Sequence[object]:
-    return watched(machine.apply_batch, instance, values)
+    return watched(_computed, machine.apply_batch, instance, values)
+
+
+def _computed(method: Callable[..., Sequence[object]], *arguments: object) -> list[object]:
+    """Returns the results of a method as a list. Another sequence, or a generator, may run code of the state machine later."""
+    results = method(*arguments)
+    return results if type(results) is list else list(results)
 
 
 class Reader(StateMachine):
@@ -715,7 +721,7 @@ class Reader(StateMachine):
         if applier.damage is None:
             try:
                 caught_damage()
-                answers = self._machine.read_batch(queries)
+                answers = _computed(self._machine.read_batch, queries)
                 if (caught := caught_damage()) is None:
                     return answers
                 applier.damaged(caught)  # a query has made an answer of it

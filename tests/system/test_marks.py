@@ -8,6 +8,7 @@ import io
 import shutil
 import sqlite3
 from collections.abc import Awaitable, Callable
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -768,8 +769,33 @@ class Careless(Table):
         return "failed"
 
 
+class Later:
+    """A sequence that computes its items only when somebody takes them, in a generator."""
+
+    def __init__(self, compute: Callable[[Any], object], items: Any) -> None:
+        self.compute, self.items = compute, items
+
+    def __len__(self) -> int:
+        return len(self.items)
+
+    def __getitem__(self, index: int) -> object:
+        return self.compute(self.items[index])
+
+    def __iter__(self) -> Any:
+        return (self.compute(each) for each in self.items)
+
+
+class Lazy(Careless):
+    def apply_batch(self, instance: int, values: Any) -> Any:
+        return Later(partial(self.apply, instance), values)
+
+    def read_batch(self, queries: Any) -> Any:
+        return Later(self.read, queries)
+
+
+@pytest.mark.parametrize("machine", [Careless, *proofs(Lazy)])
 @pytest.mark.parametrize(("method", "key"), [("insert", None), ("insert", "takes the general path"), ("select", None)])
-def test_damage_that_the_state_machine_catches_is_no_result(method: str, key: str | None) -> None:
+def test_damage_that_the_state_machine_catches_is_no_result(machine: Any, method: str, key: str | None) -> None:
     async def story(sim: SimCluster) -> None:
         sim.cluster.compare = lambda *_: None  # type: ignore[method-assign]
         await sim.execute(b"a")
@@ -780,7 +806,17 @@ def test_damage_that_the_state_machine_catches_is_no_result(method: str, key: st
         assert await sim.node(1).read(None, timeout=WAIT) == [b"a", b"b"]
         assert len(set_aside(sim, 1)) == 1
 
-    simulate(story, Careless, nodes=1)
+    simulate(story, machine, nodes=1)
+
+
+@pytest.mark.proof
+def test_damage_that_a_lazy_answer_catches_is_no_answer(tmp_path: Path) -> None:
+    machine = Lazy()
+    with paxos.SyncNode.open(tmp_path, node_id=1, cluster=book(1), state_machine=lambda: machine) as node:
+        node.execute(b"a", timeout=DEADLINE)
+        machine.damage = "select"
+        with pytest.raises(paxos.NotAvailable, match="is damaged"):
+            node.read(None, timeout=DEADLINE)
 
 
 @pytest.mark.proof
