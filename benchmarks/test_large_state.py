@@ -67,12 +67,15 @@ class Run:
         self.db = paxos.sql.connect(nodes.address(1), "shop", isolation_level=None, check_same_thread=False, timeout=60)
         self.figures: dict[str, float] = {}
         self.longest: list[float] = []
-        self.memory = self.disk = 0
+        #: The output of each node that has raised an unexpected alarm.
+        self.alarms: dict[int, str] = {}
+        self.memory = self.disk = self.wal = 0
         self._free = shutil.disk_usage(nodes.folder).free
 
     def watch(self) -> None:
         """Notes the memory of the nodes, and the room on the disk."""
         self.disk = max(self.disk, self._free - shutil.disk_usage(self.nodes.folder).free)
+        self.wal = max(self.wal, self.size("1/group-*/state/*/*.db-wal"))
         for process in list(self.nodes.running.values()):
             with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # the node was killed
                 for line in Path(f"/proc/{process.pid}/status").read_text().splitlines():
@@ -156,15 +159,18 @@ def test_large_database(report: Report, tmp_path: Path, tiny: bool, pytestconfig
         with SqlNodes(tmp_path, *arguments, each={1: ("--option", "priority=2")}) as nodes:
             run = Run(nodes, size // (ROW * ROWS) * ROWS)
             with contextlib.closing(run.db), repeated(run.watch, 0.02):
-                measure(run, nodes, 0 if tiny else budget)
+                try:
+                    measure(run, nodes, 0 if tiny else budget)
+                finally:  # a run takes long, so a failure must not take its figures along
+                    run.figures |= {"memory_MB": run.memory / MB, "disk_MB": run.disk / MB, "wal_MB": run.wal / MB}
+                    print({name: round(value, 2) for name, value in run.figures.items()})
     finally:
         for node in (1, 2, 3):
             shutil.rmtree(tmp_path / str(node), ignore_errors=True)
         (tmp_path / "backup").unlink(missing_ok=True)
+    report.times("a large database", [max(run.longest)], run.figures)
     assert run.memory <= MEMORY
-    report.times(
-        "a large database", [max(run.longest)], run.figures | {"memory_MB": run.memory / MB, "disk_MB": run.disk / MB}
-    )
+    assert not run.alarms, run.alarms
 
 
 def measure(run: Run, nodes: SqlNodes, budget: int) -> None:
@@ -209,4 +215,5 @@ def measure(run: Run, nodes: SqlNodes, budget: int) -> None:
             assert time.monotonic() < end, nodes.output(3)
             time.sleep(0.05)
     for node in (1, 2, 3):
-        assert not run.status(node).alarms.keys() - {"log-lost"}, nodes.output(node)
+        if run.status(node).alarms.keys() - {"log-lost"}:
+            run.alarms[node] = nodes.output(node)

@@ -244,8 +244,8 @@ class StateMachine:
     def local_figures(self) -> Mapping[str, float]:
         """Returns numbers about this copy of the state by name, for the metric ``paxos_state_figure``. This is optional.
 
-        The node calls it between two instances, about once in a second while the group applies values. So it must be quick. The
-        numbers may differ between nodes. Those of several state machines in a group are added.
+        The node calls it between two instances, about once in a second while the group applies values, and else every 10 s. So
+        it must be quick. The numbers may differ between nodes. Those of several state machines in a group are added.
         """
         return {}
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Mapping
 from functools import partial
 from typing import Final
 from weakref import WeakKeyDictionary
@@ -14,6 +14,8 @@ from paxos.machine.statemachine import StateMachine
 __all__ = ["Reports"]
 
 _METHODS: Final = "local_figures", "local_warning"
+#: Seconds between two calls in an idle group. Its files may change without values.
+_IDLE: Final = 10
 
 
 class _Report:
@@ -61,16 +63,21 @@ class Reports:
     def __init__(self, running: Mapping[int, Group]) -> None:
         self._running = running
         self._reports: WeakKeyDictionary[Group, _Report | None] = WeakKeyDictionary()
+        self._reporting: set[int] = set()  # the ids of the groups that have a report
+        self._checks = 0
 
-    def check(self, changed: Iterable[int]) -> None:
+    def check(self, changed: Collection[int]) -> None:
         """Call this once in a second, with the ids of the groups that have applied values."""
-        for id_ in changed:
+        self._checks += 1
+        for id_ in changed if self._checks % _IDLE else [*changed, *sorted(self._reporting.difference(changed))]:
             if (group := self._running.get(id_)) is None:
+                self._reporting.discard(id_)
                 continue
             if group not in self._reports:
                 self._reports[group] = _Report() if _has_report(group) else None
             if (report := self._reports[group]) is not None and not report.due:
                 report.due = True
+                self._reporting.add(id_)
                 group.applier.when_idle(partial(report.renew, group))
 
     def figures(self, group: Group) -> Mapping[str, float]:

@@ -38,6 +38,7 @@ _LENGTH: Final = struct.Struct("<I")
 _ROW: Final = struct.Struct(f"<II{PAGE}s")
 _LONGEST_STATE: Final = 1 << 16  # bytes
 _LONG_WAL: Final = 256 << 20  # bytes
+_HELD: Final = 10  # readers are the cause of a long WAL if they have foiled so many attempts to begin it anew
 #: The pages that one instance may touch. A small value can stand for many pages, and an instance has thousands of values.
 _BUDGET: Final = 4 * MOST_PAGES
 
@@ -134,6 +135,7 @@ class Database(paxos.Replicated):
         self._unread = 0  # instances since the last call of `locate`
         self._restored = False
         self._expected_wal = 0  # bytes that the largest transaction accounts for; they sound no alarm
+        self._pinned = False  # whether a checkpoint reads the store
 
     # -- the turn. It only saves writers from repeating their work.
 
@@ -351,12 +353,12 @@ class Database(paxos.Replicated):
         size = self._store.wal_size()
         if self._state.upload is None and not self._state.chores:
             self._expected_wal = min(self._expected_wal, size)
-        if size <= _LONG_WAL + self._expected_wal:
+        if size <= _LONG_WAL + self._expected_wal or self._pinned or self._store.held < _HELD:
             return None
         return (
             f"the WAL of the store {self._store.path} has {size >> 20} MiB. It grows while a reader on this machine keeps its "
-            "transaction or its cursor open. An export, a checkpoint and a large commit are such readers, too. End other long "
-            "readers. The WAL shrinks only with later writes"
+            "transaction or its cursor open. An export is such a reader, too. End other long readers. The WAL then shrinks "
+            "by itself"
         )
 
     # -- the files
@@ -416,9 +418,16 @@ class Database(paxos.Replicated):
         except BaseException:
             reader.close()
             raise
+        self._pinned = True
+
+        def release() -> None:
+            reader.close()
+            self._store.excuse_readers()
+            self._pinned = False
 
         def write() -> None:
-            with contextlib.closing(reader):
+            with contextlib.ExitStack() as stack:
+                stack.callback(release)
                 writer.write(_LENGTH.pack(len(encoded)) + encoded)
                 for rows in reader.pages(end, merging):
                     writer.write(b"".join([_ROW.pack(*row) for row in rows]))

@@ -13,7 +13,7 @@ import secrets
 import sqlite3
 import struct
 import threading
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
@@ -43,6 +43,8 @@ _NEAR: Final = 1000  # the applying thread copies about so many itself
 _PAUSE: Final = 250  # between two attempts
 #: Bytes. To cut a long WAL at once would take long. So each new round of the WAL cuts off this much, down to this much.
 _CUT: Final = 32 << 20
+#: Seconds before the next cut of a WAL that gets few writes: after a cut, and after an attempt in vain.
+_RESTS: Final = 0.1, 1.0
 
 logger = logging.getLogger("paxos.sql")
 
@@ -184,6 +186,12 @@ class Store(Reader):
         self._copied: int | None = None  # `_written` when the last copy began, if that copy has left little
         self._late = 0  # copies in a row during which too much was written
         self._copier: threading.Thread | None = None
+        self._cutter: threading.Thread | None = None
+        self._copying = threading.Lock()  # SQLite allows one copy at a time
+        self._cutting = threading.Lock()  # keeps the writer from a new transaction. SQLite's own lock has a time limit
+        self._closing = threading.Event()
+        #: How often readers have kept the WAL from beginning anew since it last did.
+        self.held = 0
         self._failure: Exception | None = None
         self._descriptor: int | None = None
 
@@ -195,10 +203,12 @@ class Store(Reader):
         for setting in ("synchronous = normal", "wal_autocheckpoint = 0", "secure_delete = off"):
             self.run(f"pragma {setting}")
         self.run("update head set serving = 0")
+        self._watch_length()
 
     def _change(self, statement: str, *arguments: object) -> None:
         if not self._db.in_transaction:
-            self.run("begin immediate")
+            with self._cutting:
+                self.run("begin immediate")
         self.run(statement, *arguments)
 
     def put(self, rows: Sequence[Row], size: int, *, apart: bool, merging: bool) -> None:
@@ -263,61 +273,111 @@ class Store(Reader):
         except FileNotFoundError:
             return 0
 
+    def excuse_readers(self) -> None:
+        """Counts ``held`` anew. Any thread may call it."""
+        self.held = 0
+
     def keep_wal_short(self, *, quiet: bool) -> None:
         """Copies the WAL into the file on another thread, when that is due. Call this between two transactions.
 
         The WAL begins anew only if all of it was copied and no reader uses it. So the writer must copy the last few pages
         itself. It tries that only at a ``quiet`` moment: when no caller is likely to wait for a commit, and so to read.
         """
-        if self._written < self._due or (self._copier is not None and self._copier.is_alive()):
+        if self._written < self._due:
+            return
+        self._watch_length()
+        if self._copier is not None and self._copier.is_alive():
             return
         # If the copies never catch up with the writes, a longer pause is better than a WAL without an end.
         if self._copied is None or self._written - self._copied > _NEAR * (1 + self._late // 4):
             self._late += self._copied is not None
             self._copied = None
-            self._copier = threading.Thread(target=self._copy, args=(self._written,), name="paxos-sql-wal", daemon=True)
-            self._copier.start()
-        elif quiet:
+            self._copier = self._on_a_thread(self._copy_most)
+        elif quiet and self._copying.acquire(blocking=False):
             try:
-                self._finish_copy()
+                self._copied, self._late, self._due = None, 0, self._written + _PAUSE
+                if self._copy_rest(self):
+                    self._written, self._due = 0, _DUE
             except (sqlite3.Error, DamagedState) as error:  # the caller may be a query, whose error stops nothing
                 self._failure = error
+            finally:
+                self._copying.release()
 
-    def _copy(self, written: int) -> None:
-        try:
-            # A long reader, such as a snapshot, keeps SQLite from syncing the WAL. One sync at its end would hold up the log.
-            with contextlib.suppress(FileNotFoundError), open(f"{self.path}-wal", "rb") as wal:
-                os.fdatasync(wal.fileno())
-            with contextlib.closing(Reader(self.path)) as other:
-                other.run("pragma synchronous = normal")
-                ((busy, pages, copied),) = other.run("pragma wal_checkpoint(passive)")
-            # SQLite syncs the file only if the WAL has not grown meanwhile. The applying thread would have to sync all of it.
-            if self._descriptor is None:
-                self._descriptor = os.open(self.path, os.O_RDONLY)
-            os.fdatasync(self._descriptor)
-        except Exception as error:
-            self._failure = error
-            return
-        if not busy and pages - copied <= _NEAR:
-            self._copied = written
-        else:
-            self._due = self._written + _DUE
+    def _on_a_thread(self, work: Callable[[Reader], None]) -> threading.Thread:
+        def run() -> None:
+            try:
+                with contextlib.closing(Reader(self.path)) as other:
+                    other.run("pragma synchronous = normal")
+                    work(other)
+            except Exception as error:
+                self._failure = error
 
-    def _finish_copy(self) -> None:
-        self.run("pragma busy_timeout = 10")  # for short readers
-        ((busy, _, _),) = self.run("pragma wal_checkpoint(restart)")
-        self.run(f"pragma busy_timeout = {_WAIT}")
-        self._copied, self._late = None, 0
-        if busy:
-            self._due = self._written + _PAUSE
-        else:
-            self._written, self._due = 0, _DUE
-            self.run(f"pragma journal_size_limit = {max(self.wal_size() - _CUT, _CUT)}")
+        (thread := threading.Thread(target=run, name="paxos-sql-wal", daemon=True)).start()
+        return thread
+
+    def _copy_most(self, other: Reader) -> None:
+        with self._copying:
+            written = self._written
+            if self._copy(other):
+                self._copied = written
+            else:
+                self._due = self._written + _DUE
+
+    def _copy(self, other: Reader) -> bool:
+        """Copies what no reader holds back, while writes go on. Returns whether that has left little."""
+        # A long reader, such as a snapshot, keeps SQLite from syncing the WAL. One sync at its end would hold up the log.
+        with contextlib.suppress(FileNotFoundError), open(f"{self.path}-wal", "rb") as wal:
+            os.fdatasync(wal.fileno())
+        ((busy, pages, copied),) = other.run("pragma wal_checkpoint(passive)")
+        # SQLite syncs the file only if the WAL has not grown meanwhile. The applying thread would have to sync all of it.
+        if self._descriptor is None:
+            self._descriptor = os.open(self.path, os.O_RDONLY)
+        os.fdatasync(self._descriptor)
+        if busy or pages - copied > _NEAR:
+            self.held += 1
+            return False
+        return True
+
+    def _copy_rest(self, connection: Reader) -> bool:
+        """Copies the rest, while writes wait. Returns whether the next write will begin the WAL anew."""
+        connection.run("pragma busy_timeout = 10")  # for short readers
+        ((busy, _, _),) = connection.run("pragma wal_checkpoint(restart)")
+        connection.run(f"pragma busy_timeout = {_WAIT}")
+        self.held = self.held + 1 if busy else 0
+        return not busy
+
+    def _limit_cut(self, connection: Reader) -> None:
+        connection.run(f"pragma journal_size_limit = {max(self.wal_size() - _CUT, _CUT)}")
+
+    def _watch_length(self) -> None:
+        if self.wal_size() > _CUT:
+            self._limit_cut(self)  # any write may begin the WAL anew, so the limit must follow its growth
+            if self._cutter is None or not self._cutter.is_alive():
+                self._cutter = self._on_a_thread(self._cut_while_long)
+
+    def _cut_while_long(self, other: Reader) -> None:
+        """Makes the rounds of the WAL for which the writes are too few."""
+        done, written = True, self._written
+        while not self._closing.wait(_RESTS[not done]) and self.wal_size() > _CUT:
+            with self._copying:
+                done = 0 <= self._written - written < _PAUSE and self._copy(other)
+                done = done and self._written - written < _NEAR and self._cut(other)
+            written = self._written
+
+    def _cut(self, other: Reader) -> bool:
+        with self._cutting:
+            if self._db.in_transaction or not self._copy_rest(other):
+                return False
+            # Only a write cuts the WAL. SQLite first syncs its new head, so no crash leaves the first part of the old WAL.
+            self._limit_cut(other)
+            other.run("pragma user_version = 0")
+        return True
 
     def close(self) -> None:
         """Discards an open transaction, and sends the readers away."""
-        if self._copier is not None:
-            self._copier.join()
+        self._closing.set()
+        for thread in filter(None, (self._copier, self._cutter)):
+            thread.join()
         try:
             self._db.rollback()
             self.run("update head set serving = 0 where serving")

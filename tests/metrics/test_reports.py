@@ -40,3 +40,25 @@ def test_figures_are_kept_and_a_warning_becomes_one_alarm(apart: bool) -> None:
         cluster.run(story())
     assert [(alarm.kind, alarm.group) for alarm in alarms] == [("state-warning", "g")] * 2 + [("callback-failed", "g")]
     assert "the level is 6" in alarms[0].text
+
+
+def test_the_figures_of_an_idle_group_follow_its_files() -> None:
+    class Tank(paxos.StateMachine):
+        def apply(self, instance: int, value: bytes) -> None:
+            pass
+
+        def local_figures(self) -> dict[str, float]:
+            return figures
+
+    figures = {"level": 0.0}
+
+    async def story() -> None:
+        group, runtime = await cluster.node(1).create_group("g", kind="tank"), cluster.cluster.replicas[0].runtime
+        await group.execute(b"a")
+        await asyncio.sleep(6)
+        figures["level"] = 1
+        await asyncio.sleep(12)
+        assert runtime.reports.figures(runtime.groups.get("g")) == {"level": 1}
+
+    with SimCluster(kinds={"tank": Tank}, nodes=1) as cluster:
+        cluster.run(story())

@@ -13,6 +13,7 @@ import struct
 import tempfile
 import tracemalloc
 from collections.abc import Callable, Iterator
+from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
@@ -28,6 +29,7 @@ from paxos.sql import Database, database, store
 from paxos.sql.protocol import MOST_PAGES, MOST_WAITERS, PAGE, ZEROS, Outcome, Turn, checksum, following, pack
 from paxos.sql.session import _located
 from paxos.testing import SimCluster
+from process_cluster import wait_until
 
 
 def page(seed: int) -> bytes:
@@ -487,11 +489,43 @@ def test_a_restore_that_is_broken_off_leaves_no_state(bare: Bare) -> None:
         assert (bare.pages(), bare.machine.marks()) == ([], [])
 
 
-def test_the_wal_is_short_again_after_a_long_reader(bare: Bare, monkeypatch: pytest.MonkeyPatch) -> None:
-    for name, value in {"_DUE": 20, "_NEAR": 20, "_PAUSE": 5, "_CUT": 200 * PAGE}.items():
+def lower_limits(bare: Bare, monkeypatch: pytest.MonkeyPatch, *, cut: int, rests: tuple[float, float]) -> None:
+    for name, value in {"_DUE": 20, "_NEAR": 20, "_PAUSE": 5, "_CUT": cut * PAGE, "_RESTS": rests}.items():
         monkeypatch.setattr(store, name, value)
-    monkeypatch.setattr(database, "_LONG_WAL", 300 * PAGE)
+    monkeypatch.setattr(database, "_LONG_WAL", (cut + 100) * PAGE)
     bare.reopen()
+
+
+@pytest.mark.parametrize("holder", ["reader", "checkpoint", "killed node"])
+def test_the_wal_of_an_idle_store_is_cut_in_steps(
+    bare: Bare, monkeypatch: pytest.MonkeyPatch, tmp_path: Path, holder: str
+) -> None:
+    lower_limits(bare, monkeypatch, cut=100, rests=(0.001, 0.001))
+    sizes, cut = [], store.Store._cut
+    monkeypatch.setattr(store.Store, "_cut", lambda own, other: sizes.append(own.wal_size()) or cut(own, other))
+    with contextlib.ExitStack() as pin:
+        if holder == "checkpoint":
+            pin.callback(bare.machine.snapshot(io.BytesIO()))
+        else:
+            pin.enter_context(bare.connection()).executescript("begin; select * from head")
+        for seed in range(4):
+            bare.write({number: page(seed) for number in range(100)}, 100)
+        wait_until(lambda: bare.machine._store.held >= database._HELD, "the store finds its WAL in use")
+        assert (bare.machine.local_warning() is None) == (holder == "checkpoint")
+        digest, longest = bare.machine.digest(), bare.machine._store.wal_size()
+        if holder == "killed node":
+            bare.folder = shutil.copytree(tmp_path, tmp_path.with_name(f"{tmp_path.name}-killed"))
+            bare.reopen()
+    assert holder == "reader" or bare.machine.local_warning() is None
+    wait_until(lambda: bare.machine.local_figures()["wal_bytes"] <= 100 * PAGE, "the WAL is short")
+    assert bare.machine.local_warning() is None
+    assert max(a - b for a, b in pairwise([longest, *sizes, 100 * PAGE])) <= 100 * PAGE
+    bare.reopen()
+    assert (bare.machine.digest(), bare.pages()) == (digest, [page(3)] * 100)
+
+
+def test_the_wal_is_short_again_after_a_long_reader(bare: Bare, monkeypatch: pytest.MonkeyPatch) -> None:
+    lower_limits(bare, monkeypatch, cut=200, rests=(3600, 3600))  # the writes alone must cut it
     own = bare.machine._store
 
     def transactions(count: int) -> None:
@@ -511,11 +545,13 @@ def test_the_wal_is_short_again_after_a_long_reader(bare: Bare, monkeypatch: pyt
         assert "reader" in str(bare.machine.local_warning())
         assert bare.machine.local_figures()["wal_bytes"] > 300 * PAGE
     transactions(60)
+    assert bare.machine.local_figures()["wal_bytes"] <= 200 * PAGE
     assert bare.machine.local_warning() is None
 
 
 def test_a_large_transaction_is_no_long_reader(bare: Bare, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(database, "_LONG_WAL", 100 * PAGE)
+    monkeypatch.setattr(database, "_HELD", 0)
     bare.reopen()
     bare.run("take", 1, 60.0)
     onto = bare.turn.base
