@@ -17,6 +17,8 @@ class Pages:
 
     #: Until this time of ``time.monotonic``, a read may begin without a call of ``start_reading``.
     trusted_until: float
+    #: Whether the open transaction has begun with a linearizable read. If not, even a commit without changes calls ``commit``.
+    linearizable: bool
     #: The connection whose main file this is, if it is a plain one. Read it only while SQLite runs one of its statements.
     plain: sqlite3.Connection | None
     @property

@@ -34,14 +34,14 @@ from paxos.sql._sqlite cimport (
     IOCAP_POWERSAFE_OVERWRITE, IOERR, IOERR_SHORT_READ, LOCK_NONE, LOCK_RESERVED, LOCK_SHARED, MUTEX_STATIC_MAIN,
     MUTEX_STATIC_VFS1, MISMATCH, NOMEM, NOTADB, NOTFOUND, OK, OPEN_CREATE, OPEN_DELETEONCLOSE,
     OPEN_EXCLUSIVE, OPEN_MAIN_DB, OPEN_MAIN_JOURNAL, OPEN_NOMUTEX, OPEN_PRIVATECACHE, OPEN_READONLY, OPEN_READWRITE,
-    OPEN_TEMP_JOURNAL, OPEN_WAL, ROW, SHM_SHARED, SHM_UNLOCK, Api, Methods, Vfs,
+    OPEN_SUPER_JOURNAL, OPEN_TEMP_JOURNAL, OPEN_WAL, ROW, SHM_SHARED, SHM_UNLOCK, Api, Methods, Vfs,
 )
 
 cdef extern from *:
     """
     #include <pthread.h>
     static void **paxos_routines;
-    static __thread int paxos_depth;
+    static __thread int paxos_depth, paxos_joint;
 
     /* SQLite calls this when it loads this module as an extension, or opens a connection while it is an automatic one. */
     __attribute__((visibility("default"))) int sqlite3_extension_init(void *db, char **error, void **routines) {
@@ -51,6 +51,7 @@ cdef extern from *:
     """
     void **routines "paxos_routines"
     int depth "paxos_depth"     # of the calls from SQLite into Python on this thread
+    bint joint "paxos_joint"    # this thread has made a super-journal after its last lock
     int sqlite3_extension_init(void *db, char **error, void **routines)
     int pthread_atfork(void (*before)() noexcept nogil, void (*parent)() noexcept nogil, void (*child)() noexcept nogil)
     int Py_AddPendingCall(int (*function)(void *) except -1, void *argument)
@@ -426,6 +427,7 @@ cdef class Pages:
     cdef char state[BASE]
     cdef readonly int64_t position, size, old_size
     cdef public double trusted_until
+    cdef public bint linearizable
     # The changes.
     cdef Spool spool
     cdef Entry **blocks
@@ -649,8 +651,10 @@ cdef class Pages:
         return self.keep(0, page)
 
     cdef int lock(self, int level) noexcept nogil:
+        global joint
         cdef timespec now
         cdef int code = OK
+        joint = False
         if self.broken:
             return self.call(b"refuse_entered")
         if level == LOCK_SHARED and self.level == LOCK_NONE:
@@ -673,6 +677,7 @@ cdef class Pages:
         if self.committing:     # SQLite unlocks again after the outer commit
             return OK
         if self.level >= LOCK_RESERVED:
+            self.linearizable = False   # an open SELECT takes this state into the next transaction
             self.settle(False)
             if self.call(b"stop_writing") != OK:    # a signal that came earlier raises in the first line of Python
                 self.call(b"stop_writing")
@@ -703,12 +708,14 @@ cdef class Pages:
         return code
 
     cdef int control(self, int operation, void *argument) noexcept nogil:
+        cdef bint done
         if self.committing and (operation == FCNTL_SYNC or operation == FCNTL_COMMIT_PHASETWO):
             self.repeated = True
             return OK
         if operation == FCNTL_COMMIT_PHASETWO:      # unlike FCNTL_SYNC, this is never a part of a rollback (rule 60)
-            self.early = NOTFOUND
-            return self.store_changes(False) if self.changed else OK
+            done, self.early = self.early == OK or self.level < LOCK_RESERVED, NOTFOUND
+            # Without changes, the commit still checks its base (rule 54), unless SQLite would ignore the error.
+            return self.store_changes(False) if self.changed or not (done or joint or self.linearizable) else OK
         if operation == FCNTL_SYNC and argument != NULL and self.changed:
             # The transaction has a super-journal, so SQLite would ignore an error in phase two. It truncates only then.
             self.size = min(self.size, number_at(self.version + 4))
@@ -821,6 +828,9 @@ cdef int open_pages(const char *name, Handle *handle) noexcept with gil:
 
 
 cdef int layer_open(Vfs *vfs, const char *name, void *file, int flags, int *opened) noexcept nogil:
+    global joint
+    if flags & OPEN_SUPER_JOURNAL:
+        joint = True
     if not is_replicated(name) or not flags & (OPEN_MAIN_DB | OPEN_MAIN_JOURNAL | OPEN_WAL):
         return usual.open(usual, name, file, flags, opened)     # temporary files, attached files, VACUUM INTO
     memset(file, 0, sizeof(Spool))

@@ -281,6 +281,7 @@ class File(Pages):
             elif code != sqlite3.SQLITE_OK:
                 self._wait_for_store(code, path, now + _PATIENCE)
         self._behind, self.trusted_until = False, self._checked + _TRUSTED if self._stale else 0
+        self.linearizable = not self._stale
 
     def _use(self, path: str) -> int:
         self._let_go()

@@ -13,6 +13,14 @@ _FILE: Final = "test sql/test_like_a_file.py::"
 
 VFS: Final[tuple[Mutant, ...]] = (
     Mutant(
+        "sql-stale-writer-is-trusted",
+        "54: a stale writer that changes no page commits on an old state",
+        "sql/file.py:start_reading",
+        "self.linearizable = not self._stale",
+        "self.linearizable = True",
+        hunt=f"{_CONNECTION}test_a_stale_writer_at_a_slow_node_cannot_commit_equal_bytes",
+    ),
+    Mutant(
         "sql-reader-trusts-a-page",
         "59: a caller does not verify the pages that it reads",
         "sql/_vfs.pyx:fetch",

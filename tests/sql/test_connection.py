@@ -272,6 +272,34 @@ def test_a_stale_reader_never_goes_back_in_time(site: Site, tmp_path: Path) -> N
         values(db)
 
 
+@pytest.mark.proof
+def test_a_writer_with_an_open_cursor_cannot_commit_equal_bytes_to_an_old_state(site: Site) -> None:
+    db, other = table(site, 1, 1, 1), site.connect(1)
+    cursor = db.execute("select v from t")
+    db.execute("update t set v = 3")
+    other.execute("update t set v = 2")
+    site.patch.setattr(Session, "take_turn", lambda *_: True)  # it has not heard that its turn is over
+    with pytest.raises(NotCommitted, match="has changed"):
+        db.execute("update t set v = 3")
+    cursor.close()
+    db.execute("update t set v = 2")
+
+
+def test_a_stale_writer_at_a_slow_node_cannot_commit_equal_bytes(site: Site, tmp_path: Path) -> None:
+    other = table(site, 1)
+    with contextlib.closing(sqlite3.connect(store(site))) as source:
+        source.backup(old := site.closing(sqlite3.connect(tmp_path / "old")))
+    old.execute("select * from head").fetchall()
+    other.execute("update t set v = 2")
+    site.patch.setattr(Session, "locate", lambda *_: session.Location(str(tmp_path / "old"), 1))
+    site.patch.setattr(Session, "take_turn", lambda *_: True)  # it has not heard that its turn is over
+    with pytest.raises(NotCommitted, match="has changed"):
+        site.connect(reads="stale").execute("update t set v = 1")
+    db = site.connect(reads="stale")
+    db.executescript(f"attach '{tmp_path}/plain' as plain; create table plain.u (v)")
+    db.executescript("begin immediate; insert into u values (1); commit")  # SQLite would commit it in spite of an error
+
+
 def test_a_stale_reader_notices_a_closed_node(site: Site) -> None:
     site.patch.setattr(file, "_TRUSTED", 1e6)
     db = table(site, 1, reads="stale")
