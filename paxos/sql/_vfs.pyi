@@ -70,7 +70,10 @@ class Gate:
     main: Pages | None
 
 def finalize(cursor: sqlite3.Cursor) -> None:
-    """Keeps a dying cursor until the present call of its connection has ended. Its reset could repeat a commit."""
+    """Keeps a dying cursor until the present call of its connection has ended. Its reset could repeat a commit.
+
+    If its reset commits its own statement, the next call raises the error of that commit.
+    """
 
 def guarded(method: _F, gate_of: Callable[[Any], Gate]) -> _F:
     """Wraps a method of sqlite3: it passes the gate, and raises the exception of the layer in place of "disk I/O error"."""

@@ -918,6 +918,7 @@ cdef class Gate:
     cdef object lock
     cdef int calls
     cdef list orphans
+    cdef object missed      # the error of a commit in a finalizer
     cdef public Pages main
 
     def __cinit__(self):
@@ -938,8 +939,21 @@ cdef class Gate:
 
 def finalize(cursor):
     cdef Gate gate = getattr(cursor.connection, "_paxos_gate", None)
-    if gate is not None and gate.calls:
+    cdef int64_t before = failures
+    if gate is None or not (gate.calls or (hooks is not None and hooks.writing)):
+        return
+    if gate.calls or not gate.lock.acquire(False):
         gate.orphans.append(cursor)
+        return
+    try:
+        if not cursor.connection.in_transaction:
+            gate.through(sqlite3.Cursor.close, (cursor,), {})
+    except sqlite3.Error:   # the connection is closed, or belongs to another thread
+        pass
+    finally:
+        if failures != before:
+            gate.missed = hooks.reason(before) or gate.missed
+        gate.lock.release()
 
 
 cdef begin_again(db):
@@ -955,6 +969,14 @@ def guarded(method, gate_of):
     def wrapper(*arguments, **keywords):
         cdef int64_t before = failures
         cdef Gate gate = gate_of(arguments[0])
+        if gate.missed is not None:
+            reason, gate.missed = gate.missed, None
+            if method.__name__ == "close":
+                gate.through(method, arguments, keywords)
+            # After a NotCommitted, the program would repeat only this call, and lose the earlier write.
+            raise sqlite3.ProgrammingError(
+                f"an earlier statement has failed when its cursor died: {reason}. Fetch all rows of a statement with RETURNING"
+            ) from reason
         try:
             result = gate.through(method, arguments, keywords)
         except sqlite3.Error:

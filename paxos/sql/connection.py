@@ -153,7 +153,8 @@ class Connection(sqlite3.Connection):
     write to an attached plain file, but a failure can commit only one of the two.
 
     Outside a transaction, a statement with ``RETURNING`` commits when its last row is fetched or its cursor is closed. If the
-    program does neither, ``sqlite3`` drops an error of that commit, and only the log has it.
+    program does neither, it commits when its cursor dies. If that commit fails, the next call raises ``sqlite3.ProgrammingError``
+    with the reason as its cause. That call does nothing else, unless it is ``close``.
     """
 
     _paxos_gate: Gate
@@ -200,9 +201,11 @@ class Connection(sqlite3.Connection):
 
     def close(self) -> None:
         """Closes the connection, after the functions of :meth:`run` that are waiting. An open transaction is rolled back."""
-        self._close()
-        if runner := self._runners.pop(os.getpid(), None):
-            runner.close()
+        try:
+            self._close()
+        finally:
+            if runner := self._runners.pop(os.getpid(), None):
+                runner.close()
 
     async def run(self, function: Callable[..., T], /, *arguments: object) -> T:
         """Calls ``function(db, *arguments)`` on another thread, and returns its result after its changes are committed.

@@ -14,7 +14,7 @@ import time
 from asyncio import _get_running_loop  # asyncio exports it; it returns None outside a loop
 from collections.abc import Callable, Iterator
 from contextvars import ContextVar
-from typing import Any, Final, NamedTuple
+from typing import Any, ClassVar, Final, NamedTuple
 
 from paxos.errors import NotAvailable, PaxosError, UnknownGroup
 from paxos.sql._vfs import Gate, Pages, describe, hold, release
@@ -146,8 +146,6 @@ def _descriptors() -> _Descriptors:
 
 os.register_at_fork(after_in_child=_descriptors)
 
-#: By connection: the file that it is writing.
-_writing: Final[dict[int, File]] = {}
 #: By plain connection: its main file.
 _plain: Final[dict[int, File]] = {}
 
@@ -169,6 +167,8 @@ class File(Pages):
     """One replicated database in one connection."""
 
     parameters: Final = ("address", "reads", "nolock", "immutable", "cache", *OPTIONS)
+    #: By connection: the file that it is writing.
+    writing: ClassVar[dict[int, File]] = {}
 
     def __init__(self, group: str, parameters: dict[str, str]) -> None:
         for name, harmless in (("nolock", "0"), ("immutable", "0"), ("cache", "private")):
@@ -335,7 +335,7 @@ class File(Pages):
                 f"not committed: a plain connection with autocommit=False cannot write to the database {self._group!r}. "
                 f"After a failed commit, each of its statements would commit alone. {_FACTORY}"
             )
-        if (other := _writing.get(self.owner)) is not None:
+        if (other := self.writing.get(self.owner)) is not None:
             raise NotCommitted(
                 f"one transaction cannot write to two replicated databases, {other._group!r} and {self._group!r}. "
                 "To only read one of them, add &mode=ro to its URI"
@@ -346,7 +346,7 @@ class File(Pages):
         except PaxosError as error:
             raise NotCommitted(f"not committed: the turn to write to {self._group!r} cannot be had: {error}") from error
         if taken:
-            _writing[self.owner] = self
+            self.writing[self.owner] = self
         else:
             self._behind, self.trusted_until = True, 0
         self._refused = not taken
@@ -354,8 +354,8 @@ class File(Pages):
         return taken
 
     def stop_writing(self) -> None:
-        if _writing.get(self.owner) is self:
-            del _writing[self.owner]
+        if self.writing.get(self.owner) is self:
+            del self.writing[self.owner]
         self._session.end_turn()
 
     def allow_commits(self, allowed: bool) -> None:

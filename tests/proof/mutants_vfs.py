@@ -80,7 +80,7 @@ VFS: Final[tuple[Mutant, ...]] = (
         "sql-two-databases-commit",
         "60: a transaction commits in one database, and may fail in the next",
         "sql/file.py:start_writing",
-        "(other := _writing.get(self.owner)) is not None",
+        "(other := self.writing.get(self.owner)) is not None",
         "False",
         hunt=f"{_FILE}test_no_transaction_writes_to_two_replicated_databases",
     ),

@@ -115,7 +115,7 @@ def test_a_small_commit_sends_one_page(site: Site, monkeypatch: pytest.MonkeyPat
     assert db.serialize() == other.serialize()
 
 
-def test_each_way_to_commit_raises_the_reason(site: Site, caplog: pytest.LogCaptureFixture) -> None:
+def test_each_way_to_commit_raises_the_reason(site: Site) -> None:
     db = table(site, "a")
     for number, commit in enumerate(COMMITS):
         site.fail_commits(MayBeCommitted(f"reason {number}"))
@@ -123,11 +123,16 @@ def test_each_way_to_commit_raises_the_reason(site: Site, caplog: pytest.LogCapt
             commit(db)
         assert caught.value.sqlite_errorname == "SQLITE_IOERR"
         assert (db.in_transaction, values(db)) == (False, ["a"])
-    site.fail_commits(NotCommitted("in a finalizer"))
-    db.execute(RETURNING)
-    assert "in a finalizer" in caplog.text
     with pytest.raises(sqlite3.OperationalError, match="no such table"):
         db.execute("select * from missing")
+    for error, call in ((NotCommitted, lambda: values(db)), (MayBeCommitted, db.commit), (NotCommitted, db.close)):
+        site.fail_commits(error("in a finalizer"))
+        db.execute(RETURNING)
+        with pytest.raises(sqlite3.ProgrammingError, match=r"earlier statement.*in a finalizer") as late:
+            call()
+        assert isinstance(late.value.__cause__, error)
+    with pytest.raises(sqlite3.ProgrammingError, match="closed"):
+        values(db)
 
 
 class Older(sqlite3.Connection):
