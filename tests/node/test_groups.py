@@ -54,6 +54,7 @@ def mock_group(row: GroupRow) -> Any:
     side = Mock(id=row.id, applied=0)
     side.leads.return_value = side.waits.return_value = side.applier.applying = False
     side.applier.when_idle = lambda call: call()
+    side.applier.machines.machines = {}
     side.checkpoints.start_if_due.return_value = True
     side.checkpoints.under_way = False
     side.checkpoints.unapplied.size = 0
