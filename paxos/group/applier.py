@@ -33,7 +33,7 @@ from paxos.group.state import GroupState
 from paxos.logs import logger
 from paxos.machine.statemachine import StateMachine, stores_state
 from paxos.system.answers import Runs
-from paxos.system.folders import SET_ASIDE
+from paxos.system.folders import SET_ASIDE, is_full_disk
 from paxos.system.machines import Machines
 from paxos.system.marks import REPAIRS, MarkedMachines, watched
 from paxos.system.records import Check
@@ -253,8 +253,8 @@ class Applier(Receiver):
             self.marked.covered(instance)
 
     @property
-    def damage(self) -> DamagedState | None:
-        """Why the stored state must be built again. None: no repair waits for its begin."""
+    def damage(self) -> BaseException | None:
+        """Why the stored state must be built again, or opened again. None: no repair waits for its begin."""
         return None if self.marked is None else self.marked.damage
 
     @property
@@ -288,39 +288,69 @@ class Applier(Receiver):
         return True
 
     def repair(self, has_checkpoint: bool) -> None:
-        """Takes the group back to the time before instance 0, so that the replay builds the state again (rule 58)."""
+        """Takes the group back to the time before instance 0, so that the replay builds the state again (rule 58).
+
+        After a full disk, the group goes back only as far as its marks require.
+        """
         marked, error = self.marked, self.damage
         assert marked is not None
         assert error is not None
-        if len(marked.repairs) > REPAIRS:
+        if isinstance(error, DamagedState) and len(marked.repairs) > REPAIRS:
             self._give_up(
                 error, f"It was built again {REPAIRS} times within an hour. Check the disk and the state machine"
             )
             return
 
+        # The table of groups goes on while the group is stopped, and must not go back.
+        seen = max(self.applied, self._engine.chosen() - 1)
+
         def work() -> BaseException | None:
             try:
-                marked.empty_folders(error)
+                if isinstance(error, DamagedState):
+                    marked.empty_folders(error)
+                else:
+                    marked.reopen(seen)
             except Exception as failure:
                 return failure
             return None
 
         def done(failure: BaseException | None, no_thread: BaseException | None) -> None:
-            if (failure := failure or no_thread) is not None:
+            failure = failure or no_thread
+            if failure is not None and (is_full_disk(failure) or not isinstance(error, DamagedState)):
+                self.fail(failure)
+            elif failure is not None:
                 self._give_up(error, f"The repair has raised {error_repr(failure)}. Remove the cause")
             elif marked.has_memory and not has_checkpoint:
                 self._give_up(
                     error, "Other state machines of the group are in memory, and have no checkpoint to go back to"
                 )
             else:
-                marked.start_again(self.applied)
-                self.applied, self.chained = -1, False
+                if isinstance(error, DamagedState):
+                    marked.start_again(seen)
+                self.applied, self.chained = min(marked.last.values()), False
+                marked.results.jump_to(self.applied + 1)
                 self._claimed = min(self._claimed, max(marked.last.values()))
                 self.load_system()
 
         self.run_apart(work, done, self.freeing_steps)
 
-    def _give_up(self, error: DamagedState, why: str) -> None:
+    @property
+    def lacks_room(self) -> bool:
+        """Whether a full disk has stopped a group with marks."""
+        state = self.state
+        return self.marked is not None and is_full_disk(state.error) and not (state.differs or state.sealed)
+
+    def use_room(self) -> None:
+        """Ends the stop after a full disk. The replay opens the files again, and continues after their last commit."""
+        assert self.marked is not None
+        assert self.state.error is not None
+        self._alarms.log(logging.WARNING, "the disk has room again, so this node applies values again")
+        self.marked.note_broken_off(self.state.error)
+        self.state.need_checkpoint(True)
+        self.suspend()
+        self.state.resume()
+
+    def _give_up(self, error: BaseException, why: str) -> None:
         text = f"the stored state is damaged: {error}. {why}"
         self._alarms.sound("state-damaged", "%s. This node applies no values until its restart, but still votes", text)
         self.state.set_table_at(None if self.marked is None else self.marked.table_reached(self.applied))
@@ -536,6 +566,18 @@ class Applier(Receiver):
                 error=error,
             )
             self.state.fail(error, str(error), differs=True)
+            return
+        if self.marked is not None and is_full_disk(error):
+            # A checkpoint would need more room. And a replay uses another table of groups, which must not pass for the real one.
+            self.resumes_from = None
+            if self.state.table_at is not None:
+                self.state.set_table_at(self.marked.table_reached(self.applied))
+            text = f"the disk is full, so the state machine cannot store instance {instance}: {error_repr(error)}"
+            self._alarms.sound(
+                "disk-full", "%s. This node applies no values, but still votes. Free some space: it then continues by itself",
+                text, instance=instance, error=error,
+            )  # fmt: skip
+            self.state.fail(error, text)
             return
         which, way_out = advice(value, self.state.name)
         self._alarms.sound(

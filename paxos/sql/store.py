@@ -256,9 +256,9 @@ class Store(Reader):
             raise self._failure
         if (row := head.row(True, self._last_mark)) != self._head:
             self._change("update head set (serving, position, size, base, checksum, state) = (?, ?, ?, ?, ?, ?)", *row)
-            self._head = row
         if self._db.in_transaction:
             self.run("commit")
+        self._head = row  # only now, because a query may try again after a full disk
 
     def sync(self) -> None:
         """Makes the commits durable. No reader may have begun."""

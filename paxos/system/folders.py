@@ -4,12 +4,14 @@ state/<machine>/              a state machine of the first group
 group-<id>/state/<machine>/   a state machine of a named group
 .../<machine>.restoring       says that the folder beside it holds no state, because a restore has not ended
 .../<machine>.ahead           says that the state beside it has values that the log lacks, so that no restore deletes it
+.../<machine>.room            exists for a moment, to find out whether a full disk has room again
 set-aside/<number>/           a folder that the node no longer trusts, as state/, with the reason in why.txt
 discarded/<number>/           a folder of a group that has left this node, until it is deleted
 """
 
 from __future__ import annotations
 
+import errno
 import os
 from collections.abc import Callable
 from pathlib import Path
@@ -17,11 +19,24 @@ from typing import Final
 
 from paxos.log.freeing import remove_tree
 
-__all__ = ["DISCARDED", "SET_ASIDE", "STATE", "Folders"]
+__all__ = ["DISCARDED", "SET_ASIDE", "STATE", "Folders", "is_full_disk"]
 
 STATE: Final = "state"
 SET_ASIDE: Final = "set-aside"
 DISCARDED: Final = "discarded"
+#: A full disk has room again when a file of this many bytes fits.
+ROOM: Final = 8 << 20
+
+
+def is_full_disk(error: BaseException | None) -> bool:
+    """Returns whether an error of a state machine, or its cause, says that the disk is full."""
+    return any(
+        [
+            (isinstance(each, OSError) and each.errno in (errno.ENOSPC, errno.EDQUOT))
+            or getattr(each, "sqlite_errorname", None) in ("SQLITE_FULL", "SQLITE_IOERR_SHMSIZE")
+            for each in (error, error and error.__cause__)
+        ]
+    )
 
 
 class Folders:
@@ -86,6 +101,18 @@ class Folders:
         else:
             _flag(folder, "ahead").unlink(missing_ok=True)
         self.sync(folder.parent)
+
+    def has_room(self, folder: Path) -> bool:
+        """Returns whether files can grow beside a folder. The free space would not show a quota. The files may be open."""
+        probe = folder.with_name(f"{folder.name}.room")
+        try:
+            try:
+                probe.write_bytes(bytes(ROOM))
+            finally:
+                probe.unlink(missing_ok=True)
+        except OSError as error:
+            return not is_full_disk(error)  # the state machine will meet another error, too, and report it
+        return True
 
     def set_aside(self, folder: Path, why: str) -> Path:
         """Moves a folder away, and leaves an empty one. Returns the new place. Nothing ever deletes it."""

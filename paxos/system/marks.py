@@ -197,8 +197,8 @@ class MarkedMachines(Machines):
         self._system_to_load = b""
         #: The state must not be used before this instance is applied. It is not known to be right, or it has gone back.
         self.goal = -1
-        #: Why the state must be built again. None: no repair waits for its begin.
-        self.damage: DamagedState | None = None
+        #: Why the state must be built again, or only opened again after a full disk. None: no repair waits for its begin.
+        self.damage: BaseException | None = None
         #: The times at which the last damages were found.
         self.repairs: tuple[int, ...] = ()
         self._rebuilds = False  # whether the replay is building the state again
@@ -219,7 +219,7 @@ class MarkedMachines(Machines):
         self._signature = bytes.fromhex(log.signature) if log.formed else b""
         for id_, files in self._files.items():
             self._folders.prepare(files.folder)
-            files.ahead = self._folders.is_ahead(files.folder)
+            files.ahead |= self._folders.is_ahead(files.folder)  # a full disk may have refused the note
             try:
                 files.open()
                 marks = self._read_marks(id_)
@@ -546,7 +546,12 @@ class MarkedMachines(Machines):
     def note_damage(self, error: DamagedState) -> None:
         """Sets ``damage``. A repair then calls ``empty_folders``, ``start_again`` and ``load_system``."""
         now = self._engine.now()
-        self.damage, self.repairs = error, (*[at for at in self.repairs if now - at < REPAIRS_WITHIN], now)
+        self.repairs = (*[at for at in self.repairs if now - at < REPAIRS_WITHIN], now)
+        self.note_broken_off(error)
+
+    def note_broken_off(self, error: BaseException) -> None:
+        """Sets ``damage``, unless a repair waits already. After a full disk, a repair calls ``reopen`` and ``load_system``."""
+        self.damage = self.damage or error
         self.system.events.withdraw_news()  # they may be of an instance that was not committed
         self.results.void()
 
@@ -570,6 +575,20 @@ class MarkedMachines(Machines):
         self.results.jump_to(0)
         self.results.take_damage()
         self.forget_failure()
+
+    def has_room(self) -> bool:
+        """Returns whether the disks of the folders have room. May be called on any thread."""
+        return all([self._folders.has_room(files.folder) for files in self._files.values()])
+
+    def reopen(self, applied: int) -> None:
+        """Discards the open transactions, and goes back to where the marks say, as a start does. Keeps the folders."""
+        error, rebuilds, goal = self.damage, self._rebuilds, self.goal
+        for files in self._files.values():
+            files.close()
+        self.start_again(applied)
+        self.damage, self._rebuilds, self.goal = error, rebuilds, max(goal, self.goal)
+        self.open_all(None)
+        self.damage = None
 
     def table_reached(self, applied: int) -> int | None:
         """Returns the last instance whose records the table of groups has. None: it cannot go on without the state."""

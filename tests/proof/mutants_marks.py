@@ -98,6 +98,14 @@ MARKS: Final[tuple[Mutant, ...]] = (
         hunt="test system/test_marks.py::test_the_fast_path_leaves_whole_marks_and_repairs_to_the_general_one",
     ),
     Mutant(
+        "table-goes-back-after-a-full-disk",
+        "58: the table of groups goes back when a full disk has room again",
+        "group/applier.py:repair",
+        "max(self.applied, self._engine.chosen() - 1)",
+        "self.applied",
+        hunt="test system/test_marks.py::test_a_state_goes_on_when_a_full_disk_has_room",
+    ),
+    Mutant(
         "repairs-never-end",
         "58: a state that is always damaged is built again for ever",
         "group/applier.py:repair",

@@ -47,7 +47,6 @@ class Machine(Node):
         super().__init__(*arguments)
         self.socket = f"unix:{self.base}/socket"
         self.full = self.base / "full"
-        self.was_full = False
         self.callers: dict[str, subprocess.Popen[bytes]] = {}
 
     def program(self, function: Callable[..., None], **arguments: object) -> list[str]:
@@ -203,7 +202,6 @@ class Campaign:
     def full_disk(self, victims: Sequence[Machine]) -> Iterator[None]:
         for machine in victims:
             machine.full.touch()
-            machine.was_full = True
         time.sleep(1)  # only some writes need room
         yield
         for machine in victims:
@@ -285,20 +283,17 @@ class Campaign:
         self.wait_for_each(
             names, lambda one: one.kind == "stale" and one.seen > known, "all processes get new data from a stale read"
         )
-        for machine in self.machines:
-            machine.was_full = False
         self.counts["longest healing, ms"] = max(
             self.counts["longest healing, ms"], int(1000 * (time.monotonic() - self.history.since))
         )
 
     def all_vote(self) -> bool:
-        """Restarts a node as its operator must: if its database has met a full disk, or was damaged again and again."""
+        """Restarts a node as its operator must: if its database was damaged again and again."""
         found = [machine.statuses() for machine in self.machines]
         for machine, statuses in zip(self.machines, found, strict=True):
             error = "".join(one.state_machine_error or "" for one in statuses)
-            if (error and machine.was_full) or f"built again {REPAIRS} times" in error:
-                self.counts["restarts after a full disk" if machine.was_full else "restarts after much damage"] += 1
-                machine.was_full = False
+            if f"built again {REPAIRS} times" in error:
+                self.counts["restarts after much damage"] += 1
                 machine.kill()
                 machine.start()
         if not all(

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import errno
 import io
 import shutil
 import sqlite3
@@ -23,6 +24,7 @@ from paxos.checkpoints import maker
 from paxos.offline import verify
 from paxos.protocol._codec import checksum
 from paxos.system import marks
+from paxos.system.folders import Folders
 from paxos.testing import SimCluster, cluster
 from process_cluster import wait_until
 from proof.wrongwriter import substitute
@@ -847,10 +849,10 @@ def test_a_digest_may_find_the_damage() -> None:
 
 
 def test_a_failed_commit_stops_the_group_and_loses_nothing() -> None:
-    class Full(Table):
+    class Failing(Table):
         def called(self, method: str) -> None:
             if self.damage == method:
-                raise OSError("the disk is full")
+                raise OSError(errno.EIO, "the disk has failed")
 
     async def story(sim: SimCluster) -> None:
         sim.cluster.may_raise = (OSError,)
@@ -862,7 +864,107 @@ def test_a_failed_commit_stops_the_group_and_loses_nothing() -> None:
         assert await (await sim.deploy(1)).read(None, timeout=WAIT) == [b"a", b"b"]
         assert not set_aside(sim, 1)
 
-    simulate(story, Full, kinds={"table": Table}, nodes=1)
+    simulate(story, Failing, kinds={"table": Table}, nodes=1)
+
+
+@pytest.mark.parametrize(
+    ("machine", "method", "nodes", "checkpoint", "whole_after"),
+    [
+        (Notes, "commit_instance", 1, False, 1),
+        *proofs(
+            (ThreadNotes, "insert", 1, True, 1 << 20),
+            (Notes, "commit_instance", 3, True, 1 << 20),
+            (ThreadNotes, "commit_instance", 3, False, 1 << 20),
+            (Notes, "open_files", 1, True, 1),
+        ),
+    ],
+)
+def test_a_state_goes_on_when_a_full_disk_has_room(
+    monkeypatch: pytest.MonkeyPatch, machine: Any, method: str, nodes: int, checkpoint: bool, whole_after: int
+) -> None:
+    monkeypatch.setattr(cluster, "WHOLE_AFTER", [whole_after])
+    full: set[tuple[Path, str]] = set()
+    room: list[bool] = []
+    monkeypatch.setattr(Folders, "has_room", lambda *_: bool(room))
+
+    def watching(restore: Callable[..., None], real: Any, sizes: list[int]) -> Callable[..., None]:
+        def watched(table: Any, reader: object) -> None:
+            restore(table, reader)
+            if table is real:
+                sizes.append(len(table.rows))
+
+        return watched
+
+    class Full(machine):  # type: ignore[misc]
+        @paxos.command
+        def put(self, text: str) -> int:
+            return int(self.add(text))
+
+        def called(self, method: str) -> None:
+            self.calls.append(method)
+            if (self.directory, method) in full:
+                raise OSError(errno.ENOSPC, "No space left on device")
+
+    async def story(sim: SimCluster) -> None:
+        sim.cluster.may_raise = (OSError,)
+        node, last = sim.node(1), sim.node(nodes)
+        await node.execute(Full.put("a"), key="a", timeout=WAIT)
+        if checkpoint:
+            await node.admin.checkpoint()
+        await node.execute(Full.put("b"), key="b", timeout=WAIT)
+        state = sim.machine(1)
+        full.update({(state.directory, method), (state.directory, "commit_instance")})
+        with contextlib.suppress(paxos.StateMachineFailed):
+            await last.execute(Full.put("c"), timeout=WAIT)
+        await until(sim, lambda: side(sim, 1).error)
+        await last.create_group("meanwhile", kind="notes", timeout=WAIT)
+        await sim.sleep(3)
+        table, sizes = side(sim, 1).applier.machines.system.table, []
+        monkeypatch.setattr(type(table), "restore", watching(type(table).restore, table, sizes))
+        before = len(table.rows)
+        assert alarms(sim, 1) == {"disk-full": 1}
+        room.append(True)
+        await until(sim, lambda: alarms(sim, 1)["disk-full"] > 1)  # the room is too small
+        state.calls.clear()
+        full.clear()
+        await until(sim, lambda: "open_files" in state.calls and side(sim, 1).error is None)
+        assert await node.read(Full.texts(), consistency="stale", timeout=WAIT) == ["a", "b", "c"]
+        assert sizes == [before], "the table of groups never goes back"
+        assert state.calls.count("insert") == 1, "the state is neither restored nor built again"
+        assert "restore_files" not in state.calls
+        assert await node.execute(Full.put("b"), key="b", timeout=WAIT) == 2
+        assert await node.execute(Full.put("d"), timeout=WAIT) == 4
+        assert await node.group("meanwhile").execute(machine.add("x"), timeout=WAIT) == 1
+        assert list(alarms(sim, 1)) == ["disk-full"]
+        assert not set_aside(sim, 1)
+        await same_system_states(sim)
+
+    simulate(story, Full, kinds={"notes": machine}, nodes=nodes)
+
+
+def test_a_repair_goes_on_when_a_full_disk_has_room() -> None:
+    class Full(Table):
+        full = False
+
+        def restore_files(self, directory: Path) -> None:
+            super().restore_files(directory)
+            if self.full:
+                self.db.execute("pragma max_page_count = 1")
+                self.db.execute("insert into rows values (zeroblob(99999))")
+
+    async def story(sim: SimCluster) -> None:
+        sim.cluster.may_raise = (sqlite3.OperationalError,)
+        await sim.execute(b"a")
+        await sim.node(1).admin.checkpoint()
+        sim.machine(1).damage, sim.machine(1).full = "insert", True
+        with pytest.raises(paxos.StateMachineFailed, match="full"):
+            await sim.node(1).execute(b"b", timeout=WAIT)
+        sim.machine(1).full = False
+        await until(sim, lambda: side(sim, 1).error is None)
+        assert await sim.node(1).read(None, timeout=WAIT) == [b"a", b"b"]
+        assert len(set_aside(sim, 1)) == 1
+
+    simulate(story, Full, nodes=1)
 
 
 def test_a_real_node_repairs_a_file_that_is_no_database(tmp_path: Path) -> None:
