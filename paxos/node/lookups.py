@@ -13,6 +13,7 @@ from typing import Any
 from paxos.errors import NotAvailable, OutcomeUnknown, Overloaded, StateMachineFailed, UnknownGroup
 from paxos.group._reads import MAX_WAITING
 from paxos.group.group import Group
+from paxos.members.mastership import no_master
 from paxos.node.groups import Groups
 from paxos.system.records import EMPTY
 from paxos.tasks.completion import Completion, complete, complete_raised, complete_with, nanoseconds
@@ -175,15 +176,18 @@ class Lookups:
         """Waits until this node has applied all that the first group has chosen before now."""
         first = self._groups.first
         answer: Future[object] = Future()
+        seconds = self._left(call)
         try:
             if first.state.follows_cluster:  # a failed group answers no reads, so a record takes the place of the read
-                first.proposals.submit_cluster_record(answer, EMPTY, self._left(call))
+                first.proposals.submit_cluster_record(answer, EMPTY, seconds)
             else:
-                first.reads.submit(answer, (), False, first.proposals.machine, "linearizable", None, self._left(call))
+                first.reads.submit(answer, (), False, first.proposals.machine, "linearizable", None, seconds)
             await answer
         except (NotAvailable, OutcomeUnknown, StateMachineFailed) as error:
             refusal = None if first.state.follows_cluster else first.state.refusal(None, "call")
             why = refusal or "no master has answered in time. Try again, or try another node"
+            if not refusal and not first.engine.node.formed():
+                why = f"there was {no_master(round(seconds, 1), False, first.engine.node.peers())}"
             raise NotAvailable(
                 f"this node must ask the first group which group has the name {call.reference.name!r}, but {why}"
             ) from error

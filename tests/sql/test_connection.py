@@ -29,7 +29,7 @@ import pytest
 import paxos
 import paxos.sql
 from marks import proofs
-from nodes import DEADLINE
+from nodes import DEADLINE, book
 from paxos.offline import restore
 from paxos.sql import Database, MayBeCommitted, NotCommitted, Unavailable, file, session
 from paxos.sql.session import Session
@@ -219,6 +219,17 @@ def test_an_attached_file_that_fails_after_the_commit_is_named(site: Site, tmp_p
 )
 def test_an_error_of_the_library_gets_advice_for_sql(error: Exception, advice: str) -> None:
     assert advice in str(file._unavailable("cannot open", error))
+
+
+@pytest.mark.proof
+def test_a_cluster_that_has_not_formed_is_named(tmp_path: Path) -> None:
+    address = f"unix:{tmp_path}/s"
+    with paxos.SyncNode.open(tmp_path / "data", node_id=1, cluster=book(3), kinds={"sql": Database}, serve=address):
+        try:
+            with pytest.raises(Unavailable, match=r"no master within .* start each node .* nodes \[2, 3\]"):
+                paxos.sql.connect(address, "shop")
+        finally:
+            session.disconnect()
 
 
 def test_wrong_arguments_are_named(site: Site) -> None:
