@@ -604,7 +604,10 @@ cdef class Pages:
         return call(self, method, ())
 
     cdef int tell(self, int64_t number, int code) noexcept with gil:
-        return call(self, b"read_failed", (number, code))
+        try:
+            return call(self, b"read_failed", (number, code))
+        except MemoryError:
+            return IOERR
 
     cdef int read_bytes(self, char *into, int amount, int64_t offset) noexcept nogil:
         cdef char page[PAGE]
@@ -814,13 +817,16 @@ cdef bint is_journal(const char *name) noexcept nogil:
 
 cdef int open_pages(const char *name, Handle *handle) noexcept with gil:
     cdef const char *value
-    parameters, opened = {}, []
-    for key in hooks.parameters:
-        value = api.uri_parameter(name, key.encode())
-        if value != NULL:
-            parameters[key] = <bytes>value
-    if call(hooks, b"open", (<bytes>(name + strlen(FOLDER) + strlen(SCHEME)), parameters, opened)) != OK:
-        return CANTOPEN
+    try:
+        parameters, opened = {}, []
+        for key in hooks.parameters:
+            value = api.uri_parameter(name, key.encode())
+            if value != NULL:
+                parameters[key] = <bytes>value
+        if call(hooks, b"open", (<bytes>(name + strlen(FOLDER) + strlen(SCHEME)), parameters, opened)) != OK:
+            return CANTOPEN
+    except MemoryError:
+        return NOMEM
     cdef Pages pages = opened[0]
     Py_INCREF(pages)
     handle.methods, handle.pages = &file_methods, <PyObject *>pages
@@ -885,8 +891,13 @@ cdef int call(object target, const char *method, tuple arguments) noexcept:
         code = BUSY if getattr(target, method.decode())(*arguments) is False else OK
     except BaseException as error:
         failures += 1
-        if hooks.failed(target, error, failures):
-            interruption, interrupted_thread = error, PyThread_get_thread_ident()
+        try:
+            if hooks.failed(target, error, failures):
+                interruption, interrupted_thread = error, PyThread_get_thread_ident()
+        except Exception:   # such as RecursionError. If it left this function, SQLite would get 0, which means success.
+            pass
+        except BaseException as second:
+            interruption, interrupted_thread = second, PyThread_get_thread_ident()
     finally:
         depth -= 1
     if interruption is not None:

@@ -135,6 +135,18 @@ def test_each_way_to_commit_raises_the_reason(site: Site) -> None:
         values(db)
 
 
+def test_a_signal_after_a_failed_commit_does_not_make_it_a_success(site: Site) -> None:
+    def interrupt(*_: object) -> None:
+        raise KeyboardInterrupt
+
+    db = table(site)
+    site.fail_commits()
+    site.patch.setattr(file.File, "failed", interrupt)
+    with pytest.raises(KeyboardInterrupt):
+        db.execute(INSERT)
+    assert values(db) == []
+
+
 class Older(sqlite3.Connection):
     autocommit = False
 
