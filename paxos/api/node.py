@@ -203,6 +203,7 @@ class Node(FirstGroup, AnyNode):
         self._runtime.first.guard(self._runtime.note_tails)
         await asyncio.to_thread(self._runtime.stop)
         await asyncio.to_thread(self._engine.stop)
+        await asyncio.to_thread(self._runtime.close_files)
         self._runtime.close()
         if self._server is not None:
             await self._server.close()

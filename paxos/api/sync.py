@@ -141,6 +141,7 @@ class SyncNode(SyncFirstGroup, AnyNode):
                 self._runtime.leave_behind(timeout)
             self._runtime.stop(max(until - time.monotonic(), 0))
             self._engine.stop()
+            self._runtime.close_files()
             self._runtime.close()
             if server is not None and serving is not None:
                 serving.run(server.close())

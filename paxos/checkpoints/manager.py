@@ -182,6 +182,11 @@ class CheckpointManager:
         """The bytes of this node's newest checkpoint on the disk, or 0 if the node has no checkpoint."""
         return self._kept.newest.stored if self._kept.newest is not None else 0
 
+    @property
+    def pinned(self) -> bool:
+        """Whether a function of a state machine still copies the state. Any thread may ask."""
+        return self._maker.pinned
+
     def release(self, then: Callable[[], object]) -> bool:
         """Returns whether the state may be closed or replaced now (rule 61).
 

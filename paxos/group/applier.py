@@ -30,7 +30,6 @@ from paxos.errors import (
 from paxos.group.proposals import SKIPPED, Proposals
 from paxos.group.reads import GRACE
 from paxos.group.state import GroupState
-from paxos.logs import logger
 from paxos.machine.statemachine import StateMachine, stores_state
 from paxos.system.answers import Runs
 from paxos.system.folders import SET_ASIDE, is_full_disk
@@ -42,7 +41,7 @@ from paxos.system.schemas import Code, SchemaPending
 from paxos.system.skip_list import ValueId, advice
 from paxos.system.wrong_state import note_wrong, refuse_if_wrong, why_wrong
 
-__all__ = ["Applier", "Reader"]
+__all__ = ["LEFT_BEHIND", "Applier", "Reader"]
 
 
 T = TypeVar("T")
@@ -52,6 +51,11 @@ LONG_WAIT: Final = 5 * 10**9
 
 #: A mirror exists so that the node does not pause. So the node takes a sample for it only if this takes fewer ns.
 QUICK_SAMPLE: Final = 25_000_000
+
+LEFT_BEHIND: Final = (
+    "the node closes, but %s has not returned within %g s. It still runs in its thread: do not use this state "
+    "machine again"
+)
 
 
 class Applier(Receiver):
@@ -622,10 +626,7 @@ class Applier(Receiver):
     def report_left_behind(self, seconds: float) -> None:
         """Logs that the node closes although the applying thread has not ended within ``seconds``."""
         what = f"apply() of instance {self.applied + 1}" if self.applying else "a call of a function of this program"
-        logger.error(
-            "the node closes, but %s has not returned within %g s. It still runs in its thread: do not use this state "
-            "machine again", what, seconds,
-        )  # fmt: skip
+        self._alarms.log(logging.ERROR, LEFT_BEHIND, what, seconds)
 
     # -- the applied state, as checkpoints see it
 

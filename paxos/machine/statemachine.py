@@ -296,7 +296,8 @@ class StateMachine:
         """Closes all files, and discards the changes since the last :meth:`commit_instance`.
 
         The node calls this method when it closes, when the group is dropped or leaves this node, and around a restore. It also
-        calls it after :meth:`open_files` has raised an exception.
+        calls it after :meth:`open_files` has raised an exception. A node that closes calls it for several groups at the same
+        time, on other threads.
         """
 
     def commit_instance(self, instance: int, mark: bytes, oldest: int) -> None:

@@ -5,15 +5,20 @@ All groups of a node share its log, its connections, its native thread and the t
 
 from __future__ import annotations
 
+import logging
 import os
 from collections import deque
 from collections.abc import Hashable
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from functools import partial
 from typing import Final
 from weakref import WeakKeyDictionary, ref
 
 from paxos.checkpoints.scrub import Scrub
 from paxos.engine.events import Event
 from paxos.errors import NodeClosed, error_repr
+from paxos.group.applier import LEFT_BEHIND
 from paxos.group.group import Group
 from paxos.group.state import node_closed
 from paxos.node.balancing import Balancer
@@ -42,6 +47,12 @@ VALUES_OF_MANY: Final = 256
 PIECE: Final = 64
 #: ns between two checks which group should make a checkpoint.
 CHECK_EVERY: Final = 50_000_000
+#: A close says what it waits for after this many seconds.
+LONG_CLOSE: Final = 1.0
+#: The number of groups that close their files at the same time.
+CLOSERS: Final = 16
+
+PINNING: Final = "the function that snapshot() or snapshot_files() has returned"
 
 
 class _Registry:
@@ -95,6 +106,7 @@ class NodeRuntime:
         self.salt = b"" if platform.simulated else os.urandom(16)
         self._background = platform.background
         self._workers = platform.workers
+        self._simulated = platform.simulated
         #: The tasks of the node. Their steps also run while the state machine of a group runs on its own thread.
         self.tasks = tasks
         self.groups = groups
@@ -304,12 +316,39 @@ class NodeRuntime:
         groups = self.groups.snapshot().values()
         for group in groups:
             group.stop()
+        ended = self._background.watch(LONG_CLOSE, partial(self._report_wait, seconds))
         self._workers.close(seconds)
+        ended()
         for group in groups:
             if group.applier.thread is not None:
                 group.leave_behind(seconds)
+            if group.checkpoints.pinned:
+                group.alarms.log(logging.ERROR, LEFT_BEHIND, PINNING, seconds)
         self._background.close()
         self._tails.write()
+
+    def _report_wait(self, seconds: float) -> None:
+        awaited = [
+            (group, PINNING if group.checkpoints.pinned else "a method of the state machine")
+            for group in self.groups.snapshot().values()
+            if group.checkpoints.pinned or group.applier.thread is not None
+        ]
+        for group, what in awaited or [(self.first, "a state machine of a group that has left this node")]:
+            group.alarms.log(logging.WARNING, "the close of the node waits up to %.0f s for %s", seconds, what)
+
+    def close_files(self) -> None:
+        """Closes the stored states of several groups at once, because each mostly waits for the disk.
+
+        May be called on any thread between ``stop`` and ``close``. The latter closes what is left.
+        """
+        if self._simulated:  # threads would make the order depend on more than the seed
+            return
+        groups = self.groups.snapshot().values()
+        stored = [group for group in groups if group.applier.marked is not None and not group.checkpoints.pinned]
+        # The system may refuse a thread, and Python does so at its exit.
+        with suppress(RuntimeError), ThreadPoolExecutor(CLOSERS, "paxos-close") as pool:
+            for group in stored:
+                pool.submit(group.applier.close_files)
 
     def close(self) -> None:
         """Ends all groups and all waiting calls."""

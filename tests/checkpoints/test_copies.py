@@ -9,6 +9,7 @@ import random
 import shutil
 import threading
 from collections.abc import Callable, Iterator
+from concurrent.futures import Future
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -28,6 +29,7 @@ from paxos.cli import main
 from paxos.node import dropped_files
 from paxos.testing import SimCluster
 from paxos.testing.background import hang_while
+from process_cluster import wait_until
 
 
 class Gate:
@@ -206,6 +208,59 @@ def test_a_close_ends_the_copy(tmp_path: Path, machine: Any) -> None:
             await making
 
     play(tmp_path, story, machine)
+
+
+@pytest.mark.proof
+def test_a_close_says_what_it_waits_for(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    gate = Gate()
+
+    async def story(c: Cluster) -> None:
+        try:
+            making = await begin(await c.nodes[1].create_group("shop", kind="pinning"), gate)
+            closing = asyncio.create_task(c.stop())
+            await until(lambda: "group 'shop': the close of the node waits" in caplog.text, "the node says why")
+            assert "the function that snapshot()" in caplog.text
+        finally:
+            gate.open.set()
+        await closing
+        with pytest.raises(paxos.NodeClosed):
+            await making
+
+    run(tmp_path, story, count=1, kinds={"pinning": partial(Pinning, gate)}, mirror=False)
+
+
+@pytest.mark.proof
+def test_a_close_names_the_function_that_it_leaves_behind(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    gate = Gate()
+    node = paxos.SyncNode.open(tmp_path, node_id=1, cluster=book(1), state_machine=partial(Pinning, gate), mirror=False)
+    try:
+        node.execute(b"x", timeout=DEADLINE)
+        node._runtime.first.checkpoint(Future())
+        wait_until(lambda: gate.notes, "the copy has begun")
+    finally:
+        node.close(timeout=0.1)
+        gate.open.set()
+    assert "the node closes, but the function that snapshot()" in caplog.text
+
+
+@pytest.mark.proof
+def test_the_files_of_several_groups_are_closed_at_the_same_time(tmp_path: Path) -> None:
+    """A close mostly waits for the disk. It must not do so on the event loop either."""
+    both, met = threading.Barrier(2), []
+
+    class Meets(Table):
+        def close_files(self) -> None:
+            super().close_files()
+            both.wait(DEADLINE)
+            met.append(threading.current_thread())
+
+    async def story(c: Cluster) -> None:
+        for name in ("alice", "bob"):
+            await (await c.nodes[1].create_group(name, kind="meets")).execute(b"a")
+
+    run(tmp_path, story, count=1, kinds={"meets": Meets})
+    assert len(met) == 2
+    assert threading.current_thread() not in met
 
 
 def test_a_drop_ends_the_copy(tmp_path: Path) -> None:
