@@ -73,4 +73,12 @@ COPIES: Final[tuple[Mutant, ...]] = (
         "if False:",
         hunt="test checkpoints/test_copies.py::test_a_restore_hangs_only_without_progress",
     ),
+    Mutant(
+        "head-of-a-file-is-instance-0",
+        "26: a file of unapplied values loses the values of instance 0",
+        "checkpoints/unapplied.py:values",
+        "self._read_to[:2] == (start, first) else _VALUES_AT",
+        "self._read_to[:2] == (start, first) and first else 0",
+        hunt="test checkpoints/test_unapplied.py::test_a_file_may_begin_with_instance_0",
+    ),
 )

@@ -26,7 +26,6 @@ from paxos.protocol._codec import checksum
 from paxos.system import marks
 from paxos.system.folders import Folders
 from paxos.testing import SimCluster, cluster
-from process_cluster import wait_until
 from proof.wrongwriter import substitute
 
 WAIT = 60.0
@@ -592,6 +591,13 @@ def test_a_fetched_checkpoint_replaces_an_older_state(machine: Any) -> None:
     simulate(story, machine)
 
 
+@pytest.mark.proof
+def test_the_checksum_of_an_orderly_close_covers_the_last_event(tmp_path: Path) -> None:
+    for row in (1, 2):
+        with paxos.SyncNode.open(tmp_path, node_id=1, cluster=book(1), state_machine=Notes) as node:
+            assert node.execute(Notes.add("a"), timeout=DEADLINE) == row
+
+
 def test_the_checksums_of_results_survive_a_restart() -> None:
     class Varied(Table):
         def apply(self, instance: int, value: bytes) -> object:
@@ -822,17 +828,25 @@ def test_damage_that_a_lazy_answer_catches_is_no_answer(tmp_path: Path) -> None:
 
 
 @pytest.mark.proof
-def test_a_checkpoint_that_the_start_finds_damaged_is_replaced(tmp_path: Path) -> None:
+def test_a_checkpoint_that_the_start_finds_damaged_is_replaced() -> None:
     """The state needs no checkpoint for its start. But it needs one for its next repair."""
-    options: Any = {"node_id": 1, "cluster": book(1), "state_machine": Table}
-    with paxos.SyncNode.open(tmp_path, **options) as node:
-        node.execute(b"a", timeout=DEADLINE)
-        node.admin.checkpoint()
-    for file in tmp_path.glob("checkpoints/*.data"):
-        file.write_bytes(bytes(file.stat().st_size))
-    with paxos.SyncNode.open(tmp_path, **options) as node:
-        assert "checkpoint-damaged" in node.status().alarms
-        wait_until(lambda: node.status().checkpoint, "a new checkpoint is made")
+
+    async def story(sim: SimCluster) -> None:
+        await sim.execute(b"a")
+        await sim.node(1).admin.checkpoint()
+        await sim.settle()
+        world = sim.cluster.world
+        head, files, rest = world.snapshot(0)
+        await sim.crash(1)
+        world.unjudged()
+        world.restore(
+            0, (head, [(name, bytes(len(data)) if name.endswith(".data") else data) for name, data in files], rest)
+        )
+        await sim.start(1)
+        assert "checkpoint-damaged" in alarms(sim, 1)
+        await until(sim, lambda: side(sim, 1).checkpoints.newest)
+
+    simulate(story, Table, nodes=1, check_results=False)
 
 
 def test_a_digest_may_find_the_damage() -> None:
