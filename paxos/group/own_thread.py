@@ -20,6 +20,8 @@ import threading
 import time
 from collections import deque
 from collections.abc import Callable, MutableMapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from contextvars import copy_context
 from functools import partial
 from queue import SimpleQueue
@@ -137,6 +139,13 @@ class WorkerThreads:
             self._work.put(None)
         for thread in threads:
             thread.join(max(until - time.monotonic(), 0))
+
+    def run_all(self, calls: Sequence[Callable[[], object]]) -> None:
+        """Runs calls at the same time, also after ``close``, and waits for them. Leaves calls out if there is no thread."""
+        # The system may refuse a thread, and Python does so at its exit.
+        with suppress(RuntimeError), ThreadPoolExecutor(MOST, "paxos-state-machine") as pool:
+            for call in calls:
+                pool.submit(copy_context().run, call)
 
 
 class ThreadApplier(Applier):

@@ -9,8 +9,6 @@ import logging
 import os
 from collections import deque
 from collections.abc import Hashable
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
 from functools import partial
 from typing import Final
 from weakref import WeakKeyDictionary, ref
@@ -49,8 +47,6 @@ PIECE: Final = 64
 CHECK_EVERY: Final = 50_000_000
 #: A close says what it waits for after this many seconds.
 LONG_CLOSE: Final = 1.0
-#: The number of groups that close their files at the same time.
-CLOSERS: Final = 16
 
 PINNING: Final = "the function that snapshot() or snapshot_files() has returned"
 
@@ -106,7 +102,6 @@ class NodeRuntime:
         self.salt = b"" if platform.simulated else os.urandom(16)
         self._background = platform.background
         self._workers = platform.workers
-        self._simulated = platform.simulated
         #: The tasks of the node. Their steps also run while the state machine of a group runs on its own thread.
         self.tasks = tasks
         self.groups = groups
@@ -341,14 +336,8 @@ class NodeRuntime:
 
         May be called on any thread between ``stop`` and ``close``. The latter closes what is left.
         """
-        if self._simulated:  # threads would make the order depend on more than the seed
-            return
-        groups = self.groups.snapshot().values()
-        stored = [group for group in groups if group.applier.marked is not None and not group.checkpoints.pinned]
-        # The system may refuse a thread, and Python does so at its exit.
-        with suppress(RuntimeError), ThreadPoolExecutor(CLOSERS, "paxos-close") as pool:
-            for group in stored:
-                pool.submit(group.applier.close_files)
+        stored = [group for group in self.groups.snapshot().values() if group.applier.marked is not None]
+        self._workers.run_all([group.applier.close_files for group in stored if not group.checkpoints.pinned])
 
     def close(self) -> None:
         """Ends all groups and all waiting calls."""

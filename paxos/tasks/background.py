@@ -9,7 +9,7 @@ import heapq
 import threading
 import time
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextvars import copy_context
 from functools import partial
@@ -61,6 +61,9 @@ class Workers(Protocol):
 
     def close(self, seconds: float) -> None:
         """Waits up to ``seconds`` for the methods that are running."""
+
+    def run_all(self, calls: Sequence[Callable[[], object]]) -> None:
+        """Runs calls at the same time, also after ``close``, and waits for them. Leaves calls out if there is no thread."""
 
 
 class Guard:

@@ -112,6 +112,10 @@ class SimWorkers:
     def close(self, seconds: float) -> None:
         """Does nothing: no simulated method runs while other code does."""
 
+    def run_all(self, calls: Sequence[Callable[[], object]]) -> None:
+        for call in calls:
+            call()
+
 
 class SimMaker(Maker):
     """Makes checkpoints in a simulated child process. Faults make the process slow, stop it or end it.
