@@ -26,6 +26,7 @@ from paxos.sql.protocol import (
     checksum,
     following,
     this_machine,
+    topic,
     unpack,
     xor,
 )
@@ -50,6 +51,8 @@ class _Lease(msgspec.Struct, array_like=True):
     seconds: float
     until: float
     """The steady time at which it loses its place. Infinite for a holder that has not been asked."""
+    overtaken: bool = False
+    """Whether there was a commit since it came."""
 
 
 class _Upload(msgspec.Struct, array_like=True):
@@ -74,8 +77,6 @@ class _State(msgspec.Struct, array_like=True):
     line: list[_Lease] = []
     """The holder of the turn, and then those who wait."""
     busy: bool = False
-    told: bool = True
-    """Whether those who wait have heard of a commit since the last of them came."""
     upload: _Upload | None = None
     chores: int = 0
     """The calls of :meth:`Store.tidy` that are still due. A restored node has less to tidy, but counts like the others."""
@@ -142,25 +143,24 @@ class Database(paxos.Replicated):
     @paxos.command
     def take(self, owner: int, seconds: float) -> Turn:
         """Gives ``owner`` the turn, or a place in the queue. It loses both if it is asked, and is silent for ``seconds``."""
-        with self._changing() as state:
+        with self._changing(owner) as state:
             sound = 0 < owner < 1 << 63 and LEASES[0] <= seconds <= LEASES[1]
             if sound and not self._renew(owner, False) and len(state.line) <= MOST_WAITERS:
                 state.line.append(_Lease(int(owner), float(seconds), math.inf))  # True passes for an int
-                state.told = len(state.line) == 1
                 self._renew(owner, False)
         return self._turn()
 
     @paxos.command
     def renew(self, owner: int, busy: bool) -> Turn:
         """Says that ``owner`` is alive. With ``busy``, it is in a long transaction, so those who cannot wait should give up."""
-        with self._changing():
+        with self._changing(owner):
             self._renew(owner, busy)
         return self._turn()
 
     @paxos.command
     def leave(self, owner: int) -> Turn:
         """Hands the turn on, or leaves the queue."""
-        with self._changing():
+        with self._changing(owner):
             self._remove(lambda lease: lease.owner == owner)
         return self._turn()
 
@@ -184,22 +184,30 @@ class Database(paxos.Replicated):
         state.line = [lease for lease in state.line if not goes(lease)]
 
     @contextlib.contextmanager
-    def _changing(self) -> Iterator[_State]:
-        """Surrounds a change of the state. Tells the callers if it concerns them."""
+    def _changing(self, caller: int = 0) -> Iterator[_State]:
+        """Surrounds a change of the state. Tells the owners that it concerns. The ``caller`` gets a result instead."""
         state = self._state
         self._follow_epoch()
-        before, told = self._news(), state.told
+        before = self._views()
         yield state
         state.serial += 1
         if len(state.line) > 1 and state.line[0].until == math.inf:
             # The time begins only now. A lone writer begins its transactions without a word, so it may be in one.
             state.line[0].until = self.paxos.steady + state.line[0].seconds
-        if self._news() != before or (state.told and not told):
-            self.emit("turn", self._turn())
+        # Each event wakes two threads of its process. So events for all would make a hand-over dearer with each process.
+        if (after := self._views()) != before:
+            turn = self._turn()
+            for owner, view in before.items():
+                if owner != caller and after.get(owner) != view:
+                    self.emit(topic(owner), turn)
 
-    def _news(self) -> tuple[object, ...]:
-        state, line = self._state, self._state.line
-        return (line[0].owner, line[0].until < math.inf, len(line) > 1, state.busy) if line else ()
+    def _views(self) -> dict[int, tuple[bool, ...]]:
+        """Returns what each owner in the line must know."""
+        line, busy = self._state.line, self._state.busy
+        views: dict[int, tuple[bool, ...]] = {lease.owner: (busy, lease.overtaken) for lease in line}
+        if line:
+            views[line[0].owner] = busy, line[0].until < math.inf, len(line) > 1
+        return views
 
     def _turn(self) -> Turn:
         state = self._state
@@ -235,10 +243,11 @@ class Database(paxos.Replicated):
         :param size: the new number of pages. None: more parts follow, and readers see nothing yet.
         :param keep: whether the owner keeps the turn although others wait.
         """
-        with self._changing() as state:
+        with self._changing(owner) as state:
             outcome = self._write(owner, onto, packed, size)
             if outcome is Outcome.DONE and size is not None:
-                state.told = True
+                for lease in state.line:
+                    lease.overtaken = True
                 if not keep and len(state.line) > 1:
                     self._remove(lambda lease: lease.owner == owner)
             self._renew(owner, state.busy and size is None)

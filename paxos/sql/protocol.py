@@ -29,6 +29,7 @@ __all__ = [
     "following",
     "pack",
     "this_machine",
+    "topic",
     "unpack",
     "xor",
 ]
@@ -89,6 +90,11 @@ class Turn:
     def order(self) -> tuple[int, int]:
         """Returns a key that is higher for a later turn. A restore from a backup sets ``serial`` back, but raises the epoch."""
         return int.from_bytes(self.base[:8], "little"), self.serial
+
+
+def topic(owner: int) -> str:
+    """Returns the topic of the events for an owner."""
+    return f"turn/{owner}/"
 
 
 def checksum(number: int, data: bytes) -> int:

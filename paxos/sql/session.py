@@ -39,6 +39,7 @@ from paxos.sql.protocol import (
     following,
     pack,
     this_machine,
+    topic,
 )
 
 __all__ = ["Location", "Session", "disconnect"]
@@ -261,7 +262,7 @@ class _Turns:
     def _join(self) -> None:
         if self._events is None:
             self._process.start_thread()
-            self._events = self._shared.group.events("turn", machine=Database)
+            self._events = self._shared.group.events(topic(self.owner), machine=Database)
         self._renewed_at = begun = monotonic()
         turn = self._shared.group.execute(Database.take(self.owner, self._lease), timeout=_JOIN)
         with self._lock:
@@ -350,7 +351,7 @@ class _Turns:
                 while (event := self._events.get(0)) is not None:
                     self.learn(event.value)
             except EventsLost:  # each event has all the facts, so the newest state makes up for them
-                events = self._shared.group.events("turn", machine=Database, timeout=_ATTEMPT)
+                events = self._shared.group.events(topic(self.owner), machine=Database, timeout=_ATTEMPT)
                 self._shared.locate(False)
                 self._events = events
         except PaxosError as error:

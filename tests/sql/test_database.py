@@ -26,7 +26,7 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, rule, run_stat
 import paxos
 from nodes import flip
 from paxos.sql import Database, database, store
-from paxos.sql.protocol import MOST_PAGES, MOST_WAITERS, PAGE, ZEROS, Outcome, Turn, checksum, following, pack
+from paxos.sql.protocol import MOST_PAGES, MOST_WAITERS, PAGE, ZEROS, Outcome, Turn, checksum, following, pack, topic
 from paxos.sql.session import _located
 from paxos.testing import SimCluster
 from process_cluster import wait_until
@@ -341,6 +341,23 @@ def test_a_holder_that_has_waited_itself_hears_of_a_new_waiter(bare: Bare) -> No
         bare.run(name, *arguments)
     last = bare.machine.paxos.emitted[-1][1]
     assert (last.holder, last.queue) == (2, (1,))
+
+
+def test_only_the_owners_that_a_change_concerns_get_an_event(bare: Bare) -> None:
+    def told(name: str, *arguments: object) -> list[int]:
+        (emitted := bare.machine.paxos.emitted).clear()
+        bare.run(name, *arguments)
+        return [owner for owner in range(1, 5) for each, _ in emitted if each == topic(owner)]
+
+    def commit(owner: int, keep: bool) -> list[int]:
+        return told("write", owner, bare.turn.base, pack([]), 2, keep)
+
+    assert [told("take", owner, 2.0) for owner in (1, 2, 3, 4)] == [[], [1], [], []]
+    assert [commit(1, True), commit(1, True), commit(1, False)] == [[2, 3, 4], [], [2]]
+    assert [told("take", 1, 2.0), commit(2, True)] == [[], [1]]
+    assert told("renew", 2, True) == [1, 3, 4]
+    bare.machine.paxos.steady += 2
+    assert told("wake") == [1, 2, 3, 4]
 
 
 def test_several_dead_processes_delay_a_live_one_no_longer_than_one(bare: Bare) -> None:
