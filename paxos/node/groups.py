@@ -298,6 +298,9 @@ class Groups:
     def find(self, name: str, id_: int = 0) -> Group | None:
         """Like :meth:`get`, but returns None if the answer may change when this node has caught up with the first group."""
         row = self.table.find(name)
+        usual = row is not None and row.id == id_ and row.everywhere and id_ not in self._failed
+        if usual and (group := self.running.get(id_)) is not None:
+            return group
         if not self.table.was_dropped(id_):
             if row is None or id_ not in (0, row.id) or not self.has_followed(name):
                 return None
