@@ -25,7 +25,7 @@ __all__ = ["OPTIONS", "File", "last_error", "last_writer", "opening"]
 
 #: The options of a session.
 OPTIONS: Final = ("turn_timeout", "user", "password", "tls_ca", "tls_cert", "tls_key")
-#: A stale reader asks its node after this many seconds. The store does not show that the node was killed.
+#: A stale reader and a waiting writer ask their node after this many seconds. The store does not show that it was killed.
 _TRUSTED: Final = 1.0
 #: So many seconds a reader waits for a node that is starting, or is replacing its store.
 _PATIENCE: Final = 5.0
@@ -180,6 +180,7 @@ class File(Pages):
         self._stale = parameters.get("reads") == "stale"
         self._behind = False  # a stale reader knows that there may be a later state
         self._refused = False
+        self._waited = False  # whether the next lock is a new attempt of the busy handler
         self._interruption: BaseException | None = None  # the busy handler cannot fail, so the next lock does
         self._commits = True
         self._checked = self._asked = self._due = 0.0
@@ -247,7 +248,8 @@ class File(Pages):
 
     # -- reading
 
-    def start_reading(self) -> None:
+    def start_reading(self) -> bool:
+        waited, self._waited = self._waited, False
         if (interruption := self._interruption) is not None:
             self._interruption = None
             raise interruption
@@ -255,6 +257,10 @@ class File(Pages):
             self._let_go()
             self._pool, self._held = _descriptors(), []
         now = time.monotonic()
+        # The busy handler tries about ten times in 0.2 s. The reads of many waiting writers would slow the holder down.
+        if waited and now < self._asked + _TRUSTED and self._session.is_refused():
+            self._refused = True
+            return False
         stale, code = self._stale and not self._behind, sqlite3.SQLITE_BUSY
         while code != sqlite3.SQLITE_OK:
             try:
@@ -282,6 +288,7 @@ class File(Pages):
                 self._wait_for_store(code, path, now + _PATIENCE)
         self._behind, self.trusted_until = False, self._checked + _TRUSTED if self._stale else 0
         self.linearizable = not self._stale
+        return True
 
     def _use(self, path: str) -> int:
         self._let_go()
@@ -349,7 +356,7 @@ class File(Pages):
             self.writing[self.owner] = self
         else:
             self._behind, self.trusted_until = True, 0
-        self._refused = not taken
+        self._refused, self._waited = not taken, False
         _writer.set(self)
         return taken
 
@@ -423,7 +430,7 @@ class File(Pages):
             return False
         try:
             # SQLite adds up the times that it has asked for, beginning with 1 ms. But attempts take time, and waits end early.
-            now, file._refused = time.monotonic(), False
+            now, file._refused, file._waited = time.monotonic(), False, True
             file._due = (file._asked if seconds <= 0.001 or file._due < now - 1 else file._due) + seconds
             file._session.wait_for_turn(max(file._due - now, 0))
         except BaseException as error:

@@ -271,14 +271,24 @@ class _Turns:
             self.learn(turn)
         self._process.wake()
 
+    def _is_next(self, who: object) -> bool:
+        return self.active is None and self._first() is who and not self._queued()
+
+    def refuses(self, who: object) -> bool:
+        with self._lock:
+            if self._is_next(who) or (place := self._places.get(who)) is None:
+                return False
+            place.until, place.coming = monotonic() + _GONE, False
+            self._process.wake()
+            return True
+
     def wait(self, who: object, seconds: float) -> None:
         def has_come() -> bool:
-            full = len(self.turn.queue) >= MOST_WAITERS and not self._holds()
-            return self.active is None and self._first() is who and not self._queued() and not full
+            return self._is_next(who) and (len(self.turn.queue) < MOST_WAITERS or self._holds())
 
         with self._lock:
             place = self._places.setdefault(who, _Place())
-            # SQLite begins with very short waits, and each further attempt costs a read.
+            # SQLite begins with very short waits, but a hand-over takes some time.
             until = monotonic() + (seconds if place.waited else max(seconds, _LONG))
             round_ends = monotonic() + _ROUND if place.overtaken and not place.waited else until
             place.until, place.coming, place.waited = until + _COMING, True, True
@@ -552,6 +562,10 @@ class Session:
         The first wait may take 0.05 s, or 0.25 s while other processes commit short transactions.
         """
         self._live().turns.wait(self, seconds)
+
+    def is_refused(self) -> bool:
+        """Returns whether the last wait has ended in vain. That counts like a refusal by :meth:`take_turn`, but needs no read."""
+        return self._live().turns.refuses(self)
 
     def end_turn(self) -> None:
         """Gives up the turn or the place. A finalizer may call it."""

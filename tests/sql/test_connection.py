@@ -458,6 +458,18 @@ def test_a_writer_waits_for_its_timeout(site: Site) -> None:
         waiter.execute(INSERT)  # it has read an older state
 
 
+def test_a_waiting_writer_makes_no_reads(site: Site) -> None:
+    holder, waiter, locate, reads = table(site), site.connect(1, timeout=0.02), Session.locate, []
+    for module, name in ((file, "_TRUSTED"), (session, "_GONE"), (session, "_COMING")):
+        site.patch.setattr(module, name, DEADLINE)
+    holder.execute("begin immediate")
+    site.patch.setattr(Session, "locate", lambda *arguments: reads.append(0) or locate(*arguments))  # type: ignore[func-returns-value]
+    with pytest.raises(sqlite3.OperationalError, match="database is locked"):
+        waiter.execute("begin immediate")
+    assert len(reads) == 1
+    assert values(waiter) == []
+
+
 def test_a_silent_holder_does_not_lengthen_the_timeout(site: Site) -> None:
     site.node.group("shop").execute(Database.take(7, LONG))
     site.patch.setattr(session, "_SILENT", 0.01)
