@@ -205,10 +205,17 @@ class Store(Reader):
         self.run("update head set serving = 0")
         self._watch_length()
 
-    def _change(self, statement: str, *arguments: object) -> None:
+    def _begin(self) -> None:
         if not self._db.in_transaction:
             with self._cutting:
                 self.run("begin immediate")
+
+    def page(self, number: int, merging: bool) -> Row:
+        self._begin()  # otherwise each page would take and release a lock
+        return super().page(number, merging)
+
+    def _change(self, statement: str, *arguments: object) -> None:
+        self._begin()
         self.run(statement, *arguments)
 
     def put(self, rows: Sequence[Row], size: int, *, apart: bool, merging: bool) -> None:
