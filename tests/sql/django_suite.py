@@ -31,6 +31,7 @@ LABELS = (
     "transactions", "transaction_hooks", "schema", "constraints", "indexes", "introspection", "migrations",
 )  # fmt: skip
 ALIASES = ("default", "other")
+HERE = Path(__file__).resolve().parent
 SETTINGS = """
 import paxos.sql
 paxos.sql.uri("unix:none", "")  # it registers the layer below SQLite
@@ -86,9 +87,8 @@ def outcomes(name: str, databases: dict[str, Any], tests: Path, labels: list[str
     (folder / f"{name}.py").write_text(SETTINGS.format(databases=databases))
     written = folder / f"{name}.json"
     command = [sys.executable, "runtests.py", f"--settings={name}", "--keepdb", "--parallel=1", *labels]
-    subprocess.run(
-        command, cwd=tests, env=environment(folder, *map(Path, sys.path[:2]), OUTCOMES=str(written)), check=False
-    )
+    paths = folder, HERE, HERE.parent / "support"
+    subprocess.run(command, cwd=tests, env=environment(*paths, OUTCOMES=str(written)), check=False)
     found: dict[str, str] = json.loads(written.read_text())
     return found
 
