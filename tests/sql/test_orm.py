@@ -184,6 +184,9 @@ with pytest.raises(OperationalError):
 assert not connection.is_usable()  # after an error, it does not wait for a node
 connection.close_if_unusable_or_obsolete()
 assert Order.objects.count() == 1 and connection.is_usable()
+with pytest.raises(OperationalError, match="no such column"):
+    connection.cursor().execute("select wrong")
+assert connection.is_usable()
 with paxos.connect_sync(connection.settings_dict["ADDRESS"], password="a&b =c") as client:
     assert Order.objects.count() == 1
     client.drop_group("shop", timeout=60)

@@ -5,14 +5,17 @@ from __future__ import annotations
 import sqlite3
 import sys
 from collections.abc import Sequence
+from functools import cached_property
 from typing import Any, Final
 from urllib.parse import parse_qsl, quote, unquote
 
 import django
 from django.core.exceptions import ImproperlyConfigured
 from django.db.backends.sqlite3 import base, client, creation
+from django.db.utils import DatabaseErrorWrapper
 
 from paxos.sql.connection import Connection, mixed
+from paxos.sql.errors import MayBeCommitted, NotCommitted, Unavailable
 
 if django.VERSION < (5, 1):
     raise ImproperlyConfigured(
@@ -54,11 +57,25 @@ class DatabaseCreation(creation.DatabaseCreation):
         return super()._create_test_db(verbosity, autoclobber, keepdb)
 
 
+class ErrorWrapper(DatabaseErrorWrapper):
+    """Notes the connection whose node has failed it. An error in a statement says nothing about the node."""
+
+    def __exit__(self, kind: Any, error: Any, traceback: Any) -> None:
+        if isinstance(error, NotCommitted | MayBeCommitted | Unavailable):
+            self.wrapper.failed_connection = self.wrapper.connection
+        super().__exit__(kind, error, traceback)
+
+
 class DatabaseWrapper(base.DatabaseWrapper):
     """A connection of Django."""
 
     client_class = DatabaseClient
     creation_class = DatabaseCreation
+    failed_connection: Connection | None = None
+
+    @cached_property
+    def wrap_database_errors(self) -> ErrorWrapper:
+        return ErrorWrapper(self)
 
     def get_connection_params(self) -> dict[str, Any]:
         arguments: dict[str, Any] = super().get_connection_params()
@@ -70,7 +87,7 @@ class DatabaseWrapper(base.DatabaseWrapper):
 
     def is_usable(self) -> bool:
         """An old connection does not move on to a restored database, but a new one does."""
-        if self.errors_occurred and _group(self.settings_dict["NAME"]) is not None:
+        if self.errors_occurred and self.connection is self.failed_connection:
             return False  # without a node, a query would keep the worker from its next request for 5 s
         try:
             self.connection.execute("PRAGMA schema_version").fetchall()
