@@ -11,7 +11,7 @@ import shutil
 import sys
 from pathlib import Path
 
-FOLDERS = ("paxos", "tests", "docs", "benchmarks", "wheels", ".ci")
+FOLDERS = ("paxos", "tests", "docs", "examples", "benchmarks", "wheels", ".ci")
 FILES = ("setup.py", "pyproject.toml", "conftest.py", "README.md", "CHANGELOG.md", "LICENSE", "Makefile")
 
 
