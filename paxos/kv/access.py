@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from paxos.kv.commands import RIGHTS
+from paxos.kv.lacking import LACKING, LACKING_SUBCOMMANDS
 from paxos.remote.access import Gate
 from paxos.remote.users import Port, Right
 
@@ -17,6 +18,7 @@ _PORT: Final = Port(
     client_ca="--resp-client-ca FILE",
     page="docs/how-to/redis-security.md",
     commands_page="docs/reference/redis-commands.md",
+    lacking=LACKING | LACKING_SUBCOMMANDS,
 )
 
 

@@ -16,6 +16,8 @@ from paxos.remote.users import CATEGORIES, DEFAULT, Port, User, digest_of
 #: Largest sizes in bytes. A password must fit into the bytes that a client may send before it has authenticated.
 _MAX_FILE: Final = 1 << 20
 MAX_PASSWORD: Final = 4096
+#: These rules of Redis concern things that no port has, as patterns of channels do.
+_NO_EFFECT: Final = (b"allchannels", b"resetchannels", b"sanitize-payload", b"skip-sanitize-payload", b"clearselectors")
 
 
 def _with_unchecked(user: User, port: Port) -> User:
@@ -84,22 +86,20 @@ def _apply(user: User, rule: bytes, port: Port) -> User:
     if sign in b"><#!":
         return _change_password(user, sign, rule[1:])
     if sign in b"+-":
-        named = _commands(word[1:], port)
+        named = _commands(word[1:], port, gives=sign == b"+")
         return replace(user, commands=user.commands | named if sign == b"+" else user.commands - named)
     if word in (b"on", b"off"):
         return replace(user, enabled=word == b"on")
     if word in (b"nopass", b"resetpass"):
         return replace(user, nopass=word == b"nopass", digests=frozenset())
-    if word in (b"~*", b"%rw~*", b"allkeys", b"resetkeys"):
+    if word in (b"~*", b"%rw~*", b"%wr~*", b"allkeys", b"resetkeys"):
         return replace(user, keys=word != b"resetkeys")
     if word == b"reset":
         return User(user.name)
-    if word in (b"&*", b"allchannels", b"resetchannels", b"sanitize-payload", b"skip-sanitize-payload"):
-        return user  # ACL SAVE of Redis writes these rules. They concern commands that this service does not have
+    if sign == b"&" or word in _NO_EFFECT:
+        return user
     if sign in b"~%":
         raise ValueError("key patterns are not supported. A user has all keys (~*) or none")
-    if sign == b"&":
-        raise ValueError("channel patterns are not supported, because this service has no channels. Remove the rule")
     if sign == b"(":
         raise ValueError("selectors are not supported. Make a user for each set of rights")
     raise ValueError("this is no rule. Rules look like these: on >PASSWORD ~* +@read -keys. A password has no spaces")
@@ -121,7 +121,7 @@ def _change_password(user: User, sign: bytes, text: bytes) -> User:
     return replace(user, digests=user.digests - {digest})
 
 
-def _commands(word: bytes, port: Port) -> frozenset[bytes]:
+def _commands(word: bytes, port: Port, *, gives: bool) -> frozenset[bytes]:
     """Returns the commands that a rule names after its sign."""
     if word == b"@all":
         return frozenset(port.rights)
@@ -129,7 +129,18 @@ def _commands(word: bytes, port: Port) -> frozenset[bytes]:
         if (kind := word[1:].decode("latin-1")) not in CATEGORIES:
             raise ValueError(f"there is no such category. Use one of: all, {', '.join(CATEGORIES)}")
         return frozenset(name for name, right in port.rights.items() if kind in right.categories.split())
-    found = frozenset(name for name in port.rights if word.upper() in (name, name.partition(b"|")[0]))
-    if not found:  # also after a minus, where a typing error would leave the user a right
-        raise ValueError(f"this service has no such command or subcommand. See {port.commands_page}")
-    return found
+    word = word.upper()
+    found = frozenset(name for name in port.rights if word in (name, name.partition(b"|")[0]))
+    if found or word in port.lacking:
+        return found
+    command, _, argument = word.rpartition(b"|")
+    if gives and argument and not any(name.startswith(command + b"|") for name in (*port.rights, *port.lacking)):
+        # Redis takes any first argument of a command without subcommands, but only after a plus.
+        if b"|" not in command and command in port.lacking:
+            return found
+        if b"|" not in command and command in port.rights:
+            raise ValueError(
+                "a right for one first argument is not supported. Allow the whole command, or remove the rule"
+            )
+    # Also after a minus, where a typing error would leave the user a right.
+    raise ValueError(f"there is no such command or subcommand. Check its spelling; see {port.commands_page}")

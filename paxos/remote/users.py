@@ -39,6 +39,9 @@ class Port:
     page: str
     commands_page: str
     waiver: str = ""
+    lacking: frozenset[bytes] = frozenset()
+    """The commands that a rule may name, although nobody can run them. The port ``serve=`` has none: there ``-set`` would seem
+    to forbid writes."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -86,6 +86,8 @@ def test_commands_that_change_or_copy_the_cluster_are_for_admins() -> None:
         ("+config -config|set", "CONFIG GET save, config set maxmemory 1", "ok NOPERM"),
         ("+command -command|list", "COMMAND, COMMAND LIST", "ok NOPERM"),
         ("allkeys allcommands resetkeys", "GET k, WATCH k, PING", "NOPERM NOPERM ok"),
+        ("~* +@all -debug -CLIENT|kill -script|flush &news:* -get", "SET k v, CLIENT ID, GET k", "ok ok NOPERM"),
+        ("~* +hset +config|rewrite +debug|sleep", "SET k v, CONFIG GET save", "NOPERM NOPERM"),
         ("+@all reset on >p", "PING", "NOPERM"),
         ("sanitize-payload resetchannels &* +@all -@scripting", "PING, RESET, PING", "ok ok NOAUTH"),
         ("+ping", "AUTH admin wrong, HELLO 3 AUTH admin wrong, PING, INFO", "WRONGPASS WRONGPASS ok NOPERM"),
@@ -111,7 +113,8 @@ def test_rules_set_passwords(acl: Path, rules: str, valid: str) -> None:
 @pytest.mark.parametrize(
     "line",
     [
-        *(f"user u on {start}hunter2" for start in ("", "~", "%R~", "&", "(", "-", "-@", "+select|", "#", "<", "> ")),
+        *(f"user u on {start}hunter2" for start in ("", "~", "%R~", "(", "-", "-@", "+select|", "#", "<", "> ")),
+        *(f"user u on {rule}" for rule in ("-flushal", "-config|sett", "-debug|sleep", "+script|flsh", "+hset|")),
         "hunter2", "user >hunter2", "user app >hunter2",
     ],
 )  # fmt: skip

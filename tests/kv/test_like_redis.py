@@ -15,7 +15,8 @@ import pytest
 
 from kv_wire import Wire
 from nodes import DEADLINE, cluster, until
-from paxos.kv import KvServer, KvStateMachine
+from paxos import ConfigError
+from paxos.kv import Access, KvServer, KvStateMachine
 from paxos.kv.commands import COMMANDS, describe
 from paxos.kv.lacking import LACKING
 from sources import TOP
@@ -145,6 +146,29 @@ def test_the_table_of_commands_is_that_of_redis(tmp_path: Path) -> None:
                 assert [ours[1], *ours[3:6], {kind.text for kind in ours[6]}] == [row[1], *row[3:6], set(row[6])], row[
                     0
                 ]
+
+    asyncio.run(main())
+
+
+def test_an_acl_file_may_name_what_redis_takes_and_no_typing_error(tmp_path: Path) -> None:
+    def takes(rule: str) -> bool:
+        (tmp_path / "acl").write_text(f"user u on >p {rule}")
+        try:
+            Access(acl_file=tmp_path / "acl")
+        except ConfigError as error:
+            return "first argument" in str(error)  # the page names this difference
+        return True
+
+    async def main() -> None:
+        async with real_redis(tmp_path) as redis:
+            redis.send("COMMAND LIST")
+            listed: Any = await redis.reply()
+            names = [name.decode() for name in listed]
+            assert {"hset", "client|kill"} <= set(names)
+            words = [word for name in names for word in (name, name[:-1], f"{name}|x", f"{name}|")]
+            for rule in [*(sign + word for word in words for sign in "+-"), "&news:*", "clearselectors", "%WR~*"]:
+                redis.send(f"ACL SETUSER u reset {rule}")
+                assert takes(rule) == ("ERR" not in repr(await redis.reply())), rule
 
     asyncio.run(main())
 
