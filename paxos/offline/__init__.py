@@ -7,6 +7,7 @@ from paxos.offline.log import Place, Segment, StoppedNode, System, Write
 from paxos.offline.newcluster import NewCluster, check_place, make_cluster
 from paxos.offline.records import TYPES, WITH_INSTANCE, Record, Value, value_checksum
 from paxos.offline.recover import Recovery
+from paxos.offline.replay import Replica, StoredGroup, replica
 from paxos.offline.restore import restore, verify_backup
 from paxos.offline.verify import Checked, Finding, Report, newest_checkpoint, verify
 
@@ -24,10 +25,12 @@ __all__ = [
     "Record",
     "Recovery",
     "RecoveryReport",
+    "Replica",
     "Report",
     "Segment",
     "Source",
     "StoppedNode",
+    "StoredGroup",
     "System",
     "Value",
     "Write",
@@ -35,6 +38,7 @@ __all__ = [
     "make_cluster",
     "new_file",
     "newest_checkpoint",
+    "replica",
     "restore",
     "save_backup",
     "value_checksum",

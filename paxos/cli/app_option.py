@@ -1,0 +1,44 @@
+"""The option ``--app``, with which a tool gets the code of the user's state machines."""
+
+from __future__ import annotations
+
+import os
+import pkgutil
+import sys
+from collections.abc import Callable, Mapping
+from typing import Any, TypeVar
+
+import click
+
+from paxos import StateMachine
+from paxos.cli.params import parsed
+from paxos.errors import error_repr
+
+_Command = TypeVar("_Command", bound=Callable[..., Any])
+
+
+def load_app(text: str) -> Any:
+    """Imports ``module:name``, and returns a value for ``state_machine=``. Raises ValueError."""
+    module, _, name = text.partition(":")
+    if not module or not name:
+        raise ValueError(f"{text!r} is not MODULE:CLASS, for example shop.state:Shop")
+    if os.getcwd() not in sys.path:  # as under `python -m`
+        sys.path.insert(0, os.getcwd())
+    try:
+        found = pkgutil.resolve_name(text)
+    except (Exception, SystemExit) as error:  # the import runs the user's code
+        raise ValueError(
+            f"{text} cannot be imported: {error_repr(error)}. Run this command in the folder of your program, or set PYTHONPATH"
+        ) from error
+    for each in found.values() if isinstance(found, Mapping) else [found]:
+        if not callable(each) or (isinstance(each, type) and not issubclass(each, StateMachine)):
+            raise ValueError(f"{text} is no state machine: name what the nodes get as state_machine=, or in kinds=")
+    return found
+
+
+def app_option(*, required: bool = True) -> Callable[[_Command], _Command]:
+    """Adds ``--app`` to a command, which gets the factory of the state machines as ``app``."""
+    return click.option(
+        "--app", metavar="MODULE:CLASS", callback=parsed(load_app), required=required,
+        help="The state machine of the group: a class, a function that makes one, or a dict of them by id.",
+    )  # fmt: skip
