@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import socket
 import time
 from http import HTTPStatus
 from typing import Any, Final
@@ -22,11 +23,12 @@ from paxos.node.runtime import RUNTIMES
 from paxos.remote.addresses import give_up
 from paxos.remote.listener import Listener, listen
 from paxos.remote.loop_thread import LoopThread
+from paxos.remote.strangers import SECONDS, Stranger, takes_too_many_files
 
 __all__ = ["MetricsServer"]
 
-#: A further connection ends the oldest one. So silent connections cannot lock out a health check.
-MAX_CONNECTIONS: Final = 16
+#: Largest number of answers that wait in the memory of the node for slow clients. A further one ends the oldest.
+MAX_UNSENT: Final = 16
 #: Largest size of a request in bytes.
 MAX_REQUEST: Final = 16384
 #: A page of metrics is used again for this multiple of the processor time that it took. So collecting takes at most 2 % of
@@ -44,12 +46,17 @@ class MetricsServer:
 
     def __init__(self, address: str, node_id: int) -> None:
         self._socket = listen(parse_address(address), "the node cannot serve metrics at")
+        # The system keeps a connection to itself until the client speaks. So silent clients take no time of the node, and no
+        # place in the queue of the socket.
+        self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_DEFER_ACCEPT, int(SECONDS))
         self._node: object | None = None
         self._registry = CollectorRegistry()
         ProcessCollector(registry=self._registry)
         self._page = b""
         self._page_until = 0.0
-        self.connections: dict[asyncio.Transport, None] = {}  # the oldest comes first
+        self.connections: set[asyncio.Transport] = set()
+        self.strangers: dict[Stranger, None] = {}
+        self.unsent: dict[asyncio.Transport, None] = {}  # the oldest comes first
         try:
             self._thread = LoopThread(f"paxos-metrics-{node_id}")
         except BaseException:
@@ -105,18 +112,27 @@ class _Connection(asyncio.Protocol):
     def __init__(self, server: MetricsServer) -> None:
         self._server = server
         self._request = b""
+        self._stranger: Stranger | None = None
 
     def connection_made(self, transport: Any) -> None:
         self._transport = transport
-        connections = self._server.connections
-        if len(connections) == MAX_CONNECTIONS:
-            oldest = next(iter(connections))
-            del connections[oldest]
-            oldest.abort()
-        connections[transport] = None
+        self._server.connections.add(transport)
+        crowd = self._server.strangers
+        self._stranger = Stranger(crowd, takes_too_many_files(crowd), self._drop)
 
     def connection_lost(self, exc: Exception | None) -> None:
-        self._server.connections.pop(self._transport, None)
+        self._server.connections.discard(self._transport)
+        self._server.unsent.pop(self._transport, None)
+        self._leave()
+
+    def _drop(self, reason: str) -> None:
+        self._leave()
+        self._transport.abort()
+
+    def _leave(self) -> None:
+        if self._stranger is not None:
+            self._stranger.leave()
+            self._stranger = None
 
     def data_received(self, data: bytes) -> None:
         self._request += data[: MAX_REQUEST - len(self._request)]
@@ -138,6 +154,12 @@ class _Connection(asyncio.Protocol):
             f"Content-Length: {len(body)}\r\nAllow: GET, HEAD\r\nConnection: close\r\n\r\n"
         )
         self._transport.write(head.encode() + (b"" if words[:1] == [b"HEAD"] else body))
+        if self._transport.get_write_buffer_size():
+            unsent = self._server.unsent
+            if len(unsent) == MAX_UNSENT:
+                del unsent[oldest := next(iter(unsent))]
+                oldest.abort()
+            unsent[self._transport] = None
         self._transport.close()
 
 

@@ -26,7 +26,6 @@ People and the command line send the commands of :mod:`paxos.remote.operators`, 
 from __future__ import annotations
 
 import asyncio
-import resource
 import threading
 from collections import deque
 from collections.abc import Callable, Sequence
@@ -60,7 +59,7 @@ from paxos.remote.operators import COMMANDS, Operator, PublicNode, log_command
 from paxos.remote.publishing import Channels
 from paxos.remote.replies import LARGEST, VERSION, Outcomes, Raised, encode, final, size_of, unsent
 from paxos.remote.rights import ANY_USER, EVERYBODY, FOR_OPERATORS, READ, WRITE
-from paxos.remote.strangers import Stranger
+from paxos.remote.strangers import Stranger, takes_too_many_files
 from paxos.remote.tls import Handshakes, Tunnel, reason_of
 from paxos.remote.users import DEFAULT, NOBODY, digest_of
 from paxos.remote.verbs import VERBS, Scope, Verb
@@ -115,8 +114,7 @@ class Server:
 
     def crowded(self) -> bool:
         """Whether a new stranger displaces the oldest one. Strangers must not take the descriptors that the node needs."""
-        files = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
-        return len(self.connections) >= _MOST_CLIENTS or 0 < files <= 4 * len(self.strangers)
+        return len(self.connections) >= _MOST_CLIENTS or takes_too_many_files(self.strangers)
 
     def warn(self, text: str) -> None:
         """Logs a warning about clients, at most one a minute."""

@@ -1,8 +1,12 @@
-"""Limits for strangers. A stranger is a client that has not finished its TLS handshake, or has not authenticated."""
+"""Limits for strangers. A stranger is a client that has not finished its TLS handshake, or has not authenticated.
+
+The port of the option ``metrics`` has no login, so all its clients are strangers.
+"""
 
 from __future__ import annotations
 
 import asyncio
+import resource
 from collections.abc import Callable
 from typing import Final
 
@@ -12,6 +16,11 @@ BYTES: Final = 32 * 1024
 COMMANDS: Final = 32
 #: Largest number of strangers at the same time.
 MOST: Final = 1000
+
+
+def takes_too_many_files(crowd: dict[Stranger, None]) -> bool:
+    """Whether the strangers of a port have a quarter of the descriptors of the process. The node needs the rest."""
+    return 0 < resource.getrlimit(resource.RLIMIT_NOFILE)[0] <= 4 * len(crowd)
 
 
 class Stranger:

@@ -4,11 +4,15 @@ from __future__ import annotations
 
 import asyncio
 import os
+import resource
+import select
 import socket
 import subprocess
 import sys
 import threading
-from contextlib import ExitStack
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, closing
+from http import HTTPStatus
 from pathlib import Path
 from typing import Any
 
@@ -18,7 +22,7 @@ import paxos
 import shim
 from nodes import DEADLINE, Journal, book, until
 from paxos.config import parse_address
-from paxos.metrics.server import MAX_CONNECTIONS, MAX_REQUEST
+from paxos.metrics.server import MAX_REQUEST, MetricsServer
 from process_cluster import wait_until
 from scraping import figure, get
 
@@ -83,16 +87,69 @@ def test_an_open_that_fails_leaves_nothing(tmp_path: Path, at: str) -> None:
     assert (get(at, "/healthz")[0], threads()) == (0, [])
 
 
-def test_strangers_take_little_and_lock_nobody_out(tmp_path: Path, at: str, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.fixture
+def server(at: str, monkeypatch: pytest.MonkeyPatch) -> Iterator[MetricsServer]:
+    """A port whose limits of time do not run out."""
+    monkeypatch.setattr("paxos.metrics.server.SECONDS", 1000)
+    monkeypatch.setattr("paxos.remote.strangers.SECONDS", 1000)
+    with closing(MetricsServer(at, 1)) as server:
+        yield server
+
+
+@pytest.fixture
+def connect(at: str) -> Iterator[Callable[[bytes], socket.socket]]:
+    with ExitStack() as stack:
+
+        def connect(first: bytes) -> socket.socket:
+            sock = stack.enter_context(socket.create_connection(parse_address(at), DEADLINE))
+            sock.sendall(first)
+            return sock
+
+        yield connect
+
+
+@pytest.mark.parametrize("first", [b"", b"G"])
+def test_a_slow_health_check_outlasts_many_strangers(
+    server: MetricsServer, at: str, connect: Any, first: bytes
+) -> None:
+    check = connect(b"GET /healthz")
+    for _ in range(100):
+        connect(first)
+    assert get(at, "/healthz") == OK
+    wait_until(lambda: len(server.strangers) == (101 if first else 1), "only connections that have spoken count")
+    check.sendall(b" HTTP/1.1\r\n\r\n")
+    assert check.recv(1000).split()[1] == b"200"
+
+
+def test_strangers_get_a_quarter_of_the_descriptors(
+    server: MetricsServer, at: str, connect: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(resource, "getrlimit", lambda what: (32, 32))
+    ended = select.poll()
+    for _ in range(20):
+        ended.register(connect(b"G"), select.POLLIN)
+    wait_until(lambda: len(ended.poll(0)) == 12, "all but 8 are disconnected")
+    assert get(at, "/healthz") == OK
+
+
+def test_few_answers_wait_for_clients_that_do_not_read(
+    server: MetricsServer, connect: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    asked = []
+    monkeypatch.setattr("paxos.metrics.server.MAX_UNSENT", 2)
+    monkeypatch.setattr(server, "answer", lambda path: asked.append(path) or (HTTPStatus.OK, bytes(16 << 20)))
+    for _ in range(4):
+        connect(b"GET /metrics HTTP/1.1\r\n\r\n")
+    wait_until(lambda: len(asked) == 4 and len(server.connections) <= 2, "the oldest two are disconnected")
+
+
+def test_bad_and_frequent_requests_take_little(tmp_path: Path, at: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("paxos.metrics.server.REUSE", 10**9)
     with ExitStack() as stack, paxos.SyncNode.open(tmp_path, **arguments(at)) as node:
 
         def connect() -> socket.socket:
             return stack.enter_context(socket.create_connection(parse_address(at), DEADLINE))
 
-        silent = [connect() for _ in range(2 * MAX_CONNECTIONS)]
-        assert get(at, "/healthz") == OK
-        assert [sock.recv(1) for sock in silent[:MAX_CONNECTIONS]] == [b""] * MAX_CONNECTIONS
         for request, status in {
             b"G" * MAX_REQUEST: b"431", b"\x16\x03\x01": b"400", b"PING\r\n\r\n": b"400", b"GET /\xff HTTP/1.0\n\n": b"404",
             b"POST /metrics HTTP/1.1\r\n\r\n": b"405", b"HEAD /healthz HTTP/1.1\r\n\r\n": b"200",
