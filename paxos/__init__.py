@@ -15,6 +15,8 @@ import os
 from importlib.machinery import EXTENSION_SUFFIXES
 from typing import TYPE_CHECKING
 
+from paxos.release import __version__ as __version__
+
 if TYPE_CHECKING:
     from paxos.alarm import Alarm
     from paxos.api.admin import Admin, SyncAdmin
@@ -42,8 +44,6 @@ if os.path.exists(_CORE + ".pyx") and not any(os.path.exists(_CORE + suffix) for
         f"the sources in {os.path.dirname(__path__[0])} are not built: run `make build` there. To import an installed "
         "paxos instead, run Python in another folder"
     )
-
-__version__ = "0.1.0"
 
 __all__ = [
     "AccessDenied",

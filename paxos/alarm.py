@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import logging
 import threading
+import time
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Literal
+from typing import Final, Literal
 
 from paxos.logs import logger
 
-__all__ = ["Alarm", "Alarms", "Kind", "ends_process", "text_of_peer"]
+__all__ = ["ADVICE", "Alarm", "Alarms", "Kind", "Raised", "ends_process", "text_of_peer"]
 
 #: The kinds of alarms. docs/how-to/monitor.md explains each kind and what to do about it.
 Kind = Literal[
@@ -51,6 +52,46 @@ Kind = Literal[
     "value-too-large",
     "values-differ",
 ]
+
+#: What to do about each kind, in short. ``paxos status`` shows this below the text of an alarm.
+ADVICE: Final = {
+    "apply-failed": "Correct the state machine, and restart the node; see docs/how-to/repair.md",
+    "bug": "Report the bug, with the log of the node",
+    "callback-failed": "Correct the function that has raised the exception",
+    "certificate": "Replace the files that the alarm names; see docs/how-to/security.md",
+    "checkpoint-damaged": "Check the disk",
+    "checkpoint-failed": "Correct the cause. The log grows until a checkpoint succeeds",
+    "checkpoint-foreign": "Find the node that runs with the data directory of another cluster",
+    "clock-wrong": "Correct the clock of this machine",
+    "disk-full": "Make room on the volume, but delete nothing in the data directory; see docs/how-to/repair.md",
+    "diverged": "Follow the text of the alarm; see docs/how-to/repair.md",
+    "few-voters": "Add a node, or change the voters of the group with `paxos member voters`",
+    "group-failed": "Correct the kind that the alarm names, and restart the node",
+    "heal-failed": "Follow the text of the alarm; see docs/how-to/repair.md",
+    "insecure": "Use TLS and passwords; see docs/how-to/security.md",
+    "log-damaged": "Check the disk",
+    "log-lost": "Unless you have replaced the disk, look for the old data directory: a volume may not be mounted",
+    "log-set-aside": "Check the disk",
+    "log-too-long": "Find out why the group that the alarm names makes no checkpoint",
+    "majority-lost": "Keep all data directories, and choose a way out in docs/how-to/groups.md",
+    "many-keys": "Raise the limit with admin.set_key_limit(); see docs/how-to/retries.md",
+    "mirror-differs": "Find the setting that the child process lacks; see docs/how-to/checks.md",
+    "newer-members": "Stop the node that runs on a copy of a data directory; see docs/how-to/repair.md",
+    "old-copy": "Restart the node; see docs/how-to/repair.md",
+    "place-taken": "Start the node again; see docs/how-to/repair.md",
+    "removed": "Stop the node",
+    "replaced": "Stop one of the two processes that have this node id",
+    "schema-differs": "Start the node with the right code; see docs/how-to/change-your-code.md",
+    "state-damaged": "Remove the cause that the alarm names, and restart the node",
+    "state-set-aside": "Check the disk",
+    "stuck": "Correct the code that does not return, and restart the node",
+    "time-ahead": "Correct the clocks, and then run `paxos reset-time`",
+    "unknown-version": "Start the node with the right code; see docs/how-to/change-your-code.md",
+    "value-skipped": "Open the node again",
+    "values-differ": "Wait until the wrong node raises the alarm `diverged`",
+}
+#: A node remembers this number of alarms, and this number of characters of each.
+_KEPT, _KEPT_TEXT = 1000, 2000
 
 
 def ends_process(error: BaseException) -> bool:
@@ -96,6 +137,19 @@ class Alarm:
     """The name of the affected group. None: the first group, or the whole node."""
 
 
+@dataclass(slots=True)
+class Raised:
+    """The newest alarm of one kind in one group. It has no exception, because that would keep the group alive."""
+
+    kind: Kind
+    group: str | None
+    text: str
+    #: The time in ns, by the clock of :class:`Alarms`.
+    at: int
+    #: Whether the part that has raised the alarm has called ``Alarms.end``.
+    ended: bool = False
+
+
 class Alarms:
     """Raises the alarms of one node.
 
@@ -105,6 +159,7 @@ class Alarms:
     :param callback: function that is called with each alarm. If it raises an exception, the exception is only logged.
     :param call: function that runs the callback on another thread. It is called as ``call(function, alarm)``. By
         default, the callback runs at once on the current thread.
+    :param now: the clock of the node, in ns.
     """
 
     def __init__(
@@ -112,7 +167,10 @@ class Alarms:
         node_id: int,
         callback: Callable[[Alarm], object] | None = None,
         call: Callable[[Callable[[Alarm], None], Alarm], object] | None = None,
+        now: Callable[[], int] = time.monotonic_ns,
     ) -> None:
+        self._now = now
+        self._raised: dict[tuple[Kind, str | None], Raised] = {}  # the oldest comes first
         self._node_id = node_id
         self._callback = callback
         self._call = call or (lambda function, alarm: function(alarm))
@@ -121,7 +179,8 @@ class Alarms:
 
     def of_group(self, name: str) -> Alarms:
         """Returns an object that raises the alarms of a group of this node. They name the group."""
-        alarms = Alarms(self._node_id, self._callback, self._call)
+        alarms = Alarms(self._node_id, self._callback, self._call, self._now)
+        alarms._raised = self._raised
         alarms._counts = self._counts
         alarms._group = name
         return alarms
@@ -130,6 +189,16 @@ class Alarms:
     def counts(self) -> dict[str, int]:
         """Number of alarms since the start, by kind. Kinds without alarms are left out. Any thread may read this."""
         return dict(self._counts)
+
+    @property
+    def raised(self) -> list[Raised]:
+        """The newest alarm of each kind and group of the node. Any thread may read this."""
+        return list(self._raised.copy().values())
+
+    def end(self, kind: Kind) -> None:
+        """Notes that the cause of an alarm is gone, for ``paxos status``. Does nothing if there was no such alarm."""
+        if (raised := self._raised.get((kind, self._group))) is not None:
+            raised.ended = True
 
     def log(self, level: int, text: str, *arguments: object) -> None:
         """Logs a message that is no alarm. The message names the group, as the alarms do."""
@@ -154,8 +223,12 @@ class Alarms:
             text, arguments = f"group %r: {text}", (self._group, *arguments)
         logger.log(level, text, *arguments, exc_info=error, stacklevel=2, extra={"node_id": self._node_id})
         self._counts[kind] = self._counts.get(kind, 0) + 1
+        said = text % arguments if arguments else text
+        self._raised.pop((kind, self._group), None)
+        self._raised[kind, self._group] = Raised(kind, self._group, said[:_KEPT_TEXT], self._now())
+        if len(self._raised) > _KEPT:  # thousands of groups must not push out the alarms of the node
+            self._raised.pop(next(key for key in self._raised.copy() if key[1] is not None), None)
         if self._callback is not None:
-            said = text % arguments if arguments else text
             self._call(
                 self._tell, Alarm(kind, said, self._node_id, instance, path, error, place, checksum, self._group)
             )

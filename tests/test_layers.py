@@ -34,7 +34,7 @@ LAYERS = (
     "kv",
     "cli",
 )
-WORDS = {"alarm", "children", "config", "errors", "logs", "mounts", "status"}
+WORDS = {"alarm", "children", "config", "errors", "logs", "mounts", "release", "status"}
 #: Modules for the operating system, time and random numbers, which pure functions do not use.
 IMPURE = {"posix", "os", "time", "socket", "random", "threading"}
 PURE = ("protocol/*", "_core", "log/_log", "log/_recovery")

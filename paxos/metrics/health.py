@@ -10,11 +10,10 @@ from weakref import WeakKeyDictionary
 from paxos.errors import NodeClosed
 from paxos.node.runtime import RUNTIMES, NodeRuntime
 from paxos.node.snapshot import GroupSnapshot, NodeSnapshot, take_snapshot
+from paxos.node.survey import MAX_LAG
 
 __all__ = ["MAX_LAG", "Health", "health_in"]
 
-#: A group counts as caught up while at most this number of chosen instances is not applied.
-MAX_LAG: Final = 1000
 #: After its start, a node stops waiting for its groups if none of them gets ready for this number of seconds.
 PATIENCE: Final = 60.0
 

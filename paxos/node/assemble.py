@@ -70,7 +70,15 @@ def assemble(platform: Platform, options: Options, kinds: Kinds, alarms: Alarms)
     versions = Versions(first, running, tasks, kinds, platform.wall_clock, automatic=options.auto_upgrade)
     files = DroppedFiles(engine, table, first.tasks, platform.directory)
     groups = Groups(engine, running, table, changes, builder, versions, files)
-    cluster = Cluster(groups, versions, tasks, tuple(sorted(kinds.versions)), platform.addresses, platform.wall_clock)
+    cluster = Cluster(
+        groups,
+        versions,
+        tasks,
+        tuple(sorted(kinds.versions)),
+        platform.addresses,
+        platform.wall_clock,
+        platform.free_space,
+    )
     scrub = Scrub(
         first.engine, first.tasks, first.checkpoints, options.scrub_rate, alarms,
         pause=platform.scrub_pause, oldest_log_user=turns.oldest_log_user,

@@ -23,6 +23,7 @@ from paxos.node.groups import Groups
 from paxos.node.lost_majorities import LostMajorities
 from paxos.node.member_steps import MemberSteps
 from paxos.node.missing_voters import MissingVoters
+from paxos.node.survey import Survey
 from paxos.node.versions import Versions
 from paxos.status import GroupInfo
 from paxos.system.epochs import epoch_at
@@ -47,7 +48,7 @@ class Cluster:
     """The cluster, as one node sees it. Use it on the applying thread only, except where a method says otherwise.
 
     ``tasks`` are those of the node. ``kinds`` are the kinds of groups that this node knows, in sorted order. ``addresses``
-    are those in ``cluster=``. ``wall`` returns the wall clock in ns.
+    are those in ``cluster=``. ``wall`` returns the wall clock in ns, and ``free_space`` the free bytes of the volume.
     """
 
     def __init__(
@@ -58,6 +59,7 @@ class Cluster:
         kinds: tuple[str, ...],
         addresses: Mapping[int, str],
         wall: Callable[[], int],
+        free_space: Callable[[], int],
     ) -> None:
         self._groups = groups
         #: A number that changes with the groups, and the callbacks for each new one.
@@ -72,6 +74,7 @@ class Cluster:
         self._wall = wall
         self.steps = MemberSteps(first, groups.table, groups.running, groups.infos)
         self.missing_voters = MissingVoters(first, groups.table)
+        self.survey = Survey(groups, self.missing_voters, wall, free_space)
         self._lost_majorities = LostMajorities(first, groups.table, groups.running)
         self.place = place = OwnPlace(
             first.engine, first.alarms, first.members, first.mastership, first.state.set_outside

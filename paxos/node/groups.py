@@ -286,6 +286,10 @@ class Groups:
         with self._lock:
             return self.running.copy()
 
+    def not_made(self) -> list[int]:
+        """Returns the ids of the groups whose state machines could not be made."""
+        return list(self._failed.copy())
+
     def measure(self) -> Meter:
         """Makes all groups count their proposals and values, also later groups. Returns the meter that they share."""
         with self._lock:

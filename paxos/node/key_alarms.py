@@ -30,6 +30,7 @@ class KeyAlarms:
             keys = group.agreed.keys
             if len(keys) < LOW * keys.limit:
                 self._raised.discard(id_)
+                group.alarms.end("many-keys")
             elif len(keys) >= HIGH * keys.limit and id_ not in self._raised:
                 self._raised = {id_, *filter(self._running.__contains__, self._raised)}
                 group.alarms.sound(

@@ -94,8 +94,10 @@ class LogBudget:
     def _check_length(self) -> None:
         used, now = self._engine.log_used(), self._engine.now()
         budget = self._budget + self._running[0].checkpoints.extra_budget()
-        if used <= budget:
+        if used <= budget and self._reported:
             self._reported = 0
+            for group in self._running.values():
+                group.alarms.end("log-too-long")
         if used <= TOO_LONG * max(budget, self._reported):
             self._long_since = None
         elif self._long_since is None:

@@ -88,7 +88,7 @@ def open_node(
         addresses={node: address_text(*address) for node, address in book.items()},
         free_space=lambda: shutil.disk_usage(directory).free,
     )  # fmt: skip
-    alarms, runtime = Alarms(node_id, options.on_alarm, call), None
+    alarms, runtime = Alarms(node_id, options.on_alarm, call, engine.now), None
     try:
         runtime = assemble(platform, options, kinds, alarms)
         runtime.start()

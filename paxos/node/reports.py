@@ -46,6 +46,8 @@ class _Report:
                 figures[str(name)] = figures.get(str(name), 0.0) + float(value)
             if (text := machine.local_warning()) is None:
                 self.warned.discard(id_)
+                if self.warned <= {-1}:
+                    group.alarms.end("state-warning")
             elif id_ not in self.warned:
                 self.warned.add(id_)
                 group.alarms.sound("state-warning", "%s", text, level=logging.WARNING)

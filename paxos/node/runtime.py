@@ -226,6 +226,7 @@ class NodeRuntime:
             self._versions.stamps.check_clocks(self._active | self._written)
             self._key_alarms.check(self._active | self._written)
             self.reports.check(self._active | self._written)
+            self.cluster.survey.note_log_writes()
             self._turns.start_timed()
             self.first.guard(self._turns.start_if_due)  # the log may be long although no values arrive
             self.first.guard(self._log_budget.check)

@@ -204,14 +204,51 @@ class SpareMe(Message, frozen=True):
     """The sender has handed over all its groups, and wants no masterships for a while."""
 
 
+# -- the overview of the cluster: node/survey.py
+
+Seconds = Annotated[float, Meta(ge=0, le=1e12)]
+#: The largest number of alarms, and of groups, in the facts of one node.
+MOST_FACTS: Final = 100
+
+
+class AlarmFact(msgspec.Struct, frozen=True, array_like=True):
+    kind: Text
+    group: Text | None
+    text: Text
+    age: Seconds
+    active: bool
+
+
+class AskFacts(Message, frozen=True):
+    asked: Time  # by the clock of the sender
+
+
+class Facts(Message, frozen=True):
+    """What only the sender knows about itself."""
+
+    asked: Time  # as in the question
+    wall: Time  # the wall clock of the sender
+    release: Text
+    lag: U64  # the most chosen instances that one of its groups has not applied
+    leads: U32  # the number of named groups that it leads
+    disk_free: U64  # bytes
+    log_write: Seconds | None  # the mean time of its last log writes; None: it has not written for a minute
+    certificate_expires: U64  # seconds since the epoch; 0: it has no certificate
+    unreached: Annotated[list[U32], Meta(max_length=1 << 8)]  # the members to which it has no connection
+    alarms: Annotated[list[AlarmFact], Meta(max_length=MOST_FACTS)]
+    #: By the id of a group: what is wrong with it on the sender. The worst groups come first.
+    troubles: Annotated[dict[U64, Text], Meta(max_length=MOST_FACTS)]
+    troubled: U32  # the number of such groups, also of those that `troubles` has no room for
+
+
 ALL: Final = (
     AskOffer, Offer, AskManifestPart, ManifestPart, AskPiece, Piece, AskChain, Chain, ResultChecksums, AskSkip, SkipReply,
     RequestChange, ChangeDone, ChangeRefused, AskMembers, MemberTable, AskReport, Report, SpareMe, AskCopy, CopyPart,
-    AskResults, Objection,
+    AskResults, Objection, AskFacts, Facts,
 )  # fmt: skip
 #: The messages that need no state machine. A group handles them also while a method of its state machines hangs.
 WITHOUT_STATE: Final = (
-    AskOffer, Offer, AskManifestPart, ManifestPart, AskPiece, Piece, AskCopy, CopyPart, AskMembers, MemberTable,
+    AskOffer, Offer, AskManifestPart, ManifestPart, AskPiece, Piece, AskCopy, CopyPart, AskMembers, MemberTable, AskFacts, Facts,
 )  # fmt: skip
 _DECODER: Final = msgspec.msgpack.Decoder(functools.reduce(operator.or_, ALL))
 

@@ -393,7 +393,7 @@ class Replica:
             self.error = error
             return False
         self.masters, self.tick_at = {}, 0
-        alarms = Alarms(self.id, None if self.copy else cluster.on_alarm)
+        alarms = Alarms(self.id, None if self.copy else cluster.on_alarm, now=handle.now)
         node_options = cluster.node_options
         shared = {name: options.get(name, default) for name, default in SHARED_OPTIONS.items()}
         if any(getattr(node_options, name) != value for name, value in shared.items()):

@@ -1,0 +1,285 @@
+"""The whole cluster as one node sees it, in plain data. ``paxos status`` and the status page show these data.
+
+docs/how-to/status.md describes their form in JSON. All texts are printable, but they are not escaped for HTML.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Collection, Iterator
+from typing import Final, Literal
+
+from msgspec import Struct
+
+from paxos.alarm import ADVICE
+from paxos.errors import NodeClosed
+from paxos.members.membership import Member, node_names
+from paxos.members.waiting import waits_for
+from paxos.node.groups import Groups
+from paxos.node.runtime import NodeRuntime
+from paxos.node.survey import FAILED, HANGS, MAX_LAG, printable
+from paxos.status import GroupInfo
+from paxos.system.group_table import GroupRow
+from paxos.tasks.messages import MOST_FACTS, Facts
+
+__all__ = ["AlarmView", "GroupView", "MemberView", "Overview", "Problem", "take_overview"]
+
+#: Seconds to wait for the members that have a connection.
+WAIT: Final = 2.0
+#: A member counts as silent if it has answered no question of the last ns.
+FRESH: Final = 3 * 10**9
+#: Two wall clocks agree if they differ by at most this many ns, as for the alarm ``clock-wrong``.
+CLOCKS_AGREE: Final = 5 * 10**9
+#: A disk is slow if a log write takes more seconds on average.
+SLOW_DISK: Final = 0.05
+
+
+class MemberView(Struct, frozen=True):
+    """A member. The fields from ``release`` on are None if it does not answer."""
+
+    node_id: int
+    role: str  #: as in :class:`paxos.Member`
+    address: str
+    incarnation: str
+    replaces: int | None
+    connected: bool
+    answers: bool
+    release: str | None = None
+    lag: int | None = None  #: the most chosen instances that one of its groups has not applied
+    leads: int | None = None  #: the number of named groups that it leads
+    disk_free: int | None = None  #: bytes
+    log_write: float | None = None  #: mean seconds of its last log writes; also None after a minute without writes
+    certificate_expires: int | None = None  #: seconds since the epoch; also None without a certificate
+
+
+class GroupView(Struct, frozen=True):
+    """A named group."""
+
+    name: str
+    kind: str
+    id: int
+    here: bool  #: whether the group runs on the node that has made the overview; only then is its master known
+    master: int | None
+    voters: tuple[int, ...]
+    problems: list[str]  #: such as "has failed on node 2"
+    changes: list[str]  #: such as "node 4 joins"
+
+
+class AlarmView(Struct, frozen=True):
+    """The newest alarm of one kind, node and group."""
+
+    node_id: int
+    kind: str
+    group: str | None
+    text: str  #: may quote an exception of a state machine, and so its data
+    age: float  #: seconds
+    active: bool  #: False: its cause is gone
+    advice: str
+
+
+class Problem(Struct, frozen=True):
+    """A reason why the cluster is not healthy, other than an alarm."""
+
+    text: str
+    advice: str
+
+
+class Overview(Struct, frozen=True):
+    """The cluster, as the node ``node_id`` sees it."""
+
+    health: Literal["healthy", "degraded", "down"]
+    node_id: int
+    master: int | None  #: of the first group
+    version: int  #: of the members
+    pending: bool  #: whether a change of the voters is not in force yet
+    members: list[MemberView]
+    problems: list[Problem]
+    alarms: list[AlarmView]  #: the active ones come first
+    waiting: list[str]  #: what the changes of the members wait for
+    group_count: int  #: the number of named groups
+    attention: int  #: at least this number of them has problems or changes
+    groups: list[GroupView]  #: up to 100 of these, the worst first
+
+
+def take_overview(runtime: NodeRuntime, wait: float = WAIT, *, every_group: bool = False) -> Overview | None:
+    """Asks the other members, and returns the overview. Returns None if the node is closed. May be called on any thread.
+
+    Blocks up to ``wait`` seconds for their answers, which the applying thread receives. On that thread, and in the simulator,
+    give 0: the overview then has the answers to a call in the last 3 seconds. ``every_group``: list all groups.
+    """
+    if runtime.first.closed:
+        return None
+    try:
+        return _take(runtime, wait, every_group)
+    except NodeClosed:
+        return None
+
+
+def _take(runtime: NodeRuntime, wait: float, every_group: bool) -> Overview:
+    engine, own = runtime.engine, runtime.engine.node_id
+    native, python = engine.stuck()
+    answers = runtime.cluster.survey.ask(0 if native or python else wait)
+    status, members, now = runtime.first.engine.status(), runtime.first.members.now, engine.now()
+    reached = {own, *(node for node, up in status.peers.items() if up)}
+    facts = {node: told for node, told in answers.items() if node in reached and now - told.asked < FRESH}
+    facts = dict(sorted({**facts, own: runtime.cluster.survey.own_facts(now)}.items()))
+    master = status.master_id if status.established and status.master_id in reached else None
+    views = [_member(member, member.node_id in reached, facts.get(member.node_id)) for member in members.members]
+    infos = runtime.groups.infos() if every_group else _notable(runtime.groups, facts, reached)
+    groups = _groups(infos, facts, reached)
+    attention = max(
+        sum(bool(group.problems or group.changes) for group in groups),
+        *(told.troubled - (0 in told.troubles) for told in facts.values()),
+    )
+    outages = list(_outages(runtime, master, facts, reached))
+    problems = outages + list(_problems(own, views, facts, native, python))
+    alarms = sorted(_alarms(facts), key=lambda alarm: (not alarm.active, alarm.age))
+    # Only an option can cause the alarm `insecure`, so the operator has chosen it.
+    degraded = problems or any(g.problems for g in groups) or any(a.active and a.kind != "insecure" for a in alarms)
+    return Overview(
+        "down" if outages else "degraded" if degraded else "healthy", own, master, members.version, members.pending,
+        views, problems, alarms, [*map(printable, waits_for(members, infos, reached))] if members.members else [],
+        len(runtime.groups.table.rows), attention, groups if every_group else groups[:MOST_FACTS],
+    )  # fmt: skip
+
+
+def _member(member: Member, connected: bool, facts: Facts | None) -> MemberView:
+    known = member.node_id, member.role, printable(member.address), member.incarnation, member.replaces, connected
+    if facts is None:
+        return MemberView(*known, False)
+    return MemberView(
+        *known, True, printable(facts.release), facts.lag, facts.leads, facts.disk_free, facts.log_write,
+        facts.certificate_expires or None,
+    )  # fmt: skip
+
+
+def _alarms(facts: dict[int, Facts]) -> Iterator[AlarmView]:
+    walls = {node: told.wall - told.asked for node, told in facts.items()}
+    for node, told in facts.items():
+        # The engine does not report that a clock is right again.
+        agreeing = sum(abs(wall - walls[node]) <= CLOCKS_AGREE for wall in walls.values())
+        ended = "clock-wrong" if 2 * agreeing > len(walls) else None
+        for alarm in told.alarms:
+            yield AlarmView(
+                node, printable(alarm.kind), alarm.group and printable(alarm.group), printable(alarm.text), alarm.age,
+                alarm.active and alarm.kind != ended, ADVICE.get(alarm.kind, "Follow the text of the alarm"),
+            )  # fmt: skip
+
+
+def _outages(
+    runtime: NodeRuntime, master: int | None, facts: dict[int, Facts], reached: Collection[int]
+) -> Iterator[Problem]:
+    """Yields the reason why the first group takes no writes, as far as this node can tell."""
+    own, voters = runtime.engine.node_id, runtime.first.members.now.voters
+    lost = [node for node in voters if node not in reached]
+    if not voters:
+        yield Problem(
+            f"node {own} has not formed or joined a cluster yet",
+            "A new cluster waits for all its nodes: start each of them. The log of this node says what it waits for",
+        )
+    elif runtime.first.state.outside is not None:
+        yield Problem(f"node {own} is not a member of the cluster", "Ask a member")
+    elif 2 * len(lost) >= len(voters):
+        yield Problem(
+            f"node {own} reaches no majority of the voters",
+            f"Start {node_names(lost)}. If they run, node {own} is cut off: check its network, and ask another node",
+        )
+    elif master is None:
+        yield Problem(
+            f"node {own} knows no master", "An election takes seconds. If this stays, mend the other problems"
+        )
+    elif all(node in facts and facts[node].troubles.get(0) in (FAILED, HANGS) for node in voters if node in reached):
+        yield Problem("no voter applies the values of the first group", "Follow the alarms")
+
+
+def _problems(
+    own: int, members: list[MemberView], facts: dict[int, Facts], native: bool, python: bool
+) -> Iterator[Problem]:
+    if native:
+        yield Problem(
+            f"the native thread of node {own} stands still", "Check its disk. Ask another node about the rest"
+        )
+    if python:
+        yield Problem(
+            f"the event loop or apply() of node {own} is blocked", "Follow its alarm. Ask another node about the rest"
+        )
+    for member in members:
+        node, told = member.node_id, facts.get(member.node_id)
+        if not member.connected:
+            also = [other for other, its in facts.items() if node in its.unreached]
+            yield Problem(
+                f"node {node} is down or cut off: {node_names(also or [own])} cannot reach it",
+                "Start it. If it runs, check the network and the firewall, and read its log",
+            )
+        elif told is None and not (native or python):
+            yield Problem(
+                f"node {node} has a connection, but does not answer",
+                "Its event loop, apply() or disk hangs, or the network drops its packets. Ask it, or read its log",
+            )
+        elif told is not None:
+            yield from _problems_of(node, told, facts.keys() - {own})
+
+
+def _problems_of(node: int, facts: Facts, answering: Collection[int]) -> Iterator[Problem]:
+    if apart := [other for other in facts.unreached if other in answering]:
+        yield Problem(
+            f"node {node} cannot reach {node_names(apart)}", "Check the network and the firewall between them"
+        )
+    if facts.log_write is not None and facts.log_write > SLOW_DISK:
+        yield Problem(
+            f"the disk of node {node} is slow: a log write takes {facts.log_write * 1000:.0f} ms",
+            "Look for other load on this disk, or give the node a faster one",
+        )
+    if (trouble := facts.troubles.get(0)) in (FAILED, HANGS):
+        yield Problem(f"the first group {trouble} on node {node}", "Follow the alarm of this node")
+    elif facts.lag > MAX_LAG and not {FAILED, HANGS}.intersection(facts.troubles.values()):
+        yield Problem(
+            f"node {node} is {facts.lag} instances behind", "Wait. If the lag grows, check its processor and its disk"
+        )
+
+
+def _notable(groups: Groups, facts: dict[int, Facts], reached: Collection[int]) -> list[GroupInfo]:
+    """Describes the groups that need attention. Thousands of groups have the same voters, so one stands for the others."""
+    table, rows = groups.table, groups.table.rows.copy()
+    ids = {*table.dropping.copy(), *table.joining.copy(), *(id_ for told in facts.values() for id_ in told.troubles)}
+    alike: defaultdict[object, list[GroupRow]] = defaultdict(list)
+    for id_, row in rows.items():
+        if id_ not in ids:
+            alike[row.voters, row.hosts, row.everywhere, row.wanted].append(row)
+    for info, same in zip(groups.describe(same[0] for same in alike.values()), alike.values(), strict=True):
+        if _changes(info) or _shortages(info, reached):
+            ids.update(row.id for row in same)
+    return groups.describe(rows[id_] for id_ in sorted(ids) if id_ in rows)
+
+
+def _changes(group: GroupInfo) -> list[str]:
+    moves = [f"node {node} joins" for node in group.joining] + [f"node {node} leaves" for node in group.leaving]
+    return moves + ["is being dropped"] * group.dropping
+
+
+def _shortages(group: GroupInfo, reached: Collection[int]) -> list[str]:
+    found = []
+    if 2 * len(lost := [node for node in group.voters if node not in reached]) >= len(group.voters):
+        found.append(f"has no majority without {node_names(lost)}")
+    if (missing := group.wanted - len(group.voters)) > len(group.joining):
+        found.append(f"misses {missing} of {group.wanted} voters")
+    return found
+
+
+def _groups(infos: list[GroupInfo], facts: dict[int, Facts], reached: Collection[int]) -> list[GroupView]:
+    troubles: defaultdict[int, defaultdict[str, list[int]]] = defaultdict(lambda: defaultdict(list))
+    for node, told in facts.items():
+        for id_, trouble in told.troubles.items():
+            troubles[id_][printable(trouble)].append(node)
+    views = [
+        GroupView(
+            printable(info.name), printable(info.kind), info.id, info.instance is not None,
+            None if info.master is None else info.master.node_id, info.voters,
+            [f"{what} on {node_names(nodes)}" for what, nodes in troubles.get(info.id, {}).items()]
+            + _shortages(info, reached),
+            _changes(info),
+        )
+        for info in infos
+    ]  # fmt: skip
+    broken = {id_ for id_, found in troubles.items() if FAILED in found or HANGS in found}
+    return sorted(views, key=lambda view: (view.id not in broken, not view.problems, not view.changes))

@@ -1,0 +1,183 @@
+"""Collects the facts that only a member itself knows, such as its disk and its alarms; see :mod:`paxos.node.overview`.
+
+A node asks the other members only while somebody wants an overview. Nothing of this goes into the log.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections import deque
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Final
+
+from paxos.alarm import Kind, Raised, text_of_peer
+from paxos.errors import NodeClosed
+from paxos.group.group import Group
+from paxos.node.groups import Groups
+from paxos.node.missing_voters import MissingVoters
+from paxos.node.stamps import FAR_AHEAD
+from paxos.release import __version__
+from paxos.tasks.messages import MOST_FACTS, AlarmFact, AskFacts, Facts
+
+__all__ = ["FAILED", "HANGS", "MAX_LAG", "Survey", "printable"]
+
+#: A group counts as caught up while at most this number of chosen instances is not applied.
+MAX_LAG: Final = 1000
+#: ns between two questions. Callers in between share the answers, so many callers cost the members no more than one.
+AGAIN: Final = 500_000_000
+#: The time of a log write is the mean over this number of seconds with writes, as far as they are younger than ``MINUTE``.
+SECONDS_OF_WRITES: Final = 10
+MINUTE: Final = 60 * 10**9
+#: An alarm about a single event is active for this many ns. An alarm that is not active is shown up to the second age.
+EVENT_LASTS, SHOWN = 10 * MINUTE, 60 * MINUTE
+
+FAILED, HANGS = "has failed", "hangs"
+#: These alarms are active until ``Alarms.end`` is called, or the node restarts. Only the overview can end ``clock-wrong``.
+_UNTIL_ENDED: Final[set[Kind]] = {
+    "certificate", "clock-wrong", "insecure", "log-too-long", "many-keys", "newer-members", "old-copy", "state-warning",
+    "value-too-large",
+}  # fmt: skip
+#: These alarms are active as long as their group is failed.
+_WHILE_FAILED: Final[set[Kind]] = {
+    "apply-failed", "diverged", "schema-differs", "state-damaged", "unknown-version", "value-skipped",
+}  # fmt: skip
+
+
+def printable(text: str) -> str:
+    """Replaces the characters that could change a terminal, or that UTF-8 cannot encode."""
+    return text_of_peer(text.encode(errors="replace"))
+
+
+class Survey:
+    """Asks the other members for their facts, and answers their questions. Any thread may call the public methods."""
+
+    def __init__(
+        self, groups: Groups, missing_voters: MissingVoters, wall: Callable[[], int], free_space: Callable[[], int]
+    ) -> None:
+        self._engine = groups.first.engine.node
+        self._free_space = free_space
+        self._wall = wall
+        self._groups = groups
+        self._missing_voters = missing_voters
+        self._first = groups.first
+        self._asked: int | None = None
+        self._answers: dict[int, Facts] = {}
+        self._changed = threading.Condition()
+        # For each second with log writes: its time, and the number and the seconds of all writes before it.
+        self._writes: deque[tuple[int, int, float]] = deque(maxlen=SECONDS_OF_WRITES)
+        self._written = 0, 0.0
+        self._first.peers.on(AskFacts, self._answer)
+        self._first.peers.on(Facts, self._note)
+
+    def ask(self, wait: float) -> dict[int, Facts]:
+        """Returns the newest answer of each member. Waits up to ``wait`` seconds for new ones from the connected members."""
+        connected = [node for node, up in self._engine.peers().items() if up]
+        with self._changed:
+            if self._asked is None or self._engine.now() - self._asked >= AGAIN:
+                self._asked = self._engine.now()
+                for node in connected:
+                    self._first.peers.send(node, AskFacts(self._asked))
+            asked, answers = self._asked, self._answers
+            self._changed.wait_for(lambda: all(n in answers and answers[n].asked >= asked for n in connected), wait)
+            return answers.copy()
+
+    def _answer(self, node: int, question: AskFacts) -> None:
+        with suppress(NodeClosed):  # another thread closes the node
+            self._first.peers.send(node, self.own_facts(question.asked))
+
+    def _note(self, node: int, facts: Facts) -> None:
+        with self._changed:
+            known = self._answers.get(node)
+            # An answer may come late, or belong to an earlier process of this node.
+            if self._asked is not None and (facts if known is None else known).asked <= facts.asked <= self._asked:
+                self._answers[node] = facts
+                self._changed.notify_all()
+
+    def note_log_writes(self) -> None:
+        """Call this once in a second. The mean since the start would hide a disk that has just become slow."""
+        if (written := self._all_writes()) != self._written:
+            self._writes.append((self._engine.now(), *self._written))
+            self._written = written
+
+    def _all_writes(self) -> tuple[int, float]:
+        buckets, seconds = self._engine.histograms()[0]
+        return buckets[-1][1], seconds
+
+    def _log_write(self) -> float | None:
+        now = self._engine.now()
+        before = next((each[1:] for each in self._writes.copy() if now - each[0] < MINUTE), self._written)
+        count, seconds = self._all_writes()
+        return max(seconds - before[1], 0.0) / (count - before[0]) if count > before[0] else None
+
+    def own_facts(self, asked: int) -> Facts:
+        """Returns the present facts of this node. Raises NodeClosed."""
+        engine, own = self._engine, self._engine.node_id
+        troubles = dict.fromkeys(self._groups.not_made(), FAILED)
+        most_lag = leads = 0
+        for id_, group in self._groups.snapshot().items():  # this loop must be fast enough for 10,000 groups
+            state, mastership = group.state, group.mastership
+            if state.outside is not None or state.sealed:
+                continue
+            lag = group.engine.backlog()[0] - group.applier.applied - 1
+            most_lag = max(most_lag, lag)
+            leads += id_ != 0 and mastership.master_id == own
+            if state.error is not None or state.hangs:
+                troubles[id_] = HANGS if state.hangs else FAILED
+            elif not mastership.settled:
+                troubles[id_] = "has no master"
+            elif lag > MAX_LAG or state.needs_checkpoint:
+                troubles[id_] = "is catching up"
+        worst = sorted(troubles, key=lambda id_: (troubles[id_] not in (FAILED, HANGS), id_))[:MOST_FACTS]
+        try:
+            free = self._free_space()
+        except OSError:  # the volume is gone, so it has no room
+            free = 0
+        return Facts(
+            asked, self._wall(), __version__, most_lag, leads, free, self._log_write(), engine.validity[1],
+            sorted(node for node, up in engine.peers().items() if not up), self._alarms(troubles),
+            {id_: troubles[id_] for id_ in worst}, len(troubles),
+        )  # fmt: skip
+
+    def _alarms(self, troubles: dict[int, str]) -> list[AlarmFact]:
+        now, found = self._engine.now(), []
+        for alarm in self._first.alarms.raised:
+            age, active = max(now - alarm.at, 0), self._is_active(alarm, troubles)
+            if active or age < SHOWN:
+                found.append((not active, alarm.group is not None, age, alarm))
+        return [
+            AlarmFact(alarm.kind, alarm.group, printable(alarm.text), age / 1e9, not over)
+            for over, _, age, alarm in sorted(found, key=lambda each: each[:3])[:MOST_FACTS]
+        ]
+
+    def _is_active(self, alarm: Raised, troubles: dict[int, str]) -> bool:
+        """Returns whether the cause of an alarm is still there."""
+        row = None if alarm.group is None else self._groups.table.find(alarm.group)
+        if alarm.ended or (alarm.group is not None and row is None):  # the group was dropped
+            return False
+        id_ = 0 if row is None else row.id
+        if alarm.kind == "few-voters":
+            return id_ in self._missing_voters.groups
+        if alarm.kind in ("group-failed", "schema-differs") and row is None:  # the node raises these for a whole kind
+            return FAILED in troubles.values()
+        if alarm.kind in _WHILE_FAILED:
+            return troubles.get(id_) == FAILED
+        return (group := self._groups.running.get(id_)) is not None and self._lasts(alarm, group)
+
+    def _lasts(self, alarm: Raised, group: Group) -> bool:
+        match alarm.kind:
+            case "stuck":
+                return group.state.hangs or self._engine.stuck()[1]
+            case "disk-full":
+                return self._first.engine.status().disk_full or group.state.error is not None
+            case "checkpoint-failed":
+                return group.checkpoints.failures.last is not None or group.state.hangs or group.error is not None
+            case "time-ahead":
+                return group.agreed.times.time - self._wall() > FAR_AHEAD / 2 * 1e9
+            case "majority-lost":
+                return group.state.lost_majority is not None
+            case "place-taken" | "removed" | "replaced":
+                return group.state.outside is not None
+            case "log-lost":
+                return not self._first.engine.status().votes and self._engine.now() - alarm.at < EVENT_LASTS
+        return alarm.kind in _UNTIL_ENDED or self._engine.now() - alarm.at < EVENT_LASTS
