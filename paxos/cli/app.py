@@ -14,7 +14,7 @@ from paxos.cli.output import complain
 
 #: Each subcommand is the object ``command`` in the module with its name, which has ``_`` in place of ``-``.
 SUBCOMMANDS: Final = (
-    "backup", "bench", "certs", "checkpoint", "copy", "demo", "drop", "log", "member", "members", "recover",
+    "backup", "bench", "certs", "checkpoint", "copy", "demo", "drop", "log", "member", "members", "recover", "rehearse",
     "reset-time", "restore", "serve", "sim", "skip", "sql", "upgrade", "verify",
 )  # fmt: skip
 
@@ -27,6 +27,7 @@ Examples:
   paxos bench --clients 1000 --value-size 100 --seconds 5
   paxos verify /var/lib/paxos        # stop the node first
   paxos log /var/lib/paxos
+  paxos rehearse copy-of-node1 --app shop:Shop
   paxos checkpoint 10.0.0.1:6379
   paxos backup --at 10.0.0.1:6379 monday.paxos
   paxos members --at 10.0.0.1:6379

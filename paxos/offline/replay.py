@@ -69,6 +69,12 @@ class Replica:
             self._commit(instance)
         self.next = instance + 1
 
+    def upgrade(self) -> None:
+        """Converts the state to the newest version of the code. No instance of the log fits afterwards. Raises PaxosError."""
+        with self._blaming(f"convert the state of version {self.state.agreed.in_force}"):
+            self.state.agreed.rehearse_upgrade(self.next)
+            self._commit(self.next)
+
     def _commit(self, instance: int) -> None:
         for machine in filter(has_marks, self.machines.values()):
             machine.commit_instance(instance, b"replay", instance)  # nothing reads these marks
@@ -157,13 +163,15 @@ class StoredGroup:
     :raises UnknownGroup: the cluster has no such group, or this node does not hold it.
     """
 
-    def __init__(self, node: StoppedNode, name: str = "", progress: Progress = silent) -> None:
+    def __init__(
+        self, node: StoppedNode, name: str = "", progress: Progress = silent, cluster: SystemMachine | None = None
+    ) -> None:
         self._node, self._progress, self.name = node, progress, name
         #: The row of a named group, and the schemas of the cluster.
         self.row: GroupRow | None = None
         self.schemas = NO_SCHEMAS
         if name:
-            cluster = StoredGroup(node, FIRST, progress)._cluster()
+            cluster = cluster or StoredGroup(node, FIRST, progress).cluster()
             self.row, self.schemas = row_named(cluster, name), cluster.agreed.schemas
         self.id = 0 if self.row is None else self.row.id
         damage = node.read(progress).where
@@ -183,7 +191,8 @@ class StoredGroup:
         #: One past the last instance that this node knows to be chosen.
         self.end = system.chosen
 
-    def _cluster(self) -> SystemMachine:
+    def cluster(self) -> SystemMachine:
+        """Returns the table of groups and the schemas, if this is the first group. Named groups may share the result."""
         newest = next(iter(self.checkpoints), None)
         cluster = cluster_state(self.store, newest)
         for instance, runs in self.instances(0 if newest is None else newest.instance):

@@ -207,6 +207,12 @@ class Agreed:
             if self._applies(id_):
                 convert_files(machine, before)
 
+    def rehearse_upgrade(self, instance: int) -> None:
+        """Brings the newest version of the code into force, as ``instance`` might. Only for a copy outside of any node."""
+        self.begin(instance, [])
+        self._next = self.known[1]
+        self.end()
+
     def applies(self, machine: int) -> bool:
         """Returns whether the results of the present instance are known. A state machine may have stored it already."""
         return self._instance > self._last.get(machine, -1) or has_marks(self._machines[machine])
