@@ -14,8 +14,8 @@ from paxos.cli.output import complain
 
 #: Each subcommand is the object ``command`` in the module with its name, which has ``_`` in place of ``-``.
 SUBCOMMANDS: Final = (
-    "backup", "bench", "certs", "checkpoint", "copy", "demo", "drop", "log", "member", "members", "recover", "rehearse",
-    "reset-time", "restore", "serve", "sim", "skip", "sql", "upgrade", "verify",
+    "backup", "bench", "certs", "checkpoint", "copy", "demo", "drop", "log", "member", "recover", "rehearse",
+    "reset-time", "restore", "serve", "sim", "skip", "sql", "status", "upgrade", "verify",
 )  # fmt: skip
 
 EXAMPLES = """\b
@@ -30,7 +30,7 @@ Examples:
   paxos rehearse copy-of-node1 --app shop:Shop
   paxos checkpoint 10.0.0.1:6379
   paxos backup --at 10.0.0.1:6379 monday.paxos
-  paxos members --at 10.0.0.1:6379
+  paxos status --at 10.0.0.1:6379
   paxos member add 4 10.0.0.4:7101 --at 10.0.0.1:6379
   paxos recover /mnt/old2            # after a majority of the nodes was lost for good: shows what is left
 """

@@ -36,6 +36,6 @@ def command(group: str, force: bool, at: Target, timeout: float) -> None:
     the cluster finishes it by itself, even if this command fails. See docs/how-to/groups.md.
     """
     words = group, *(["FORCE"] if force else []), "TIMEOUT", f"{timeout:g}"
-    late = ". The drop may still happen: check with paxos members"
+    late = ". The drop may still happen: check with paxos status"
     asyncio.run(request(at, "PAXOS.DROP", *words, timeout=timeout + GRACE, late=late))
     click.echo(f"{group_title(group)} is dropped" + (f" by force. The risk: {RISK}" if force else ""))

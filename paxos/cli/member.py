@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import functools
+import json
 from collections.abc import Callable
 from typing import Any, Final
 
 import click
 
-from paxos.cli.members import print_members
+from paxos.cli.output import columns, member_cells
 from paxos.cli.params import check_address, json_option, node_id, parsed
 from paxos.cli.resp_client import RequestFailed, as_dict, request
 from paxos.cli.target import Target, at_option
@@ -45,17 +46,25 @@ async def _run(at: Target, words: tuple[str, ...], timeout: float, as_json: bool
     change = ("PAXOS.MEMBER", *words, "TIMEOUT", f"{timeout:g}")
     progress = asyncio.create_task(_show_waiting(at))
     try:
-        fields, reply = await request(
-            at, *change, timeout=timeout + GRACE, late=f". {_MAYBE}: check with paxos members"
-        )
+        fields, reply = await request(at, *change, timeout=timeout + GRACE, late=f". {_MAYBE}: check with paxos status")
     except asyncio.CancelledError:
         click.echo(f"interrupted. {_MAYBE}", err=True)
         raise
     finally:
         progress.cancel()
-    told = print_members(fields, reply, as_json)
-    for line in () if as_json else _advice(told, words):
-        click.echo(line)
+    told = as_dict(reply)
+    told["pending"], told["members"] = bool(told["pending"]), [as_dict(row) for row in told["members"]]
+    told["waiting"] = [sentence.decode() for sentence in told.get("waiting", ())]
+    click.echo(json.dumps(told) if as_json else "\n".join(_lines(told, fields["paxos_node_id"]) + _advice(told, words)))
+
+
+def _lines(told: dict[str, Any], node: str) -> list[str]:
+    pending = "; a change of the voters is not in force yet" if told["pending"] else ""
+    return [
+        f"members, version {told['version']}, as node {node} knows them{pending}",
+        *columns([("node", "role", "address", "data directory"), *map(member_cells, told["members"])]),
+        *(f"waiting: {sentence}" for sentence in told["waiting"]),
+    ]
 
 
 async def _show_waiting(at: Target) -> None:
@@ -75,7 +84,9 @@ async def _show_waiting(at: Target) -> None:
 
 
 def _advice(told: dict[str, Any], words: tuple[str, ...]) -> list[str]:
-    """Returns the command that starts the new node, if it has not joined yet."""
+    """Returns the command that starts the new node, if it has not joined yet, or the result of ``voters``."""
+    if words[0] == "VOTERS":
+        return [f"group {words[1]!r} has its new voters: paxos status --all shows them"]
     if words[0] not in ("ADD", "REPLACE"):
         return []
     new = int(words[2] if words[0] == "REPLACE" else words[1])
@@ -149,7 +160,7 @@ def replace(old: int, new: int, address: str) -> tuple[object, ...]:
     """Replace the voter OLD, which may be dead, by the new node NEW.
 
     The command ends when NEW is a member. Start NEW with an empty directory. As soon as it has caught up, it gets the
-    vote, and OLD is removed. Keep the data of OLD as long as `paxos members` lists it.
+    vote, and OLD is removed. Keep the data of OLD as long as `paxos status` lists it.
     """
     return "REPLACE", old, new, address
 

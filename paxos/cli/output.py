@@ -1,4 +1,4 @@
-"""The output of a command that runs a node. A thread of its own writes it.
+"""Plain tables, and the output of a command that runs a node. A thread of its own writes that output.
 
 A write to stdout or stderr may take forever, for example if the reader of a pipe hangs, or the disk of a log file.
 Without this thread, the node would then stop, too.
@@ -12,10 +12,11 @@ import queue
 import select
 import sys
 import threading
+from collections.abc import Sequence
 from contextlib import suppress
-from typing import Final
+from typing import Any, Final
 
-__all__ = ["Output", "complain"]
+__all__ = ["Output", "columns", "complain", "member_cells"]
 
 #: Number of messages that may wait. Further ones are lost.
 _MOST: Final = 10_000
@@ -80,3 +81,16 @@ def complain(line: str) -> None:
     if poll.poll(_PATIENCE * 1000):
         with suppress(OSError):
             print(line, file=sys.stderr, flush=True)
+
+
+def columns(rows: Sequence[Sequence[str]]) -> list[str]:
+    """Returns the lines of a table. Unlike a table of rich, it cuts no cell, and takes little time for 10,000 rows."""
+    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
+    return ["  ".join(map(str.ljust, row, widths)).rstrip() for row in rows]
+
+
+def member_cells(member: dict[str, Any]) -> list[str]:
+    """Returns the id, the role, the address and the data directory of a member in the reply of a node."""
+    role = member["role"] if member["replaces"] is None else f"{member['role']}, for {member['replaces']}"
+    known = member["incarnation"][:8] or "not joined yet"
+    return [str(member["node_id"]), role, member["address"] or "as in --cluster", known]

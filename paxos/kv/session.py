@@ -10,6 +10,7 @@ from paxos.kv.info import Usage
 from paxos.kv.lanes import Lane
 from paxos.kv.replies import ErrorReply, Local, Map, Reply
 from paxos.kv.values import OP_SCAN
+from paxos.node.runtime import RUNTIMES
 from paxos.remote.operators import Operator
 from paxos.remote.users import User, digest_of
 
@@ -84,7 +85,7 @@ class Session:
         self.server = server
         self.client_id = client_id
         self.address = address
-        self.operator = Operator(server.node, Map)
+        self.operator = Operator(server.node, Map, RUNTIMES.get(server.node))
         self.reset()
 
     def reset(self) -> None:

@@ -51,7 +51,7 @@ class MissingVoters:
                 f"The cluster has only {self._nodes} voters: add a node, or give the group fewer voters with "
                 "admin.set_voters() or `paxos member voters`"
                 if self._nodes < wanted
-                else "`paxos members` shows what the group waits for"
+                else "`paxos status` shows what the group waits for"
             )
             self._first.alarms.of_group(self._table.rows[id_].name).sound(
                 "few-voters", "it has %d of the %d voters that it wants, so it survives fewer failures. %s",

@@ -9,6 +9,7 @@ The command line ``paxos`` sends these commands, and so can any Redis client::
     PAXOS.UPGRADE [GROUP name]
     PAXOS.RESETTIME [GROUP name]
     PAXOS.DROP name [FORCE] [TIMEOUT seconds]
+    PAXOS.STATUS [ALL]
     PAXOS.MEMBERS
     PAXOS.MEMBER ADD id HOST:PORT [FOLLOWER] [TIMEOUT seconds]
     PAXOS.MEMBER REMOVE id [FORCE] [GIVEUP name]... [TIMEOUT seconds]
@@ -17,8 +18,8 @@ The command line ``paxos`` sends these commands, and so can any Redis client::
     PAXOS.MEMBER MOVE id HOST:PORT [TIMEOUT seconds]
     PAXOS.MEMBER VOTERS name id,id,...|ALL [TIMEOUT seconds]
 
-The name of the first group is empty. Each command uses only the public methods of a node, and replies when these methods
-have returned.
+The name of the first group is empty. Each command but ``PAXOS.STATUS`` uses only the public methods of a node, and replies
+when these methods have returned.
 """
 
 from __future__ import annotations
@@ -28,7 +29,9 @@ import contextlib
 import itertools
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator, Sequence
-from typing import Any, Final, NamedTuple, Protocol, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeAlias
+
+import msgspec
 
 from paxos.config import MAX_MEMBERS
 from paxos.errors import (
@@ -50,6 +53,9 @@ from paxos.remote.backups import BackupSender
 from paxos.remote.users import User
 from paxos.status import GroupInfo, NodeStatus
 from paxos.tasks._pending import Pending
+
+if TYPE_CHECKING:  # clients use this module, too, and must not load the engine
+    from paxos.node.runtime import NodeRuntime
 
 __all__ = ["COMMANDS", "LIMIT", "Operator", "PublicNode", "log_command", "status_fields"]
 
@@ -88,11 +94,15 @@ class PublicNode(PublicGroup, Protocol):
 class Operator:
     """Runs the commands of one connection. Use it in the event loop of this connection.
 
-    ``make_map`` turns a list of names and values into the reply that the port sends for a map.
+    ``make_map`` turns a list of names and values into the reply that the port sends for a map. ``runtime`` is that of
+    the node, or None if the node is not a real one.
     """
 
-    def __init__(self, node: PublicNode, make_map: Callable[[list[tuple[Any, Any]]], object]) -> None:
+    def __init__(
+        self, node: PublicNode, make_map: Callable[[list[tuple[Any, Any]]], object], runtime: NodeRuntime | None
+    ) -> None:
         self.node = node
+        self.runtime = runtime
         self.backup = BackupSender(lambda partial, timeout: node.admin.open_backup(partial=partial, timeout=timeout))
         self._make_map = make_map
 
@@ -208,6 +218,22 @@ def status_fields(status: NodeStatus) -> dict[str, object]:
 async def _info(operator: Operator, sections: Words) -> str:
     lines = [f"{name}:{value}" for name, value in status_fields(operator.node.status().result()).items()]
     return "\r\n".join(["# Paxos", *lines, ""])
+
+
+# ---- PAXOS.STATUS ----
+
+
+async def _status(operator: Operator, words: Words) -> bytes:
+    """Returns the overview of the cluster as JSON."""
+    from paxos.node.overview import take_overview
+
+    if words and words[0].upper() != b"ALL":
+        raise _wrong_arguments("paxos.status")
+    # The event loop may be the applying thread, which must receive the answers of the other members meanwhile.
+    overview = operator.runtime and await asyncio.to_thread(take_overview, operator.runtime, every_group=bool(words))
+    if overview is None:
+        raise NodeClosed("the node has been closed")
+    return msgspec.json.encode(overview)
 
 
 # ---- PAXOS.CHECKPOINT ----
@@ -443,28 +469,9 @@ def _members_reply(node: PublicNode, members: Members) -> dict[str, object]:
         for member in members.members
     ]
     reply: dict[str, object] = {"version": members.version, "pending": int(members.pending), "members": rows}
-    if groups:
-        reply["groups"] = [_group_reply(group) for group in groups]
     if waiting := waits_for(members, groups, {status.node_id, *(peer for peer, up in status.peers.items() if up)}):
         reply["waiting"] = waiting
     return reply
-
-
-def _group_reply(group: GroupInfo) -> dict[str, object]:
-    return {
-        "name": group.name,
-        "kind": group.kind,
-        "id": group.id,
-        "here": int(group.instance is not None),
-        "master": None if group.master is None else group.master.node_id,
-        "voters": group.voters,
-        "wanted": group.wanted,
-        "joining": group.joining,
-        "leaving": group.leaving,
-        "dropping": int(group.dropping),
-        "failed": int(group.failed),
-        "hangs": int(group.hangs),
-    }
 
 
 # ---- the table ----
@@ -494,5 +501,6 @@ COMMANDS: Final = {
     b"PAXOS.MEMBERS": Command(1, 1, _members, admin=False),
     b"PAXOS.RESETTIME": Command(1, 3, _reset_time),
     b"PAXOS.SKIP": Command(4, 6, _skip),
+    b"PAXOS.STATUS": Command(1, 2, _status, admin=False),
     b"PAXOS.UPGRADE": Command(1, 3, _upgrade),
 }

@@ -165,7 +165,7 @@ class _Connection(asyncio.BufferedProtocol):
         self.gone = False  # whether the connection has ended
         self._taking = False  # whether `_take` will be called soon
         self._reading = True
-        self.operator = Operator(server.node, _flat)
+        self.operator = Operator(server.node, _flat, server.runtime)
         self.channels = Channels(server.runtime.tasks.background, server.here)
         self._operating = False  # whether the command of an operator is under way
         self.user = server.gate.first_user()

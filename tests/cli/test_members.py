@@ -1,4 +1,4 @@
-"""``paxos members`` and ``paxos member`` against served clusters, and the commands of the service that they use."""
+"""``paxos status`` and ``paxos member`` against served clusters, and the commands of the service that they use."""
 
 from __future__ import annotations
 
@@ -39,8 +39,8 @@ def at(node: Node) -> str:
 
 
 def show(node: Node) -> dict[str, Any]:
-    done = run("members", "--json", "--at", at(node))
-    assert done.returncode == 0, done.stderr
+    done = run("status", "--json", "--at", at(node))
+    assert done.returncode in (0, 3, 4), done.stderr
     told: dict[str, Any] = json.loads(done.stdout)
     return told
 
@@ -59,12 +59,11 @@ def test_members_are_added_and_removed_by_command(make_cluster: MakeCluster) -> 
     cluster = make_cluster()
     cluster.wait_ready()
     one = cluster.nodes[1]
-    done = run("members", "--at", at(one))
-    assert done.returncode == 0
-    head, titles, *rows = done.stdout.splitlines()
-    assert head == "members, version 0, as node 1 knows them"
-    assert titles.split() == ["node", "role", "address", "data", "directory"]
-    assert [row.split()[:2] for row in rows] == [["1", "voter"], ["2", "voter"], ["3", "voter"]]
+    wait_until(lambda: all(member["answers"] for member in show(one)["members"]), "one address shows all members")
+    head, _, titles, *rows = run("status", "--at", at(one)).stdout.splitlines()
+    assert head.endswith("as node 1 sees it")
+    assert titles.split()[:8] == ["node", "role", "address", "data", "directory", "release", "lag", "free"]
+    assert [row.replace(",", "").split()[:2] for row in rows[:3]] == [["1", "voter"], ["2", "voter"], ["3", "voter"]]
 
     four = newcomer(cluster, 4)
     done = run("member", "add", "4", four.address, "--at", at(cluster.nodes[2]))
@@ -154,7 +153,7 @@ def test_refusals_take_one_line_and_ctrl_c_interrupts(make_cluster: MakeCluster)
 
 def test_an_address_without_a_node_gives_a_clear_error(capsys: pytest.CaptureFixture[str]) -> None:
     port = free_port()
-    for command in (["members"], ["member", "remove", "1"]):
+    for command in (["status"], ["member", "remove", "1"]):
         assert main([*command, "--at", f"127.0.0.1:{port}"]) == 1
         assert f"127.0.0.1:{port}: " in (err := capsys.readouterr().err)
         assert "Name the address that a running node was given with --resp" in err
@@ -170,7 +169,7 @@ def test_an_address_without_a_node_gives_a_clear_error(capsys: pytest.CaptureFix
 
         thread = threading.Thread(target=answer)
         thread.start()
-        for command in (["members"], ["member", "promote", "1"]):
+        for command in (["status"], ["member", "promote", "1"]):
             assert main([*command, "--at", f"127.0.0.1:{other}"]) == 1
             assert "no node of the key-value service" in capsys.readouterr().err
         thread.join(DEADLINE)
@@ -179,8 +178,8 @@ def test_an_address_without_a_node_gives_a_clear_error(capsys: pytest.CaptureFix
 @pytest.mark.parametrize(
     ("arguments", "words"),
     [
-        (["members"], "Missing option '--at'"),
-        (["members", "--at", "nowhere"], "is not HOST:PORT"),
+        (["status"], "Missing option '--at'"),
+        (["status", "--at", "nowhere"], "is not HOST:PORT"),
         (["member", "add", "4"], "Missing argument"),
         (["member", "add", "x", "h:1", "--at", "h:1"], "'x' is not a valid integer"),
         (["member", "add", "0", "h:1", "--at", "h:1"], "0 is not in the range"),
@@ -269,16 +268,8 @@ def statuses(node: FakeNode, *commands: list[str]) -> list[int]:
     return asyncio.run(serve())
 
 
-def test_members_fails_until_the_cluster_is_formed(capsys: pytest.CaptureFixture[str]) -> None:
-    """Scripts run the command again until it succeeds."""
-    node = FakeNode()
-    node.table = paxos.Members(0, (), False)
-    assert statuses(node, ["members"], ["members", "--json"]) == [1, 1]
-    assert capsys.readouterr() == ("", "paxos: node 1 has not joined a cluster yet\n" * 2)
-
-
 def test_the_command_line_prints_the_members_of_the_service(capsys: pytest.CaptureFixture[str]) -> None:
-    assert statuses(FakeNode(), ["members"], ["member", "replace", "1", "4", "10.0.0.4:7101"]) == [0, 0]
+    assert statuses(FakeNode(), ["member", "replace", "1", "4", "10.0.0.4:7101"]) == [0]
     shown = [
         "members, version 3, as node 1 knows them; a change of the voters is not in force yet",
         "node  role            address        data directory",
@@ -295,4 +286,4 @@ def test_the_command_line_prints_the_members_of_the_service(capsys: pytest.Captu
         "if the other nodes run `paxos sql node` or your own program, run that instead, with the same id and cluster"
     )
     reminder = "if the other nodes have --secret or --tls, add the same --secret FILE, or --tls DIR for node 4"
-    assert capsys.readouterr().out.splitlines() == [*shown, *shown, advice, other, reminder]
+    assert capsys.readouterr().out.splitlines() == [*shown, advice, other, reminder]

@@ -1,12 +1,9 @@
-"""``paxos members`` for a cluster with many groups."""
+"""``paxos member`` for a cluster with many groups."""
 
 from __future__ import annotations
 
-import asyncio
 import concurrent.futures
 import contextlib
-import dataclasses
-import json
 from pathlib import Path
 from typing import Any
 
@@ -14,41 +11,10 @@ import pytest
 
 import paxos
 from mirror_machines import Journal
-from nodes import DEADLINE, book, cluster
+from nodes import DEADLINE, book
 from paxos.cli import main, member
 from paxos.metrics import Collector
-from paxos.node.groups import Groups
 from process_cluster import wait_until
-
-
-def test_groups_with_something_under_way_come_first(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.chdir(tmp_path)  # the path of a socket must be short
-    options: Any = {"kinds": {"journal": Journal}, "serve": "unix:socket"}
-
-    async def members(*more: str) -> list[str]:
-        assert await asyncio.to_thread(main, ["members", "--at", "unix:socket", *more]) == 0
-        return [" ".join(line.split()) for line in capsys.readouterr().out.splitlines()]
-
-    async def story() -> None:
-        async with cluster(tmp_path, 1, mirror=False, **options) as nodes:
-            group = await nodes[1].create_group("calm", kind="journal", timeout=DEADLINE)
-            await group.propose(b"value", timeout=DEADLINE)
-            assert json.loads((await members("--json"))[0])["groups"] == [
-                {"name": "calm", "kind": "journal", "id": 1, "here": True, "master": 1, "voters": [1],
-                 "wanted": 1, "joining": [], "leaving": [], "dropping": False, "failed": False, "hangs": False}
-            ]  # fmt: skip
-            (calm,) = await nodes[1].groups()
-            stuck = dataclasses.replace(calm, name="stuck", master=None, joining=(2,), leaving=(1,))
-            away = dataclasses.replace(calm, name="away", master=None, instance=None)
-            monkeypatch.setattr(Groups, "infos", lambda self: [*[calm] * 998, away, stuck])
-            lines = await members()
-            assert lines[-21] == "stuck none 1 node 2 joins, node 1 leaves, waits for a master"
-            assert lines[-1].startswith("… and 980 more")
-            assert (await members("--all"))[-999:] == [*["calm 1 1"] * 998, "away ask a voter 1"]
-
-    asyncio.run(story())
 
 
 def missing_voters(node: paxos.SyncNode) -> float:
@@ -85,7 +51,7 @@ def test_an_operator_changes_voters_and_gives_up_a_group(
             waiting = pool.submit(run, "member", "remove", "3", "--force", "--timeout", str(DEADLINE))
             told = "waiting: node 3 still votes in groups, so keep it and its data directory ('shop': no majority"
             wait_until(lambda: told in capsys.readouterr().err, "the command says what it waits for")
-            assert run("members") == 0
+            assert run("status") in (3, 4)
             assert told in capsys.readouterr().out
             assert run("member", "remove", "3", "--give-up", "other", "--give-up", "shop") == 0
             assert waiting.result() == 0

@@ -100,7 +100,7 @@ class Site:
         found = await asyncio.to_thread(main, [*map(str, words), *where])
         out, err = self._capsys.readouterr()
         assert found == status, out + err
-        return err if status else out
+        return err if status in (1, 2) else out
 
     async def poison(self, group: paxos.Group) -> paxos.Alarm:
         """Makes a group fail, and returns its alarm."""
@@ -174,7 +174,7 @@ async def test_failed_groups_keep_no_other_group_from_its_checkpoint(site: Site)
         said = await site.paxos("checkpoint", "--group", "bad-1", status=1)
         assert "of the snapshot" in said
         assert "no checkpoint of group 'bad-1' could be made" in said
-        assert re.findall(r"(?m)^(\S+) .*HAS FAILED on this node", await site.paxos("members")) == ["bad-0"]
+        assert re.findall(r"(?m)^(\S+) .*has failed on node 1", await site.paxos("status", status=3)) == ["bad-0"]
 
 
 @story
@@ -206,7 +206,7 @@ async def test_groups_that_hang_are_named_and_keep_no_other_group_from_its_check
             said = await site.paxos("checkpoint", "--timeout", DEADLINE, status=1)
             assert (await good.status()).checkpoint
             assert re.findall(r"group '(\S+)': a method of its state machine has not returned", said) == names
-            assert re.findall(r"(?m)^(\S+) .*HANGS on this node", await site.paxos("members")) == names
+            assert re.findall(r"(?m)^(\S+) .*hangs on node 1", await site.paxos("status", status=3)) == names
         finally:
             release.set()
         await asyncio.gather(call, return_exceptions=True)
@@ -221,7 +221,10 @@ async def test_a_group_whose_kind_raises_has_failed_and_is_not_elsewhere(site: S
         assert "group 'a' does not run on this node, because its kind raised" in await site.paxos(
             "checkpoint", status=1
         )
-        assert "HAS FAILED on this node" in await site.paxos("members")
+        await node.wait_ready(DEADLINE)
+        said = await site.paxos("status", status=3)
+        assert "has failed on node 1" in said
+        assert "what to do: Correct the kind" in said
 
 
 @story

@@ -72,7 +72,10 @@ def test_each_command_needs_a_user_and_a_right(acl: Path) -> None:
 
 
 def test_commands_that_change_or_copy_the_cluster_are_for_admins() -> None:
-    own = {name for name in RIGHTS if name.startswith(b"PAXOS.") or b"BACKUP" in name} - {b"PAXOS.MEMBERS"}
+    own = {name for name in RIGHTS if name.startswith(b"PAXOS.") or b"BACKUP" in name} - {
+        b"PAXOS.MEMBERS",
+        b"PAXOS.STATUS",
+    }
     assert {tuple(RIGHTS[name].categories.split()) for name in own} == {("admin", "slow", "dangerous")}
 
 

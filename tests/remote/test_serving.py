@@ -139,7 +139,7 @@ def test_the_command_line_reaches_an_embedded_node(tmp_path: Path, capsys: pytes
     def run(*words: str) -> Any:
         status = main([*words, "--json"] if words[0] != "skip" else words)
         out, err = capsys.readouterr()
-        return json.loads(out) if status == 0 else err
+        return json.loads(out) if status in (0, 3) else err
 
     address = f"unix:{tmp_path}/node.sock"
     at = ["--at", address]
@@ -151,7 +151,7 @@ def test_the_command_line_reaches_an_embedded_node(tmp_path: Path, capsys: pytes
             "groups": [{"name": "", "checkpoint": node.status().chosen, "before": 0}],
             "elsewhere": [],
         }
-        assert run("members", *at)["members"][0]["role"] == "voter"
+        assert run("status", *at)["members"][0]["role"] == "voter"
         other = f"127.0.0.1:{free_port()}"
         changes = {
             ("add", "2", other, "--follower"): {1: "voter", 2: "follower"},
@@ -166,7 +166,7 @@ def test_the_command_line_reaches_an_embedded_node(tmp_path: Path, capsys: pytes
         assert told["members"][1]["replaces"] == 1
         assert "node.sock: node 9 is no member; there are nodes 1, 3" in run("member", "remove", "9", *at)
         assert "node.sock: this node has not failed" in run("skip", "1", "0", "1a2b3c4d", *at)
-    assert "node.sock: No such file or directory. Name the address" in run("members", *at)
+    assert "node.sock: No such file or directory. Name the address" in run("status", *at)
 
 
 FORK = """

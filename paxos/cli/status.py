@@ -1,0 +1,165 @@
+"""``paxos status``: shows a running cluster on one screen. :mod:`paxos.node.overview` describes the data."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import textwrap
+import time
+from collections.abc import Iterator
+from typing import Any, Final
+
+import click
+
+from paxos.cli.output import columns, member_cells
+from paxos.cli.params import json_option
+from paxos.cli.resp_client import RequestFailed, request
+from paxos.cli.target import Target, at_option
+
+#: The exit statuses. 1 and 2 have the same meaning as in all commands.
+EXIT: Final = {"healthy": 0, "degraded": 3, "down": 4}
+_COLORS: Final = {"healthy": "green", "degraded": "yellow", "down": "red"}
+#: The numbers of groups and of alarms that are printed without --all.
+GROUPS, ALARMS = 20, 8
+#: Seconds between two views of --watch.
+PERIOD: Final = 2.0
+
+
+def _lines(told: dict[str, Any], every: bool) -> Iterator[str]:
+    health = click.style(told["health"], fg=_COLORS[told["health"]], bold=True)
+    yield f"the cluster is {health}, as node {told['node_id']} sees it"
+    if told["members"]:
+        yield ""
+        yield from _members(told)
+    if told["problems"] or told["waiting"]:
+        yield ""
+    for problem in told["problems"]:
+        yield from _item(f"problem: {problem['text']}", f"what to do: {problem['advice']}")
+    yield from (f"waiting: {sentence}" for sentence in told["waiting"])
+    yield from _groups(told, None if every else GROUPS)
+    yield from _alarms(told["alarms"], None if every else ALARMS)
+
+
+def _item(head: str, *paragraphs: str) -> Iterator[str]:
+    yield head
+    for text in paragraphs:  # paths and commands stay whole, so that they can be copied
+        yield from (f"  {line}" for line in textwrap.wrap(text, 116, break_long_words=False, break_on_hyphens=False))
+
+
+def _duration(seconds: float) -> str:
+    unit, name = next((each for each in ((86400, "d"), (3600, "h"), (60, "min")) if seconds >= 2 * each[0]), (1, "s"))
+    return f"{seconds // unit:.0f} {name}"
+
+
+def _members(told: dict[str, Any]) -> list[str]:
+    rows = [
+        ["node", "role", "address", "data directory", "release", "lag", "free", "log write", "leads", "certificate"]
+    ]
+    for member in told["members"]:
+        row = member_cells(member)
+        row[1] += ", master" if member["node_id"] == told["master"] else ""
+        if member["answers"]:
+            write, expires = member["log_write"], member["certificate_expires"]
+            left = expires and expires - time.time()
+            row += [
+                member["release"], str(member["lag"]), f"{member['disk_free'] / 2**30:.1f} GiB",
+                "idle" if write is None else f"{write * 1000:.1f} ms", str(member["leads"]) * bool(told["group_count"]),
+                "" if left is None else f"{_duration(left)} left" if left > 0 else "EXPIRED",
+            ]  # fmt: skip
+        else:
+            row += ["NO ANSWER" if member["connected"] else "NO CONNECTION", *[""] * 5]
+        rows.append(row)
+    used = [column for column in zip(*rows, strict=True) if any(column[1:])]
+    return columns(list(zip(*used, strict=True)))
+
+
+def _groups(told: dict[str, Any], most: int | None) -> Iterator[str]:
+    if not told["group_count"]:
+        return
+    yield ""
+    yield f"groups besides the first one: {told['group_count']}, of which need attention: {told['attention']}"
+    rows = [
+        (
+            group["name"], str(group["master"] or "none") if group["here"] else "ask a voter",
+            ",".join(map(str, group["voters"])), "; ".join(group["problems"] + group["changes"]),
+        )
+        for group in told["groups"][:most]
+    ]  # fmt: skip
+    if rows:
+        yield from columns([("group", "master", "voters", "attention"), *rows])
+    if most is not None and told["attention"] > len(rows):
+        yield f"… and {told['attention'] - len(rows)} more: paxos status --all shows them"
+
+
+def _alarms(alarms: list[dict[str, Any]], most: int | None) -> Iterator[str]:
+    # The first alarm of each kind comes first, so that many groups with the same alarm hide no other one.
+    firsts = {(alarm["kind"], alarm["active"]): alarm for alarm in reversed(alarms)}
+    ordered = sorted(alarms, key=lambda each: (not each["active"], firsts[each["kind"], each["active"]] is not each))
+    for alarm in ordered[:most]:
+        head = f"alarm {alarm['kind']} at node {alarm['node_id']}, {_duration(alarm['age'])} ago"
+        yield ""
+        if alarm["active"]:
+            yield from _item(head, alarm["text"], f"what to do: {alarm['advice']}")
+        else:
+            yield from _item(f"{head}, has ended", alarm["text"])
+    if most is not None and len(alarms) > most:
+        yield f"… and {len(alarms) - most} more alarms: paxos status --all shows them"
+
+
+def _ask(at: Target, every: bool) -> dict[str, Any]:
+    told: dict[str, Any] = json.loads(asyncio.run(request(at, "PAXOS.STATUS", *["ALL"] * every))[1])
+    return told
+
+
+@click.command(
+    "status",
+    epilog="""\b
+Examples:
+  paxos status --at 10.0.0.1:6379
+  paxos status --at unix:/run/app/paxos.sock --watch
+  paxos status --at 10.0.0.1:6379 --json | jq '.members[] | {node_id, lag}'
+  paxos status --at 10.0.0.1:6379 --json --all | jq '.groups[] | select(.master == 2) | .name'
+""",
+)
+@at_option
+@click.option("--all", "every", is_flag=True, help="Show all alarms, and also the groups that need no attention.")
+@click.option("--watch", is_flag=True, help="Ask again every 2 seconds, until Ctrl-C. With --json: one line each time.")
+@json_option
+def command(at: Target, every: bool, watch: bool, as_json: bool) -> int:
+    """Show the whole cluster: members, groups and alarms.
+
+    One address is enough, because this node asks the others. The command needs no majority, and changes nothing. "lag" counts
+    chosen instances that are not applied, and "leads" counts named groups. Lines that begin with "waiting" say what a change
+    of the members waits for.
+
+    \b
+    Roles:
+      voter     votes, and may become the master
+      learner   becomes a voter as soon as it has caught up
+      follower  learns and answers reads, but never votes
+      leaving   is being removed, and may still vote in groups: keep it until it is no member
+
+    \b
+    Exit status:
+      0  healthy
+      1  no node answers at the address, or it refuses the user
+      2  wrong usage
+      3  degraded: the cluster takes writes, but something needs attention
+      4  down: the first group takes no writes, as far as this node can tell
+    """
+    told = _ask(at, every)  # a wrong address also ends --watch
+    while True:
+        if as_json:
+            click.echo(json.dumps(told))
+        elif watch:
+            click.clear()
+            click.echo(f"{time.strftime('%H:%M:%S')}  " + (told.get("error") or "\n".join(_lines(told, every))))
+        else:
+            click.echo("\n".join(_lines(told, every)))
+        if not watch:
+            return EXIT[told["health"]]
+        time.sleep(PERIOD)
+        try:
+            told = _ask(at, every)
+        except RequestFailed as error:  # the node may be restarting
+            told = {"error": str(error)}

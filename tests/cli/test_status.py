@@ -1,0 +1,104 @@
+"""``paxos status`` against real nodes. ``tests/node/test_overview.py`` has the verdicts."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import threading
+import time
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+import paxos
+from nodes import DEADLINE, book
+from paxos.cli import main, status
+from paxos.node import overview
+from process_cluster import wait_until
+
+AT = "status", "--at", "unix:socket"
+
+
+class Blocking(paxos.StateMachine):
+    release = threading.Event()
+
+    def apply(self, instance: int, value: bytes) -> None:
+        if value == b"raise":
+            raise ValueError("\x1b[2J\ud800")
+        self.release.wait(2 * DEADLINE)
+
+
+@pytest.fixture(autouse=True)
+def short_paths(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)  # the path of a socket must be short
+    monkeypatch.setattr(overview, "SLOW_DISK", float("inf"))  # the machine may be busy
+    Blocking.release.clear()
+
+
+def opened(nodes: int = 1, **more: Any) -> paxos.SyncNode:
+    options: Any = {"cluster": book(nodes), "state_machine": Blocking, "serve": "unix:socket", "mirror": False}
+    return paxos.SyncNode.open("data", node_id=1, **options, **more)
+
+
+def test_a_cluster_that_has_not_formed_is_down(capsys: pytest.CaptureFixture[str]) -> None:
+    with opened(2):
+        assert main(AT) == 4
+    assert "problem: node 1 has not formed or joined a cluster yet" in capsys.readouterr().out
+
+
+def test_a_failed_group_is_named_with_its_alarm_until_it_is_dropped(capsys: pytest.CaptureFixture[str]) -> None:
+    with opened(kinds={"k": Blocking}) as node:
+        node.create_group("calm", kind="k", timeout=DEADLINE).wait_ready(DEADLINE)
+        with pytest.raises(paxos.StateMachineFailed):
+            node.create_group("shop", kind="k", timeout=DEADLINE).propose(b"raise", timeout=DEADLINE)
+        wait_until(lambda: node.status().alarms, "the alarm")
+        assert main(AT) == 3
+        said = capsys.readouterr().out
+        assert "has failed on node 1" in said
+        assert "alarm apply-failed at node 1" in said
+        assert "what to do: Correct the state machine" in said
+        assert ("calm" in said, "\x1b" in said) == (False, False)
+        assert main([*AT, "--all", "--json"]) == 3
+        assert [group["name"] for group in json.loads(capsys.readouterr().out)["groups"]] == ["shop", "calm"]
+        node.drop_group("shop", timeout=DEADLINE)
+        wait_until(lambda: main(AT) == 0, "the cluster is healthy")
+        assert "ago, has ended" in capsys.readouterr().out
+
+
+@pytest.mark.proof
+def test_a_node_whose_applying_thread_hangs_says_so(capsys: pytest.CaptureFixture[str]) -> None:
+    def propose() -> None:
+        with contextlib.suppress(paxos.PaxosError):
+            node.propose(b"block", timeout=DEADLINE)
+
+    with opened(stuck_limit=0.5) as node:
+        node.wait_ready(DEADLINE)
+        (thread := threading.Thread(target=propose)).start()
+        try:
+            wait_until(
+                lambda: main(AT) and "the first state machine has blocked" in capsys.readouterr().out, "it is named"
+            )
+        finally:
+            Blocking.release.set()
+            thread.join()
+        wait_until(lambda: main(AT) == 0, "the alarm has ended")
+
+
+@pytest.mark.parametrize("form", [[], ["--json"]])
+def test_watch_outlasts_its_node_and_ends_with_ctrl_c(
+    form: list[str], capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def interrupt() -> None:
+        raise KeyboardInterrupt
+
+    with opened() as node:
+        steps = iter([node.close, interrupt])
+        clock = SimpleNamespace(sleep=lambda _: next(steps)(), time=time.time, strftime=time.strftime)
+        monkeypatch.setattr(status, "time", clock)
+        assert main([*AT, "--watch", *form]) == 130
+    first, *_, last = capsys.readouterr().out.splitlines()
+    assert "health" in json.loads(first) if form else "as node 1 sees it" in first
+    assert "Name the address" in (json.loads(last)["error"] if form else last)
+    assert main([*AT, "--watch"]) == 1
