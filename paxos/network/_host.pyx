@@ -4,16 +4,20 @@
 Each pass of the loop is a round. _round contains the steps of a round.
 """
 from libc.signal cimport SIGALRM, SIG_DFL, signal
-from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
+from libc.stdint cimport INT64_MAX, int64_t, uint8_t, uint32_t, uint64_t
 from libc.stdio cimport fflush, fprintf, snprintf, stderr
 from libc.string cimport memcpy, memset, strerror, strlen
 from paxos.protocol._codec cimport crc32c
 from paxos.network._conn cimport (
     BACKOFF_LOW, CONN_HANDSHAKE, CONN_OPEN, NO_PEER, REASON_NOT_MEMBER, REASON_DIRECTION, REASON_GROUP, REASON_LENGTH,
-    REASON_NOT_ADMITTED, REASON_NOT_FOR_ME, REASON_NO_HELLO, REASON_SENDER, Conn, Net, Peer,
+    REASON_NOT_ADMITTED, REASON_NOT_FOR_ME, REASON_NO_HELLO, REASON_SENDER, Conn, Net, Peer, conn_held, drop,
 )
 from paxos.network._dial cimport dial_named, dial_proved
 from paxos.network._gate cimport gate_charge, gate_clock
+from paxos.network._sockets cimport IPPROTO_TCP, getsockopt, socklen_t
+from paxos.engine._busy cimport busy_wake
+from paxos.protocol._election cimport election_start
+from paxos.protocol._replica cimport ROLE_ASKING
 from paxos.engine._queues cimport Status, clock_now, queues_log, queues_sleep
 from paxos.protocol._formation cimport (
     Formation, HELLO_FRAME, HELLO_NEWER, MEMBERS_FRAME, REFUSE_NONE, REFUSE_NOT_FOR_ME, REFUSE_NOT_MEMBER,
@@ -35,7 +39,7 @@ from paxos.engine._round cimport (
     ROUND_NOT_ADMITTED, ROUND_NO_GROUP, ROUND_TOO_LARGE, round_arriving, round_begin, round_deadline, round_end,
     round_frame, round_hello, round_peer, round_start, round_steps, round_write, round_writes,
 )
-from paxos.engine._state cimport Host, arrays_ahead, group_ahead, group_of
+from paxos.engine._state cimport Group, Host, arrays_ahead, group_ahead, group_of
 from paxos.protocol._types cimport (
     FRAME_HELLO, FRAME_MEMBERS, FRAME_PIECE, FRAME_REFUSE, Frame, Hello, MAX_MEMBERS, Member, Membership, NOWHERE,
     PromiseValue, Refuse, Value, WIRE_OLDEST, WIRE_VERSION, bit,
@@ -49,10 +53,20 @@ cdef extern from "<unistd.h>" nogil:
 cdef extern from "<sched.h>" nogil:
     int sched_yield()
 
+cdef extern from "<netinet/tcp.h>" nogil:
+    int TCP_INFO
+    struct tcp_info:
+        uint8_t tcpi_retransmits        # how often the oldest bytes were repeated because their time had run out
+        uint32_t tcpi_unacked           # number of packets without an acknowledgement
+        uint32_t tcpi_last_data_sent    # ms ago
+        uint32_t tcpi_last_ack_recv     # ms ago
+        uint32_t tcpi_rtt               # microseconds
+
 cdef enum:
     MILLISECOND = 1000000
     SECOND = 1000000000
     ROUND_BYTES = 1048576           # maximum bytes that one round reads from one connection
+    LOOK_EVERY = 20                 # ms between two looks at a connection whose frames of an election are under way
     EXIT_LOG = 74                   # exit status EX_IOERR; see fatal()
 
 
@@ -387,6 +401,48 @@ cdef void greet(Native *n) noexcept nogil:
             round_peer(&n.host, i, True)
 
 
+cdef bint forgotten(Net *net, Conn *conn) noexcept nogil:
+    """Returns whether the machine of the peer has acknowledged neither sent bytes nor their repetition.
+
+    The kernel of the peer acknowledges bytes, however slow its process is. So a busy or paused peer keeps its connection.
+    Sets the time of the next look, unless all bytes are acknowledged.
+    """
+    cdef tcp_info tcp
+    cdef socklen_t size = sizeof(tcp)
+    conn.deadline = INT64_MAX
+    if getsockopt(conn.fd, IPPROTO_TCP, TCP_INFO, &tcp, &size) != 0 or tcp.tcpi_unacked == 0:
+        return False                # after an error, the usual time limit of the connection remains
+    conn.deadline = net.now + LOOK_EVERY * <int64_t>MILLISECOND
+    # A new connection gets its time, so a bad network causes at most one dial in a second.
+    return (conn_held(net, conn) and tcp.tcpi_retransmits != 0 and tcp.tcpi_last_ack_recv > tcp.tcpi_last_data_sent
+            and tcp.tcpi_last_data_sent >= LOOK_EVERY + 2 * (tcp.tcpi_rtt // 1000))
+
+
+cdef void replace_forgotten(Native *n) noexcept nogil:
+    """Closes the connections on which an election gets no answer, for example because a firewall has forgotten them.
+
+    The kernel would need seconds to give them up. net_send sets the deadline of an open connection when it sends a frame of
+    an election. So the work does not depend on the number of groups that elect.
+    """
+    cdef bint closed = False
+    cdef uint32_t i
+    cdef Conn *conn
+    cdef Group *g
+    for i in range(n.net.peer_count):
+        conn = n.net.peers[i].dialled
+        if conn != NULL and n.net.now >= conn.deadline and conn.state == CONN_OPEN and forgotten(&n.net, conn):
+            drop(&n.net, conn)
+            closed = True
+    if not closed:
+        return
+    greet(n)
+    for i in range(n.host.group_count):
+        g = n.host.groups[i]
+        if g.replica != NULL and g.replica.role == ROLE_ASKING:
+            election_start(g.replica)       # the question is lost, so ask again when the new connection should be open
+            busy_wake(&n.host, g)
+
+
 cdef void tell_missing(Native *n) noexcept nogil:
     """Logs which nodes are missing to form the cluster, after two seconds and then every minute."""
     cdef const Formation *f = &n.host.formation
@@ -536,6 +592,7 @@ cdef void native_run(Native *n) noexcept nogil:
             i -= 1
             if i < n.net.accepted_count:        # the last connection moves to the place of one that ends
                 read_connection(n, n.net.accepted[i])
+        replace_forgotten(n)
         net_tick(&n.net)
         greet(n)
         tell_missing(n)

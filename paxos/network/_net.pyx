@@ -39,7 +39,7 @@ from paxos.network._sockets cimport (
 from paxos.network._stream cimport stream_flush, stream_read, stream_send, stream_take_renewed, stream_waits
 from paxos.network._tls cimport context_free
 from paxos.protocol._types cimport (
-    FRAME_PIECE, FRAME_WHOLE, Frame, Membership, Refuse, Value, bit, xrealloc,
+    FRAME_PIECE, FRAME_PREVOTE, FRAME_PROMISE, FRAME_WHOLE, Frame, Membership, Refuse, Value, bit, xrealloc,
 )
 
 cdef enum:
@@ -51,6 +51,7 @@ cdef enum:
     BUFFER = 262144                 # size of the read buffer after the handshake
     OUT_RESERVE = 4194304           # part of each peer's queue that is reserved for small frames, in bytes
     EVENTS = 128
+    TYPE_AT = 13                    # offset of Frame.type; the head of a frame to send may not be aligned
 
 # ---- accepting ----
 
@@ -455,12 +456,15 @@ cdef void net_send(void *context, uint32_t peers, const uint8_t *head, size_t si
     cdef Peer *p
     cdef size_t whole = size + (value.size if value != NULL else 0)
     cdef bint large = whole > FRAME_WHOLE
+    cdef bint elects = FRAME_PREVOTE <= head[TYPE_AT] <= FRAME_PROMISE
     for i in range(net.peer_count):
         if not peers & bit(i):
             continue
         p = &net.peers[i]
         if p.dialled == NULL or not p.greeted:
             continue                # there is no connection. The frame is lost, which the protocol tolerates
+        if elects and p.dialled.deadline == INT64_MAX:
+            p.dialled.deadline = net.now + MILLISECOND      # see replace_forgotten in _host
         if large and out_holds(&p.out, head, size, value):
             continue                # the queue already contains this frame, and sending it once is enough
         if p.out.bytes + whole > net.max_out - (<uint64_t>OUT_RESERVE if large else 0):
@@ -491,7 +495,7 @@ cdef void net_tick(Net *net) noexcept nogil:
         p = &net.peers[i]
         if p.known and p.dialled == NULL and (p.asked or net.now >= p.next_dial):
             dial_due(net, i)
-        elif p.dialled != NULL and net.now >= p.dialled.deadline:
+        elif p.dialled != NULL and net.now >= p.dialled.deadline and p.dialled.state != CONN_OPEN:
             if p.dialled.state == CONN_CONNECTING:
                 dial_failed(net, i, strerror(ETIMEDOUT))
             else:

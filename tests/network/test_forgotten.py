@@ -1,0 +1,79 @@
+"""A firewall forgets connections without a word. An election must not wait until the kernel gives them up."""
+
+from __future__ import annotations
+
+import contextlib
+import ctypes
+import os
+import socket
+import stat
+import struct
+from collections.abc import Iterator
+
+import pytest
+
+from engines import Engines, MakeEngines
+
+SO_ATTACH_FILTER = 26
+DROP_ALL = ctypes.create_string_buffer(struct.pack("HBBI", 0x06, 0, 0, 0))  # the BPF program "return 0"
+
+
+def ends(c: Engines, *nodes: int) -> Iterator[socket.socket]:
+    """Yields both ends of each connection to the ports of these nodes."""
+    ports = {c.addresses[node][1] for node in nodes}
+    for fd in map(int, os.listdir("/proc/self/fd")):
+        with contextlib.suppress(OSError):  # not a connection, or closed meanwhile
+            if stat.S_ISSOCK(os.fstat(fd).st_mode):
+                with socket.socket(fileno=os.dup(fd)) as end:
+                    if end.family == socket.AF_INET and {end.getsockname()[1], end.getpeername()[1]} & ports:
+                        yield end
+
+
+def forget(end: socket.socket) -> None:
+    """From now on no packet reaches this end."""
+    end.setsockopt(socket.SOL_SOCKET, SO_ATTACH_FILTER, struct.pack("HP", 1, ctypes.addressof(DROP_ALL)))
+
+
+def formed(c: Engines) -> int:
+    """Waits until all nodes are connected, and have chosen a value. Returns the master."""
+    c.until(lambda: all(all(engine.group(0).status().peers.values()) for engine in c.running.values()))
+    c.propose(c.wait_master(), b"before")
+    c.wait_level()
+    return c.wait_master()
+
+
+@pytest.mark.parametrize("priority", [1, pytest.param(0, marks=pytest.mark.proof)])
+def test_an_election_replaces_forgotten_connections(make_engines: MakeEngines, priority: int) -> None:
+    """A node with priority 0 never asks. It must notice that its answers do not arrive."""
+    c = make_engines()
+    c.start(1, 2)
+    c.start(3, priority=priority)
+    master = formed(c)
+    others = [node for node in c.running if node != master]
+    for end in ends(c, *others):
+        # The kernel would give up after 5 s. Without these limits, only the election can end a connection.
+        end.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, 0)
+        end.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 0)
+        forget(end)
+    c.stop(master)
+    c.propose(c.wait_master(but=master), b"after")
+    c.wait_level()
+    assert [c.values(node) for node in others] == [[b"before", b"after"]] * 2
+
+
+@pytest.mark.proof
+def test_a_peer_that_lives_but_does_not_answer_keeps_its_connection(make_engines: MakeEngines) -> None:
+    """The other nodes lack the groups. So they answer no election, like nodes that are too busy."""
+    c = make_engines()
+    c.start()
+    formed(c)
+
+    def connections() -> set[tuple[object, object]]:
+        return {(end.getsockname(), end.getpeername()) for end in ends(c, 1, 2, 3)}
+
+    before = connections()
+    c.make_groups(*range(1, 51), nodes=[1])
+    sent = c.running[1].group(0).status().frames_sent
+    c.until(lambda: c.running[1].group(0).status().frames_sent > sent + 800)  # about six elections in each group
+    assert connections() == before
+    assert len(before) == 12
