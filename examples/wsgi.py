@@ -7,15 +7,20 @@
     curl localhost:27192
 
 This file is also the configuration of gunicorn. The first process of gunicorn opens the node, and its workers connect to it.
+
+Behind a load balancer, also set METRICS=HOST:PORT and STOP_DELAY=10, and let the balancer poll /readyz at that address.
 """
 
 from __future__ import annotations
 
 import os
+import signal
+import threading
 from collections.abc import Iterable
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import paxos
+from paxos.metrics import announce_stop
 
 if TYPE_CHECKING:
     from wsgiref.types import StartResponse, WSGIEnvironment
@@ -67,7 +72,22 @@ threads = 8
 def on_starting(server: object) -> None:
     """Opens the node in the first process."""
     global node
-    node = paxos.SyncNode.open(f"wsgi-{ME}", node_id=ME, cluster=CLUSTER, state_machine=GuestBook, serve=SERVE)
+    node = paxos.SyncNode.open(
+        f"wsgi-{ME}", node_id=ME, cluster=CLUSTER, state_machine=GuestBook, serve=SERVE,
+        metrics=os.environ.get("METRICS"), stop_delay=float(os.environ.get("STOP_DELAY", 0)),
+    )  # fmt: skip
+
+
+def when_ready(server: object) -> None:
+    """Passes SIGTERM on to gunicorn only after the delay. Meanwhile /readyz fails, and the workers serve as before."""
+    stop_gunicorn: Any = signal.getsignal(signal.SIGTERM)
+
+    def on_signal(number: int, frame: object) -> None:
+        timer = threading.Timer(announce_stop(node), stop_gunicorn, (number, None))
+        timer.daemon = True
+        timer.start()
+
+    signal.signal(signal.SIGTERM, on_signal)
 
 
 def post_worker_init(worker: object) -> None:

@@ -119,6 +119,9 @@ class Options:
     repeated hand-overs. 0: this node votes, but never becomes the master."""
     stuck_limit: float = _number(10.0, Bounds(0.1, 3600, "seconds"))
     """A master gives up the mastership if new chosen values wait for its Python code for longer than this time."""
+    stop_delay: float = _number(0.0, Bounds(0, 3600, "seconds"))
+    """At its stop, the node first is not ready, and serves as before for this time, so that load balancers notice it. It then
+    waits up to 2 s for the calls under way, and hands over. 0: the node stops at once. See docs/how-to/deploy.md."""
     max_value: int = _number(10 << 20, Bounds(1, 64 << 20, "bytes"))
     """Largest size of a value that is proposed at this node. Larger values are refused with ``ValueTooLarge``.
     The node learns larger values of other nodes, whatever this option says."""
@@ -317,6 +320,7 @@ class NodeOptions(TypedDict, total=False):
     election_timeout: float
     priority: int
     stuck_limit: float
+    stop_delay: float
     max_value: int
     segment_bytes: int
     direct_io: bool

@@ -126,7 +126,7 @@ def test_roles_of_the_protocol_do_not_import_each_other() -> None:
 @pytest.mark.parametrize("package", ["kv", "cli", "recipes", "sql"])
 def test_recipes_service_and_command_line_use_the_public_api(package: str) -> None:
     """Like other users, they may import ``paxos`` and its public modules only."""
-    public = {"errors", "config", "children", "remote", "kv", "cli", "testing", "offline", "recipes", "sql"}
+    public = {"errors", "config", "children", "remote", "metrics", "kv", "cli", "testing", "offline", "recipes", "sql"}
     modules = {path.stem for path in (TOP / "paxos").glob("*")}
     wrong = [
         f"{path.relative_to(TOP)}:{line}: {module}"

@@ -18,7 +18,7 @@ spec:
     spec:
       automountServiceAccountToken: false
       enableServiceLinks: false
-      terminationGracePeriodSeconds: 60
+      terminationGracePeriodSeconds: 60  # It includes stop_delay.
       securityContext:
         runAsNonRoot: true
         runAsUser: 10001
@@ -53,6 +53,7 @@ spec:
             - --resp-password-file=/etc/paxos/secrets/password
             - --resp-tls=/etc/paxos/tls
             - --metrics=0.0.0.0:9464
+            - --option=stop_delay=10  # The node serves until the probe has failed three times, and all proxies know it.
             - --when-removed=idle  # Kubernetes would restart a node that ends.
           env:
             - name: NODE_ID

@@ -11,6 +11,7 @@ from paxos.config import Options
 from paxos.network._engine import Engine
 from paxos.node.local import ELSEWHERE, LocalNode
 from paxos.node.runtime import RUNTIMES, NodeRuntime
+from paxos.node.stopping import STOPS, Stop
 from paxos.remote.server import Server
 
 if TYPE_CHECKING:
@@ -82,7 +83,14 @@ class AnyNode:
         self._engine = self._runtime = ELSEWHERE
         self._forked = True
 
-    def _watched_by(self, metrics: MetricsServer | None) -> Self:
+    def _serves_on(self) -> bool:
+        """Begins the stop if necessary. Returns whether ``close`` must still wait before it refuses calls."""
+        stop = STOPS.get(self._runtime)
+        return stop is not None and not self._runtime.first.closed and stop.waits(self._runtime)
+
+    def _opened(self, options: Options, metrics: MetricsServer | None) -> Self:
+        """The last step of ``open``. An ``open`` that fails earlier closes the node without a delay."""
+        STOPS[self._runtime] = Stop(options.stop_delay)
         if metrics is not None:
             self._metrics = metrics
             metrics.watch(self)

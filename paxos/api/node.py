@@ -22,6 +22,7 @@ from paxos.node.kinds import Kinds
 from paxos.node.local import Applying, LocalNode
 from paxos.node.real import open_node
 from paxos.node.runtime import NodeRuntime
+from paxos.node.stopping import LOOK_EVERY
 from paxos.remote.addresses import Endpoint
 from paxos.remote.greenlets import refuse_greenlets
 from paxos.remote.rights import ServeGate
@@ -120,7 +121,7 @@ class Node(FirstGroup, AnyNode):
         with logs_as(node_id), metrics_server(node_id, checked) as metrics:
             if checked.serve is None:
                 node = await cls._open(path, node_id, cluster, state_machine, bind, kinds, checked)
-                return node._watched_by(metrics)
+                return node._opened(checked, metrics)
             endpoint = Endpoint(checked.serve, ServeGate(checked), checked.insecure)
             try:
                 node = await cls._open(
@@ -131,7 +132,7 @@ class Node(FirstGroup, AnyNode):
             except BaseException:
                 endpoint.close()
                 raise
-            return node._watched_by(metrics)
+            return node._opened(checked, metrics)
 
     @classmethod
     async def _open(
@@ -188,12 +189,20 @@ class Node(FirstGroup, AnyNode):
 
     async def close(self) -> None:
         """Closes the node. A master first hands its mastership over. Proposals under way end with OutcomeUnknown. You
-        may call this method again. In a forked child process, it does nothing."""
+        may call this method again. In a forked child process, it does nothing.
+
+        With the option ``stop_delay``, the node first serves for the rest of this delay, and answers the calls under way. If
+        you cancel this method meanwhile, the node closes at once.
+        """
         if self._forked:
             return
-        if self._closing is None:
-            self._closing = self._loop.create_task(self._close())
-        await asyncio.shield(self._closing)
+        try:
+            while self._serves_on():
+                await asyncio.sleep(LOOK_EVERY)
+        finally:
+            if self._closing is None:
+                self._closing = self._loop.create_task(self._close())
+            await asyncio.shield(self._closing)
 
     async def _close(self) -> None:
         self._runtime.refuse_calls()

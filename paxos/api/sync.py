@@ -22,6 +22,7 @@ from paxos.node.kinds import Kinds
 from paxos.node.local import Applying, LocalNode
 from paxos.node.real import open_node
 from paxos.node.runtime import NodeRuntime
+from paxos.node.stopping import LOOK_EVERY
 from paxos.remote.addresses import Endpoint
 from paxos.remote.greenlets import refuse_greenlets
 from paxos.remote.loop_thread import LoopThread
@@ -92,7 +93,7 @@ class SyncNode(SyncFirstGroup, AnyNode):
                 node._server = Server(endpoint, served, node._local, here=False)
                 node._serving = LoopThread(f"paxos-serve-{node_id}")
                 node._serving.run(node._server.start())
-            return node._watched_by(metrics)
+            return node._opened(checked, metrics)
 
     def _wait_for_new_groups(self) -> None:
         try:
@@ -120,6 +121,9 @@ class SyncNode(SyncFirstGroup, AnyNode):
         """Closes the node. If this node is the master, it first hands over the mastership. Proposals under way end with
         OutcomeUnknown. You may call this method again. In a forked child process, it does nothing.
 
+        With the option ``stop_delay``, the node first serves for the rest of this delay, and answers the calls under way. After
+        Ctrl-C meanwhile, the node closes at once.
+
         :param timeout: time limit in seconds for the method of the state machine that is running. If the method takes
             longer, the node closes without waiting for it, and logs the instance that is being applied. The method
             still runs in its thread, so do not use this state machine again.
@@ -127,6 +131,13 @@ class SyncNode(SyncFirstGroup, AnyNode):
         if self._forked:
             return
         self._local.refuse_own_thread()
+        try:
+            while self._serves_on():
+                time.sleep(LOOK_EVERY)
+        finally:
+            self._close(timeout)
+
+    def _close(self, timeout: float) -> None:
         with self._closing:
             if self._runtime.first.closed:
                 return

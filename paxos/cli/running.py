@@ -33,6 +33,8 @@ Service: TypeAlias = Callable[[Say, asyncio.Event], Coroutine[Any, Any, None]]
 WATCH_PERIOD: Final = 1.0
 #: Seconds without a master before the first warning.
 _LONELY: Final = 3.0
+#: While a node with ``stop_delay`` is open: the call that announces its stop, for the handler of signals.
+_announcers: list[Callable[[], float]] = []
 
 
 @dataclass(frozen=True)
@@ -91,12 +93,21 @@ async def _with_signals(options: NodeArguments, service: Service, say: Say) -> N
     loop = asyncio.get_running_loop()
     stop = asyncio.Event()
     for number in (signal.SIGTERM, signal.SIGINT):
-        loop.add_signal_handler(number, stop.set)
+        loop.add_signal_handler(number, _on_signal, stop)
     # The system sends SIGHUP when a terminal closes, and some tools send it after they have moved log files.
     loop.add_signal_handler(signal.SIGHUP, logger.info, "SIGHUP has no effect")
     if options.until_stdin_ends:
         _watch_stdin(loop, stop)
     await service(say, stop)
+
+
+def _on_signal(stop: asyncio.Event) -> None:
+    """Sets ``stop`` after the option ``stop_delay``, or at once at the second signal."""
+    if _announcers and (delay := _announcers[0]()):
+        logger.info("this node is not ready any more, and stops in %.1f s. A second signal stops it now", delay)
+        asyncio.get_running_loop().call_later(delay, stop.set)
+    else:
+        stop.set()
 
 
 @contextlib.asynccontextmanager
@@ -125,11 +136,23 @@ async def opened(
         **options.options,
     )
     node = await until([stop], opening)  # it may wait for the name of this machine
+    if node is None:
+        yield None
+        return
+    if options.options.get("stop_delay"):
+        from paxos.metrics import announce_stop  # other nodes need not load prometheus_client
+
+        _announcers.append(lambda: announce_stop(node))
     try:
         yield node
     finally:
-        if node is not None:
-            await node.close()
+        if _announcers:
+            announce = _announcers.pop()
+            if announce():
+                announce()  # no signal has come, and the service has ended: a delay would help nobody
+            else:
+                stop.set()  # a node that has got a signal must not be opened again
+        await node.close()
 
 
 async def until(ends: Sequence[asyncio.Event], work: Coroutine[Any, Any, T]) -> T | None:

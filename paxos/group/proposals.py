@@ -131,6 +131,10 @@ class Proposals(Callers):
         self.lock = threading.Lock()
         self.follow_state()
 
+    def under_way(self) -> bool:
+        """Returns whether a proposal waits for its outcome. May be called on any thread."""
+        return bool(self.waiting or ((held := self._held) is not None and held.proposals))
+
     def follow_state(self) -> None:
         """Opens or closes the fast path, which does not ask for the state of the group."""
         fast = self._state.serves and self._no_room is None and self._held is None and self._rider is None

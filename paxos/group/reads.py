@@ -67,6 +67,11 @@ class Reads(WaitingReads):
         self._asked_at = 0
         self._poked = False  # whether a timer ends the wait for a master
 
+    @property
+    def waiting(self) -> int:
+        """The number of reads without an answer. May be read on any thread."""
+        return self._waiting
+
     def _hold(self) -> None:
         """Makes sure that stale reads do not wait for a master for ever. The caller must hold the lock."""
         if not self._poked:

@@ -5,5 +5,6 @@ If your service has its own registry or its own health checks, use the names of 
 
 from paxos.metrics.collector import Collector
 from paxos.metrics.health import Health
+from paxos.node.stopping import announce_stop
 
-__all__ = ["Collector", "Health"]
+__all__ = ["Collector", "Health", "announce_stop"]

@@ -10,6 +10,7 @@ from weakref import WeakKeyDictionary
 from paxos.errors import NodeClosed
 from paxos.node.runtime import RUNTIMES, NodeRuntime
 from paxos.node.snapshot import GroupSnapshot, NodeSnapshot, take_snapshot
+from paxos.node.stopping import STOPS
 from paxos.node.survey import MAX_LAG
 
 __all__ = ["MAX_LAG", "Health", "health_in"]
@@ -47,6 +48,8 @@ def health_in(snapshot: NodeSnapshot | None, runtime: NodeRuntime) -> Health:
         return Health(False, False, "the native thread has stood still for longer than stuck_limit: check the disk")
     if python:
         return Health(False, False, "the event loop or apply() has been blocked for longer than stuck_limit")
+    if (stop := STOPS.get(runtime)) is not None and stop.begun:
+        return Health(True, False, "the node is stopping")
     reason = _why_not_ready(snapshot.groups[0])
     if not reason and snapshot.has_kinds:
         reason = _starts.setdefault(runtime, _Start()).why_not_over(snapshot)

@@ -181,6 +181,10 @@ class Task:
         """Returns whether the task has ended, or was cancelled."""
         return self._coroutine is None or self._cancelled
 
+    def awaited(self) -> bool:
+        """Returns whether a caller waits for the outcome."""
+        return self._completion is not None and not self.done()
+
     def cancel(self) -> None:
         """Ends the task at its present ``await``. Its ``finally`` blocks run in a later step. Its completion gets no
         outcome. May be called on any thread."""
@@ -309,6 +313,10 @@ class Tasks:
     def closed(self) -> bool:
         """Whether ``close`` or ``abandon`` was called."""
         return self._make_error is not None or self.abandoned
+
+    def awaited(self) -> bool:
+        """Returns whether a caller waits for one of the tasks. May be called on any thread."""
+        return any(task.awaited() for task in self._tasks.copy())
 
     def start(self, coroutine: Coroutine[Any, Any, object], completion: Completion | None = None) -> Task:
         """Runs ``coroutine``, beginning in a later step. ``completion`` gets its result or its error.

@@ -113,7 +113,7 @@ def _options(options: NodeOptions) -> Options:
         )
     if options.get("spin"):
         raise ConfigError("option spin=: a simulated node has no native thread, so omit this option in a simulation")
-    for name in ("serve", *SERVE_FILES, "metrics", "tls", "secret", "insecure"):
+    for name in ("serve", *SERVE_FILES, "metrics", "stop_delay", "tls", "secret", "insecure"):
         if options.get(name):
             raise ConfigError(
                 f"option {name}=: other processes cannot reach a simulated node, so omit this option in a simulation. "

@@ -1,0 +1,72 @@
+"""The steps before a node closes: it is not ready, it serves for ``stop_delay``, and it answers the calls under way."""
+
+from __future__ import annotations
+
+import time
+from typing import Final
+from weakref import WeakKeyDictionary
+
+from paxos.node.runtime import RUNTIMES, NodeRuntime
+
+__all__ = ["LOOK_EVERY", "STOPS", "Stop", "announce_stop"]
+
+#: Longest time in seconds for the calls that are under way at the end of the delay.
+GRACE: Final = 2.0
+#: Seconds between two calls of ``Stop.waits``.
+LOOK_EVERY: Final = 0.01
+
+
+class Stop:
+    """Knows how far the stop of a node has come. It has no lock, because signal handlers use it."""
+
+    def __init__(self, delay: float) -> None:
+        self._delay = delay
+        self._serves_until = 0.0
+        self._answers_until: float | None = None
+        self._was_idle = False
+        self.begun = False
+
+    def begin(self) -> float:
+        """Makes the node not ready. Returns the rest of the delay in seconds."""
+        if not self.begun:
+            self._serves_until = time.monotonic() + self._delay
+            self.begun = True
+            return self._delay
+        return max(self._serves_until - time.monotonic(), 0.0)
+
+    def cut_short(self) -> None:
+        """Ends the delay. The calls under way still get their time."""
+        self._serves_until = 0.0
+
+    def waits(self, runtime: NodeRuntime) -> bool:
+        """Begins the stop if necessary. Returns whether the node must go on serving."""
+        if self.begin():
+            return True
+        if not self._delay:
+            return False
+        if self._answers_until is None:
+            self._answers_until = time.monotonic() + GRACE
+        idle = not runtime.tasks.awaited() and not any(
+            group.proposals.under_way() or group.reads.waiting for group in runtime.groups.snapshot().values()
+        )
+        # One look could miss a call that is between two of its steps, for example in a batch that is not sent yet.
+        done, self._was_idle = idle and self._was_idle, idle
+        return not done and time.monotonic() < self._answers_until
+
+
+#: Has each real node from the end of its ``open`` on.
+STOPS: Final[WeakKeyDictionary[NodeRuntime, Stop]] = WeakKeyDictionary()
+
+
+def announce_stop(node: object) -> float:
+    """Makes a ``Node`` or a ``SyncNode`` not ready, and begins its ``stop_delay``. The node serves as before.
+
+    Returns the rest of the delay in seconds. After this time, stop your own server, and close the node. A second call ends the
+    delay, and returns 0. So call this at each signal. It never waits, and may be called on any thread and in a signal handler.
+    In a forked child process, it only returns 0.
+    """
+    if (runtime := RUNTIMES.get(node)) is None:
+        return 0.0
+    if (stop := STOPS[runtime]).begun:
+        stop.cut_short()
+    return stop.begin()
