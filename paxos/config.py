@@ -201,6 +201,10 @@ class Options:
     """Ids of at most 8 nodes. If this node has no vote, for example because it is a follower, it learns the chosen
     values from one of them: the first in the list that answers. If none answers or the list is empty, the node chooses
     a source itself."""
+    join: str | None = None
+    """``HOST:PORT`` of any member. A node without a place asks there, and the cluster adds it. ``cluster`` then needs only the
+    node itself. The node needs the ``tls`` or ``secret`` of the cluster; without TLS, the members need ``insecure``. A node with
+    this option never forms a cluster, and a member starts without asking. See docs/how-to/members.md."""
     tls: str | os.PathLike[str] | None = None
     """Folder with the certificates for TLS between the nodes: ``ca.crt``, ``tls.crt`` and ``tls.key``. ``paxos certs`` makes
     such folders. The node reads the files again when they change. See docs/how-to/security.md."""
@@ -266,11 +270,12 @@ class Options:
                 )
         if self.require_mount is not None and (not isinstance(self.require_mount, str) or not self.require_mount):
             raise ConfigError(f"option require_mount={self.require_mount!r} must be the path of a mount point")
-        if self.metrics is not None:
+        for name in ("metrics", "join"):
             try:
-                parse_address(self.metrics)
+                if (address := getattr(self, name)) is not None:
+                    parse_address(address)
             except ConfigError as error:
-                raise ConfigError(f"option metrics: {error}") from None
+                raise ConfigError(f"option {name}: {error}") from None
         if len(self.follow) > 8 or not all(map(_is_id, self.follow)):
             raise ConfigError(f"option follow={self.follow!r}: give up to 8 node ids, as in (2, 3)")
         if self.on_alarm is not None and (not callable(self.on_alarm) or inspect.iscoroutinefunction(self.on_alarm)):
@@ -345,6 +350,7 @@ class NodeOptions(TypedDict, total=False):
     require_mount: str | None
     metrics: str | None
     follow: Sequence[int]
+    join: str | None
     tls: str | os.PathLike[str] | None
     secret: bytes | str | os.PathLike[str] | None
     insecure: bool

@@ -120,6 +120,10 @@ class AccessDenied(Refused):
     """The node does not accept the user name and the password of this client, or the user lacks the right for the call."""
 
 
+#: These words are in the refusal for a removed id that asks to join.
+WAS_REMOVED = "was removed from the cluster"
+
+
 class MembershipRefused(Refused):
     """A change of the members was refused, because it is impossible or would harm the cluster. The message says what to
     do."""

@@ -5,7 +5,7 @@ metadata:
   name: paxos
 spec:
   serviceName: paxos-nodes
-  replicas: 3  # This number does not change the members of the cluster: see docs/how-to/deploy.md.
+  replicas: 3  # Before you change this number, read docs/how-to/deploy.md.
   ordinals: {start: 1}  # The number of a pod is its node id.
   podManagementPolicy: Parallel  # No node gets ready without the others.
   minReadySeconds: 10
@@ -44,7 +44,8 @@ spec:
           args:
             - serve
             - --id=$(NODE_ID)
-            - --cluster=1=paxos-1.$(DOMAIN):7101,2=paxos-2.$(DOMAIN):7101,3=paxos-3.$(DOMAIN):7101
+            - --cluster=1=paxos-1.$(DOMAIN):7101,2=paxos-2.$(DOMAIN):7101,3=paxos-3.$(DOMAIN):7101,$(NODE_ID)=paxos-$(NODE_ID).$(DOMAIN):7101
+            - --join=$(JOIN)
             - --bind=0.0.0.0:7101
             - --secret=/etc/paxos/secrets/secret
             - --data=/var/lib/paxos/data
@@ -64,6 +65,8 @@ spec:
                 fieldRef: {fieldPath: metadata.namespace}
             - name: DOMAIN
               value: paxos-nodes.$(NAMESPACE).svc
+            - name: JOIN
+              value: ""  # After the cluster has formed: paxos-nodes:7101
           ports:
             - {name: redis, containerPort: 6379}
             - {name: nodes, containerPort: 7101}

@@ -14,13 +14,13 @@ from paxos.api.common import AnyNode, Process, metrics_server
 from paxos.api.group import FirstGroup
 from paxos.api.opening import opening
 from paxos.api.waiting import LoopWaiter
-from paxos.config import NodeOptions, Options, own_name_known
+from paxos.config import NodeOptions, Options
 from paxos.logs import logs_as
 from paxos.machine.statemachine import StateMachineFactory
 from paxos.network._engine import Engine
 from paxos.node.kinds import Kinds
 from paxos.node.local import Applying, LocalNode
-from paxos.node.real import open_node
+from paxos.node.real import may_open, open_node
 from paxos.node.runtime import NodeRuntime
 from paxos.node.stopping import LOOK_EVERY
 from paxos.remote.addresses import Endpoint
@@ -101,19 +101,21 @@ class Node(FirstGroup, AnyNode):
         Await the call to get the node, or write ``async with Node.open(...) as node:`` to close the node at the end. This
         method returns as soon as the node runs, even if no other node can be reached. Use :meth:`wait_ready` to
         wait for a master. If the name of this machine does not resolve yet, the method waits for it, and logs this.
+        With the option ``join``, a node without a place waits in the same way until a member answers.
         If all groups in the node's checkpoint were dropped, as after ``paxos recover``, it first applies the node's log.
 
         :param path: the data directory. No other node may use this directory. It is created if it does not exist.
         :param node_id: the id of this node, which must be in ``cluster``.
         :param cluster: the addresses of all nodes, as ``{id: "HOST:PORT"}``. The node uses them to form the cluster or
             to find it. After that, it uses the members and addresses in the log. Host names are resolved at each
-            attempt to connect.
+            attempt to connect. With the option ``join``, the address of this node is enough.
         :param state_machine: a :class:`StateMachine` class or factory, or ``{id: factory}`` for several state machines.
             It may be missing if you use only groups; see ``kinds``.
         :param bind: ``HOST:PORT`` to listen on. Default: the address of this node in ``cluster``.
         :param kinds: the kinds of groups that this node knows, as ``{name: state machine}``; see :meth:`create_group`.
         :param options: see :class:`paxos.Options`.
         :raises ConfigError: an option, an address or a port is not usable, or gevent has replaced the threads.
+        :raises MembershipRefused: the cluster at ``join`` does not take this node. The message says why.
         :raises StorageError: the directory is in use, belongs to another node, or is damaged.
         """
         refuse_greenlets()
@@ -148,7 +150,7 @@ class Node(FirstGroup, AnyNode):
     ) -> Self:
         loop = asyncio.get_running_loop()
         waited = 0
-        while not await asyncio.to_thread(own_name_known, node_id, cluster, bind, waited):
+        while not await asyncio.to_thread(may_open, path, node_id, cluster, bind, checked, waited):
             await asyncio.sleep(1)
             waited += 1
         opened: Future[tuple[Engine, NodeRuntime]] = Future()

@@ -14,13 +14,13 @@ from typing import Self, Unpack
 from paxos.api.common import AnyNode, metrics_server
 from paxos.api.group import FirstGroup, SyncFirstGroup
 from paxos.api.waiting import OtherLoopWaiter
-from paxos.config import NodeOptions, Options, own_name_known
+from paxos.config import NodeOptions, Options
 from paxos.logs import logs_as
 from paxos.machine.statemachine import StateMachineFactory
 from paxos.network._engine import Engine
 from paxos.node.kinds import Kinds
 from paxos.node.local import Applying, LocalNode
-from paxos.node.real import open_node
+from paxos.node.real import may_open, open_node
 from paxos.node.runtime import NodeRuntime
 from paxos.node.stopping import LOOK_EVERY
 from paxos.remote.addresses import Endpoint
@@ -77,7 +77,7 @@ class SyncNode(SyncFirstGroup, AnyNode):
             exposed = None if endpoint is None else endpoint.gate.danger
             try:
                 waited = 0
-                while not own_name_known(node_id, cluster, bind, waited):
+                while not may_open(path, node_id, cluster, bind, checked, waited):
                     time.sleep(1)
                     waited += 1
                 node = cls(

@@ -22,6 +22,8 @@ def parse_cluster(text: str) -> dict[int, str]:
                 f"'{item.strip()}' is not ID=HOST:PORT (IDs from 1 to {MAX_ID}), for example 1=127.0.0.1:7101"
             )
         parse_address(address)
+        if cluster.get(int(number)) == address.strip():
+            continue  # a template for all nodes may name the first nodes, and then the node itself
         if int(number) in cluster:
             raise ConfigError(f"node {int(number)} is named twice")
         if address.strip() in cluster.values():

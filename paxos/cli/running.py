@@ -20,6 +20,7 @@ import paxos
 from paxos.children import open_standard_streams
 from paxos.cli.output import Output
 from paxos.cli.params import check_address, node_id, parse_cluster, parse_nodes, parsed, window_option
+from paxos.errors import WAS_REMOVED
 
 logger = logging.getLogger("paxos")
 
@@ -33,6 +34,8 @@ Service: TypeAlias = Callable[[Say, asyncio.Event], Coroutine[Any, Any, None]]
 WATCH_PERIOD: Final = 1.0
 #: Seconds without a master before the first warning.
 _LONELY: Final = 3.0
+#: Seconds until a removed node with ``--join`` asks again.
+_ASK_AGAIN: Final = 2.0
 #: While a node with ``stop_delay`` is open: the call that announces its stop, for the handler of signals.
 _announcers: list[Callable[[], float]] = []
 
@@ -120,22 +123,37 @@ async def opened(
     """
 
     def on_alarm(alarm: paxos.Alarm) -> None:
-        if alarm.kind == "removed" and options.when_removed == "exit":
-            say(f"paxos: node {options.node_id} has been removed from the cluster, and ends")
-            stop.set()
+        if alarm.kind == "removed" and "join" in options.options:
+            again.set()  # an operator may have added the id again
+        elif alarm.kind == "removed" and options.when_removed == "exit":
+            end()
         elif alarm.kind in ("place-taken", "value-skipped"):
             again.set()
 
-    opening = paxos.Node.open(
-        options.data,
-        node_id=options.node_id,
-        cluster=options.cluster,
-        bind=options.bind,
-        on_alarm=on_alarm,
-        **machines,
-        **options.options,
-    )
-    node = await until([stop], opening)  # it may wait for the name of this machine
+    def end() -> None:
+        say(f"paxos: node {options.node_id} has been removed from the cluster, and ends")
+        stop.set()
+
+    async def opening() -> paxos.Node | None:
+        said = ""
+        while True:
+            try:
+                return await paxos.Node.open(
+                    options.data, node_id=options.node_id, cluster=options.cluster, bind=options.bind, on_alarm=on_alarm,
+                    **machines, **options.options,
+                )  # fmt: skip
+            except paxos.MembershipRefused as error:
+                if WAS_REMOVED not in str(error):
+                    raise
+                if said != str(error):
+                    said = str(error)
+                    logger.error("%s", said)
+                if options.when_removed == "exit":
+                    end()
+                    return None
+            await asyncio.sleep(_ASK_AGAIN)
+
+    node = await until([stop], opening())  # it may wait for the name of this machine, or for a place
     if node is None:
         yield None
         return
@@ -264,6 +282,9 @@ _NODE_OPTIONS: Final = (
     click.option("--id", "node_id", type=node_id, required=True, help="Id of this node. It must be in --cluster."),
     click.option("--cluster", metavar="1=HOST:PORT,2=…", callback=parsed(parse_cluster), required=True,
                  help="Ids and addresses of all nodes. Names are resolved at each attempt to connect."),
+    click.option("--join", metavar="HOST:PORT", callback=parsed(lambda text: check_address(text) if text else None),
+                 help="Address of any member, as in its --cluster. A new node asks there, and the cluster adds it. --cluster "
+                 "then needs only this node. A node with --join never forms a cluster. An empty value has no effect."),
     click.option("--bind", metavar="HOST:PORT", callback=parsed(check_address),
                  help="Address to listen on for other nodes.  [default: its address in --cluster]"),
     click.option("--tls", type=click.Path(file_okay=False, path_type=Path),
@@ -287,7 +308,7 @@ _NODE_OPTIONS: Final = (
                  "/readyz. They need no password, and show no keys or values."),
     click.option("--when-removed", type=click.Choice(["exit", "idle"]), default="exit", show_default=True,
                  help="Behaviour after this node was removed from the cluster. exit: the process ends with status 0. "
-                 "idle: it continues to run, and refuses all commands."),
+                 "idle: it continues to run, and refuses all commands. With --join, it waits until it is added again."),
     click.option("--follow", metavar="ID,…", callback=parsed(parse_nodes),
                  help="Ids of nodes that this node learns from, if it has no vote. It uses the first of them that "
                  "answers. If none answers, it chooses another node."),

@@ -38,6 +38,9 @@ cdef void send_peer_message(Host *h, uint32_t group, uint32_t node, Value *bytes
     memcpy(out, &f, sizeof(Frame))
     f.crc = crc32c(crc32c(0, out + 12, sizeof(out) - 12), bytes.data, bytes.size)
     memcpy(out, &f, sizeof(Frame))
+    if node == 0:                   # for the nodes that ask to join, which have no place
+        h.link.send(h.link.context, 0, out, sizeof(out), bytes)
+        return
     for i in range(h.formation.members.count):
         waiting = h.link.waiting(h.link.context, i)
         if h.formation.members.members[i].node == node and 0 <= waiting <= PEER_BACKLOG:

@@ -25,7 +25,7 @@ from paxos.log._recovery import Recovered, recover
 from paxos.log.quarantine_mark import replace
 from paxos.protocol._codec import checksum
 
-__all__ = ["COPY", "Others", "decide", "keep", "newest", "others_of", "save"]
+__all__ = ["COPY", "Others", "copy_in", "decide", "keep", "newest", "others_of", "save", "signature_of"]
 
 COPY: Final = "members"
 #: The fields of a table before its rows. They change with each master, and the rows do not.
@@ -96,7 +96,7 @@ def others_of(folder: DataDir, node: int | None) -> Others:
 
 def keep(files: Files, table: bytes) -> None:
     """Makes a copy of the table of members durable, unless the present copy has the same members."""
-    old = _copy(files)
+    old = copy_in(files)
     if old is None or old[ROWS_AT:] != table[ROWS_AT:]:
         replace(files, COPY, struct.pack("<I", checksum(table)) + table)
 
@@ -107,7 +107,7 @@ def save(folder: DataDir) -> None:
     A copy that the disk cannot read now stays as it is, because it may be newer.
     """
     files = folder.files()
-    if COPY in files.names() and _copy(files) is None:
+    if COPY in files.names() and copy_in(files) is None:
         return
     if (table := newest(folder)) is not None:
         keep(files, table)
@@ -124,7 +124,8 @@ def _read(files: Files, name: str) -> bytes:
             return b""
 
 
-def _copy(files: Files) -> bytes | None:
+def copy_in(files: Files) -> bytes | None:
+    """Returns the copy of the table of members, or None if there is no sound one."""
     if COPY not in files.names():
         return None
     data = _read(files, COPY)
@@ -142,15 +143,28 @@ def newest(folder: DataDir) -> bytes | None:
     except FileNotFoundError:
         found = []
     else:
-        copy = _copy(files)
-        found = [*_manifests(files), *([] if copy is None else [copy])]
+        copy = copy_in(files)
+        found = [*(table for table, _ in _manifests(files)), *([] if copy is None else [copy])]
     for log in (folder, *folder.aside()):
         if (table := _in_log(log).get(0)) is not None:
             found.append(table)
     return max(found, key=lambda table: (voters_in(table) or ((-1, 0),))[0], default=None)
 
 
-def _manifests(files: Files) -> Iterator[bytes]:
+def signature_of(folder: DataDir) -> str:
+    """Returns the signature of the cluster whose data is in a directory, or "" if none can be read."""
+    for log in (folder, *reversed(folder.aside())):
+        if (found := _recovered(log)) is None:
+            continue
+        for index in range(found.legible):
+            _, type_, _, _, body = found.record(index)
+            if type_ == FORMATION:
+                return "{:016x}{:016x}".format(*struct.unpack_from("<QQ", body))
+    return next((signature.hex() for _, signature in _manifests(folder.files())), "")
+
+
+def _manifests(files: Files) -> Iterator[tuple[bytes, bytes]]:
+    """Yields the table of members and the signature of each checkpoint."""
     for name in files.names():
         if not re.fullmatch("[0-9a-f]{16}[.]manifest", name):
             continue  # the manifests of other groups have other members
@@ -159,17 +173,22 @@ def _manifests(files: Files) -> Iterator[bytes]:
             continue
         table = data[MANIFEST.size :][: MANIFEST.unpack_from(data)[7]]
         if voters_in(table) is not None:
-            yield table
+            yield table, MANIFEST.unpack_from(data)[-1]
 
 
 def _in_log(folder: DataDir) -> dict[int, bytes]:
     """Returns the table of members of each group after the last undamaged record of a log. The result is empty if the
     disk cannot read the log."""
+    found = _recovered(folder)
+    return {} if found is None else _logged(found)
+
+
+def _recovered(folder: DataDir) -> Recovered | None:
     numbers = folder.segments()
     try:
-        return _logged(recover(zip(numbers, folder.views([f"{n:016x}.seg" for n in numbers]), strict=True)))
+        return recover(zip(numbers, folder.views([f"{n:016x}.seg" for n in numbers]), strict=True))
     except DamagedLog:
-        return {}
+        return None
 
 
 def _logged(found: Recovered) -> dict[int, bytes]:

@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from typing import Final, Literal
 
 from paxos.config import MAX_MEMBERS, address_text, member_id, parse_address, reachable_from
-from paxos.errors import ConfigError, MembershipRefused
+from paxos.errors import WAS_REMOVED, ConfigError, MembershipRefused
 
 __all__ = [
     "ALPHA",
@@ -296,6 +296,7 @@ class ChangeKind(enum.IntEnum):
     REPLACE = 5
     PROMOTE = 6
     MOVE = 7
+    JOIN = 8
 
 
 @dataclass(frozen=True, slots=True)
@@ -317,7 +318,7 @@ class MembershipChange:
     ) -> MembershipChange:
         """Creates a change. Raises ConfigError if an id, the address or the list of groups is not valid."""
         other = member_id(other) if kind is ChangeKind.REPLACE else 0
-        located = kind in (ChangeKind.ADD, ChangeKind.ADD_FOLLOWER, ChangeKind.REPLACE, ChangeKind.MOVE)
+        located = kind not in (ChangeKind.REMOVE, ChangeKind.REMOVE_FORCED, ChangeKind.PROMOTE)
         return cls(kind, member_id(node_id), other, member_address(address) if located else "", _group_names(give_up))
 
     def __str__(self) -> str:
@@ -327,6 +328,7 @@ class MembershipChange:
             ChangeKind.PROMOTE: "promoting",
             ChangeKind.MOVE: "moving",
             ChangeKind.ADD: "adding",
+            ChangeKind.JOIN: "adding",
             ChangeKind.ADD_FOLLOWER: "adding",
         }
         return f"{word.get(self.kind, 'removing')} node {self.node_id}"
@@ -384,6 +386,8 @@ class ClusterView:
     """The master itself, and all nodes that are connected to it."""
     seen: bool = False
     """True if the master or the requesting node knows that the node to be removed was a member."""
+    removed: Collection[int] = ()
+    """The ids that were removed at any time."""
 
     def address(self, row: Row) -> str:
         """Returns the address at which the master looks for a member, or ""."""
@@ -400,6 +404,8 @@ def judge(table: Table, change: MembershipChange, situation: ClusterView) -> Tab
     if change.kind is ChangeKind.PROMOTE:
         return _promote(table, change)
     _usable_address(table, change, situation)
+    if change.kind is ChangeKind.JOIN:
+        return _join(table, change, situation)
     if change.kind is ChangeKind.REPLACE:
         return _replace(table, change, situation)
     return (_move if change.kind is ChangeKind.MOVE else _add)(table, change, situation)
@@ -479,6 +485,20 @@ def _add(table: Table, change: MembershipChange, situation: ClusterView) -> Tabl
         )
     if not follower and row.role == FOLLOWER:
         raise MembershipRefused(f"node {row.node} is a follower: use promote to give it a vote")
+    return None
+
+
+def _join(table: Table, change: MembershipChange, situation: ClusterView) -> Table | None:
+    """A node asks for itself. It changes no row that is there, and it does not undo a removal (rule 62)."""
+    node, row = change.node_id, table.find(change.node_id)
+    if node in situation.removed if row is None else row.role == LEAVING:
+        raise MembershipRefused(
+            f"node {node} {WAS_REMOVED}, so it does not join by itself. To let it join again: "
+            f"paxos member add {node} {change.address}"
+        )
+    if row is None:
+        return _add(table, change, situation)
+    _at_the_address(row, change.address, situation)
     return None
 
 

@@ -40,6 +40,7 @@ from paxos.members.membership import (
     MembershipChange,
     Table,
     judge,
+    true_from,
 )
 from paxos.members.own_place import OwnPlace
 from paxos.tasks.completion import Completion, nanoseconds
@@ -99,6 +100,12 @@ class OtherGroups(Protocol):
 
     def leave(self, node: int, instead: int) -> bool:
         """Notes that ``instead`` takes the place of ``node`` in all groups. Returns whether this is chosen."""
+
+    def removed(self, as_of: int) -> Collection[int] | None:
+        """Returns the ids that were removed, or None if this node has not applied all instances below ``as_of``."""
+
+    def note_removal(self, node: int) -> bool:
+        """Notes that a node is removed. Returns whether this is chosen."""
 
     def forgotten(self, node: int) -> bool:
         """Whether the groups have forgotten an earlier member with this id. If not, asks them to forget it."""
@@ -319,6 +326,9 @@ class MembershipChanges:
             request.seen = request.seen or table.find(request.change.goes) is not None
             change = request.change
             row = table.find(change.node_id)
+            removed = self._groups.removed(true_from(data)) if change.kind is ChangeKind.JOIN and row is None else ()
+            if removed is None:
+                continue  # the engine may know of a removal whose record is not applied yet
             comes = not change.removes if row is None else row.departing and change.kind is ChangeKind.PROMOTE
             if comes and not self._groups.forgotten(change.node_id):
                 continue  # otherwise the groups would also let the new member go
@@ -330,7 +340,7 @@ class MembershipChanges:
                     continue
                 change = MembershipChange(ChangeKind.ADD, change.node_id, 0, change.address)
             try:
-                wanted = judge(table, change, ClusterView(self._addresses, reached, request.seen))
+                wanted = judge(table, change, ClusterView(self._addresses, reached, request.seen, removed))
             except MembershipRefused as error:
                 self._answer(node, ChangeRefused(number, str(error).encode()))
                 continue
@@ -343,6 +353,8 @@ class MembershipChanges:
                 if change.kind is ChangeKind.REMOVE_FORCED or row.departing or not self._groups.overdue(row.node):
                     continue
                 wanted = table.with_departing(row)  # a group that cannot go on must hold up only itself
+            if change.goes and not self._groups.note_removal(change.goes):
+                continue  # otherwise the node could join again by itself
             if not busy:
                 busy = True
                 self._order(wanted, change, now)

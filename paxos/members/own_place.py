@@ -78,7 +78,7 @@ class OwnPlace:
             "removed",
             "node %d has been removed from the cluster: stop it. Keep its data directory until you have checked that "
             "the cluster works without it. To use this machine in the cluster again, add the node, and start it with "
-            "a new data directory",
+            "a new data directory. With the option join=, it may also start with this directory",
             self._node_id,
         )
 

@@ -18,7 +18,8 @@ class Engine(NodeEngine):
     ``addresses``. ``options`` are those of ``_configure`` in ``engine/_node_engine.pyx``.
 
     With ``credentials``, the engine talks only TLS, unless it is ``insecure``. If ``refuse_new`` is given and the directory
-    has never belonged to a cluster, the constructor raises ConfigError with this text.
+    has never belonged to a cluster, the constructor raises ConfigError with this text. With ``joins``, the node forms no
+    cluster.
 
     The constructor raises ConfigError (for a wrong option or address, or a port in use), DirectoryInUse,
     WrongDirectory, DamagedLog or StorageError. If a log write fails later, the process ends with status 74 and a
@@ -40,6 +41,7 @@ class Engine(NodeEngine):
         credentials: Credentials | None = None,
         insecure: bool = False,
         refuse_new: str | None = None,
+        joins: bool = False,
         spin_ns: int = 0,
         wake_every_ns: int = ...,
         gather_ns: int = ...,

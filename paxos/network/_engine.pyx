@@ -100,7 +100,7 @@ cdef class Engine(NodeEngine):
             raise OSError("no eventfd or mutex can be made")
 
     def __init__(self, directory, node_id, addresses, *, bind=None, segment_size=64 << 20, direct=True, quarantine=True,
-                 credentials=None, insecure=False, refuse_new=None, spin_ns=0, wake_every_ns=2_000_000,
+                 credentials=None, insecure=False, refuse_new=None, joins=False, spin_ns=0, wake_every_ns=2_000_000,
                  gather_ns=1_000_000, **options):
         if self.log is not None or self.stopped:
             raise RuntimeError("an Engine can be opened only once")
@@ -122,6 +122,8 @@ cdef class Engine(NodeEngine):
             if refuse_new is not None and self.host.formation.state == STATE_EMPTY and not self.host.formation.lost:
                 raise ConfigError(refuse_new)
             where_found = "" if listens_only else book[node_id]
+            if joins:
+                self.host.formation.empty = 0       # so this node takes part in no formation (rule 9)
             sock = listen(node_id, where, named)
             self.open_net(book, sock, where_found, credentials, insecure)
             with nogil:
@@ -181,7 +183,7 @@ cdef class Engine(NodeEngine):
         members = sorted([net.peers[i].node for i in range(net.peer_count) if net.peers[i].node != 0])
         # The engine's thread is not running yet, so this thread may write to its queue.
         for said in doubts(h.options.node, {node: parse_address(address) for node, address in book.items()}, listening,
-                           h.formation.state == STATE_FORMED):
+                           h.formation.state == STATE_FORMED or not h.formation.empty):
             text = said.encode()
             queues_log(&h.queues, 30, text)
         if len(members) == 1 and h.options.priority == 0:

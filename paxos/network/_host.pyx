@@ -18,7 +18,7 @@ from paxos.network._sockets cimport IPPROTO_TCP, getsockopt, socklen_t
 from paxos.engine._busy cimport busy_wake
 from paxos.protocol._election cimport election_start
 from paxos.protocol._replica cimport ROLE_ASKING
-from paxos.engine._queues cimport Status, clock_now, queues_log, queues_sleep
+from paxos.engine._queues cimport Status, clock_now, queues_log, queues_peer_message, queues_room, queues_sleep
 from paxos.protocol._formation cimport (
     Formation, HELLO_FRAME, HELLO_NEWER, MEMBERS_FRAME, REFUSE_NONE, REFUSE_NOT_FOR_ME, REFUSE_NOT_MEMBER,
     REFUSE_NO_VERSION, REFUSE_OLD_COPY, REFUSE_OTHER_CLUSTER, REFUSE_OTHER_CONFIG, REFUSE_OTHER_INCARNATION, STATE_FORMED,
@@ -41,8 +41,8 @@ from paxos.engine._round cimport (
 )
 from paxos.engine._state cimport Group, Host, arrays_ahead, group_ahead, group_of
 from paxos.protocol._types cimport (
-    FRAME_HELLO, FRAME_MEMBERS, FRAME_PIECE, FRAME_REFUSE, Frame, Hello, MAX_MEMBERS, Member, Membership, NOWHERE,
-    PromiseValue, Refuse, Value, WIRE_OLDEST, WIRE_VERSION, bit,
+    FRAME_HELLO, FRAME_MEMBERS, FRAME_PEER_MESSAGE, FRAME_PIECE, FRAME_REFUSE, Frame, Hello, MAX_MEMBERS, Member, Membership,
+    NOWHERE, PromiseValue, Refuse, Value, WIRE_OLDEST, WIRE_VERSION, bit, value_new, value_unref,
 )
 
 cdef extern from "<unistd.h>" nogil:
@@ -103,10 +103,26 @@ cdef void _report(void *context, Status *s) noexcept nogil:
     memcpy(s.refused, net.refused, sizeof(s.refused))
 
 
+cdef void _send(void *context, uint32_t peers, const uint8_t *head, size_t size, Value *value) noexcept nogil:
+    """Sends a frame. A PEER_MESSAGE for no peer goes to all nodes that ask to join. Each of them picks its own answer."""
+    cdef Net *net = <Net *>context
+    cdef Conn *conn
+    cdef uint32_t i
+    if peers != 0:
+        net_send(context, peers, head, size, value)
+    elif value != NULL and head[13] == FRAME_PEER_MESSAGE:      # the type; `head` may be unaligned
+        i = net.accepted_count
+        while i:
+            i -= 1                  # the last connection moves to the place of one that ends
+            conn = net.accepted[i]
+            if conn.state == CONN_OPEN and conn.node == 0 and net_hello(net, conn, conn.version, head, size):
+                net_hello(net, conn, conn.version, value.data, value.size)
+
+
 cdef void native_init(Native *n) noexcept nogil:
     n.host.hooks.fatal = fatal
     n.host.link.context = &n.net
-    n.host.link.send = net_send
+    n.host.link.send = _send
     n.host.link.flush = net_flush
     n.host.link.connected = net_connected
     n.host.link.waiting = _waiting
@@ -126,7 +142,12 @@ cdef void refuse(Native *n, Conn *conn, int reason, const Frame *frame) noexcept
     cdef size_t size
     memset(&body, 0, sizeof(body))
     body.reason = <uint32_t>reason
-    if reason == REFUSE_NOT_FOR_ME:
+    if reason == REFUSE_NOT_FOR_ME and hello.to == 0:
+        snprintf(text, sizeof(text), "node %u has not formed or joined a cluster yet", h.options.node)
+    elif reason == REFUSE_NOT_MEMBER and hello.to == 0:
+        snprintf(text, sizeof(text), "node %u lets no node join without TLS. Give all nodes secret= or tls=. If you trust "
+                 "the whole network, give the members insecure=True or --insecure", h.options.node)
+    elif reason == REFUSE_NOT_FOR_ME:
         snprintf(text, sizeof(text), "this is node %u: compare the cluster= settings", h.options.node)
     elif reason == REFUSE_OTHER_CLUSTER:
         snprintf(text, sizeof(text), "node %u belongs to another cluster", h.options.node)
@@ -214,12 +235,44 @@ cdef bint may_introduce(const Native *n, const Conn *conn) noexcept nogil:
             or (n.host.groups[0].replica != NULL and membership_alone(n.host.groups[0].replica)))
 
 
+cdef void asked_to_join(Native *n, Conn *conn, const Frame *frame) noexcept nogil:
+    """Handles a HELLO for any member. Python gets it as the message AskToJoin, and answers on this connection.
+
+    The connection belongs to no node. So the sender can send nothing else, and cannot disturb a member with its id.
+    """
+    cdef const Hello *hello = <const Hello *>(frame + 1)
+    cdef Value *message
+    cdef size_t size = strlen(hello.address)
+    if conn.tls == NULL and not n.net.insecure:
+        refuse(n, conn, REFUSE_NOT_MEMBER, frame)
+    elif formation_version(hello) == 0:
+        refuse(n, conn, REFUSE_NO_VERSION, frame)
+    elif n.host.formation.state != STATE_FORMED:
+        refuse(n, conn, REFUSE_NOT_FOR_ME, frame)
+    elif hello.state == STATE_FORMED and not formation_kin(&n.host.formation, frame):
+        refuse(n, conn, REFUSE_OTHER_CLUSTER, frame)
+    elif queues_room(&n.host.queues):
+        net_stranger(&n.net, conn, 0)
+        message = value_new(0, 0, <uint32_t>(13 + size))
+        memcpy(message.data, b"\222\251AskToJoin\331", 12)     # MessagePack: the name, and a text of up to 255 bytes
+        message.data[12] = <uint8_t>size
+        memcpy(message.data + 13, hello.address, size)
+        queues_peer_message(&n.host.queues, 0, frame.sender, message)
+        value_unref(message)
+
+
 cdef void receive(Native *n, Conn *conn, const Frame *frame) noexcept nogil:
     cdef Host *h = &n.host
     cdef Net *net = &n.net
     cdef int reason, taken
     cdef int index
+    if conn.state == CONN_OPEN and conn.node == 0:      # the sender has asked to join
+        net_refuse(net, conn, REASON_NOT_MEMBER, NULL, 0)
+        return
     if frame.type == FRAME_HELLO:
+        if conn.state == CONN_HANDSHAKE and (<const Hello *>(frame + 1)).to == 0:
+            asked_to_join(n, conn, frame)
+            return
         conn.inc_hi = frame.inc_hi
         conn.inc_lo = frame.inc_lo
         reason = round_hello(h, frame)
@@ -453,6 +506,8 @@ cdef void tell_missing(Native *n) noexcept nogil:
     cdef uint32_t i
     if f.state == STATE_FORMED or f.met_formed or not missing:
         return
+    if f.state != STATE_FORMING and not f.lost and not f.empty & bit(f.self):
+        return                      # with the option `join`, this node forms no cluster
     if net.waits_since == 0:
         net.waits_since = net.now
     if (net.now - net.waits_since < 2 * <int64_t>SECOND

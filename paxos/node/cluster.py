@@ -13,6 +13,7 @@ from paxos.config import voter_ids
 from paxos.errors import ConfigError, GroupRefused, NotAvailable, OutcomeUnknown, PaxosError, UnknownGroup
 from paxos.group.group import Group
 from paxos.group.state import State
+from paxos.members.admission import admit_nodes
 from paxos.members.group_members import staying_voters
 from paxos.members.members_copy import keep_copy
 from paxos.members.membership_changes import MembershipChanges
@@ -83,6 +84,7 @@ class Cluster:
             first.engine, first.peers, first.tasks, tasks, first.mastership, first.members, place, self.steps,
             addresses, lambda: first.error is not None,
         )  # fmt: skip
+        admit_nodes(first.engine, first.peers, tasks, self.changes, addresses)
         self._drops = Drops(groups, tasks)
         self._reporting: Task | None = None
         self._old_below = (

@@ -21,7 +21,7 @@ from paxos.members.membership import LEAVING, VOTER, Table, node_names
 from paxos.members.waiting import waits_for
 from paxos.status import GroupInfo
 from paxos.system.group_table import GroupRow, GroupTable
-from paxos.system.records import NodeJoining, NodeLeaving, ReportVoters, SetHosts
+from paxos.system.records import NodeJoining, NodeLeaving, NodeRemoved, ReportVoters, SetHosts
 from paxos.tasks.completion import NOBODY
 
 __all__ = ["MemberSteps"]
@@ -259,6 +259,16 @@ class MemberSteps:
             return True
         self.propose_once(NodeLeaving(node, instead).encode())
         return False
+
+    def removed(self, as_of: int) -> Collection[int] | None:
+        """Returns the ids that were removed, or None if the table of groups lacks an instance below ``as_of``."""
+        return self._table.removed if self._first.applier.table_applied + 1 >= as_of else None
+
+    def note_removal(self, node: int) -> bool:
+        """Notes that a node is removed. Returns whether this is chosen."""
+        if node not in self._table.removed:
+            self.propose_once(NodeRemoved(node).encode())
+        return node in self._table.removed
 
     def forgotten(self, node: int) -> bool:
         """Whether the groups have forgotten an earlier member with this id. If not, asks them to forget it."""

@@ -18,7 +18,16 @@ from paxos.checkpoints.mirror import refuse_in_child
 from paxos.checkpoints.policy import CheckpointPolicy
 from paxos.checkpoints.same_code import loaded_code
 from paxos.children import open_standard_streams
-from paxos.config import BOUNDS, Options, address_text, engine_options, parse_address, parse_cluster, unprotected
+from paxos.config import (
+    BOUNDS,
+    Options,
+    address_text,
+    engine_options,
+    own_name_known,
+    parse_address,
+    parse_cluster,
+    unprotected,
+)
 from paxos.engine._node_engine import GroupEngine
 from paxos.errors import ConfigError
 from paxos.group.own_thread import WorkerThreads
@@ -28,15 +37,40 @@ from paxos.network._engine import Engine
 from paxos.network.credentials import Sources
 from paxos.node.assemble import assemble
 from paxos.node.certificates import Certificates
+from paxos.node.joining import has_place, joined_addresses
 from paxos.node.kinds import Kinds
 from paxos.node.platform import Platform
 from paxos.node.runtime import NodeRuntime
 from paxos.tasks.background import Background, Threads
 
-__all__ = ["open_node"]
+__all__ = ["may_open", "open_node"]
 
 #: Size of the segment that the largest value of any node needs, in bytes.
 LARGEST_FILE: Final = int(BOUNDS["max_value"].most) + (128 << 10)
+
+
+def may_open(
+    path: str | os.PathLike[str],
+    node_id: int,
+    cluster: Mapping[int, str],
+    bind: str | None,
+    options: Options,
+    attempts: int,
+) -> bool:
+    """Returns whether the node's name resolves, and whether a node with ``join`` has a place. If not, ask again in a second.
+
+    This function blocks. ``attempts`` counts the earlier calls.
+    """
+    if not own_name_known(node_id, cluster, bind, attempts):
+        return False
+    if options.join is None:
+        return True
+    refuse_in_child()
+    _check_surroundings(path, options)
+    book = parse_cluster(node_id, cluster)
+    if (danger := unprotected(book | {0: parse_address(options.join)}, bind, options)) is not None:
+        raise ConfigError(danger)
+    return has_place(path, node_id, book[node_id], bind, options, tell=attempts % 20 == 0)
 
 
 def open_node(
@@ -57,13 +91,13 @@ def open_node(
     refuse_in_child()
     code = loaded_code() if options.mirror else None
     _check_surroundings(path, options)
-    book = parse_cluster(node_id, cluster)
+    book = joined_addresses(path) | parse_cluster(node_id, cluster)
     sources, danger = Sources(options), unprotected(book, bind, options)
     credentials = sources.read()
     engine = Engine(
         os.fspath(path), node_id, book, bind=parse_address(bind) if bind is not None else None,
         credentials=credentials, insecure=options.insecure, refuse_new=danger, spin_ns=int(options.spin * 1e9),
-        **engine_options(options),
+        joins=options.join is not None, **engine_options(options),
     )  # fmt: skip
     threads = Threads(engine.group(0).poke)
     workers = WorkerThreads(threads)

@@ -10,7 +10,8 @@ cluster is formed.
 
 **Lost logs.** A node reports LOST instead of EMPTY if its damaged log was set aside, or if it has checkpoints but no
 log. Such a node forms no new cluster. Otherwise, nodes that have all lost their logs would replace the old cluster by a
-new, empty one. Only an operator may decide to start a new cluster.
+new, empty one. Only an operator may decide to start a new cluster. A node with the option `join` reports LOST, too: its
+host clears its bit in `empty`.
 
 **Joining.** An empty node may find that the other nodes already have a cluster. The empty node has a new incarnation,
 so it is not a member yet, even if a member has the same node id. It sends JOIN, gets the signature and the members in a
@@ -196,7 +197,7 @@ cdef void formation_hello(Formation *f, uint32_t node, uint8_t *out) noexcept no
     hello.to = node
     hello.restart_count = f.restart_count
     hello.config = f.config_crc
-    if f.state == STATE_EMPTY and f.lost:
+    if f.state == STATE_EMPTY and not f.empty & bit(f.self):
         hello.state = STATE_LOST
     # This node mentions a formation only after the formation record is durable here.
     if f.state != STATE_EMPTY and f.durable >= f.record:

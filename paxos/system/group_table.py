@@ -121,6 +121,7 @@ class _Saved(msgspec.Struct):
     rows: list[GroupRow]
     dropping: list[int]
     dropped_epoch: int
+    removed: list[int] = []
 
 
 #: Gets a kind without groups, the voters of its first group, all nodes that know the kind, and the node that makes the group.
@@ -148,6 +149,8 @@ class GroupTable:
         self.kinds: dict[int, tuple[str, ...]] = {}
         #: The nodes that are to leave the cluster, each with the node that takes its place (0: none).
         self.leaving: dict[int, int] = {}
+        #: The ids whose removal has begun at any time. Such an id does not join by itself.
+        self.removed: set[int] = set()
         #: The id of the next group. All groups with lower ids were made, and perhaps dropped.
         self.next_id = 1
         #: For each group whose voters have changed: the version of its table of members, as its master has last reported.
@@ -181,7 +184,7 @@ class GroupTable:
 
     @property
     def unused(self) -> bool:
-        """Whether no record has ever changed the table."""
+        """Whether no record about groups has ever changed the table."""
         return self.newest == 0 and not self.kinds and not self.leaving
 
     def was_dropped(self, group: int) -> bool:
@@ -210,6 +213,9 @@ class GroupTable:
                 return GroupAnswer()
             case r.NodeLeaving():
                 return self._note_leaving(instance, record.node, record.instead)
+            case r.NodeRemoved():
+                self.removed.add(record.node)
+                return GroupAnswer()
             case r.SetHosts():
                 return self._set_hosts(record.group, record.hosts, record.placement)
             case r.SetVoters():
@@ -358,6 +364,7 @@ class GroupTable:
             rows,
             list(self.dropping),
             self._dropped_epoch,
+            sorted(self.removed),
         )
         writer.write(bytes([VERSION]) + msgspec.json.encode(saved))
 
@@ -373,3 +380,4 @@ class GroupTable:
         self.dropping, self._dropped_epoch = dict.fromkeys(saved.dropping), saved.dropped_epoch
         self.kinds, self.leaving, self.versions = saved.kinds, saved.leaving, saved.versions
         self.joining, self.next_id, self._left = saved.joining, saved.next_id, saved.left
+        self.removed = set(saved.removed)

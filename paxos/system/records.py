@@ -404,6 +404,12 @@ class NodeLeaving(TableRecord, frozen=True):
     """The node that takes its place. 0: no node does. None: ``node`` has left, or it stays."""
 
 
+class NodeRemoved(TableRecord, frozen=True):
+    """Comes before the change that removes or replaces a node. From now on, only an operator can add this id."""
+
+    node: int
+
+
 class SetHosts(TableRecord, frozen=True):
     """Names the nodes that hold a group from now on, in ascending order."""
 
@@ -443,7 +449,7 @@ class ReportVoters(TableRecord, frozen=True):
 _Rare = (
     Knows | Raise | Lifetime | ResetTime | Skip | Seal | BeginDrop | NewEpoch
     | CreateGroup | DropGroup | KnownKinds | NodeLeaving | SetHosts | SetVoters | NodeJoining | ReportVoters | Check
-    | Bind | KeyLimit | EventLimit
+    | Bind | KeyLimit | EventLimit | NodeRemoved
 )  # fmt: skip
 Record = Stamp | KeyedCalls | Calls | ValuePart | JoinParts | AbandonKey | _Rare
 

@@ -153,7 +153,8 @@ class SystemMachine(StateMachine):
                 self.agreed.raise_epoch(record.least, record.parent)
                 return DONE
             case r.TableRecord() if self.table is not None:
-                self.agreed.note_use()
+                if not isinstance(record, r.NodeRemoved):  # a removal does not wait for the schemas
+                    self.agreed.note_use()
                 return self.table.change(instance, record, self.agreed.begin_kind)
         return MALFORMED
 

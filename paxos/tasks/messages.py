@@ -173,6 +173,22 @@ class ChangeRefused(Message, frozen=True):
     reason: Data  # UTF-8; show it only through ``text_of_peer``
 
 
+class AskToJoin(Message, frozen=True):
+    """The engine makes this message from the HELLO of a node with the option ``join``."""
+
+    address: Text
+
+
+class JoinAnswer(Message, frozen=True):
+    node: U32
+    address: Text
+    reason: Data  # why the node has no place; empty: it has one. UTF-8; show it only through ``text_of_peer``
+    final: bool  # whether the same question would get the same answer
+    signature: Annotated[str, Meta(pattern=r"\A([0-9a-f]{32})?\Z")] = ""
+    version: U32 = 0  # of the members
+    addresses: Annotated[dict[U32, Text], Meta(max_length=31)] = {}
+
+
 class AskMembers(Message, frozen=True):
     """Asks for the members of a group."""
 
@@ -244,7 +260,7 @@ class Facts(Message, frozen=True):
 ALL: Final = (
     AskOffer, Offer, AskManifestPart, ManifestPart, AskPiece, Piece, AskChain, Chain, ResultChecksums, AskSkip, SkipReply,
     RequestChange, ChangeDone, ChangeRefused, AskMembers, MemberTable, AskReport, Report, SpareMe, AskCopy, CopyPart,
-    AskResults, Objection, AskFacts, Facts,
+    AskResults, Objection, AskToJoin, JoinAnswer, AskFacts, Facts,
 )  # fmt: skip
 #: The messages that need no state machine. A group handles them also while a method of its state machines hangs.
 WITHOUT_STATE: Final = (

@@ -119,6 +119,8 @@ def _options(options: NodeOptions) -> Options:
                 f"option {name}=: other processes cannot reach a simulated node, so omit this option in a simulation. "
                 "cluster.connect() returns a client"
             )
+    if options.get("join"):
+        raise ConfigError("option join=: simulated nodes have no addresses to ask at. Add the node with admin.add()")
     checked = Options.make(**options)
     if "log_budget" in options:
         return checked

@@ -170,7 +170,7 @@ def test_a_group_that_hangs_follows_a_replacement_and_can_be_dropped(method: str
         await sim.node(1).admin.replace(3, 4, "node4:1", timeout=30)
         await sim.start(4)
         await sim.until(lambda: [group.voters for group in sim.node(1).groups().result()] == [(1, 2, 4)] * 2)
-        await sim.until(lambda: sim.node(1).members().result().voters == (1, 2, 4))
+        await sim.until(lambda: sim.node(1).members().result().ids == (1, 2, 4))  # until then, node 2 is needed
         await sim.crash(2)
         await sim.until(lambda: sim.node(1).master().result() and sim.node(1).master().result().node_id != 2)  # type: ignore[union-attr]
         await sim.node(1).drop_group("shop", timeout=30)

@@ -19,7 +19,7 @@ from frames import BALLOT, membership
 from leftovers import BASE, Leftovers, digest
 from nodes import DEADLINE, SMALL, Journal, book, flip, until
 from paxos.engine._replay import voters_in
-from paxos.engine.known_members import Others, _copy, decide, keep, newest, others_of, save
+from paxos.engine.known_members import Others, copy_in, decide, keep, newest, others_of, save
 from paxos.log._data_dir import DataDir
 from paxos.log.quarantine_mark import NONE_WRONG
 from paxos.members.members_copy import keep_copy
@@ -159,7 +159,7 @@ def test_the_last_voter_of_a_shrunk_cluster_changes_nothing(tmp_path: Path, loss
         await until(lambda: c.nodes[1].members().result().ids == (1,), "node 1 is the only member")
         folder = DataDir(c.path / "1")
         await until(
-            lambda: (voters_in(_copy(folder.files()) or b"") or (0, []))[1] == [1],
+            lambda: (voters_in(copy_in(folder.files()) or b"") or (0, []))[1] == [1],
             "the copy names node 1 as the only voter",
         )
         await c.close()

@@ -34,6 +34,7 @@ def arguments(section: str, id_: int) -> str:
         return Template(re.findall(r"ExecStart=\S+ (.*)", unit)[0]).substitute(values, NODE_ID=id_)
     pods = next(yaml.safe_load_all((TOP / "examples/kubernetes/paxos.yaml").read_text()))
     line = " ".join(pods["spec"]["template"]["spec"]["containers"][0]["args"]).replace("$(NODE_ID)", str(id_))
+    line = line.replace("$(JOIN)", "")
     return re.sub(r"paxos-(\d)\.\$\(DOMAIN\)", r"10.0.0.\1", line).replace("mount=/var/lib/paxos", "mount=/")
 
 

@@ -1,0 +1,210 @@
+"""The option ``join``: before its engine opens, a node asks any member for a place and for the addresses of the others.
+
+The member adds the node as ``add`` would, see :mod:`paxos.members.admission`. The node then starts like any added node (rule 63).
+"""
+
+from __future__ import annotations
+
+import os
+import socket
+from collections.abc import Iterable
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from paxos.alarm import text_of_peer
+from paxos.config import Options, address_text, parse_address
+from paxos.engine.known_members import copy_in, newest, signature_of
+from paxos.errors import ConfigError, MembershipRefused, StorageError
+from paxos.log._data_dir import DataDir, sync_directory
+from paxos.logs import logger
+from paxos.members.membership import Table, member_address
+from paxos.network._asking import ask
+from paxos.network.credentials import Credentials, Sources
+from paxos.tasks.messages import JoinAnswer, decode
+
+__all__ = ["has_place", "joined_addresses"]
+
+#: Seconds for a connection, and then for the answer. A member closes the connection after 5 s.
+CONNECT_WITHIN: Final = 2.0
+ANSWER_WITHIN: Final = 4.0
+#: Reasons in a REFUSE frame.
+NOT_FORMED, OTHER_CLUSTER = 1, 2
+#: All that a node keeps in its data directory. The log is last, because opening the directory makes a missing one.
+DATA: Final = ("state", "set-aside", "group-[0-9]*", "snapshot", "restored", "quarantine", "checkpoints", "log")
+
+
+class _Joined(msgspec.Struct):
+    """The file ``joined``. The table of members has no addresses of the nodes that have formed the cluster."""
+
+    signature: str = ""
+    addresses: dict[int, str] = {}
+
+
+def joined_addresses(path: str | os.PathLike[str]) -> dict[int, tuple[str, int]]:
+    """Returns the addresses that a node has got when it joined."""
+    return {node: parse_address(address) for node, address in _read(Path(path)).addresses.items()}
+
+
+def has_place(
+    path: str | os.PathLike[str], node: int, own: tuple[str, int], bind: str | None, options: Options, tell: bool
+) -> bool:
+    """Returns whether the node may open. If it has no place yet, asks for one. ``own`` is its address in ``cluster=``.
+
+    False: no member has answered, and ``tell`` logs why. Raises MembershipRefused, ConfigError or StorageError.
+    """
+    assert options.join is not None
+    folder, top = DataDir(os.fspath(path)), Path(path)
+    try:
+        folder.open()
+        if (top / "removed/moving").exists():
+            _set_aside(top)
+            return False  # the next call opens the new directory
+        joined, copy = _read(top), copy_in(folder.files())
+        table = Table.decode(copy) if copy else Table()
+        if (row := table.find(node)) is None or not (row.inc_hi or row.inc_lo):
+            table = Table.decode(data) if (data := newest(folder)) else Table()  # this reads the whole log
+            row = table.find(node)
+        # Only a log that has been a member makes a copy. If the row has no incarnation now, the id was added again.
+        if row is not None and (row.inc_hi or row.inc_lo or copy is None):
+            present = {each.node for each in table.rows if each.address in ("", joined.addresses.get(each.node))}
+            if joined.addresses.keys() - present:
+                _write(top, _Joined(joined.signature, {n: at for n, at in joined.addresses.items() if n in present}))
+            return True
+        _check_port(own if bind is None else parse_address(bind))
+        signature = signature_of(folder) or joined.signature
+        places = [options.join, *joined.addresses.values(), *(each.address for each in table.rows if each.address)]
+        answer = _ask_all(places, node, member_address(address_text(*own)), signature, options, tell)
+        if answer is None or answer.version < table.version:  # an older table may be from before the removal
+            return False
+        _write(top, _Joined(answer.signature, {n: at for n, at in answer.addresses.items() if n != node}))
+        if table.rows:
+            _set_aside(top)
+        return True
+    except OSError as error:
+        raise StorageError(f"node {node} cannot use {top} to join: {error}") from error
+    finally:
+        folder.close()
+
+
+def _check_port(address: tuple[str, int]) -> None:
+    """The cluster must not add a node that cannot start."""
+    problem = None
+    try:
+        for family, _, _, _, where in socket.getaddrinfo(*address, type=socket.SOCK_STREAM):
+            try:
+                return socket.create_server(where, family=family).close()
+            except OSError as error:
+                problem = problem or error
+    except OSError as error:
+        problem = error
+    raise ConfigError(f"this node cannot listen on {address_text(*address)}: {problem}. Correct cluster= or bind=")
+
+
+def _ask_all(
+    places: Iterable[str], node: int, address: str, signature: str, options: Options, tell: bool
+) -> JoinAnswer | None:
+    """Asks at each IP address of each place, until a member decides. A name may also lead to strangers."""
+    credentials, silent = Sources(options).read(), []
+    refusals: list[Exception] = []
+    hopeful = False  # whether a member may be at an address that has given no final answer
+    for place in dict.fromkeys(places):
+        try:
+            found = socket.getaddrinfo(*parse_address(place), type=socket.SOCK_STREAM)
+        except OSError as error:
+            silent.append(f"{place}: {error}")
+            continue
+        for family, _, _, _, where in found:
+            question = partial(_ask, family, where, node, address, signature)
+            try:
+                try:
+                    answer = question(credentials)
+                except (EOFError, ConnectionResetError):
+                    if credentials is None or not options.insecure:
+                        raise
+                    answer = question(None)
+            except (EOFError, ConnectionResetError):
+                silent.append(f"{place} closes the connection. Give this node the same secret= or tls= as the members")
+            except OSError as error:
+                silent.append(f"{place}: {error}")
+                hopeful |= not isinstance(error, ConnectionRefusedError)
+            except (ConfigError, MembershipRefused) as error:
+                silent.append(f"{place}: {error}")
+                refusals.append(type(error)(f"node {node} cannot join at {place}: {error}"))
+            else:
+                if answer.reason:
+                    raise MembershipRefused(f"node {node} cannot join at {place}: {text_of_peer(answer.reason)}")
+                return answer
+    if refusals and not hopeful:
+        raise refusals[0]
+    if tell:
+        logger.warning("node %d cannot join yet, and keeps trying: %s", node, "; ".join(silent))
+    return None
+
+
+def _ask(
+    family: int, where: tuple[object, ...], node: int, address: str, signature: str, credentials: Credentials | None
+) -> JoinAnswer:
+    """Asks one member. Raises OSError or EOFError if a later attempt may succeed."""
+
+    def take(reason: int, data: bytes) -> JoinAnswer | None:
+        if reason == OTHER_CLUSTER:
+            raise MembershipRefused(
+                f"{text_of_peer(data)} than the data directory of this node. Correct join=. To move the node to that "
+                "cluster, give it a new directory, and keep the old one"
+            )
+        if reason:
+            raise (OSError if reason == NOT_FORMED else MembershipRefused)(text_of_peer(data))
+        try:
+            answer = decode(data)
+        except ValueError as error:
+            raise OSError(f"its answer cannot be read: {error!r:.200}") from None
+        if not isinstance(answer, JoinAnswer) or (answer.node, answer.address) != (node, address):
+            return None
+        if not answer.final:
+            raise OSError(text_of_peer(answer.reason))
+        return answer
+
+    with socket.socket(family, socket.SOCK_STREAM) as sock:
+        sock.settimeout(CONNECT_WITHIN)
+        sock.connect(where)
+        return ask(sock, credentials, node, address, bytes.fromhex(signature), ANSWER_WITHIN, take)
+
+
+def _read(top: Path) -> _Joined:
+    try:
+        return msgspec.json.decode((top / "joined").read_bytes(), type=_Joined)
+    except FileNotFoundError:
+        return _Joined()
+    except (OSError, msgspec.DecodeError) as error:
+        raise StorageError(
+            f"{top / 'joined'} cannot be read: {error}. Move this file away, and name the other nodes in cluster="
+        ) from error
+
+
+def _write(top: Path, joined: _Joined) -> None:
+    with open(top / "joined.new", "wb") as file:
+        file.write(msgspec.json.encode(joined))
+        file.flush()
+        os.fsync(file.fileno())
+    os.replace(top / "joined.new", top / "joined")
+    sync_directory(top)
+
+
+def _set_aside(top: Path) -> None:
+    """Moves the data of a removed node into ``removed/``. After a crash, the next start goes on."""
+    moving = top / "removed/moving"
+    moving.mkdir(parents=True, exist_ok=True)
+    sync_directory(moving.parent)
+    sync_directory(top)
+    for entry in [entry for pattern in DATA for entry in top.glob(pattern)]:
+        if not (moving / entry.name).exists():
+            entry.rename(moving / entry.name)
+    sync_directory(moving)
+    sync_directory(top)
+    number = 1 + max((int(name) for name in os.listdir(moving.parent) if name.isdecimal()), default=0)
+    place = moving.rename(moving.with_name(f"{number:03d}"))
+    sync_directory(moving.parent)
+    logger.warning("this node joins again as a new incarnation. Its old data is in %s; nothing was deleted", place)

@@ -1,0 +1,274 @@
+"""The option ``join``: a node needs only the address of one member (rules 62 and 63)."""
+
+from __future__ import annotations
+
+import asyncio
+import io
+import re
+import socket
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import ExitStack, closing
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import paxos
+from calls import ask, finish, master_of
+from nodes import DEADLINE, Journal, book
+from paxos.children import environment
+from paxos.cli.certs import Authority
+from paxos.config import Options, parse_address
+from paxos.kv import KvStateMachine
+from paxos.kv.groups import KIND
+from paxos.members.membership import ChangeKind, Table
+from paxos.node.real import may_open
+from paxos.system.group_table import GroupTable
+from paxos.system.records import NodeRemoved
+from paxos.testing.cluster import Cluster
+from paxos.testing.workload import Registers
+from process_cluster import wait_until
+
+SECRET: dict[str, Any] = {"secret": bytes(32)}
+
+
+class Site:
+    """Real nodes. Each has only its own address in ``cluster=``."""
+
+    def __init__(self, path: Path, stack: ExitStack) -> None:
+        self.path, self.stack, self.at = path, stack, book(5)
+
+    def open(self, node: int, join: int = 0, folder: str = "", **options: Any) -> paxos.SyncNode:
+        given: dict[str, Any] = {"cluster": {node: self.at[node]}, "mirror": False, **(options or SECRET)}
+        given |= {"join": self.at[join]} if join else {}
+        opened = paxos.SyncNode.open(
+            self.path / (folder or str(node)), node_id=node, state_machine=Journal, kinds={"k": Journal}, **given
+        )
+        return self.stack.enter_context(opened)
+
+    def first(self, **options: Any) -> paxos.SyncNode:
+        node = self.open(1, **options)
+        node.execute(b"a", timeout=DEADLINE)
+        return node
+
+    def asks(self, node: int, join: int, **options: Any) -> bool:
+        checked = Options(join=self.at[join], **options)
+        return may_open(self.path / str(node), node, {node: self.at[node]}, None, checked, 0)
+
+    def files(self, folder: str) -> dict[str, bytes]:
+        top = self.path / folder
+        return {str(file.relative_to(top)): file.read_bytes() for file in top.glob("[lc]*/*")}
+
+
+@pytest.fixture
+def site(tmp_path: Path) -> Iterator[Site]:
+    with ExitStack() as stack:
+        yield Site(tmp_path, stack)
+
+
+def votes(node: paxos.SyncNode) -> None:
+    wait_until(lambda: node.status().votes and not node.members().pending, "the node votes")
+
+
+@pytest.mark.proof
+def test_a_node_joins_and_restarts_without_the_address(site: Site) -> None:
+    first = site.first()
+    second = site.open(2, join=1)
+    votes(second)
+    assert second.execute(b"b", timeout=DEADLINE) == 1
+    assert "log-lost" not in second.status().alarms
+    second.close()
+    votes(site.open(2, join=5))
+    assert first.members().voters == (1, 2)
+
+
+@pytest.mark.proof
+def test_any_member_answers_with_certificates_and_the_node_gets_the_groups(site: Site) -> None:
+    authority = Authority(site.path / "certs")
+    tls = {}
+    for node in (1, 2, 3):
+        authority.issue(node, 30)
+        tls[node] = site.path / f"certs/node-{node}"
+    first = site.first(tls=tls[1])
+    first.create_group("g", kind="k", timeout=DEADLINE).execute(b"x", timeout=DEADLINE)
+    votes(site.open(2, join=1, tls=tls[2]))
+    third = site.open(3, join=3 - wait_until(lambda: first.status().master_id, "a master is known"), tls=tls[3])
+    wait_until(lambda: [group.voters for group in third.groups()] == [(1, 2, 3)], "the group has the node")
+    assert third.group("g").execute(b"y", timeout=DEADLINE) == 1
+
+    Authority(site.path / "other").issue(4, 30)
+    with pytest.raises(paxos.ConfigError, match=r"node 4 cannot join at .*not trusted"):
+        site.open(4, join=1, tls=site.path / "other/node-4")
+
+
+@pytest.mark.proof
+def test_a_name_may_lead_to_the_node_itself_and_to_strangers(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    site.first()
+    site.open(3, secret=b"x" * 32)
+    site.open(4, cluster={4: site.at[4], 5: site.at[5]}, **SECRET)  # it is not formed
+    resolve = socket.getaddrinfo
+    found = [each for n in (2, 3, 4, 1) for each in resolve(*parse_address(site.at[n]), type=socket.SOCK_STREAM)]
+    monkeypatch.setattr(socket, "getaddrinfo", lambda host, *a, **k: found if host == "all" else resolve(host, *a, **k))
+    assert not site.asks(2, 2, **SECRET)
+    assert not site.asks(2, 4, **SECRET)
+
+    async def join() -> None:
+        async with paxos.Node.open(
+            site.path / "2", node_id=2, cluster={2: site.at[2]}, join="all:1", state_machine=Journal, **SECRET
+        ) as node:
+            await node.wait_ready(timeout=DEADLINE)
+
+    asyncio.run(join())
+
+
+def test_a_stranger_cannot_join(site: Site, caplog: pytest.LogCaptureFixture) -> None:
+    first = site.first()
+    with pytest.raises(paxos.ConfigError, match="compare tls= and secret="):
+        site.open(2, join=1, secret=b"x" * 32)
+    wait_until(lambda: site.asks(2, 1, insecure=True) or "the same secret= or tls=" in caplog.text, "the node says why")
+    assert first.members().ids == (1,)
+
+
+def test_without_tls_the_cluster_needs_insecure(site: Site) -> None:
+    first = site.first(insecure=False)
+    with pytest.raises(paxos.MembershipRefused, match=r"lets no node join without TLS.*insecure=True"):
+        site.open(2, join=1, insecure=True)
+    first.close()
+    site.first(insecure=True)
+    wait_until(lambda: site.asks(2, 1, insecure=True, **SECRET), "the node has a place")
+
+
+@pytest.mark.proof
+def test_a_node_takes_neither_the_id_nor_the_address_of_a_member(site: Site) -> None:
+    first = site.first()
+    with pytest.raises(paxos.MembershipRefused, match=r"node 1 is a member already.*another id"):
+        site.open(1, join=1, folder="x", cluster={1: site.at[2]}, **SECRET)
+    with pytest.raises(paxos.MembershipRefused, match=r"node 1 is at .* already"):
+        site.open(2, join=1, cluster={2: site.at[1]}, bind=site.at[2], **SECRET)
+    with pytest.raises(paxos.ConfigError, match="cannot listen"):
+        site.open(2, join=1, bind=site.at[1], **SECRET)
+    assert first.members().version == 0
+
+
+@pytest.mark.proof
+def test_a_node_with_join_forms_no_cluster(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Whatever an earlier answer was: all members that it has named may be empty by now."""
+    monkeypatch.setattr("paxos.node.real.has_place", lambda *arguments, **more: True)
+    site.open(1, join=5).close()
+    site.open(1, join=5).close()
+    assert not site.open(1, join=5).status().formed
+
+
+@pytest.mark.proof
+@pytest.mark.parametrize("away", [False, True])
+def test_a_removed_node_joins_with_its_old_volume_after_add(site: Site, away: bool) -> None:
+    first = site.first()
+    first.create_group("g", kind="k", timeout=DEADLINE)
+    votes(site.open(2, join=1))
+    third = site.open(3, join=1)
+    wait_until(lambda: [group.voters for group in third.groups()] == [(1, 2, 3)], "the group has the node")
+    before = first.members().get(3)
+    if away:
+        third.close()
+    first.admin.remove(3, timeout=DEADLINE)
+    if away:
+        first.admin.add(3, site.at[3], timeout=DEADLINE)
+        third = site.open(3, join=1)
+    wait_until(lambda: "removed" in third.status().alarms, "the node knows of its removal")
+    wait_until(lambda: not (own := copied(site.path / "3").find(3)) or not own.inc_hi, "the copy has the removal")
+    third.close()
+    old = site.files("3")
+    if not away:
+        for folder in ("3", "empty"):
+            with pytest.raises(paxos.MembershipRefused, match=re.escape(f"paxos member add 3 {site.at[3]}")):
+                site.open(3, join=2, folder=folder)
+        assert site.files("3") == old
+        first.admin.add(3, site.at[3], timeout=DEADLINE)
+    third = site.open(3, join=5)  # it also asks at the addresses that it knows
+    wait_until(lambda: [group.voters for group in third.groups()] == [(1, 2, 3)], "the group has the node again")
+    assert third.group("g").execute(b"b", timeout=DEADLINE) == 0
+    assert first.members().get(3) != before
+    assert site.files("3/removed/001") == old
+
+
+def copied(directory: Path) -> Table:
+    return Table.decode((directory / "checkpoints/members").read_bytes()[4:])
+
+
+@pytest.mark.proof
+def test_data_of_one_cluster_never_joins_another_one(site: Site) -> None:
+    first = site.first()
+    second = site.open(2, join=1)
+    votes(second)
+    wait_until((site.path / "2/checkpoints/members").exists, "the node has a copy")
+    first.admin.remove(2, timeout=DEADLINE)
+    wait_until(lambda: not copied(site.path / "2").find(2), "the copy has the removal")
+    second.close()
+    (site.path / "2/joined").unlink()  # as in a node that has formed the cluster
+    other = site.open(3)
+    other.execute(b"z", timeout=DEADLINE)
+    with pytest.raises(paxos.MembershipRefused, match=r"belongs to another cluster.*new directory"):
+        wait_until(lambda: site.asks(2, 3, **SECRET) or other.members().ids != (3,), "an answer")
+    assert other.members().ids == (3,)
+
+
+def test_a_move_that_a_crash_has_interrupted_goes_on(site: Site) -> None:
+    for name in ("removed/001/log/a", "removed/moving/checkpoints/b", "log/c", "group-7/state/d", "password"):
+        (site.path / "2" / name).parent.mkdir(parents=True, exist_ok=True)
+        (site.path / "2" / name).touch()
+    assert not site.asks(2, 5)
+    found = {str(file.relative_to(site.path / "2")) for file in (site.path / "2").rglob("*") if file.is_file()}
+    moved = {f"removed/002/{name}" for name in ("checkpoints/b", "log/c", "group-7/state/d")}
+    assert found == {"LOCK", "password", "removed/001/log/a", *moved}
+
+
+@pytest.mark.parametrize("kind", [ChangeKind.REMOVE, ChangeKind.REPLACE], ids=["removed", "replaced"])
+def test_the_cluster_remembers_a_removed_id(kind: ChangeKind) -> None:
+    with closing(Cluster(lambda node, before: Registers(), nodes=4, first=3)) as cluster:
+        if kind is ChangeKind.REMOVE:
+            finish(cluster, ask(cluster, ChangeKind.JOIN, 4))
+        gone = master_of(cluster).id
+        finish(cluster, ask(cluster, kind, gone) if kind is ChangeKind.REMOVE else ask(cluster, kind, 4, gone))
+        members = cluster.replicas[3].groups.first.members
+        assert cluster.run_until(lambda: gone not in members.now.ids and 4 in members.now.voters, 20)
+        cluster.crash(cluster.replicas[gone - 1])
+        outcome = ask(cluster, ChangeKind.JOIN, gone)
+        assert cluster.run_until(lambda: bool(outcome), 40)
+        assert "was removed from the cluster" in str(outcome[0])
+        master = master_of(cluster)
+        assert master.runtime.cluster.steps.removed(master.groups.first.applied + 2) is None
+        finish(cluster, ask(cluster, ChangeKind.ADD, gone))
+        finish(cluster, ask(cluster, ChangeKind.JOIN, gone))
+
+
+def test_a_checkpoint_has_the_removed_ids() -> None:
+    table, restored, file = GroupTable(), GroupTable(), io.BytesIO()
+    table.change(1, NodeRemoved(7))
+    table.snapshot(file)  # type: ignore[arg-type]
+    restored.restore(io.BytesIO(file.getvalue()))  # type: ignore[arg-type]
+    assert restored.removed == {7}
+
+
+@pytest.mark.proof
+@pytest.mark.processes
+def test_a_pod_waits_after_its_removal_and_returns_with_its_volume(site: Site) -> None:
+    """The arguments are those of the example for Kubernetes: the list names the first node, and then the pod itself."""
+    site.path.joinpath("secret").write_text(bytes(32).hex())
+    first = site.stack.enter_context(
+        paxos.SyncNode.open(site.path / "1", node_id=1, cluster={1: site.at[1]}, state_machine=KvStateMachine,
+                            kinds={KIND: KvStateMachine}, **SECRET)
+    )  # fmt: skip
+    line = f"serve --id=2 --cluster=1={site.at[1]},2={site.at[2]},2={site.at[2]} --join={site.at[1]} --secret=secret"
+    command = [sys.executable, "-m", "paxos", *line.split(), "--data=2", f"--resp={site.at[3]}", "--when-removed=idle"]
+    with open(site.path / "said", "w") as said:
+        pod = site.stack.enter_context(subprocess.Popen(command, cwd=site.path, env=environment(), stderr=said))
+    site.stack.callback(pod.kill)
+    wait_until(lambda: first.members().voters == (1, 2), "the pod votes")
+    first.admin.remove(2, timeout=DEADLINE)
+    wait_until(lambda: "paxos member add 2" in (site.path / "said").read_text(), "the pod says what to do")
+    assert first.members().ids == (1,)
+    first.admin.add(2, site.at[2], timeout=DEADLINE)
+    wait_until(lambda: first.members().voters == (1, 2), "the pod votes again")
+    assert site.files("2/removed/001")
