@@ -2,41 +2,183 @@
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
+from typing import get_args
+
+import msgspec
+import pytest
+
 import paxos
+from paxos.alarm import ADVICE, Kind
+from paxos.node import survey
 from paxos.node.overview import Overview, take_overview
+from paxos.node.runtime import NodeRuntime
+from paxos.tasks.messages import MOST_FACTS, AlarmFact, AskFacts, encode
 from paxos.testing import SimCluster
 
 
-class Fragile(paxos.StateMachine):
+class Quiet(paxos.StateMachine):
+    warning: str | None = None
+
     def apply(self, instance: int, value: bytes) -> None:
         pass
 
+    def local_warning(self) -> str | None:
+        return self.warning
 
-async def look(sim: SimCluster, node: int) -> Overview:
-    runtime = sim.node(node)._local.runtime
+
+def simulated(story: Callable[[SimCluster], Awaitable[None]]) -> Callable[[], None]:
+    def test() -> None:
+        async def run() -> None:
+            await sim.propose(b"one")
+            await story(sim)
+
+        with SimCluster(Quiet, kinds={"k": Quiet}, seed=1, limit=1000) as sim:
+            sim.run(run())
+
+    return test
+
+
+def runtime(sim: SimCluster, node: int) -> NodeRuntime:
+    return sim.node(node)._local.runtime
+
+
+async def look(sim: SimCluster, node: int = 2) -> Overview:
     await sim.sleep(0.5)
-    take_overview(runtime, 0)
-    await sim.sleep(0.1)
-    overview = take_overview(runtime, 0)
+    take_overview(runtime(sim, node), 0)
+    await sim.sleep(0.4)
+    overview = take_overview(runtime(sim, node), 0)
     assert overview is not None
     return overview
 
 
-def test_one_node_knows_the_facts_of_all_and_names_those_that_are_gone() -> None:
-    async def story() -> None:
-        await sim.propose(b"one")
-        seen = await look(sim, 2)
-        assert (seen.health, seen.problems, seen.alarms) == ("healthy", [], [])
-        assert [(member.release, member.lag) for member in seen.members] == [(paxos.__version__, 0)] * 3
-        await sim.crash(3)
-        await sim.sleep(10)
-        seen = await look(sim, 2)
-        assert (seen.health, [member.answers for member in seen.members]) == ("degraded", [True, True, False])
-        assert [problem.text for problem in seen.problems] == ["node 3 is down or cut off: nodes 1, 2 cannot reach it"]
-        await sim.crash(1)
-        await sim.sleep(10)
-        seen = await look(sim, 2)
-        assert (seen.health, seen.problems[0].text) == ("down", "node 2 reaches no majority of the voters")
+def problems(overview: Overview) -> list[str]:
+    return [problem.text for problem in overview.problems]
 
-    with SimCluster(Fragile, seed=1) as sim:
-        sim.run(story())
+
+def alarms(overview: Overview) -> list[tuple[int, str, bool]]:
+    return [(alarm.node_id, alarm.kind, alarm.active) for alarm in overview.alarms]
+
+
+@simulated
+async def test_one_node_knows_the_facts_of_all_and_names_those_that_are_gone(sim: SimCluster) -> None:
+    await sim.node(1).create_group("pair", kind="k", voters=[2, 3])
+    await sim.node(1).create_group("all", kind="k")
+    await sim.sleep(3)
+    seen = await look(sim)
+    assert (seen.health, seen.problems, seen.alarms, seen.groups, seen.group_count) == ("healthy", [], [], [], 2)
+    assert [(member.release, member.lag) for member in seen.members] == [(paxos.__version__, 0)] * 3
+    assert sum(member.leads or 0 for member in seen.members) == 2
+    await sim.crash(3)
+    await sim.sleep(10)
+    seen = await look(sim, 1)
+    assert (seen.health, [member.answers for member in seen.members]) == ("degraded", [True, True, False])
+    assert problems(seen) == ["node 3 is down or cut off: nodes 1, 2 cannot reach it"]
+    assert [(group.name, group.problems[-1]) for group in seen.groups] == [("pair", "has no majority without node 3")]
+    await sim.crash(1)
+    await sim.sleep(10)
+    seen = await look(sim)
+    assert (seen.health, problems(seen)[0]) == ("down", "node 2 reaches no majority of the voters")
+
+
+@simulated
+async def test_a_member_that_is_cut_off_does_not_keep_its_old_facts(sim: SimCluster) -> None:
+    assert (await look(sim)).health == "healthy"
+    sim.partition([3], [1, 2])
+    await sim.sleep(5)
+    seen = await look(sim)
+    assert (seen.health, seen.members[2].answers, seen.members[2].release) == ("degraded", False, None)
+    assert [text[:6] for text in problems(seen)] == ["node 3"]
+    assert (await look(sim, 3)).health == "down"
+    sim.heal()
+    await sim.sleep(10)
+    assert (await look(sim)).health == "healthy"
+
+
+@simulated
+async def test_a_disk_that_has_just_become_slow_is_named_for_a_minute(sim: SimCluster) -> None:
+    written = [100_000, 10.0]  # a simulated write has no measured time
+    runtime(sim, 3).cluster.survey._all_writes = lambda: (int(written[0]), written[1])  # type: ignore[method-assign]
+    for _ in range(12):
+        await sim.sleep(1)
+        written = [written[0] + 5, written[1] + 0.4]
+    assert problems(await look(sim)) == ["the disk of node 3 is slow: a log write takes 80 ms"]
+    await sim.sleep(61)
+    assert (await look(sim)).health == "healthy"
+
+
+@simulated
+async def test_alarms_end_with_their_causes(sim: SimCluster) -> None:
+    sim.set_clock(3, 100)
+    sim.machine(1).warning = "the cellar is wet"
+    await sim.propose(b"two")
+    await sim.sleep(10)
+    seen = await look(sim)
+    assert (seen.health, sorted(alarms(seen))) == ("degraded", [(1, "state-warning", True), (3, "clock-wrong", True)])
+    sim.set_clock(3, 0)
+    sim.machine(1).warning = None
+    await sim.sleep(15)
+    seen = await look(sim)
+    assert (seen.health, sorted(alarms(seen))) == ("healthy", [(1, "state-warning", False), (3, "clock-wrong", False)])
+
+
+def test_an_alarm_about_one_event_ends_after_some_time(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(survey, "EVENT_LASTS", 3 * 10**9)
+    monkeypatch.setattr(survey, "SHOWN", 8 * 10**9)
+
+    @simulated
+    async def story(sim: SimCluster) -> None:
+        runtime(sim, 1).first.alarms.sound("log-damaged", "a scratch")
+        for expected in (
+            ("degraded", [(1, "log-damaged", True)]),
+            ("healthy", [(1, "log-damaged", False)]),
+            ("healthy", []),
+        ):
+            seen = await look(sim)
+            assert (seen.health, alarms(seen)) == expected
+            await sim.sleep(4)
+
+    story()
+
+
+@simulated
+async def test_many_callers_cause_one_question_and_no_write(sim: SimCluster) -> None:
+    asked: list[int] = []
+    runtime(sim, 1).first.peers._handlers[AskFacts] = lambda node, _: asked.append(node)
+    await sim.sleep(10)
+    assert asked == []
+    before = await sim.node(2).status()
+    for _ in range(100):
+        take_overview(runtime(sim, 2), 0)
+    await sim.sleep(0.1)
+    after = await sim.node(2).status()
+    assert (after.chosen, after.log_writes) == (before.chosen, before.log_writes)
+    assert asked == [2]
+
+
+@simulated
+async def test_the_texts_of_another_node_cannot_change_a_terminal(sim: SimCluster) -> None:
+    await look(sim)
+    own = runtime(sim, 2).cluster.survey
+    evil = "\x1b[2J"
+    forged = msgspec.structs.replace(
+        own.ask(0)[1], release=evil, alarms=[AlarmFact(evil, evil, evil, 1.0, True)], troubles={0: evil, 7: evil}
+    )
+    runtime(sim, 2).first.peers.receive(1, encode(forged))
+    shown = msgspec.json.encode(take_overview(runtime(sim, 2), 0))
+    assert (b"?[2J" in shown, b"\\u001b" in shown) == (True, False)
+
+
+@simulated
+async def test_the_alarms_of_many_groups_hide_no_alarm_of_the_node_and_fit_into_a_message(sim: SimCluster) -> None:
+    own = runtime(sim, 1).first.alarms
+    own.sound("certificate", "soon", level=0)
+    for number in range(1500):
+        own.of_group(str(number)).sound("apply-failed", "%s", "\U0001f600" * 3000, level=0)
+    assert len(own.raised) == 1000
+    seen = await look(sim)
+    assert (len(seen.alarms), alarms(seen)[0]) == (MOST_FACTS, (1, "certificate", True))
+
+
+def test_advice_is_only_for_kinds_that_exist() -> None:
+    assert ADVICE.keys() <= set(get_args(Kind))
