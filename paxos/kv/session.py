@@ -10,7 +10,6 @@ from paxos.kv.info import Usage
 from paxos.kv.lanes import Lane
 from paxos.kv.replies import ErrorReply, Local, Map, Reply
 from paxos.kv.values import OP_SCAN
-from paxos.node.runtime import RUNTIMES
 from paxos.remote.operators import Operator
 from paxos.remote.users import User, digest_of
 
@@ -85,7 +84,7 @@ class Session:
         self.server = server
         self.client_id = client_id
         self.address = address
-        self.operator = Operator(server.node, Map, RUNTIMES.get(server.node))
+        self.operator = Operator(server.node, Map)
         self.reset()
 
     def reset(self) -> None:

@@ -95,14 +95,16 @@ class Operator:
     """Runs the commands of one connection. Use it in the event loop of this connection.
 
     ``make_map`` turns a list of names and values into the reply that the port sends for a map. ``runtime`` is that of
-    the node, or None if the node is not a real one.
+    the node. The port ``serve=`` gives it; for a public node, it is looked up.
     """
 
     def __init__(
-        self, node: PublicNode, make_map: Callable[[list[tuple[Any, Any]]], object], runtime: NodeRuntime | None
+        self, node: PublicNode, make_map: Callable[[list[tuple[Any, Any]]], object], runtime: NodeRuntime | None = None
     ) -> None:
+        from paxos.node.runtime import RUNTIMES
+
         self.node = node
-        self.runtime = runtime
+        self.runtime = runtime or RUNTIMES.get(node)
         self.backup = BackupSender(lambda partial, timeout: node.admin.open_backup(partial=partial, timeout=timeout))
         self._make_map = make_map
 
