@@ -13,6 +13,7 @@ trap 'rm -rf "$scratch"' EXIT
 cd "$scratch"
 "$scratch/env/bin/python" -c '
 import paxos, sys
+import paxos.metrics.page  # reads the files of the status page
 assert paxos.__file__.startswith(sys.prefix), paxos.__file__
 print("paxos from", paxos.__file__)'
 fail() { echo "$*" >&2; exit 1; }

@@ -304,8 +304,8 @@ _NODE_OPTIONS: Final = (
                  help="Mount point of the volume that holds --data. The node refuses to start if nothing is mounted there. "
                  "Use this option whenever --data is on a volume of its own."),
     click.option("--metrics", metavar="HOST:PORT", callback=parsed(check_address),
-                 help="Address for Prometheus and health checks, such as 127.0.0.1:9464. The pages are /metrics, /healthz and "
-                 "/readyz. They need no password, and show no keys or values."),
+                 help="Address for the status page, Prometheus and health checks, such as 127.0.0.1:9464. The pages are /, "
+                 "/metrics, /healthz and /readyz. They need no password, and show no keys or values."),
     click.option("--when-removed", type=click.Choice(["exit", "idle"]), default="exit", show_default=True,
                  help="Behaviour after this node was removed from the cluster. exit: the process ends with status 0. "
                  "idle: it continues to run, and refuses all commands. With --join, it waits until it is added again."),

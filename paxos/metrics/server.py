@@ -1,4 +1,4 @@
-"""Answers ``/metrics``, ``/healthz`` and ``/readyz`` on a thread of its own, so also while the event loop is blocked.
+"""Serves metrics, health checks and the status page on a thread of its own, so also while the event loop is blocked.
 
 The server of ``prometheus_client`` starts a thread for each connection, without a limit of number or time. With it, anybody
 who reaches the port could use up the descriptors and the memory of the node.
@@ -19,6 +19,7 @@ from paxos.config import parse_address
 from paxos.logs import logger
 from paxos.metrics.collector import Collector
 from paxos.metrics.health import Health
+from paxos.metrics.page import PATHS, POLICY, REUSE, Page
 from paxos.node.runtime import RUNTIMES
 from paxos.remote.addresses import give_up
 from paxos.remote.listener import Listener, listen
@@ -31,9 +32,6 @@ __all__ = ["MetricsServer"]
 MAX_UNSENT: Final = 16
 #: Largest size of a request in bytes.
 MAX_REQUEST: Final = 16384
-#: A page of metrics is used again for this multiple of the processor time that it took. So collecting takes at most 2 % of
-#: the GIL, however often clients ask.
-REUSE: Final = 50
 
 _STARTING: Final = Health(True, False, "the node is starting")
 _STOPPING: Final = Health(True, False, "the node is stopping")
@@ -52,8 +50,9 @@ class MetricsServer:
         self._node: object | None = None
         self._registry = CollectorRegistry()
         ProcessCollector(registry=self._registry)
-        self._page = b""
-        self._page_until = 0.0
+        self._metrics = b""
+        self._metrics_until = 0.0
+        self.page = Page()
         self.connections: set[asyncio.Transport] = set()
         self.strangers: dict[Stranger, None] = {}
         self.unsent: dict[asyncio.Transport, None] = {}  # the oldest comes first
@@ -74,18 +73,20 @@ class MetricsServer:
         """Call this when the node is open."""
         self._registry.register(Collector(node))
         self._node = node
+        if (runtime := RUNTIMES.get(node)) is not None:
+            self._thread.run(self.page.watch(runtime))
 
     def answer(self, path: bytes) -> tuple[HTTPStatus, bytes]:
         """Returns the status and the body of a page."""
         node = self._node
         if path == b"/metrics" and node is not None:
-            if time.monotonic() >= self._page_until:
+            if time.monotonic() >= self._metrics_until:
                 begun = time.thread_time()
-                self._page = generate_latest(self._registry)
-                self._page_until = time.monotonic() + REUSE * (time.thread_time() - begun)
-            return HTTPStatus.OK, self._page
+                self._metrics = generate_latest(self._registry)
+                self._metrics_until = time.monotonic() + REUSE * (time.thread_time() - begun)
+            return HTTPStatus.OK, self._metrics
         if path not in (b"/metrics", b"/healthz", b"/readyz"):
-            return HTTPStatus.NOT_FOUND, b"the pages are /metrics, /healthz and /readyz\n"
+            return HTTPStatus.NOT_FOUND, b"the pages are /, /metrics, /healthz and /readyz\n"
         closed = (runtime := RUNTIMES.get(node)) is not None and runtime.first.closed
         health = _STARTING if node is None else _STOPPING if closed else Health.of(node)
         if health.healthy if path == b"/healthz" else health.ready:
@@ -100,6 +101,7 @@ class MetricsServer:
 
     async def _stop(self) -> None:
         self._listener.close()
+        await self.page.close()
         while self.connections or len(asyncio.all_tasks()) > 1:  # the tasks start connections
             for transport in list(self.connections):
                 transport.abort()
@@ -113,6 +115,7 @@ class _Connection(asyncio.Protocol):
         self._server = server
         self._request = b""
         self._stranger: Stranger | None = None
+        self._answering: asyncio.Task[None] | None = None
 
     def connection_made(self, transport: Any) -> None:
         self._transport = transport
@@ -123,6 +126,8 @@ class _Connection(asyncio.Protocol):
     def connection_lost(self, exc: Exception | None) -> None:
         self._server.connections.discard(self._transport)
         self._server.unsent.pop(self._transport, None)
+        if self._answering is not None:
+            self._answering.cancel()
         self._leave()
 
     def _drop(self, reason: str) -> None:
@@ -135,6 +140,8 @@ class _Connection(asyncio.Protocol):
             self._stranger = None
 
     def data_received(self, data: bytes) -> None:
+        if self._answering is not None:
+            return
         self._request += data[: MAX_REQUEST - len(self._request)]
         words = self._request.partition(b"\n")[0].split()
         if not self._request[:1].isalpha():
@@ -147,13 +154,23 @@ class _Connection(asyncio.Protocol):
             status, body = HTTPStatus.BAD_REQUEST, b"this port speaks HTTP\n"
         elif words[0] not in (b"GET", b"HEAD"):
             status, body = HTTPStatus.METHOD_NOT_ALLOWED, b"use GET\n"
+        elif (path := words[1].partition(b"?")[0]) in PATHS:
+            self._answering = asyncio.create_task(self._answer_later(path))
+            return
         else:
-            status, body = self._server.answer(words[1].partition(b"?")[0])
+            status, body = self._server.answer(path)
+        self._send(status, body, "text/plain; version=0.0.4")
+
+    async def _answer_later(self, path: bytes) -> None:
+        self._send(*await self._server.page.answer(path))
+
+    def _send(self, status: HTTPStatus, body: bytes, kind: str) -> None:
         head = (
-            f"HTTP/1.1 {status.value} {status.phrase}\r\nContent-Type: text/plain; version=0.0.4; charset=utf-8\r\n"
+            f"HTTP/1.1 {status.value} {status.phrase}\r\nContent-Type: {kind}; charset=utf-8\r\n"
+            f"Content-Security-Policy: {POLICY}\r\nX-Content-Type-Options: nosniff\r\nCache-Control: no-store\r\n"
             f"Content-Length: {len(body)}\r\nAllow: GET, HEAD\r\nConnection: close\r\n\r\n"
         )
-        self._transport.write(head.encode() + (b"" if words[:1] == [b"HEAD"] else body))
+        self._transport.write(head.encode() + (b"" if self._request.startswith(b"HEAD ") else body))
         if self._transport.get_write_buffer_size():
             unsent = self._server.unsent
             if len(unsent) == MAX_UNSENT:

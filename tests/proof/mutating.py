@@ -111,7 +111,7 @@ def _link(origin: Path, package: Path) -> None:
     Without the bytecode files, each hunt would compile the whole package again.
     """
     for path in sorted(origin.rglob("*")):
-        if path.is_file() and path.suffix in (".py", ".pyc", ".pyx", ".pxd", ".pyi", ".so", ".typed"):
+        if path.is_file() and path.suffix != ".c":
             target = package / path.relative_to(origin)
             target.parent.mkdir(parents=True, exist_ok=True)
             target.symlink_to(path)

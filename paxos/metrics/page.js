@@ -1,0 +1,142 @@
+// Draws /status.json. Texts from the cluster only ever become text nodes, so they need no escaping.
+// The plots are a few lines of SVG. A library for plots would be several times as large as the whole page.
+
+const EVERY = 1000; // ms between an answer and the next question
+const PATIENCE = 5000; // ms; the node itself waits up to 2 s for a member that hangs
+const NONE = "–";
+const byId = (id) => document.getElementById(id);
+
+function make(tag, attributes, ...children) {
+  const isSvg = tag === "svg" || tag === "path";
+  const element = isSvg ? document.createElementNS("http://www.w3.org/2000/svg", tag) : document.createElement(tag);
+  for (const [name, value] of Object.entries(attributes)) element.setAttribute(name, value);
+  element.append(...children);
+  return element;
+}
+
+// Replaces only the children that differ, so that a reader can select and copy text. Hides an empty section.
+function fill(id, children) {
+  const element = byId(id), old = [...element.children];
+  if (old.length !== children.length) element.replaceChildren(...children);
+  else old.forEach((child, i) => child.isEqualNode(children[i]) || child.replaceWith(children[i]));
+  element.closest("section").hidden = !children.length;
+}
+
+const number = (n) => n.toLocaleString("en", n < 100 ? { maximumSignificantDigits: 2 } : { maximumFractionDigits: 0 });
+const plural = (n, word) => `${number(n)} ${word}${n === 1 ? "" : "s"}`;
+const duration = (s) => (s < 1 ? `${number(s * 1000)} ms` : s < 120 ? `${number(s)} s` : `${number(s / 60)} min`);
+const size = (bytes) => (bytes < 2 ** 30 ? `${number(bytes / 2 ** 20)} MiB` : `${number(bytes / 2 ** 30)} GiB`);
+const day = (seconds) => new Date(seconds * 1000).toLocaleDateString("en", { dateStyle: "medium" });
+const known = (value, format) => (value === null ? NONE : format(value));
+const bold = (tone, text) => make("b", { class: tone }, text);
+const soft = (...texts) => make("p", { class: "soft" }, ...texts.map((text) => make("span", {}, text)));
+const sentence = (text) => text.charAt(0).toUpperCase() + text.slice(1);
+
+// `columns` has a function for each heading. A column without any value is left out.
+function table(rows, columns) {
+  if (!rows.length) return [];
+  const shown = Object.entries(columns).filter(([, cell]) => rows.some((row) => cell(row) !== NONE));
+  const cells = (row) => shown.map(([heading, cell]) => make("td", { "data-heading": heading }, cell(row)));
+  const head = make("tr", {}, ...shown.map(([heading]) => make("th", {}, heading)));
+  return [head, ...rows.map((row) => make("tr", {}, ...cells(row)))];
+}
+
+// A point is [seconds from now, writes, latency, lag]. A value of null leaves a gap.
+// The axis goes up to `least` or more, so that a trifle does not look like a peak.
+function plot(title, points, column, least, format) {
+  const span = Math.max(30, -(points[0]?.[0] ?? 0)), top = Math.max(0, ...points.map((point) => point[column]));
+  const runs = [[]];
+  for (const point of points) {
+    if (point[column] === null) runs.push([]);
+    else runs.at(-1).push([100 + (100 * point[0]) / span, 100 - (100 * point[column]) / Math.max(top, least)]);
+  }
+  const drawn = runs.filter((run) => run.length);
+  const line = drawn.map((run) => `M${run.join("L")}h0`).join("");
+  const area = drawn.map((run) => `M${run[0][0]},100L${run.join("L")}V100Z`).join("");
+  return make("figure", {},
+    make("figcaption", {}, title, make("b", {}, known(points.at(-1)?.[column] ?? null, format))),
+    soft(drawn.length ? `highest: ${format(top)}` : "nothing measured at this node"),
+    make("svg", { viewBox: "0 0 100 100", preserveAspectRatio: "none", "aria-hidden": true },
+      make("path", { class: "area", d: area }), make("path", { class: "line", d: line })),
+    soft(`${duration(span)} ago`, "now"));
+}
+
+function headline(tone, text, summary) {
+  document.querySelector("header").className = tone;
+  document.title = `${text} · Paxos`;
+  if (byId("health").textContent !== text) byId("health").textContent = text;
+  byId("summary").textContent = summary.filter(Boolean).join(" ");
+}
+
+let last = null; // the newest facts, and their time
+let master = null, handover = "";
+
+function draw(facts) {
+  last = { node: facts.node_id, at: new Date(Date.now() - 1000 * facts.age) };
+  if (master && facts.master && facts.master !== master) {
+    handover = `It took over from node ${master}, seen at ${last.at.toLocaleTimeString()}.`;
+  }
+  master = facts.master ?? master;
+  headline(facts.health, `The cluster is ${facts.health}`, [
+    facts.master ? `Node ${facts.master} is the master. ${handover}` : "There is no known master.",
+    facts.group_count && `The cluster has ${plural(facts.group_count, "named group")}.`,
+    `This is the view of node ${facts.node_id}.`,
+    facts.age > 2 && `These facts are ${duration(facts.age)} old.`,
+  ]);
+  fill("problems", facts.problems.map((p) => make("li", {}, bold(facts.health, sentence(p.text)), soft(p.advice))));
+  fill("alarms", facts.alarms.map((a) => make("li", {},
+    bold(a.active ? "degraded" : "soft", a.kind), ` on node ${a.node_id}`, a.group === null ? "" : ` in the group “${a.group}”`,
+    `, ${duration(Math.ceil(a.age))} ago`, soft(a.active ? a.advice : "It is over"))));
+  fill("slow", (facts.slow ?? []).map((p) => make("li", {}, sentence(p.text), soft(p.advice))));
+  fill("members", table(facts.members, {
+    "Node": (m) => make("b", {}, m.node_id),
+    "State": (m) => (m.answers ? bold("healthy", "up") : bold("down", m.connected ? "silent" : "unreachable")),
+    "Role": (m) => (m.node_id === facts.master ? make("b", {}, "master") : m.role),
+    "Address": (m) => m.address || NONE,
+    "Release": (m) => m.release ?? NONE,
+    "Lag": (m) => known(m.lag, number),
+    "Leads": (m) => (facts.group_count ? known(m.leads, (n) => plural(n, "group")) : NONE),
+    "Free disk": (m) => known(m.disk_free, size),
+    "Log write": (m) => known(m.log_write, duration),
+    "Certificate ends": (m) => known(m.certificate_expires, day),
+  }));
+  fill("waiting", facts.waiting.map((text) => make("li", {}, sentence(text))));
+  fill("plots", [
+    plot("Writes", facts.points, 1, 10, (n) => `${number(n)}/s`),
+    plot("Mean latency", facts.points, 2, 0.001, duration),
+    plot("Lag", facts.points, 3, 10, (n) => plural(n, "instance")),
+  ]);
+  fill("groups", table(facts.groups, {
+    "Group": (g) => make("b", {}, g.name),
+    "Kind": (g) => g.kind,
+    "Master": (g) => known(g.master, String),
+    "Voters": (g) => g.voters.join(", "),
+    "Problems": (g) => (g.problems.length ? bold("degraded", g.problems.join("; ")) : NONE),
+    "Changes": (g) => g.changes.join("; ") || NONE,
+  }));
+  const more = facts.attention - facts.groups.length;
+  byId("more").textContent = more > 0 ? `And at least ${number(more)} more.` : "";
+  Object.assign(document.querySelector("main"), { hidden: false, className: "" });
+}
+
+function lost(reason) {
+  document.querySelector("main").className = "stale";
+  headline("down", `${last ? `Node ${last.node}` : "This node"} ${reason ? "has no status" : "does not answer"}`, [
+    reason && `${sentence(reason.trim())}.`,
+    last && `The facts below are from ${last.at.toLocaleString()}.`,
+    "The cluster may still work: open the page of another node. This page keeps asking.",
+  ]);
+}
+
+async function ask() {
+  const answer = await fetch("status.json", { signal: AbortSignal.timeout(PATIENCE) });
+  return answer.ok ? draw(await answer.json()) : lost((await answer.text()).slice(0, 200));
+}
+
+for (;;) {
+  await ask().catch((error) => {
+    console.warn(error);
+    lost("");
+  });
+  await new Promise((resolve) => setTimeout(resolve, EVERY));
+}

@@ -1,0 +1,65 @@
+"""Keeps the figures of the last minutes for the plots of the status page, so that they are there when somebody opens it."""
+
+from __future__ import annotations
+
+import time
+from collections import deque
+from typing import Final, NamedTuple
+
+from paxos.node.runtime import NodeRuntime
+
+__all__ = ["EVERY", "Point", "Trends"]
+
+#: Seconds between two points, and the number of points that are kept.
+EVERY: Final = 1.0
+KEPT: Final = 300
+#: A point looks at the lag of this number of groups in turn. So its cost does not grow with the number of groups.
+IN_TURN: Final = 100
+
+
+class Point(NamedTuple):
+    """What a node has done since the point before."""
+
+    at: float
+    """The time in seconds, by ``time.monotonic``."""
+    writes: float
+    """Applied values per second, in all groups of the node."""
+    latency: float | None
+    """The mean time of the proposals at this node in seconds. None: no proposal has got its result."""
+    lag: int
+    """The largest lag of a group, in instances."""
+
+
+class Trends:
+    """Reads counters that the node has anyway. Use this object on one thread, which may be any thread."""
+
+    def __init__(self, runtime: NodeRuntime) -> None:
+        self._runtime = runtime
+        self._meter = runtime.groups.measure()
+        self._before = self._counters()
+        self._due: list[int] = []  # the groups that have not had their turn
+        self._worst = 0  # the group with the largest lag. It stays in view until it has caught up
+        self.points: deque[Point] = deque(maxlen=KEPT)
+
+    def add_point(self) -> None:
+        """Call this every ``EVERY`` seconds."""
+        now = self._counters()
+        seconds, values, proposals, waited = (new - old for new, old in zip(now, self._before, strict=True))
+        self._before = now
+        self.points.append(Point(now[0], values / seconds, waited / proposals if proposals else None, self._lag()))
+
+    def _counters(self) -> tuple[float, int, int, float]:
+        buckets, waited = self._meter.histograms()[1]
+        return time.monotonic(), self._meter.values, buckets[-1][1], waited
+
+    def _lag(self) -> int:
+        groups = self._runtime.groups
+        due = self._due or list(groups.snapshot())
+        turn, self._due = due[:IN_TURN], due[IN_TURN:]
+        lag = 0
+        for id_ in {0, self._worst, *turn}:
+            if (group := groups.running.get(id_)) is not None and group.state.outside is None:
+                behind = group.engine.backlog()[0] - (group.applied + 1)
+                if behind > lag:
+                    lag, self._worst = behind, id_
+        return lag

@@ -1,0 +1,177 @@
+"""The status page shows the cluster in a real browser. It shows no values, and costs the node little."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import re
+import socket
+import threading
+from contextlib import closing
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+from unittest.mock import Mock
+
+import pytest
+
+import paxos
+from browser import chromium
+from nodes import DEADLINE, Journal, book
+from paxos.config import parse_address
+from paxos.metrics import page, trends
+from paxos.metrics.server import MetricsServer
+from process_cluster import Cluster, Node, wait_until
+from scraping import get
+
+HOSTILE = "<img src=x onerror=alert(1)>" + "W" * 30
+
+
+class Quoting(paxos.StateMachine):
+    def apply(self, instance: int, value: bytes) -> None:
+        raise ValueError(value)
+
+
+@pytest.fixture(autouse=True)
+def patient_port(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("paxos.remote.strangers.SECONDS", 1000)
+
+
+def facts(at: str) -> Any:
+    return json.loads(get(at, "/status.json")[1])
+
+
+def alone(path: Path, **options: Any) -> Any:
+    return paxos.SyncNode.open(
+        path, node_id=1, cluster=book(1), state_machine=Journal, kinds={"quoting": Quoting}, mirror=False, **options
+    )
+
+
+def fail_a_group(node: paxos.SyncNode, name: str) -> None:
+    group = node.create_group(name, kind="quoting", timeout=DEADLINE)
+    with pytest.raises(paxos.PaxosError, match="private"):
+        group.propose(b"private", timeout=DEADLINE)
+
+
+def test_the_page_has_a_past_and_no_values(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(page, "EVERY", 0.05)
+    at = book(1)[1]
+    with alone(tmp_path, metrics=at) as node:
+        node.propose(b"private", timeout=DEADLINE)
+        wait_until(lambda: any(point[2] for point in facts(at)["points"]), "the plots have the write")
+        fail_a_group(node, "shop")
+        node._runtime.first.alarms.sound("callback-failed", "on_master raised %r", KeyError("private"))
+        seen = wait_until(
+            lambda: "callback-failed" in (text := get(at, "/status.json")[1]) and text, "the alarm is shown"
+        )
+        assert "private" not in seen
+
+
+def test_the_files_are_there_while_the_node_starts() -> None:
+    at = book(1)[1]
+    with closing(MetricsServer(at, 1)), socket.create_connection(parse_address(at), DEADLINE) as sock:
+        assert get(at, "/status.json") == (503, "the node is starting\n")
+        assert [get(at, path)[0] for path in ("/", "/page.css", "/page.js", "/page.py")] == [200, 200, 200, 404]
+        sock.sendall(b"HEAD / HTTP/1.1\r\n\r\n")
+        head = sock.recv(10_000)
+        assert b"Content-Security-Policy: default-src 'none'; script-src 'self';" in head
+        assert head.endswith(b"\r\n\r\n")
+
+
+def test_all_clients_share_one_overview_and_no_health_check_waits_for_it(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    at, calls, go, take = book(1)[1], [], threading.Event(), page.take_overview
+    monkeypatch.setattr(page, "take_overview", lambda runtime: calls.append(1) or (go.wait() and take(runtime)))
+    monkeypatch.setattr(page, "REUSE", 10**9)
+    with alone(tmp_path, metrics=at, stuck_limit=600), socket.create_connection(parse_address(at), DEADLINE) as first:
+        try:
+            first.sendall(b"GET /status.json HTTP/1.1\r\n\r\n")
+            wait_until(lambda: calls, "the overview has begun")
+            assert get(at, "/healthz")[0] == 200
+        finally:
+            go.set()
+        assert [facts(at)["node_id"] for _ in range(3)] == [1, 1, 1]
+        assert (first.recv(1000).split()[1], calls) == (b"200", [1])
+
+
+def test_answers_are_paced() -> None:
+    async def main() -> float:
+        served, begun = page.Page(), asyncio.get_running_loop().time()
+        await asyncio.gather(*[served.answer(b"/") for _ in range(5)])
+        return asyncio.get_running_loop().time() - begun
+
+    assert asyncio.run(main()) > 4 * page.PACE  # a busy machine only makes it longer
+
+
+def test_a_point_looks_at_few_groups_and_keeps_the_worst_in_view(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(trends, "IN_TURN", 2)
+    groups = {id_: SimpleNamespace(applied=9, engine=Mock(**{"backlog.return_value": (10, 0, 0)})) for id_ in range(8)}
+    for group in groups.values():
+        group.state = SimpleNamespace(outside=None)
+    groups[4].applied = 2
+    meter = SimpleNamespace(values=0, histograms=lambda: (None, ([(1.0, meter.values)], meter.values / 4)))
+    node = SimpleNamespace(groups=SimpleNamespace(running=groups, snapshot=groups.copy, measure=lambda: meter))
+    made = trends.Trends(node)
+    for meter.values in (0, 8, 8, 8):
+        made.add_point()
+    del groups[4]
+    made.add_point()
+    assert [point.lag for point in made.points] == [0, 0, 7, 7, 0]
+    assert [point.latency for point in made.points] == [None, 0.25, None, None, None]
+    assert [point.writes > 0 for point in made.points] == [False, True, False, False, False]
+
+
+class WithPage(Node):
+    def arguments(self) -> list[str]:
+        self.page = book(1)[1]
+        return [*super().arguments(), "--metrics", self.page]
+
+
+class WithPages(Cluster):
+    node_class = WithPage
+
+
+@pytest.mark.programs
+@pytest.mark.processes
+def test_a_browser_sees_the_master_die_and_then_its_own_node(tmp_path: Path) -> None:
+    with chromium(tmp_path) as browser, closing(WithPages(tmp_path / "cluster")) as cluster:
+        cluster.start()
+        master = cluster.wait_ready()
+        own = next(node for node in cluster if node is not master)
+        browser.open(f"http://{own.page}/")
+        browser.wait_for("#members", "master")
+        before = wait_until(lambda: re.match(r"Node (\d) is the master", browser.text("#summary")), "a master is shown")
+        browser.wait_for("#plots", "highest")
+        master.kill()
+        browser.wait_for("#problems", f"Node {master.id} is down or cut off")
+        browser.wait_for("#health", "The cluster is degraded")
+        browser.wait_for("#members", "unreachable")
+        wait_until(
+            lambda: re.match(f"Node [^{master.id}] is the master", browser.text("#summary")), "another one leads"
+        )
+        if int(before[1]) == master.id:  # a busy machine may have caused an election earlier
+            browser.wait_for("#summary", "It took over from node")
+        own.pause()  # no connection is refused, so only the time limit of the page can tell
+        browser.wait_for("#health", f"Node {own.id} does not answer")
+        own.resume()
+        browser.wait_for("#health", "The cluster is")
+        own.kill()
+        browser.wait_for("#health", f"Node {own.id} does not answer")
+
+
+@pytest.mark.programs
+def test_a_phone_shows_a_hostile_name_as_text(tmp_path: Path) -> None:
+    at = book(1)[1]
+    with chromium(tmp_path) as browser, alone(tmp_path / "data", metrics=at) as node:
+        fail_a_group(node, HOSTILE)
+        browser.become(360, 740)
+        browser.open(f"http://{at}/")
+        browser.wait_for("#groups", HOSTILE)
+        browser.wait_for("#alarms", HOSTILE)
+        assert browser.run("return [document.images.length, document.documentElement.scrollWidth]") == [0, 360]
+        assert not [line for line in browser.complaints() if "Policy" in line]
+        background = "return getComputedStyle(document.body).backgroundColor"
+        light = browser.run(background)
+        browser.become(360, 740, dark=True)
+        assert browser.run(background) != light
